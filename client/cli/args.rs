@@ -45,7 +45,7 @@ pub(crate) use changes::{
 };
 pub(crate) use compose::{
     ComposeArgs, ComposeBuildArgs, ComposeCommand, ComposeEventsArgs, ComposeLogsArgs, ComposePortArgs, ComposePsArgs,
-    ComposePullArgs, ConfigArgs, CreateArgs, CreationArgs, DownArgs, ProjectsArgs, UpArgs,
+    ComposePullArgs, ConfigArgs, ContainerCreationArgs, CreateArgs, DownArgs, ProjectsArgs, UpArgs,
 };
 pub(crate) use compose_more::{
     ComposeCpArgs, ComposeImagesArgs, ComposePushArgs, ComposeStatsArgs, ComposeVersionArgs, ComposeWaitArgs, ScaleArgs,
@@ -69,7 +69,7 @@ pub(crate) use keys::{
     UpdateArgs, WatchArgs, WhyArgs, parse_duration, parse_port_filter,
 };
 pub(crate) use machine::{
-    DriverName, MachineCommand, MachineCreateArgs, MachineEnvArgs, MachineLsArgs, MachineNames, MachineScpArgs,
+    DriverName, MachineCommand, MachineCreateArgs, MachineEnvArgs, MachineLsArgs, MachineNamesArgs, MachineScpArgs,
     UserShell,
 };
 pub(crate) use notify::{HookUrl, NotifyArgs};
@@ -81,7 +81,7 @@ pub(crate) use servers::{DemoArgs, DevArgs, EngineArgs, EngineFlags, StoreArgs, 
 pub(crate) use sessions::{AttachArgs, EventsArgs, ExecArgs, LogsArgs, StartArgs, WaitArgs};
 pub(crate) use stats::{PauseArgs, StatsArgs, TopArgs, UnpauseArgs};
 pub(crate) use template::{Owner, TemplateAndTarget, TemplateArgs};
-pub(crate) use tls::{ApiTls, GatewayTlsFlags, ProtocolFlags, StoreTlsFlags, TlsFlags};
+pub(crate) use tls::{EngineApiTlsFlags, GatewayTlsFlags, StoreTlsFlags, TlsFlags, TlsProtocolFlags};
 
 /// Service discovery and containers in one binary.
 ///
@@ -139,7 +139,7 @@ pub(crate) struct GlobalFlags {
     #[arg(skip)]
     pub(crate) endpoints_typed: bool,
     #[command(flatten)]
-    pub(crate) tls: ApiTls,
+    pub(crate) tls: EngineApiTlsFlags,
     /// Output format: text, text with key metadata, or JSON
     #[arg(
         short = 'o',
@@ -171,7 +171,7 @@ pub(crate) enum Format {
 
 impl Format {
     /// Reduces the format to text or JSON, for commands that have no `extended` format.
-    pub(crate) fn output(self) -> Output {
+    pub(crate) fn text_or_json(self) -> Output {
         match self {
             Self::Text | Self::Extended => Output::Text,
             Self::Json => Output::Json,

@@ -20,7 +20,7 @@ use crate::terminal::print_line;
 /// Base name of the CA's files.
 const CA_FILE_STEM: &str = "ca";
 const CA_NAME: &str = "berth authority";
-const CA_DAYS: u32 = 3_650;
+const CA_VALIDITY_DAYS: u32 = 3_650;
 
 /// Default subject alternative names: the loopback name and addresses.
 const DEFAULT_SANS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
@@ -119,7 +119,7 @@ fn load_or_create_ca(dir: &Path) -> anyhow::Result<(Issuer<'static, KeyPair>, Ve
     let created = if cert.exists() || key.exists() {
         Vec::new()
     } else {
-        create_ca(dir, CA_NAME, CA_DAYS)?
+        create_ca(dir, CA_NAME, CA_VALIDITY_DAYS)?
     };
     let read = |path: &Path| read_text_file(path).with_context(|| format!("cannot read CA file {}", path.display()));
     let pair = KeyPair::from_pem(&read(&key)?).with_context(|| format!("{} is not a valid key", key.display()))?;

@@ -151,7 +151,7 @@ impl Child {
     }
 
     /// Waits for the command to exit. Cancel-safe.
-    pub(crate) async fn exited(&self) -> Result<CommandExit, Failure> {
+    pub(crate) async fn wait_for_exit(&self) -> Result<CommandExit, Failure> {
         let guard_report = tokio::select! {
             guard_report = self.receive_report() => guard_report?,
             () = self.wait_for_kill_deadline() => None,

@@ -9,9 +9,9 @@ use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter, CompletionCan
 use clap_complete::env::Shells;
 
 use crate::args::{self, Cli};
-use crate::docker::containers::client;
+use crate::docker::containers::engine_client;
 use crate::exit::Failure;
-use crate::keys::kv::Session;
+use crate::keys::kv::StoreSession;
 use berth_discovery::announce::services_directory;
 
 /// Environment variable that the shell sets to request completions.
@@ -82,7 +82,7 @@ fn complete_containers() -> Vec<CompletionCandidate> {
             all: true,
             ..ListOptions::default()
         };
-        let rows = client(&cli.global)?.list(&all).await?;
+        let rows = engine_client(&cli.global)?.list(&all).await?;
         let names = rows.into_iter().flat_map(|row| row.names);
         Ok(names.map(|name| name.trim_start_matches('/').to_owned()).collect())
     })
@@ -107,21 +107,21 @@ fn complete_keys_or_containers(typed: &OsStr) -> Vec<CompletionCandidate> {
 
 fn complete_images() -> Vec<CompletionCandidate> {
     fetch_candidates(async |cli| {
-        let rows = client(&cli.global)?.images(&[]).await?;
+        let rows = engine_client(&cli.global)?.images(&[]).await?;
         Ok(rows.into_iter().flat_map(|row| row.repo_tags).collect())
     })
 }
 
 fn complete_volumes() -> Vec<CompletionCandidate> {
     fetch_candidates(async |cli| {
-        let list = client(&cli.global)?.volumes(&[]).await?;
+        let list = engine_client(&cli.global)?.volumes(&[]).await?;
         Ok(list.into_iter().map(|volume| volume.name).collect())
     })
 }
 
 fn complete_networks() -> Vec<CompletionCandidate> {
     fetch_candidates(async |cli| {
-        let list = client(&cli.global)?.networks(&[]).await?;
+        let list = engine_client(&cli.global)?.networks(&[]).await?;
         Ok(list.into_iter().map(|network| network.name).collect())
     })
 }
@@ -134,7 +134,7 @@ fn complete_services() -> Vec<CompletionCandidate> {
     };
     let directory = services_directory(&lookup.prefix);
     fetch_candidates(async |cli| {
-        let session = Session::open(&cli.global, &cli.store)?;
+        let session = StoreSession::open(&cli.global, &cli.store)?;
         let found = session.client().get(&directory, GetOptions::default()).await?;
         let services = found.event.node.nodes.into_iter().filter(|node| node.dir);
         let name = |node: berth_wire::etcd::Node| Some(node.key.rsplit_once('/')?.1.to_owned());
@@ -150,7 +150,7 @@ fn complete_keys(typed: &OsStr) -> Vec<CompletionCandidate> {
         .map_or("/", |(directory, _)| directory)
         .to_owned();
     fetch_candidates(async |cli| {
-        let session = Session::open(&cli.global, &cli.store)?;
+        let session = StoreSession::open(&cli.global, &cli.store)?;
         let found = session.client().get(&directory, GetOptions::default()).await?;
         let name = |node: &berth_wire::etcd::Node| {
             let end = if node.dir { "/" } else { "" };

@@ -20,10 +20,10 @@ use berth_sdk::{EngineClient, ListOptions, SdkError};
 use tokio::task::JoinSet;
 
 use crate::args::{ComposeArgs, ComposeCommand, GlobalFlags};
-use crate::docker::containers::client;
+use crate::docker::containers::engine_client;
 use crate::exit::{Failure, Outcome};
 use crate::progress::ProgressMode;
-use crate::terminal::{confirm_removal, report};
+use crate::terminal::{confirm_removal, print_diagnostic};
 use executor::PlanExecutor;
 use files::LocalEnvironment;
 
@@ -49,7 +49,7 @@ pub(crate) async fn run(global: &GlobalFlags, args: ComposeArgs) -> Outcome {
             "DOCKER_HOST names the cluster socket, but berth compose uses this host's own. For the cluster: berth -H cluster compose",
         );
     }
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let load_options = load_options(&args)?;
     match args.command {
         ComposeCommand::Config(args) => lists::config(global, &load_project(&load_options, &[])?, &args),
@@ -109,11 +109,19 @@ async fn run_on_containers(global: &GlobalFlags, context: ProjectContext, comman
         ComposeCommand::Ps(args) => lists::ps(global, &context, &args).await,
         ComposeCommand::Logs(args) => logs::logs(&context, &args).await,
         ComposeCommand::Exec(args) => sessions::exec(global, &context, &args).await,
-        ComposeCommand::Start(args) => context.apply(&args.services, ContainerAction::Start, None).await,
-        ComposeCommand::Stop(args) => context.apply(&args.services, ContainerAction::Stop, args.timeout).await,
+        ComposeCommand::Start(args) => {
+            context
+                .apply_container_action(&args.services, ContainerAction::Start, None)
+                .await
+        }
+        ComposeCommand::Stop(args) => {
+            context
+                .apply_container_action(&args.services, ContainerAction::Stop, args.timeout)
+                .await
+        }
         ComposeCommand::Restart(args) => {
             context
-                .apply(&args.services, ContainerAction::Restart, args.timeout)
+                .apply_container_action(&args.services, ContainerAction::Restart, args.timeout)
                 .await
         }
         ComposeCommand::Kill(args) => context.kill(&args.services, args.signal.as_deref()).await,
@@ -127,7 +135,7 @@ async fn run_on_containers(global: &GlobalFlags, context: ProjectContext, comman
                 volumes: args.volumes,
                 stop: args.stop,
             };
-            context.apply(&args.services, what, None).await
+            context.apply_container_action(&args.services, what, None).await
         }
         ComposeCommand::Pause(args) => operations::pause(&context, &args.services, true).await,
         ComposeCommand::Unpause(args) => operations::pause(&context, &args.services, false).await,
@@ -137,7 +145,7 @@ async fn run_on_containers(global: &GlobalFlags, context: ProjectContext, comman
         ComposeCommand::Images(args) => lists::images(global, &context, &args).await,
         ComposeCommand::Version(args) => operations::version(&args),
         ComposeCommand::Top(args) => lists::top(&context, &args.services).await,
-        ComposeCommand::Port(args) => lists::port(&context, &args).await,
+        ComposeCommand::Port(args) => lists::print_published_port(&context, &args).await,
         ComposeCommand::Events(args) => events::events(global, &context, &args).await,
         ComposeCommand::Config(_)
         | ComposeCommand::Ls(_)
@@ -184,7 +192,7 @@ fn load_project(load_options: &LoadOptions, services: &[String]) -> Result<Proje
     };
     let project = Project::load(&load_options, &LocalEnvironment)?;
     for note in &project.warnings {
-        report(&format!("warning: {note}"));
+        print_diagnostic(&format!("warning: {note}"));
     }
     Ok(project)
 }
@@ -233,7 +241,12 @@ impl ProjectContext {
         }
     }
 
-    async fn apply(&self, services: &[String], operation: ContainerAction, grace: Option<i64>) -> Outcome {
+    async fn apply_container_action(
+        &self,
+        services: &[String],
+        operation: ContainerAction,
+        grace: Option<i64>,
+    ) -> Outcome {
         let resources = self.resources().await?;
         self.check_services(services, &resources)?;
         let plan = Plan::for_existing_containers(&resources, self.project.as_ref(), services, operation);

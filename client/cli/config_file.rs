@@ -63,7 +63,7 @@ fn reparse_with_config_defaults(
     let mut defaults = Vec::new();
     if server == "store" {
         let variable = |name: &str| std::env::var(name).ok();
-        defaults = etcd_settings(&command, variable).map_err(ConfigError::File)?;
+        defaults = settings_from_etcd_env(&command, variable).map_err(ConfigError::File)?;
     }
     if let Some(file) = file {
         let text = read(file).map_err(ConfigError::File)?;
@@ -106,7 +106,7 @@ fn server_and_config_file(cli: &Cli) -> Option<(&'static str, Option<&Path>)> {
 }
 
 /// Reads store settings from `ETCD_<FLAG>` variables, under either Berth's or etcd's flag name.
-fn etcd_settings(
+fn settings_from_etcd_env(
     command: &Command,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<Vec<(String, String)>, String> {
@@ -260,14 +260,14 @@ mod tests {
         };
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         assert_eq!(
-            etcd_settings(&Cli::command(), variable),
+            settings_from_etcd_env(&Cli::command(), variable),
             Ok(vec![
                 pair("listen_client", "http://127.0.0.1:1"),
                 pair("initial_cluster_state", "existing")
             ])
         );
         let invalid = |name: &str| (name == "ETCD_SNAPSHOT_COUNT").then(|| "x".to_owned());
-        let error = etcd_settings(&Cli::command(), invalid).expect_err("an error");
+        let error = settings_from_etcd_env(&Cli::command(), invalid).expect_err("an error");
         assert!(error.starts_with("ETCD_SNAPSHOT_COUNT: "), "{error}");
     }
 

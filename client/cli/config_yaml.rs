@@ -7,7 +7,7 @@ use std::path::Path;
 use berth_compose::YamlParser;
 use libyaml_safer::{Error, EventData, Mark, ScalarStyle};
 
-use crate::args::etcd::Setting;
+use crate::args::etcd::ConfigFileSetting;
 use crate::config_file;
 
 /// The nested TLS sections of etcd's config file, each with the prefix that turns its keys into flag names.
@@ -17,9 +17,9 @@ const TLS_SECTIONS: [(&str, &str); 2] = [("client-transport-security", ""), ("pe
 const ESCAPED_COLON: &str = "\u{e000}:";
 
 /// Reads a file; the error names file, line and key.
-pub(crate) fn load(file: &Path) -> Result<Vec<Setting>, String> {
+pub(crate) fn load(file: &Path) -> Result<Vec<ConfigFileSetting>, String> {
     let text = config_file::read(file)?;
-    let mut reader = Reader {
+    let mut reader = SettingsParser {
         tokens: Tokens::new(file, &text),
         settings: Vec::new(),
     };
@@ -54,9 +54,9 @@ pub(crate) struct Tokens<'a> {
     pub(crate) line: usize,
 }
 
-struct Reader<'a> {
+struct SettingsParser<'a> {
     tokens: Tokens<'a>,
-    settings: Vec<Setting>,
+    settings: Vec<ConfigFileSetting>,
 }
 
 impl<'a> Tokens<'a> {
@@ -145,7 +145,7 @@ impl<'a> Tokens<'a> {
     }
 }
 
-impl Reader<'_> {
+impl SettingsParser<'_> {
     /// Parses the single document, which must be empty or a mapping.
     fn read_document(&mut self) -> Result<(), String> {
         if self
@@ -197,7 +197,7 @@ impl Reader<'_> {
             if self.settings.iter().any(|setting| setting.name == name) {
                 return self.tokens.error(&format!("{key}: it is given twice"));
             }
-            self.settings.push(Setting { name, value, location });
+            self.settings.push(ConfigFileSetting { name, value, location });
         }
     }
 }
@@ -262,15 +262,15 @@ fn is_null(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> String {
-        let mut reader = Reader {
+    fn parse_to_string(text: &str) -> String {
+        let mut reader = SettingsParser {
             tokens: Tokens::new(Path::new("f"), text),
             settings: Vec::new(),
         };
         match reader.read_document() {
             Err(error) => error,
             Ok(()) => {
-                let pair = |setting: &Setting| format!("{}={}", setting.name, setting.value);
+                let pair = |setting: &ConfigFileSetting| format!("{}={}", setting.name, setting.value);
                 reader.settings.iter().map(pair).collect::<Vec<_>>().join(" ")
             }
         }
@@ -285,13 +285,16 @@ mod tests {
                     client-cert-auth: false\npeer-transport-security:\n  key-file: /k\n  client-cert-auth: true\n\
                     log-outputs: [stderr]\ninitial-cluster: \"a=http://h:1,b=http://h:2\"\n";
         assert_eq!(
-            read(text),
+            parse_to_string(text),
             "name=default snapshot-count=10000 listen-client-urls=http://localhost:2379 enable-v2=true \
              client-cert-auth=false peer-key-file=/k peer-client-cert-auth=true log-outputs=stderr \
              initial-cluster=a=http://h:1,b=http://h:2"
         );
-        assert_eq!((read(""), read("---\n...\n")), (String::new(), String::new()));
-        assert_eq!(read("wal-dir: ''"), "wal-dir=");
+        assert_eq!(
+            (parse_to_string(""), parse_to_string("---\n...\n")),
+            (String::new(), String::new())
+        );
+        assert_eq!(parse_to_string("wal-dir: ''"), "wal-dir=");
     }
 
     #[test]
@@ -306,15 +309,19 @@ mod tests {
             ("name: a\n---\nname: b", "f line 2: unexpected second document"),
             ("[a]: b", "f line 1: expected a name"),
         ] {
-            assert_eq!(read(text), expected, "{text}");
+            assert_eq!(parse_to_string(text), expected, "{text}");
         }
-        assert!(read("name: \"a\n").starts_with("f line "));
+        assert!(parse_to_string("name: \"a\n").starts_with("f line "));
     }
 
     #[test]
     fn syntax_errors_name_the_line() {
         for text in ["a: 1\nb: \"x\nc: 2\n", "a: 1\nb: \u{0}\n", "a: 1\nb: c: d\n"] {
-            assert!(read(text).starts_with("f line 2: "), "{text}: {}", read(text));
+            assert!(
+                parse_to_string(text).starts_with("f line 2: "),
+                "{text}: {}",
+                parse_to_string(text)
+            );
         }
     }
 
@@ -326,7 +333,7 @@ mod tests {
             ("a: 1\n\t\n\t# comment\nb: 2", "a=1 b=2"),
             ("a: [!t, x]\nb: hi!, there", "a=x b=hi!, there"),
         ] {
-            assert_eq!(read(text), expected, "{text}");
+            assert_eq!(parse_to_string(text), expected, "{text}");
         }
     }
 
@@ -335,10 +342,10 @@ mod tests {
         let sample = "name: 'a'\nlist: [x, \"y\", {z: 1}]\nclient-transport-security:\n  - a\n? b\n: &c !t |\n  d\n";
         for start in 0..sample.len() {
             for end in start..=sample.len() {
-                drop(read(&sample[start..end]));
+                drop(parse_to_string(&sample[start..end]));
             }
         }
         let deep = "[".repeat(20_000);
-        drop(read(&format!("name: {deep}")));
+        drop(parse_to_string(&format!("name: {deep}")));
     }
 }

@@ -41,18 +41,18 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
         outcome => outcome,
     };
     if let Err(error) = &outcome {
-        show::failure(&format!("{error:#}"))?;
-        show::logs(&world)?;
+        show::print_failure(&format!("{error:#}"))?;
+        show::print_log_tails(&world)?;
     }
     print_line("")?;
-    show::waiting_message("cleaning up")?;
+    show::print_waiting("cleaning up")?;
     // Another Ctrl-C leaves the remaining cleanup to the janitor process.
     let cleaned = tokio::select! {
         cleaned = world.shut_down() => cleaned,
         _ = interrupt.next() => Err(anyhow!("interrupted while cleaning up, the rest is being removed in the background")),
     };
     match cleaned {
-        Ok(()) => show::success(
+        Ok(()) => show::print_success(
             "nothing of the demo is left: no process, mount, interface, firewall table, cgroup or file; \
                  IP forwarding stays enabled (net.ipv4.ip_forward)",
         )?,

@@ -15,7 +15,7 @@ pub(crate) const STORE_UNREACHABLE: u8 = 2;
 pub(crate) const STORE_ERROR: u8 = 4;
 
 /// Exit code of `cluster-health` if any member is unhealthy, as in etcdctl.
-pub(crate) const NOT_HEALTHY: u8 = 5;
+pub(crate) const CLUSTER_UNHEALTHY: u8 = 5;
 
 /// Exit code of `run` if the engine returned an error, as in docker.
 pub(crate) const ENGINE_ERROR: u8 = 125;

@@ -20,15 +20,15 @@ const MIN_COLUMN_WIDTH: usize = 10;
 pub(crate) type Row = Vec<(&'static str, String)>;
 
 /// A parsed `--format` template.
-pub(crate) struct Format {
+pub(crate) struct OutputTemplate {
     template: Template,
     /// Whether to print aligned columns with headers.
     table: bool,
 }
 
-impl Format {
+impl OutputTemplate {
     /// Parses a template; `json` is shorthand for `{{json .}}`.
-    pub(crate) fn new(text: &str) -> Result<Format, Failure> {
+    pub(crate) fn new(text: &str) -> Result<OutputTemplate, Failure> {
         let (table, text) = match text.strip_prefix("table ") {
             Some(columns) => (true, columns),
             None => (false, text),
@@ -39,7 +39,7 @@ impl Format {
         // In docker's templates `.Label` is a method. Here it is a field holding a function, which Go
         // templates must invoke with `call`.
         let text = text.replace(".Label ", "call .Label ");
-        blocks::check(&text).map_err(|(_, reason)| Failure::usage(format!("--format: {reason}")))?;
+        blocks::check_balanced(&text).map_err(|(_, reason)| Failure::usage(format!("--format: {reason}")))?;
         let template = Template::new("format")
             .missing_key(MissingKey::Error)
             .func("json", |values| {
@@ -47,16 +47,20 @@ impl Format {
             })
             .func("join", |values| Ok(join(values)))
             .func("split", |values| Ok(split(values)))
-            .func("lower", |values| Ok(map_text(values, |text| text.to_lowercase())))
-            .func("upper", |values| Ok(map_text(values, |text| text.to_uppercase())))
-            .func("title", |values| Ok(map_text(values, capitalize)))
+            .func("lower", |values| {
+                Ok(transform_string_arg(values, |text| text.to_lowercase()))
+            })
+            .func("upper", |values| {
+                Ok(transform_string_arg(values, |text| text.to_uppercase()))
+            })
+            .func("title", |values| Ok(transform_string_arg(values, capitalize)))
             .func("truncate", |values| Ok(truncate(values)))
             .parse(&text)
             .map_err(|error| Failure::usage(format!("--format: {error}")))?;
-        Ok(Format { template, table })
+        Ok(OutputTemplate { template, table })
     }
 
-    fn apply(&self, value: &Value) -> Result<String, Failure> {
+    fn render_value(&self, value: &Value) -> Result<String, Failure> {
         let text = self.template.execute_to_string(value);
         text.map_err(|error| Failure::usage(format!("--format: {error}")))
     }
@@ -64,7 +68,7 @@ impl Format {
     /// Renders one API object as a line.
     pub(crate) fn render_object(&self, document: &impl Serialize) -> Result<String, Failure> {
         let value = gotmpl::to_value(document).map_err(|error| Failure::usage(error.to_string()))?;
-        Ok(self.apply(&value)? + "\n")
+        Ok(self.render_value(&value)? + "\n")
     }
 
     /// Prints a list. `titles` maps template field names to column headers.
@@ -72,10 +76,10 @@ impl Format {
         let mut lines = Vec::new();
         if self.table {
             let titles = titles.iter().map(|(field, title)| (*field, (*title).to_owned()));
-            lines.push(self.apply(&row_to_value(titles.collect()))?);
+            lines.push(self.render_value(&row_to_value(titles.collect()))?);
         }
         for row in rows {
-            lines.push(self.apply(&row_to_value(row))?);
+            lines.push(self.render_value(&row_to_value(row))?);
         }
         print(&if self.table {
             align_columns(&lines)
@@ -136,7 +140,7 @@ pub(crate) fn value_to_json(value: Option<&Value>) -> serde_json::Value {
     }
 }
 
-fn map_text(values: &[Value], change: impl Fn(&str) -> String) -> Value {
+fn transform_string_arg(values: &[Value], change: impl Fn(&str) -> String) -> Value {
     text_value(change(&value_to_string(values.first())))
 }
 
@@ -221,14 +225,14 @@ mod tests {
             ("{{if .State.Running}}up{{else}}down{{end}} {{len .Config.Cmd}}", "up 2"),
             ("{{printf \"%s-%d\" .Name .State.Pid}}", "/web-7"),
         ] {
-            let text = Format::new(template).and_then(|format| format.render_object(&document));
+            let text = OutputTemplate::new(template).and_then(|format| format.render_object(&document));
             assert_eq!(text.ok(), Some(format!("{expected}\n")), "{template}");
         }
         for text in ["{{.Name", "{{if .Name}}a", "a{{end}}b"] {
-            assert!(Format::new(text).is_err(), "{text}");
+            assert!(OutputTemplate::new(text).is_err(), "{text}");
         }
         assert!(
-            Format::new("{{.Nonsense}}")
+            OutputTemplate::new("{{.Nonsense}}")
                 .and_then(|format| format.render_object(&document))
                 .is_err()
         );
@@ -239,7 +243,7 @@ mod tests {
         let lines = ["NAME\tX".to_owned(), "a\tlonger".to_owned()];
         assert_eq!(align_columns(&lines), "NAME      X\na         longer\n");
         let row = vec![("Labels", "a=b,c=d".to_owned())];
-        let format = Format::new("{{.Label \"c\"}}").expect("a template");
-        assert_eq!(format.apply(&row_to_value(row)).ok().as_deref(), Some("d"));
+        let format = OutputTemplate::new("{{.Label \"c\"}}").expect("a template");
+        assert_eq!(format.render_value(&row_to_value(row)).ok().as_deref(), Some("d"));
     }
 }

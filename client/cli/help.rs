@@ -18,7 +18,7 @@ use crate::terminal::{print, write_stderr};
 const USAGE: &str = "berth [OPTIONS] <COMMAND>";
 
 /// Maximum line width of help output.
-const WIDTH: usize = 110;
+const HELP_LINE_WIDTH: usize = 110;
 
 /// Commands listed when `berth` is run without arguments.
 const COMMON_COMMANDS: [&str; 10] = [
@@ -26,7 +26,7 @@ const COMMON_COMMANDS: [&str; 10] = [
 ];
 
 /// All commands by category, most frequently used first.
-const GROUPS: [(&str, &[&str]); 9] = [
+const COMMAND_CATEGORIES: [(&str, &[&str]); 9] = [
     ("Servers", &["demo", "dev", "store", "engine", "proxy"]),
     (
         "Several hosts",
@@ -95,7 +95,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
 ];
 
 /// Prints the custom top-level help instead of clap's; returns `false` if top-level help was not requested.
-pub(crate) fn show(error: &Error) -> io::Result<bool> {
+pub(crate) fn print_top_level_help(error: &Error) -> io::Result<bool> {
     let is_help_flag = error.kind() == ErrorKind::DisplayHelp;
     if !is_help_flag && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
         || !error.render().to_string().contains(&format!("Usage: {USAGE}\n"))
@@ -133,7 +133,7 @@ fn short_help() -> StyledStr {
 fn full_help() -> StyledStr {
     let mut groups = String::new();
     let header = *Styles::styled().get_header();
-    for (title, names) in GROUPS {
+    for (title, names) in COMMAND_CATEGORIES {
         let commands = command_with_subcommands(names)
             .help_template("{subcommands}")
             .render_help();
@@ -170,7 +170,7 @@ fn command_with_subcommands(names: &[&str]) -> Command {
         Some(command.clone().display_order(index))
     });
     Command::new("berth")
-        .max_term_width(WIDTH)
+        .max_term_width(HELP_LINE_WIDTH)
         .disable_help_flag(true)
         .disable_help_subcommand(true)
         .subcommands(known)
@@ -182,7 +182,10 @@ mod tests {
 
     #[test]
     fn every_command_is_in_one_group() {
-        let named: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        let named: Vec<&str> = COMMAND_CATEGORIES
+            .iter()
+            .flat_map(|(_, names)| names.iter().copied())
+            .collect();
         let root = Cli::command();
         for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
             let count = named.iter().filter(|name| **name == command.get_name()).count();

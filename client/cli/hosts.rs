@@ -9,7 +9,7 @@ use std::path::Path;
 use berth_wire::cluster::{Availability, HostRow, JoinRequest, SettingsChange, Strategy};
 
 use crate::args::{ClusterCommand, GlobalFlags, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, Output, StrategyName};
-use crate::docker::containers::{client, for_each_name};
+use crate::docker::containers::{engine_client, for_each_name};
 use crate::docker::output;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{eprint_line, print, print_line};
@@ -27,18 +27,18 @@ const COMPOSE_FILES: [&str; 4] = [
 
 pub(crate) async fn run(global: &GlobalFlags, command: ClusterCommand) -> Outcome {
     match command {
-        ClusterCommand::Up(args) => up(global, &args).await,
+        ClusterCommand::Up(args) => run_cluster_up(global, &args).await,
         ClusterCommand::Join(args) => join(global, args).await,
         ClusterCommand::Leave { force } => leave(global, force).await,
-        ClusterCommand::Hosts(args) => hosts(global, args).await,
+        ClusterCommand::Hosts(args) => run_hosts_command(global, args).await,
         ClusterCommand::Machine(command) => machine::run(global, command).await,
         ClusterCommand::Drain(args) => drain::drain(global, &args).await,
         ClusterCommand::Rebalance(args) => drain::rebalance(global, &args).await,
     }
 }
 
-async fn up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
-    let engine = client(global)?;
+async fn run_cluster_up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
+    let engine = engine_client(global)?;
     let hosts = engine.hosts().await.unwrap_or_default();
     let is_in_cluster = !hosts.is_empty();
     if let Some(own) = hosts.iter().find(|row| row.is_own).map(|row| &row.host)
@@ -93,7 +93,7 @@ async fn up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
 }
 
 async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
-    let engine = client(global)?;
+    let engine = engine_client(global)?;
     let join_token = if args.token == ["-"] {
         std::io::read_to_string(std::io::stdin().take(MAX_TOKEN_BYTES))?
     } else {
@@ -134,7 +134,7 @@ fn warn_if_two_hosts(hosts: &[HostRow]) {
 }
 
 async fn leave(global: &GlobalFlags, force: bool) -> Outcome {
-    let notes = client(global)?.leave_with_notes(force).await?;
+    let notes = engine_client(global)?.leave_with_notes(force).await?;
     if notes.is_empty() {
         eprint_line("this host is on its own again; its containers keep running");
     }
@@ -142,8 +142,8 @@ async fn leave(global: &GlobalFlags, force: bool) -> Outcome {
     Ok(0)
 }
 
-async fn hosts(global: &GlobalFlags, args: HostsArgs) -> Outcome {
-    let engine = client(global)?;
+async fn run_hosts_command(global: &GlobalFlags, args: HostsArgs) -> Outcome {
+    let engine = engine_client(global)?;
     match args.command {
         Some(HostsCommand::Rm { hosts, force }) => {
             return remove_hosts(global, &hosts, force).await;
@@ -191,7 +191,7 @@ async fn hosts(global: &GlobalFlags, args: HostsArgs) -> Outcome {
 }
 
 async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool) -> Outcome {
-    let engine = client(global)?;
+    let engine = engine_client(global)?;
     let rows = engine.hosts().await.unwrap_or_default();
     let remove = async |name: &str| {
         engine.remove_host(name, force).await?;

@@ -33,7 +33,7 @@ pub(crate) struct Lease {
 
 /// The result of a renewal attempt.
 #[derive(Debug)]
-pub(crate) enum Renewal {
+pub(crate) enum RenewalResult {
     Done,
     /// The lease no longer exists in the store.
     Gone,
@@ -99,7 +99,11 @@ impl Lease {
     }
 
     /// Renews the lease until it is lost, invoking the callback after each renewal.
-    pub(crate) async fn keep_alive(mut self, renew: impl AsyncFn() -> Renewal, renewed: impl Fn(Self)) -> LeaseLoss {
+    pub(crate) async fn keep_alive(
+        mut self,
+        renew: impl AsyncFn() -> RenewalResult,
+        renewed: impl Fn(Self),
+    ) -> LeaseLoss {
         let mut last_error = None;
         let mut next = self.next_renewal();
         loop {
@@ -112,13 +116,13 @@ impl Lease {
                 } => tried,
             };
             match renewal {
-                Renewal::Done => {
+                RenewalResult::Done => {
                     self.renewed = sent;
                     renewed(self);
                     next = self.next_renewal();
                 }
-                Renewal::Gone => return LeaseLoss::Gone,
-                Renewal::Failed(reason) => {
+                RenewalResult::Gone => return LeaseLoss::Gone,
+                RenewalResult::Failed(reason) => {
                     last_error = Some(reason);
                     next = BootTime::now() + (self.life / 20).min(MAX_RETRY_DELAY);
                 }
@@ -150,7 +154,7 @@ mod tests {
         let tries = Cell::new(0);
         let refused = async || {
             tries.set(tries.get() + 1);
-            Renewal::Failed(format!("no leader, {}", tries.get()))
+            RenewalResult::Failed(format!("no leader, {}", tries.get()))
         };
         let LeaseLoss::RenewalTimedOut(Some(why)) = lease.keep_alive(refused, |_| {}).await else {
             panic!("expected a renewal error");
@@ -172,10 +176,10 @@ mod tests {
         let slow = async || {
             tries.set(tries.get() + 1);
             if tries.get() == 3 {
-                return Renewal::Gone;
+                return RenewalResult::Gone;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
-            Renewal::Done
+            RenewalResult::Done
         };
         let reported = Cell::new(None);
         let on_renewed = |lease: Lease| {

@@ -44,7 +44,7 @@ fn main() {
     // Internal re-exec modes. They must start single-threaded, without a Tokio runtime.
     match std::env::args_os().nth(1).as_deref().and_then(|arg| arg.to_str()) {
         Some("__keeper") => berth_exec::keeper::run(),
-        Some(berth_docker_api::FRONT_MODE) => {
+        Some(berth_docker_api::FRONT_PROCESS_ARG) => {
             daemon::log::init_stderr();
             berth_docker_api::run_front()
         }
@@ -57,7 +57,7 @@ fn main() {
         }
         Some(demo::JANITOR_SUBCOMMAND) => demo::janitor(),
         Some(child::GUARD_SUBCOMMAND) => child::guard(),
-        Some(help::manual::SUBCOMMAND) => help::manual::run(),
+        Some(help::manual::MANUAL_SUBCOMMAND) => help::manual::run(),
         _ => {}
     }
     berth_exec::unmap_large_buffers();
@@ -72,14 +72,14 @@ fn main() {
     let cli = match config_file::parse(&argv) {
         Ok(cli) => cli,
         Err(ConfigError::File(error)) => {
-            terminal::report(&error);
+            terminal::print_diagnostic(&error);
             exit(i32::from(FAILED));
         }
         Err(ConfigError::Arguments(error)) => {
             let is_usage_error = error.use_stderr();
-            match help::hints::hint(&error, &argv) {
-                Some(hint) => terminal::report(&hint),
-                None if help::show(&error).unwrap_or(true) => {}
+            match help::hints::usage_error_hint(&error, &argv) {
+                Some(hint) => terminal::print_diagnostic(&hint),
+                None if help::print_top_level_help(&error).unwrap_or(true) => {}
                 None => drop(help::hints::with_short_usage(error).print()),
             }
             exit(if is_usage_error {
@@ -92,7 +92,7 @@ fn main() {
     let outcome = execute(cli);
     let code = outcome.unwrap_or_else(|Failure { code, error }| {
         if let Some(error) = error {
-            terminal::report(&docker::hints::with_hint(&error));
+            terminal::print_diagnostic(&docker::hints::with_hint(&error));
         }
         code
     });
@@ -137,7 +137,7 @@ fn usage_exit_code(argv: &[OsString]) -> u8 {
 
 /// Number of connection worker threads for a standalone store: half the CPUs, leaving the rest for the store
 /// thread, disk I/O and the kernel's network stack.
-fn store_workers() -> usize {
+fn store_worker_thread_count() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     (processors / 2).max(1)
 }
@@ -149,7 +149,7 @@ fn execute(cli: Cli) -> Outcome {
     );
     let runtime = if matches!(&cli.command, Command::Store(_)) {
         Builder::new_multi_thread()
-            .worker_threads(store_workers())
+            .worker_threads(store_worker_thread_count())
             .enable_all()
             .build()
     } else if is_server || matches!(&cli.command, Command::Ambassador(_)) {
@@ -158,7 +158,7 @@ fn execute(cli: Cli) -> Outcome {
         Builder::new_current_thread().enable_all().build()
     };
     let mut global = cli.global;
-    global.output = global.format.output();
+    global.output = global.format.text_or_json();
     let runtime = runtime?;
     // Server commands do their own SRV discovery.
     if let Some(domain) = global
@@ -166,9 +166,9 @@ fn execute(cli: Cli) -> Outcome {
         .take()
         .filter(|domain| !is_server && !domain.is_empty())
     {
-        global.endpoints = discover::endpoints(&runtime, domain, global.dns_server)?;
+        global.endpoints = discover::resolve_srv_endpoints(&runtime, domain, global.dns_server)?;
     }
-    let session = || keys::kv::Session::open(&global, &cli.store);
+    let session = || keys::kv::StoreSession::open(&global, &cli.store);
     let outcome = dispatch(&runtime, &global, &session, cli.command);
     if !is_server {
         // Do not wait for a thread that is blocked on keyboard input.
@@ -180,7 +180,7 @@ fn execute(cli: Cli) -> Outcome {
 fn dispatch(
     runtime: &Runtime,
     global: &GlobalFlags,
-    session: &dyn Fn() -> Result<keys::kv::Session, Failure>,
+    session: &dyn Fn() -> Result<keys::kv::StoreSession, Failure>,
     command: Command,
 ) -> Outcome {
     let served = |served: anyhow::Result<()>| match served {
@@ -206,7 +206,7 @@ fn dispatch(
             Command::Stop(args) => docker::containers::stop(global, args).await,
             Command::Restart(args) => docker::containers::restart(global, args).await,
             Command::Kill(args) => docker::containers::kill(global, args).await,
-            Command::Rm(args) => remove(global, session, args).await,
+            Command::Rm(args) => remove_keys_or_containers(global, session, args).await,
             Command::Inspect(args) => docker::containers::inspect(global, args).await,
             Command::Images(args) => docker::images::images(global, args).await,
             Command::Import(args) if args.keys => keys::transfer::import(&session()?, args).await,
@@ -218,10 +218,10 @@ fn dispatch(
             Command::Get(args) => keys::kv::get(&session()?, args).await,
             Command::Ls(args) => keys::kv::ls(&session()?, args).await,
             Command::Mk(args) => keys::kv::mk(&session()?, args).await,
-            Command::Mkdir(args) => keys::kv::write_directory(&session()?, args, keys::kv::DirRequest::Create).await,
-            Command::Setdir(args) => keys::kv::write_directory(&session()?, args, keys::kv::DirRequest::Set).await,
+            Command::Mkdir(args) => keys::kv::write_directory(&session()?, args, keys::kv::DirWriteMode::Create).await,
+            Command::Setdir(args) => keys::kv::write_directory(&session()?, args, keys::kv::DirWriteMode::Set).await,
             Command::Updatedir(args) => {
-                keys::kv::write_directory(&session()?, args, keys::kv::DirRequest::Update).await
+                keys::kv::write_directory(&session()?, args, keys::kv::DirWriteMode::Update).await
             }
             Command::Update(args) => keys::kv::update(&session()?, args).await,
             Command::Rmdir(args) => keys::kv::rmdir(&session()?, &args.key).await,
@@ -233,11 +233,11 @@ fn dispatch(
             Command::Watch(args) => keys::kv::watch::watch(&session()?, args).await,
             Command::ExecWatch(args) => keys::kv::exec::run(&session()?, args).await,
             Command::Notify(args) => services::notify::run(&session()?, args).await,
-            Command::Member(args) => keys::kv::members::member(&session()?, args.command).await,
-            Command::User(args) => keys::kv::users::user(&session()?, args.command).await,
-            Command::Role(args) => keys::kv::users::role(&session()?, args.command).await,
-            Command::Auth(args) => keys::kv::users::auth(&session()?, args.command).await,
-            Command::ClusterHealth(args) => keys::kv::members::health(&session()?, args).await,
+            Command::Member(args) => keys::kv::members::run_member_command(&session()?, args.command).await,
+            Command::User(args) => keys::kv::users::run_user_command(&session()?, args.command).await,
+            Command::Role(args) => keys::kv::users::run_role_command(&session()?, args.command).await,
+            Command::Auth(args) => keys::kv::users::run_auth_command(&session()?, args.command).await,
+            Command::ClusterHealth(args) => keys::kv::members::run_cluster_health(&session()?, args).await,
             Command::Lock(args) => keys::lock::run(&session()?, args).await,
             Command::Elect(args) => keys::elect::run(&session()?, args).await,
             Command::Export(args) => keys::transfer::export(&session()?, args).await,
@@ -255,9 +255,9 @@ fn dispatch(
 }
 
 /// Removes containers, or keys if the names start with a slash.
-async fn remove(
+async fn remove_keys_or_containers(
     global: &GlobalFlags,
-    session: &dyn Fn() -> Result<keys::kv::Session, Failure>,
+    session: &dyn Fn() -> Result<keys::kv::StoreSession, Failure>,
     args: RmArgs,
 ) -> Outcome {
     let keys = args.names.iter().filter(|name| keys::kv::is_key(name)).count();

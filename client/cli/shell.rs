@@ -8,7 +8,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use berth_exec::UnblockedCommand;
+use berth_exec::SignalsUnblockedCommand;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use rustix::io::Errno;
@@ -43,7 +43,7 @@ pub(crate) async fn run_captured(line: &str, input: Vec<u8>, limit: Duration) ->
     let (reader, writer) = io::pipe().map_err(failed)?;
     let mut output = Receiver::from_owned_fd(reader.into()).map_err(failed)?;
     let (read, stdin) = io::pipe().map_err(failed)?;
-    let child = start(line, [read.as_fd(), writer.as_fd(), writer.as_fd()]).map_err(failed)?;
+    let child = spawn_shell(line, [read.as_fd(), writer.as_fd(), writer.as_fd()]).map_err(failed)?;
     // Close our copies of the child's pipe ends.
     drop((read, writer));
     let mut running = KillOnDrop(Some(child));
@@ -87,7 +87,7 @@ pub(crate) async fn run_uncaptured(line: &str, limit: Duration) -> Result<(), St
     let failed = |error: io::Error| format!("{line}: {error}");
     let dev_null = File::open("/dev/null").map_err(failed)?;
     let stderr = io::stderr();
-    let child = start(line, [dev_null.as_fd(), stderr.as_fd(), stderr.as_fd()]).map_err(failed)?;
+    let child = spawn_shell(line, [dev_null.as_fd(), stderr.as_fd(), stderr.as_fd()]).map_err(failed)?;
     match timeout(limit, spawn_blocking(move || wait_for_exit(child))).await {
         Err(_) => Err(format!("{line}: it takes longer than {limit:?}")),
         Ok(ended) => match ended.map_err(io::Error::other).flatten() {
@@ -99,8 +99,8 @@ pub(crate) async fn run_uncaptured(line: &str, limit: Duration) -> Result<(), St
 }
 
 /// Spawns the shell in its own process group, so that Ctrl-C reaches only us.
-fn start(line: &str, streams: [BorrowedFd<'_>; 3]) -> io::Result<Pid> {
-    let command = UnblockedCommand {
+fn spawn_shell(line: &str, streams: [BorrowedFd<'_>; 3]) -> io::Result<Pid> {
+    let command = SignalsUnblockedCommand {
         program: OsStr::new("/bin/sh"),
         args: ["-c", line].map(OsString::from).to_vec(),
         streams: streams.map(Some),

@@ -20,7 +20,7 @@ pub(crate) fn print_line(text: &str) -> io::Result<()> {
 }
 
 /// Prints a message to stderr with the `berth:` prefix. Write errors are ignored.
-pub(crate) fn report(text: &str) {
+pub(crate) fn print_diagnostic(text: &str) {
     let text = explained(text.to_owned());
     drop(writeln!(io::stderr().lock(), "berth: {text}"));
 }

@@ -45,7 +45,7 @@ impl Instance {
     }
 }
 
-fn register(store: &Store, key: &str, address: SocketAddr) {
+fn register_instance(store: &Store, key: &str, address: SocketAddr) {
     let body = format!("value={address}");
     let form = [("content-type", "application/x-www-form-urlencoded")];
     let target = format!("/v2/keys/services/{key}");
@@ -53,13 +53,13 @@ fn register(store: &Store, key: &str, address: SocketAddr) {
     assert!([200, 201].contains(&response.status), "{}", response.text());
 }
 
-fn remove(store: &Store, key: &str) {
+fn deregister_instance(store: &Store, key: &str) {
     let target = format!("/v2/keys/services/{key}");
     let response = request(store.address(), "DELETE", &target, &[], b"").unwrap();
     assert_eq!(response.status, 200, "{}", response.text());
 }
 
-fn start(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
+fn start_ambassador(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
     let url = store.url();
     let args = [&["--endpoints", &url, "ambassador"], args].concat();
     Process::start(&mut berth().command(&args), &scratch.join("ambassador.log"))
@@ -97,15 +97,15 @@ fn routes_connections_to_registered_instances() {
         "--drain-time",
         "0",
     ];
-    let mut ambassador = start(&store, &scratch, &flags);
+    let mut ambassador = start_ambassador(&store, &scratch, &flags);
     let at = logged_address(&ambassador, "service=\"web\"", "listen=");
     let metrics_address = logged_address(&ambassador, "serving metrics", "metrics=");
     // A client that connects before any instance is registered waits for one.
     let early = std::thread::spawn(move || connect(at).1);
     let (one, two) = (Instance::start("one"), Instance::start("two"));
-    register(&store, "web/80-tcp", one.address);
+    register_instance(&store, "web/80-tcp", one.address);
     assert_eq!(early.join().unwrap(), "one");
-    register(&store, "web/80-tcp.0123", two.address);
+    register_instance(&store, "web/80-tcp.0123", two.address);
     until("the second instance", TIMEOUT, || {
         (connect(at).1 == "two").then_some(())
     });
@@ -116,7 +116,7 @@ fn routes_connections_to_registered_instances() {
     assert_eq!((one.open_connections(), two.open_connections()), (5, 5));
     // Clients must not notice a dead instance that is still registered.
     let dead_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    register(&store, "web/80-tcp.4567", dead_address);
+    register_instance(&store, "web/80-tcp.4567", dead_address);
     let mut names: Vec<String> = (0..10).map(|_| connect(at).1).collect();
     names.retain(|name| !["one", "two"].contains(&name.as_str()));
     assert!(names.is_empty(), "{names:?}");
@@ -124,7 +124,7 @@ fn routes_connections_to_registered_instances() {
         (one.open_connections() + two.open_connections() == 10).then_some(())
     });
     // Connections to a deregistered instance are closed after the drain time.
-    remove(&store, "web/80-tcp");
+    deregister_instance(&store, "web/80-tcp");
     until("its connections to close", TIMEOUT, || {
         (one.open_connections() == 0).then_some(())
     });
@@ -154,10 +154,10 @@ fn proxies_several_services_including_udp() {
     let store = Store::start(&berth(), &scratch);
     let one = Instance::start("one");
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    register(&store, "web/80-tcp", one.address);
-    register(&store, "dns/53-udp", socket.local_addr().unwrap());
+    register_instance(&store, "web/80-tcp", one.address);
+    register_instance(&store, "dns/53-udp", socket.local_addr().unwrap());
     let args = ["web:80=127.0.0.1:0", "dns:53/udp=127.0.0.1:0"];
-    let mut ambassador = start(&store, &scratch, &args);
+    let mut ambassador = start_ambassador(&store, &scratch, &args);
     let web = logged_address(&ambassador, "service=\"web\"", "listen=");
     let dns = logged_address(&ambassador, "service=\"dns\"", "listen=");
     assert_eq!(connect(web).1, "one");

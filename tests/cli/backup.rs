@@ -60,7 +60,7 @@ fn restore_preserves_indexes_ttls_and_history() {
     put(at, "/after", "value=no");
     let everything = |at| {
         let mut tree = get(at, "/?recursive=true&sorted=true");
-        clear_times(&mut tree);
+        remove_ttl_fields(&mut tree);
         tree
     };
     request(at, "DELETE", "/v2/keys/after", &[], b"").unwrap();
@@ -96,14 +96,14 @@ fn restore_preserves_indexes_ttls_and_history() {
 }
 
 /// Removes TTL fields, which count down while the test runs.
-fn clear_times(node: &mut serde_json::Value) {
+fn remove_ttl_fields(node: &mut serde_json::Value) {
     match node {
         serde_json::Value::Object(fields) => {
             fields.remove("ttl");
             fields.remove("expiration");
-            fields.values_mut().for_each(clear_times);
+            fields.values_mut().for_each(remove_ttl_fields);
         }
-        serde_json::Value::Array(list) => list.iter_mut().for_each(clear_times),
+        serde_json::Value::Array(list) => list.iter_mut().for_each(remove_ttl_fields),
         serde_json::Value::Null
         | serde_json::Value::Bool(_)
         | serde_json::Value::Number(_)
@@ -158,7 +158,7 @@ fn corrupt_backup_is_rejected_with_a_reason_and_leaves_no_files() {
 }
 
 /// Restores three members' data directories from one backup.
-fn restore_all(file: &str, list: &str, fresh: &Scratch) {
+fn restore_all_members(file: &str, list: &str, fresh: &Scratch) {
     for at in 0..3 {
         let name = format!("m{at}");
         let data = fresh.join(&name);
@@ -224,7 +224,7 @@ fn three_members_restored_from_one_file_are_a_cluster_that_old_ones_cannot_join(
         .map(|(at, (_, _, peer))| format!("m{at}=http://{peer}"))
         .collect();
     let list = list.join(",");
-    restore_all(file, &list, &fresh);
+    restore_all_members(file, &list, &fresh);
     let mut new = Cluster::start_at(&berth(), &fresh, addresses.clone(), &[]);
     new.wait_all_healthy();
     for at in 0..3 {

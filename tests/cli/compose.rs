@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{CommandOutput, Engine, Scratch, busybox_rootfs, need_root, run, until};
+use berth_harness::{CommandOutput, Engine, Scratch, need_root, run, until, write_busybox_rootfs};
 use serde_json::Value;
 
 use crate::berth;
@@ -27,19 +27,19 @@ impl ComposeFixture {
         let scratch = Scratch::new();
         let engine = Engine::start(&berth(), &scratch, flags);
         let fixture = Self { engine, scratch };
-        let rootfs = busybox_rootfs(fixture.scratch.path());
+        let rootfs = write_busybox_rootfs(fixture.scratch.path());
         fixture.berth(&["import", &rootfs.to_string_lossy(), "app"]).ok();
         std::fs::create_dir(fixture.scratch.join("shop")).unwrap();
         fixture
     }
 
-    pub(crate) fn write(&self, name: &str, text: &str) {
+    pub(crate) fn write_project_file(&self, name: &str, text: &str) {
         std::fs::write(self.scratch.join("shop").join(name), text).unwrap();
     }
 
     /// Runs `berth` in the project directory.
     pub(crate) fn berth(&self, args: &[&str]) -> CommandOutput {
-        let mut command = berth().command(&[&["--host", &self.engine.host()], args].concat());
+        let mut command = berth().command(&[&["--host", &self.engine.socket_url()], args].concat());
         let directory = self.scratch.join("shop");
         if directory.exists() {
             command.current_dir(directory);
@@ -56,7 +56,7 @@ impl ComposeFixture {
     pub(crate) fn docker_compose(&self, args: &[&str]) -> CommandOutput {
         let mut command = Command::new("docker-compose");
         command.args(args).current_dir(self.scratch.join("shop"));
-        command.env("DOCKER_HOST", self.engine.host());
+        command.env("DOCKER_HOST", self.engine.socket_url());
         command.env("COMPOSE_PROJECT_NAME", "").env_remove("REQUESTS_CA_BUNDLE");
         run(&mut command, COMMAND_TIMEOUT)
     }
@@ -67,7 +67,7 @@ impl ComposeFixture {
         serde_json::from_str(rows.ok()).unwrap()
     }
 
-    pub(crate) fn names(&self) -> Vec<String> {
+    pub(crate) fn container_names(&self) -> Vec<String> {
         let name = |row: &Value| row["Names"][0].as_str().unwrap().trim_start_matches('/').to_owned();
         self.list_containers().iter().map(name).collect()
     }
@@ -90,7 +90,7 @@ impl ComposeFixture {
 #[test]
 fn a_web_application_linked_to_its_store() {
     let fixture = ComposeFixture::new();
-    fixture.write(
+    fixture.write_project_file(
         "compose.yaml",
         "services:\n  web:\n    image: app\n    command: httpd -f -p 80 -h /www\n    links: [\"store:redis\"]\n    \
          ports: [\"127.0.0.1::80\"]\n    stop_signal: KILL\n  store:\n    image: app\n    \
@@ -99,7 +99,7 @@ fn a_web_application_linked_to_its_store() {
     let up = fixture.compose(&["up", "-d"]);
     up.ok();
     assert!(up.stderr.contains("Container shop-web-1: Started"), "{up:?}");
-    assert_eq!(fixture.names(), ["shop-store-1", "shop-web-1"]);
+    assert_eq!(fixture.container_names(), ["shop-store-1", "shop-web-1"]);
     for name in ["redis", "store", "shop-store-1"] {
         let url = format!("http://{name}:6379/");
         let response = fixture.compose(&["exec", "-T", "web", "wget", "-q", "-O", "-", &url]);
@@ -120,7 +120,7 @@ fn a_web_application_linked_to_its_store() {
     assert_eq!((again.ok(), again.stderr.as_str()), ("", ""));
     assert_eq!(fixture.list_containers()[0]["Id"], before[0]["Id"]);
     fixture.compose(&["up", "-d", "--scale", "store=3"]).ok();
-    assert_eq!(fixture.names().len(), 4);
+    assert_eq!(fixture.container_names().len(), 4);
     fixture.compose(&["up", "-d", "--force-recreate", "web"]).ok();
     let after = fixture.list_containers();
     assert_eq!(
@@ -189,8 +189,8 @@ fn three_tiers_start_in_dependency_order() {
     let subnet = fixture.scratch.subnet();
     let parts: Vec<u8> = subnet.split('.').take(3).map(|part| part.parse().unwrap()).collect();
     let own = format!("10.{}.{}", parts[1] + 24, parts[2]);
-    fixture.write("compose.yaml", &THREE_TIER_COMPOSE_FILE.replace("SUBNET", &own));
-    fixture.write("password.txt", "s3cret");
+    fixture.write_project_file("compose.yaml", &THREE_TIER_COMPOSE_FILE.replace("SUBNET", &own));
+    fixture.write_project_file("password.txt", "s3cret");
     let up = fixture.compose(&["up", "--wait", "-d"]);
     up.ok();
     let exec = |service: &str, args: &[&str]| {
@@ -244,7 +244,7 @@ fn three_tiers_start_in_dependency_order() {
 #[test]
 fn failed_service_blocks_its_dependents() {
     let fixture = ComposeFixture::new();
-    fixture.write(
+    fixture.write_project_file(
         "docker-compose.yml",
         "services:\n  web:\n    image: app\n    command: sleep 1000\n    depends_on:\n      once: {condition: \
          service_completed_successfully}\n  once:\n    image: app\n    command: sh -c 'exit 3'\n",
@@ -271,7 +271,7 @@ fn failed_service_blocks_its_dependents() {
 #[test]
 fn foreground_up_streams_output_until_all_containers_exit() {
     let fixture = ComposeFixture::new();
-    fixture.write(
+    fixture.write_project_file(
         "compose.yaml",
         "services:\n  one:\n    image: app\n    command: sh -c 'echo first; echo second; exit 5'\n  two:\n    image: app\n    \
          command: echo third\n",
@@ -280,7 +280,7 @@ fn foreground_up_streams_output_until_all_containers_exit() {
     let mut lines: Vec<&str> = up.ok().lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, ["one-1  | first", "one-1  | second", "two-1  | third"]);
-    fixture.write(
+    fixture.write_project_file(
         "compose.override.yaml",
         "services: {two: {command: sleep 1000, stop_signal: KILL}}\n",
     );
@@ -294,7 +294,7 @@ fn foreground_up_streams_output_until_all_containers_exit() {
 #[test]
 fn services_start_in_dependency_order_after_a_reboot() {
     let mut fixture = ComposeFixture::with_engine_flags(&["--stop-containers"]);
-    fixture.write(
+    fixture.write_project_file(
         "compose.yaml",
         "services:\n  web:\n    image: app\n    command: sleep 1000\n    restart: always\n    stop_signal: KILL\n    \
          depends_on: {db: {condition: service_healthy}}\n  db:\n    image: app\n    \

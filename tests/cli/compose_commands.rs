@@ -26,7 +26,7 @@ services:
 #[test]
 fn supports_commands_used_by_ci_scripts() {
     let fixture = ComposeFixture::new();
-    fixture.write("compose.yaml", CI_COMPOSE_FILE);
+    fixture.write_project_file("compose.yaml", CI_COMPOSE_FILE);
     let compose = |args: &str| fixture.compose(&args.split(' ').collect::<Vec<_>>());
     for args in ["--ansi never", "--progress plain", "--no-ansi", "--progress quiet"] {
         compose(&format!("{args} up -d web tests")).ok();
@@ -70,7 +70,7 @@ fn supports_commands_used_by_ci_scripts() {
     compose("down").ok();
     fixture.assert_cleaned_up();
     compose("--compatibility up -d web").ok();
-    assert_eq!(fixture.names(), ["shop_web_1"]);
+    assert_eq!(fixture.container_names(), ["shop_web_1"]);
     compose("down").ok();
     fixture.assert_cleaned_up();
     fixture.teardown();

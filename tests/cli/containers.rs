@@ -1,6 +1,6 @@
 //! `berth run|ps|logs|stop|rm` against an engine, without the docker client.
 
-use berth_harness::{Engine, Scratch, busybox_rootfs, need_root};
+use berth_harness::{Engine, Scratch, need_root, write_busybox_rootfs};
 
 use crate::berth;
 
@@ -9,9 +9,9 @@ fn containers_run_without_the_docker_client() {
     need_root();
     let scratch = Scratch::new();
     let mut engine = Engine::start(&berth(), &scratch, &[]);
-    let host = engine.host();
+    let host = engine.socket_url();
     let run = |args: &[&str]| berth().run(&[&["--host", &host], args].concat());
-    let rootfs = busybox_rootfs(scratch.path());
+    let rootfs = write_busybox_rootfs(scratch.path());
     assert!(
         run(&["import", &rootfs.to_string_lossy(), "app"])
             .ok()

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use berth_harness::{Leftovers, Process, Scratch, need_root, run, until};
+use berth_harness::{LeakedResources, Process, Scratch, need_root, run, until};
 use nix::sys::signal::Signal;
 
 use crate::berth;
@@ -14,15 +14,15 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Builds the demo command with `TMPDIR` in the scratch directory, so that its leftovers are distinct from
 /// other tests'.
-fn demo(scratch: &Scratch, flags: &[&str]) -> Command {
+fn demo_command(scratch: &Scratch, flags: &[&str]) -> Command {
     let mut command = berth().command(&[&["demo"], flags].concat());
     command.env("TMPDIR", scratch.path());
     command
 }
 
-fn expect_clean(scratch: &Scratch) {
+fn wait_for_demo_cleanup(scratch: &Scratch) {
     until("cleanup of the demo's resources", Duration::from_secs(60), || {
-        Leftovers::find_by_names(&[&scratch.path().to_string_lossy()])
+        LeakedResources::find_by_names(&[&scratch.path().to_string_lossy()])
             .0
             .is_empty()
             .then_some(())
@@ -40,13 +40,13 @@ fn demo_shows_every_step_and_cleans_up() {
     need_root();
     let scratch = Scratch::new();
     let before = demo_interfaces();
-    let finished = run(&mut demo(&scratch, &["--ttl", "3"]), TIMEOUT);
+    let finished = run(&mut demo_command(&scratch, &["--ttl", "3"]), TIMEOUT);
     let text = format!("{}{}", finished.stdout, finished.stderr);
     assert_eq!(finished.code, 0, "{text}");
     for fragment in ["curl ", "/v2/keys/services/", "kill -9"] {
         assert!(text.contains(fragment), "{fragment:?} is missing in\n{text}");
     }
-    expect_clean(&scratch);
+    wait_for_demo_cleanup(&scratch);
     assert_eq!(demo_interfaces(), before);
 }
 
@@ -55,7 +55,7 @@ fn interrupted_demo_cleans_up() {
     need_root();
     let scratch = Scratch::new();
     let before = demo_interfaces();
-    let mut process = Process::start(&mut demo(&scratch, &["--keep"]), &scratch.join("demo.log"));
+    let mut process = Process::start(&mut demo_command(&scratch, &["--keep"]), &scratch.join("demo.log"));
     until("the demo's last step", TIMEOUT, || {
         assert!(
             process.exit_status().is_none(),
@@ -66,7 +66,7 @@ fn interrupted_demo_cleans_up() {
     });
     process.signal(Signal::SIGINT);
     process.wait(Duration::from_secs(40));
-    expect_clean(&scratch);
+    wait_for_demo_cleanup(&scratch);
     assert_eq!(demo_interfaces(), before);
 }
 
@@ -77,13 +77,13 @@ fn killed_demo_cleans_up() {
     for delay_ms in [30, 120, 250, 500, 900, 1_600, 3_000] {
         let scratch = Scratch::new();
         let before = demo_interfaces();
-        let mut process = Process::start(&mut demo(&scratch, &["--ttl", "2"]), &scratch.join("demo.log"));
+        let mut process = Process::start(&mut demo_command(&scratch, &["--ttl", "2"]), &scratch.join("demo.log"));
         let deadline = Instant::now() + Duration::from_millis(delay_ms);
         until("the moment of the kill", TIMEOUT, || {
             (Instant::now() >= deadline).then_some(())
         });
         process.kill();
-        expect_clean(&scratch);
+        wait_for_demo_cleanup(&scratch);
         until("removal of the demo's interfaces", Duration::from_secs(10), || {
             (demo_interfaces() == before).then_some(())
         });
@@ -96,7 +96,7 @@ fn demo_killed_during_server_start_cleans_up() {
     need_root();
     for step in 0..20 {
         let scratch = Scratch::new();
-        let mut process = demo(&scratch, &["--ttl", "2"])
+        let mut process = demo_command(&scratch, &["--ttl", "2"])
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
@@ -109,7 +109,7 @@ fn demo_killed_during_server_start_cleans_up() {
         }
         process.kill().unwrap();
         process.wait().unwrap();
-        expect_clean(&scratch);
+        wait_for_demo_cleanup(&scratch);
     }
 }
 

@@ -6,7 +6,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Process, Scratch, busybox_rootfs, need_root, run, until};
+use berth_harness::{Process, Scratch, need_root, run, until, write_busybox_rootfs};
 
 use crate::berth;
 
@@ -21,10 +21,10 @@ struct Sandbox {
 
 impl Sandbox {
     fn new(scratch: &Scratch) -> Self {
-        const SCRIPT: &str = "ip link set lo up && mount -t tmpfs house /run && mount -t tmpfs house /var/lib \
+        const SANDBOX_SETUP_SCRIPT: &str = "ip link set lo up && mount -t tmpfs house /run && mount -t tmpfs house /var/lib \
                               && echo furnished && exec tail -f /dev/null";
         let mut command = Command::new("unshare");
-        command.args(["--net", "--mount", "sh", "-c", SCRIPT]);
+        command.args(["--net", "--mount", "sh", "-c", SANDBOX_SETUP_SCRIPT]);
         let holder = Process::start(&mut command, &scratch.join("house.log"));
         until("the namespaces", TIMEOUT, || {
             holder.output().contains("furnished").then_some(())
@@ -44,16 +44,16 @@ impl Sandbox {
     }
 
     /// Runs a command in the sandbox, asserts success, and returns its output.
-    fn ok(&self, args: &[&str]) -> String {
+    fn run_ok(&self, args: &[&str]) -> String {
         run(&mut self.command(args), COMMAND_TIMEOUT).ok().to_owned()
     }
 
     fn docker(&self, args: &[&str]) -> String {
         let line = [&["docker", "-H", "unix:///run/berth/berth.sock"], args].concat();
-        self.ok(&line)
+        self.run_ok(&line)
     }
 
-    fn dev(&self, scratch: &Scratch, log: &str, flags: &[&str]) -> Process {
+    fn start_berth_dev(&self, scratch: &Scratch, log: &str, flags: &[&str]) -> Process {
         let program = berth().program().to_string_lossy().into_owned();
         let group = scratch.name();
         let line = [&[program.as_str(), "dev", "--cgroup-parent", &group], flags].concat();
@@ -69,7 +69,7 @@ impl Sandbox {
     /// Waits until `web` is registered with an address other than `old`, and returns it.
     fn wait_for_registration(&self, old: &str) -> String {
         until("the key of web", TIMEOUT, || {
-            let response = self.ok(&[
+            let response = self.run_ok(&[
                 "curl",
                 "-s",
                 "http://127.0.0.1:2379/v2/keys/services/web?recursive=true",
@@ -84,7 +84,7 @@ impl Sandbox {
 
     fn wait_for_deregistration(&self) {
         until("removal of the key", TIMEOUT, || {
-            let response = self.ok(&[
+            let response = self.run_ok(&[
                 "curl",
                 "-s",
                 "http://127.0.0.1:2379/v2/keys/services/web?recursive=true",
@@ -99,8 +99,8 @@ fn readme_workflow_with_default_settings() {
     need_root();
     let scratch = Scratch::new();
     let sandbox = Sandbox::new(&scratch);
-    let mut dev = sandbox.dev(&scratch, "first.log", &[]);
-    let bridge = || sandbox.ok(&["ip", "-4", "-br", "address", "show", "berth0"]);
+    let mut dev = sandbox.start_berth_dev(&scratch, "first.log", &[]);
+    let bridge = || sandbox.run_ok(&["ip", "-4", "-br", "address", "show", "berth0"]);
     let address = bridge();
     let second: u8 = address
         .split([' ', '.'])
@@ -113,19 +113,19 @@ fn readme_workflow_with_default_settings() {
     );
 
     let message = "http://127.0.0.1:4001/v2/keys/message";
-    let set = sandbox.ok(&["curl", "-s", "-L", "-X", "PUT", message, "-d", "value=Hello"]);
+    let set = sandbox.run_ok(&["curl", "-s", "-L", "-X", "PUT", message, "-d", "value=Hello"]);
     assert!(
         set.starts_with(r#"{"action":"set","node":{"key":"/message","value":"Hello","modifiedIndex":4"#),
         "{set}"
     );
-    let rootfs = busybox_rootfs(scratch.path()).to_string_lossy().into_owned();
+    let rootfs = write_busybox_rootfs(scratch.path()).to_string_lossy().into_owned();
     sandbox.docker(&["import", &rootfs, "app"]);
     sandbox.docker(&[
         "run", "-d", "--name", "web", "-p", "8000:80", "app", "httpd", "-f", "-p", "80",
     ]);
     let first = sandbox.wait_for_registration("");
     for url in [&format!("http://{first}/"), "http://127.0.0.1:8000/"] {
-        let status = sandbox.ok(&[
+        let status = sandbox.run_ok(&[
             "curl",
             "-s",
             "--retry",
@@ -141,8 +141,8 @@ fn readme_workflow_with_default_settings() {
     let second = sandbox.wait_for_registration(&first);
 
     assert!(dev.stop().success(), "{}", dev.output());
-    let mut dev = sandbox.dev(&scratch, "second.log", &[]);
-    assert!(sandbox.ok(&["curl", "-s", message]).contains("\"Hello\""));
+    let mut dev = sandbox.start_berth_dev(&scratch, "second.log", &[]);
+    assert!(sandbox.run_ok(&["curl", "-s", message]).contains("\"Hello\""));
     assert_eq!(sandbox.wait_for_registration(""), second, "the container kept running");
     assert_eq!(bridge(), address, "the subnet is kept");
     assert!(sandbox.docker(&["ps"]).contains("web"));
@@ -150,7 +150,7 @@ fn readme_workflow_with_default_settings() {
     sandbox.wait_for_deregistration();
     sandbox.docker(&["rm", "web"]);
     assert!(dev.stop().success(), "{}", dev.output());
-    let interfaces = sandbox.ok(&["ls", "/sys/class/net"]);
+    let interfaces = sandbox.run_ok(&["ls", "/sys/class/net"]);
     assert!(!interfaces.contains("berth0"), "{interfaces}");
     for hierarchy in std::fs::read_dir("/sys/fs/cgroup").unwrap() {
         let parent = hierarchy.unwrap().path().join(scratch.name());
@@ -159,7 +159,7 @@ fn readme_workflow_with_default_settings() {
 }
 
 /// The PID of the unprivileged front-end process that handles client connections for `berth dev`.
-fn front_pid(dev: &Process) -> u32 {
+fn api_listener_pid(dev: &Process) -> u32 {
     let id = dev.id();
     let children = std::fs::read_dir(format!("/proc/{id}/task")).unwrap();
     let children = children.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("children")).ok());
@@ -178,7 +178,7 @@ fn front_pid(dev: &Process) -> u32 {
 }
 
 #[test]
-fn dev_runs_an_unprivileged_front_process() {
+fn dev_runs_its_api_listener_unprivileged() {
     need_root();
     let scratch = Scratch::new();
     let sandbox = Sandbox::new(&scratch);
@@ -189,8 +189,8 @@ fn dev_runs_an_unprivileged_front_process() {
         "{}",
         help.stdout
     );
-    let mut dev = sandbox.dev(&scratch, "first.log", &split);
-    let status = std::fs::read_to_string(format!("/proc/{}/status", front_pid(&dev))).unwrap();
+    let mut dev = sandbox.start_berth_dev(&scratch, "first.log", &split);
+    let status = std::fs::read_to_string(format!("/proc/{}/status", api_listener_pid(&dev))).unwrap();
     for line in [
         "CapEff:\t0000000000000000",
         "NoNewPrivs:\t1",
@@ -199,7 +199,7 @@ fn dev_runs_an_unprivileged_front_process() {
     ] {
         assert!(status.contains(line), "{line}: {status}");
     }
-    let rootfs = busybox_rootfs(scratch.path()).to_string_lossy().into_owned();
+    let rootfs = write_busybox_rootfs(scratch.path()).to_string_lossy().into_owned();
     sandbox.docker(&["import", &rootfs, "app"]);
     sandbox.docker(&["run", "-d", "--name", "web", "-p", "8000:80", "app", "sleep", "1000"]);
     let address = sandbox.wait_for_registration("");
@@ -207,13 +207,13 @@ fn dev_runs_an_unprivileged_front_process() {
 
     // Killing the front-end process, which accepts client connections, makes the engine unreachable, so
     // `berth dev` exits and logs why. The container keeps running.
-    let front = i32::try_from(front_pid(&dev)).unwrap();
+    let front = i32::try_from(api_listener_pid(&dev)).unwrap();
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(front), nix::sys::signal::Signal::SIGKILL).unwrap();
     let status = until("dev to exit", TIMEOUT, || dev.exit_status());
     assert_eq!(status.code(), Some(1), "{}", dev.output());
     let output = dev.output();
     assert!(output.contains("the API front-end process has exited"), "{output}");
-    let mut dev = sandbox.dev(&scratch, "second.log", &split);
+    let mut dev = sandbox.start_berth_dev(&scratch, "second.log", &split);
     assert_eq!(sandbox.wait_for_registration(""), address, "the container kept running");
     sandbox.docker(&["rm", "-f", "web"]);
     sandbox.wait_for_deregistration();

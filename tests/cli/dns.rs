@@ -10,8 +10,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use berth_harness::{
-    Berth, Dns, Engine, Lan, Process, Scratch, Store, busybox_rootfs, enter_new_netns, free_port, need_root, srv_zone,
-    until,
+    Berth, Engine, Lan, Process, Scratch, Store, TestDnsServer, enter_new_netns, free_port, need_root, srv_zone, until,
+    write_busybox_rootfs,
 };
 use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RecordType};
@@ -79,7 +79,7 @@ fn wait_for_addresses(server: SocketAddr, name: &str, addresses: &[&str]) {
     });
 }
 
-fn set(store: &Store, key: &str, value: &str) {
+fn set_key(store: &Store, key: &str, value: &str) {
     let args = ["--endpoints", &store.url(), "set", key, value];
     berth().run(&args).ok();
 }
@@ -95,7 +95,7 @@ fn responses_come_from_the_queried_address() {
             let scratch = Scratch::new();
             let flags = ["--listen-dns", wildcard];
             let store = Store::start_in(&berth(), &scratch.join("store"), &flags);
-            set(&store, "/services/web/80-tcp", "10.0.0.2:80");
+            set_key(&store, "/services/web/80-tcp", "10.0.0.2:80");
             let at = |host| SocketAddr::from((host, dns_address(|| store.log()).port()));
             for host in [[127, 0, 0, 1], [127, 0, 0, 7]] {
                 wait_for_addresses(at(host), "web.berth.", &["10.0.0.2"]);
@@ -117,10 +117,10 @@ fn a_container_is_found_by_dns() {
     let flags = ["--store", &url, "--listen-dns", "127.0.0.1:0"];
     let mut engine = Engine::start(&berth(), &scratch, &flags);
     let server = dns_address(|| engine.log());
-    let host = engine.host();
+    let host = engine.socket_url();
     let run = |args: &[&str]| berth().run(&[&["--host", &host], args].concat()).ok().to_owned();
     wait_for_addresses(server, "web.berth.", &[]);
-    let rootfs = busybox_rootfs(scratch.path());
+    let rootfs = write_busybox_rootfs(scratch.path());
     run(&["import", &rootfs.to_string_lossy(), "app"]);
     run(&["run", "-d", "--name", "web", "--expose", "80", "app", "sleep", "1000"]);
     let endpoint = until("the container's key", TIMEOUT, || {
@@ -139,7 +139,7 @@ fn a_container_is_found_by_dns() {
     store.kill();
     assert_eq!(record_data(&query_udp(server, "web.berth.", RecordType::A)), [address]);
     store.restart();
-    set(&store, "/services/api/80-tcp", "10.9.0.2:80");
+    set_key(&store, "/services/api/80-tcp", "10.9.0.2:80");
     wait_for_addresses(server, "api.berth.", &["10.9.0.2"]);
     run(&["rm", "-f", "web"]);
     wait_for_addresses(server, "web.berth.", &[]);
@@ -154,8 +154,8 @@ fn store_serves_dns_from_its_own_keys() {
     let flags = ["--listen-dns", "127.0.0.1:0", "--prefix", "/apps"];
     let store = Store::start_in(&berth(), &scratch.join("store"), &flags);
     let server = dns_address(|| store.log());
-    set(&store, "/apps/web/80-tcp", "10.9.0.2:80");
-    set(&store, "/apps/web/80-tcp.0123456789ab", "10.9.0.3:80");
+    set_key(&store, "/apps/web/80-tcp", "10.9.0.2:80");
+    set_key(&store, "/apps/web/80-tcp.0123456789ab", "10.9.0.3:80");
     wait_for_addresses(server, "web.berth.", &["10.9.0.2", "10.9.0.3"]);
     let firsts = [(); 2].map(|()| record_data(&query_udp(server, "web.berth.", RecordType::A))[0].clone());
     assert_ne!(firsts[0], firsts[1]);
@@ -164,7 +164,7 @@ fn store_serves_dns_from_its_own_keys() {
         .ok();
     wait_for_addresses(server, "web.berth.", &[]);
     for at in 0..40 {
-        set(&store, &format!("/apps/many/80-tcp.{at}"), &format!("10.9.0.{at}:80"));
+        set_key(&store, &format!("/apps/many/80-tcp.{at}"), &format!("10.9.0.{at}:80"));
     }
     until("all forty", TIMEOUT, || {
         let response = query_tcp(server, "many.berth.", RecordType::A);
@@ -211,7 +211,7 @@ fn haproxy_discovers_more_than_twelve_servers() {
     let server = dns_address(|| store.log());
     for at in 1..=14 {
         let (key, value) = (format!("/services/web/80-tcp.{at}"), format!("127.0.1.{at}:80"));
-        set(&store, &key, &value);
+        set_key(&store, &key, &value);
     }
     let (file, socket) = (scratch.join("haproxy.cfg"), scratch.join("haproxy.sock"));
     let text = format!(
@@ -266,7 +266,7 @@ fn external_names_are_forwarded_upstream_but_service_names_are_not() {
     let mut zone = srv_zone("etcd.test", &[1]);
     // Add an A record (DNS record type 1) for the host.
     zone.insert(("h1.test".to_owned(), 1), vec![vec![192, 0, 2, 9]]);
-    let host = Dns::start_at(format!("{}:53", at("53")).parse().unwrap(), zone);
+    let host = TestDnsServer::start_at(format!("{}:53", at("53")).parse().unwrap(), zone);
     let servers = format!("nameserver {}\nnameserver {}\n", at("1"), at("53"));
     let own = format!("{}:53", at("1"));
     let flags = ["--listen-dns", &own, "--dns-suffix", "svc.test"];
@@ -276,7 +276,7 @@ fn external_names_are_forwarded_upstream_but_service_names_are_not() {
         &flags,
     );
     let server = dns_address(|| store.log());
-    set(&store, "/services/web/80-tcp", "10.9.0.2:80");
+    set_key(&store, "/services/web/80-tcp", "10.9.0.2:80");
     wait_for_addresses(server, "web.svc.test.", &["10.9.0.2"]);
     let queries_before = host.query_count();
     assert!(dig(server, &["none.svc.test"]).contains("NXDOMAIN"));
@@ -287,12 +287,12 @@ fn external_names_are_forwarded_upstream_but_service_names_are_not() {
     assert_eq!(host.query_count(), queries_before + 1);
     let instance = json!({"name": "web1", "id": "0123456789ab", "tags": ["blue"], "state": "healthy",
         "ports": [{"port": 80, "protocol": "tcp", "address": "10.9.0.2:80"}]});
-    set(&store, "/services/_instances/web/0123456789ab", &instance.to_string());
+    set_key(&store, "/services/_instances/web/0123456789ab", &instance.to_string());
     wait_for_addresses(server, "blue.web.svc.test.", &["10.9.0.2"]);
     assert!(dig(server, &["+short", "web1.web.svc.test", "txt"]).contains("tag=blue"));
     // For an instance registered by host name, the response must include that host's address, or stub
     // resolvers find none.
-    set(&store, "/services/far/80-tcp", "h1.test:80");
+    set_key(&store, "/services/far/80-tcp", "h1.test:80");
     until("the address of a host", TIMEOUT, || {
         (dig(server, &["+short", "far.svc.test", "a"]) == "h1.test.\n192.0.2.9\n").then_some(())
     });
@@ -324,7 +324,7 @@ fn the_default_port_is_on_loopback_and_other_machines_get_no_resolver() {
             store.stop();
         }
         let store = Store::start_in(&berth(), &data, &wildcard);
-        set(&store, "/services/web/80-tcp", "10.9.0.2:80");
+        set_key(&store, "/services/web/80-tcp", "10.9.0.2:80");
         wait_for_addresses(local, "web.berth.", &["10.9.0.2"]);
         let other = lan.on_host(1, || query_tcp(public, "other.test.", RecordType::A));
         assert_eq!(other.metadata.response_code, ResponseCode::Refused);

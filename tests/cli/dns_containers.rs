@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use berth_harness::{DockerCli, Engine, Scratch, Store, busybox_rootfs, clients, need_root, until};
+use berth_harness::{DockerCli, Engine, Scratch, Store, installed_docker_clis, need_root, until, write_busybox_rootfs};
 
 use crate::berth;
 
@@ -12,16 +12,16 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_FAILED_LOOKUP_TIME: Duration = Duration::from_secs(4);
 
 /// Each of these networks gets a web server container and a client container.
-const NETWORKS: [&str; 3] = ["bridge", "front", "inner"];
+const NETWORK_NAMES: [&str; 3] = ["bridge", "front", "inner"];
 
-fn run(docker: &DockerCli, name: &str, args: &[&str]) {
+fn start_web_container(docker: &DockerCli, name: &str, args: &[&str]) {
     let run = [&["run", "-d", "--name", name, "--expose", "80"], args].concat();
     let serve = ["app", "busybox", "httpd", "-f", "-p", "80", "-h", "/www"];
     docker.ok(&[&run[..], &serve].concat());
 }
 
 /// Fetches a service's index page from inside a container.
-fn fetch(docker: &DockerCli, from: &str, service: &str) -> String {
+fn fetch_service_page(docker: &DockerCli, from: &str, service: &str) -> String {
     let url = format!("http://{service}.berth/index.html");
     let fetch = ["busybox", "timeout", "10", "wget", "-q", "-O", "-", &url];
     docker.run(&[&["exec", from], &fetch[..]].concat()).stdout
@@ -29,7 +29,9 @@ fn fetch(docker: &DockerCli, from: &str, service: &str) -> String {
 
 fn wait_until_reachable(docker: &DockerCli, from: &str, service: &str) {
     until(&format!("{service}.berth responds to {from}"), TIMEOUT, || {
-        fetch(docker, from, service).contains("hello").then_some(())
+        fetch_service_page(docker, from, service)
+            .contains("hello")
+            .then_some(())
     });
 }
 
@@ -40,8 +42,8 @@ fn containers_find_services_by_name() {
     let store = Store::start(&berth(), &scratch);
     let flags = ["--store", &store.url(), "--listen-dns", ""];
     let mut engine = Engine::start(&berth(), &scratch, &flags);
-    let docker = clients(&engine.socket(), &scratch.join("docker")).remove(0);
-    docker.ok(&["import", &busybox_rootfs(scratch.path()).to_string_lossy(), "app"]);
+    let docker = installed_docker_clis(&engine.socket(), &scratch.join("docker")).remove(0);
+    docker.ok(&["import", &write_busybox_rootfs(scratch.path()).to_string_lossy(), "app"]);
     let subnet = |number: u8| {
         let own = scratch.subnet();
         let second: u8 = own.split('.').nth(1).unwrap().parse().unwrap();
@@ -49,16 +51,16 @@ fn containers_find_services_by_name() {
     };
     docker.ok(&["network", "create", "--subnet", &subnet(1), "front"]);
     docker.ok(&["network", "create", "--internal", "--subnet", &subnet(2), "inner"]);
-    for network in NETWORKS {
-        run(&docker, &format!("web-{network}"), &["--network", network]);
-        run(&docker, &format!("user-{network}"), &["--network", network]);
+    for network in NETWORK_NAMES {
+        start_web_container(&docker, &format!("web-{network}"), &["--network", network]);
+        start_web_container(&docker, &format!("user-{network}"), &["--network", network]);
     }
-    run(&docker, "own", &["--dns", "192.0.2.53"]);
+    start_web_container(&docker, "own", &["--dns", "192.0.2.53"]);
     let file = docker.ok(&["exec", "own", "cat", "/etc/resolv.conf"]);
     assert!(file.lines().any(|line| line == "nameserver 192.0.2.53"), "{file}");
     assert_eq!(file.matches("nameserver").count(), 1, "{file}");
     let assert_all_reachable = || {
-        for network in NETWORKS {
+        for network in NETWORK_NAMES {
             wait_until_reachable(&docker, &format!("user-{network}"), &format!("web-{network}"));
         }
     };
@@ -70,7 +72,7 @@ fn containers_find_services_by_name() {
         ("user-front", "web-inner"),
     ] {
         let started = Instant::now();
-        assert_eq!(fetch(&docker, user, service), "");
+        assert_eq!(fetch_service_page(&docker, user, service), "");
         assert!(
             started.elapsed() < MAX_FAILED_LOOKUP_TIME,
             "{user} waits {:?}",

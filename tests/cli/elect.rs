@@ -8,14 +8,14 @@ use crate::{berth, output_without_diagnostics};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn elect(scratch: &Scratch, endpoints: &str, name: &str) -> Process {
+fn start_candidate(scratch: &Scratch, endpoints: &str, name: &str) -> Process {
     let args = ["--endpoints", endpoints, "elect", "--ttl", "6", "/who/leads", name];
     let output = scratch.join(name.trim_matches('-'));
     Process::start(&mut berth().command(&args), &output)
 }
 
 /// The current leader according to the store's `/mod/v2/leader` API.
-fn leader(store: &Store) -> String {
+fn fetch_current_leader(store: &Store) -> String {
     let response = request(store.address(), "GET", "/mod/v2/leader/who/leads", &[], b"");
     response.unwrap().text()
 }
@@ -27,7 +27,7 @@ fn candidate_count(store: &Store) -> usize {
 }
 
 fn wait_leader(store: &Store, name: &str) {
-    until(name, TIMEOUT, || (leader(store) == name).then_some(()));
+    until(name, TIMEOUT, || (fetch_current_leader(store) == name).then_some(()));
 }
 
 #[test]
@@ -35,14 +35,14 @@ fn next_candidate_leads_when_the_leader_is_killed() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
-    let mut watching = elect(&scratch, &url, "--listen");
-    let mut one = elect(&scratch, &url, "one");
+    let mut watching = start_candidate(&scratch, &url, "--listen");
+    let mut one = start_candidate(&scratch, &url, "one");
     wait_leader(&store, "one");
-    let mut two = elect(&scratch, &url, "two");
+    let mut two = start_candidate(&scratch, &url, "two");
     until("two to join the queue", TIMEOUT, || {
         (candidate_count(&store) == 2).then_some(())
     });
-    let mut three = elect(&scratch, &url, "three");
+    let mut three = start_candidate(&scratch, &url, "three");
     until("three to join the queue", TIMEOUT, || {
         (candidate_count(&store) == 3).then_some(())
     });
@@ -79,9 +79,9 @@ fn removed_leader_campaigns_again() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let url = store.url();
-    let mut one = elect(&scratch, &url, "one");
+    let mut one = start_candidate(&scratch, &url, "one");
     wait_leader(&store, "one");
-    let mut two = elect(&scratch, &url, "two");
+    let mut two = start_candidate(&scratch, &url, "two");
     until("two to join the queue", TIMEOUT, || {
         (candidate_count(&store) == 2).then_some(())
     });
@@ -99,7 +99,7 @@ fn removed_leader_campaigns_again() {
     until("one to lead again", TIMEOUT, || {
         one.output().ends_with("two\none\n").then_some(())
     });
-    assert_eq!(leader(&store), "one");
+    assert_eq!(fetch_current_leader(&store), "one");
     assert!(one.stop().success());
 }
 
@@ -110,10 +110,10 @@ fn candidate_stopped_while_being_elected_leaves_no_leader() {
     let store = Store::start(&berth(), &scratch);
     for round in 0..5 {
         let name = format!("brief{round}");
-        let mut brief = elect(&scratch, &store.url(), &name);
+        let mut brief = start_candidate(&scratch, &store.url(), &name);
         wait_leader(&store, &name);
         assert!(brief.stop().success(), "{}", brief.output());
-        assert_eq!(leader(&store), "");
+        assert_eq!(fetch_current_leader(&store), "");
     }
 }
 
@@ -128,12 +128,12 @@ fn election_survives_member_failure() {
         .map(|address| format!("http://{address}"))
         .collect();
     let urls = urls.join(",");
-    let mut one = elect(&scratch, &urls, "one");
+    let mut one = start_candidate(&scratch, &urls, "one");
     until("one to lead", TIMEOUT, || {
         assert!(one.exit_status().is_none(), "{}", one.output());
         (output_without_diagnostics(&one) == "one\n").then_some(())
     });
-    let mut two = elect(&scratch, &urls, "two");
+    let mut two = start_candidate(&scratch, &urls, "two");
     until("two to campaign", TIMEOUT, || {
         (output_without_diagnostics(&two) == "one\n").then_some(())
     });

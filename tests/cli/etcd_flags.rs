@@ -157,7 +157,7 @@ fn unsupported_flags_are_rejected_with_a_reason() {
 }
 
 /// The HTTP status of a request with the given `Host` header.
-fn status(address: SocketAddr, host: &str) -> u16 {
+fn status_for_host_header(address: SocketAddr, host: &str) -> u16 {
     // `-H` overrides curl's default `Host` header.
     let mut command = Command::new("curl");
     command.args(["-s", "-o", "/dev/null", "-w", "%{http_code}", "-H"]);
@@ -181,7 +181,7 @@ fn host_whitelist_is_enforced_and_metrics_have_own_listener() {
     let mut process = Process::start(&mut etcd.command(&args), &etcd.scratch.join("log"));
     until("a member", TIMEOUT, || {
         assert_eq!(process.exit_status(), None, "{}", process.output());
-        (status(local(client), "a.example") == 200).then_some(())
+        (status_for_host_header(local(client), "a.example") == 200).then_some(())
     });
     for (host, expected) in [
         ("a.example:1", 200),
@@ -190,7 +190,7 @@ fn host_whitelist_is_enforced_and_metrics_have_own_listener() {
         ("evil.example:2379", 421),
         ("[::1]:2379", 421),
     ] {
-        assert_eq!(status(local(client), host), expected, "{host}");
+        assert_eq!(status_for_host_header(local(client), host), expected, "{host}");
     }
     for (method, path, expected) in [
         ("GET", "/health", 200),
@@ -213,8 +213,8 @@ fn store_command_supports_host_whitelist_and_metrics_listener() {
     let metrics = format!("127.0.0.1:{}", free_port());
     let args = ["--host-whitelist", "a.example", "--listen-metrics", &metrics];
     let store = Store::start_in(&berth(), &scratch.join("store"), &args);
-    assert_eq!(status(store.address(), "a.example"), 200);
-    assert_eq!(status(store.address(), "b.example"), 421);
+    assert_eq!(status_for_host_header(store.address(), "a.example"), 200);
+    assert_eq!(status_for_host_header(store.address(), "b.example"), 421);
     let response = request(metrics.parse().unwrap(), "GET", "/health", &[], b"").unwrap();
     assert_eq!(response.status, 200, "{}", response.text());
     // An HTTPS listener requires a certificate.

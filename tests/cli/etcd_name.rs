@@ -57,12 +57,12 @@ impl EtcdSymlink {
     }
 
     /// Starts the server and waits until it is healthy.
-    fn start(&self, args: &str, client: u16) -> Process {
+    fn start_server(&self, args: &str, client: u16) -> Process {
         let started = Instant::now();
         let mut process = Process::start(&mut self.command(args), &self.scratch.join("log"));
         until(args, TIMEOUT, || {
             assert_eq!(process.exit_status(), None, "{args}: {}", process.output());
-            healthy(client).then_some(())
+            is_server_healthy(client).then_some(())
         });
         let took = started.elapsed();
         assert!(took < MAX_STARTUP_TIME, "ready after {took:?}: {args}");
@@ -74,7 +74,7 @@ fn loopback_address(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-fn healthy(port: u16) -> bool {
+fn is_server_healthy(port: u16) -> bool {
     request(loopback_address(port), "GET", "/health", &[], b"").is_ok_and(|response| response.text().contains("true"))
 }
 
@@ -92,7 +92,7 @@ fn ipv4_wildcard_also_listens_on_ipv6() {
          --listen-peer-urls http://0.0.0.0:{peer} --initial-advertise-peer-urls http://127.0.0.1:{peer} \
          --initial-cluster default=http://127.0.0.1:{peer}"
     );
-    let _etcd = etcd.start(&args, client);
+    let _etcd = etcd.start_server(&args, client);
     for port in [client, peer] {
         let address = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
         let response = request(address, "GET", "/version", &[], b"").unwrap();
@@ -142,7 +142,7 @@ fn known_command_lines_start_a_member_that_etcdctl_can_use() {
         let args = args
             .replace(":C", &format!(":{client}"))
             .replace(":P", &format!(":{peer}"));
-        let mut process = etcd.start(&args, client);
+        let mut process = etcd.start_server(&args, client);
         assert!(etcd.scratch.join(data).join("member").is_file(), "{data}: {args}");
         let ctl = |line: &str| {
             let mut command = Command::new("/usr/bin/etcdctl");
@@ -170,12 +170,12 @@ fn restart_keeps_data_and_ignores_bootstrap_flags() {
         "--listen-client-urls http://127.0.0.1:{client} --advertise-client-urls http://127.0.0.1:{client} \
          --listen-peer-urls http://127.0.0.1:{peer}"
     );
-    let mut process = etcd.start(&urls, client);
+    let mut process = etcd.start_server(&urls, client);
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     request(loopback_address(client), "PUT", "/v2/keys/k", &form, b"value=kept").unwrap();
     assert!(process.stop().success());
     let again = format!("{urls} --initial-cluster-state existing --initial-cluster a=http://h:1,b=http://i:1");
-    let mut process = etcd.start(&again, client);
+    let mut process = etcd.start_server(&again, client);
     let kept = request(loopback_address(client), "GET", "/v2/keys/k", &[], b"").unwrap();
     assert!(kept.text().contains("\"kept\""), "{}", kept.text());
     assert!(process.stop().success());
@@ -268,7 +268,7 @@ fn notifies_systemd_when_ready() {
     let mut message = [0; 32];
     let length = manager.recv(&mut message).unwrap();
     assert_eq!(&message[..length], b"READY=1\n");
-    assert!(healthy(client), "{}", process.output());
+    assert!(is_server_healthy(client), "{}", process.output());
 }
 
 #[test]

@@ -98,7 +98,7 @@ impl Etcdctl {
     }
 }
 
-fn index(etcd: &Etcd) -> u64 {
+fn fetch_etcd_index(etcd: &Etcd) -> u64 {
     let response = berth_harness::request(etcd.address(), "GET", "/v2/keys/", &[], b"").unwrap();
     response.header("x-etcd-index").unwrap().parse().unwrap()
 }
@@ -124,7 +124,7 @@ fn every_command_matches_real_etcdctl() {
         for _ in 0..50 {
             berth_harness::request(etcd.address(), "PUT", "/v2/keys/pad?value=1", &[], b"").unwrap();
         }
-        (index(&etcd) > 500).then_some(())
+        (fetch_etcd_index(&etcd) > 500).then_some(())
     });
     let lines = || {
         COMMAND_TABLE
@@ -135,7 +135,7 @@ fn every_command_matches_real_etcdctl() {
         let ctl = Etcdctl {
             program,
             prefix,
-            base_index: index(&etcd),
+            base_index: fetch_etcd_index(&etcd),
         };
         lines()
             .map(|line| ctl.normalize(&ctl.run(&url, line)))
@@ -225,8 +225,8 @@ fn import_accepts_bom_crlf_and_utf16() {
     let url = format!("http://{}", etcd.address());
     let run = |args: &[&str]| berth().run(&[&["--endpoints", &url], args].concat());
     let text = "\u{feff}{\"key\":\"/saved\",\"value\":\"VALUE é\"}\r\n";
-    type Bytes = fn(u16) -> [u8; 2];
-    let encodings: [(&str, Option<Bytes>); 3] = [
+    type Utf16UnitEncoder = fn(u16) -> [u8; 2];
+    let encodings: [(&str, Option<Utf16UnitEncoder>); 3] = [
         ("utf-8", None),
         ("utf-16le", Some(u16::to_le_bytes)),
         ("utf-16be", Some(u16::to_be_bytes)),

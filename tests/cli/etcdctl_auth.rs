@@ -22,7 +22,7 @@ fn command_lines() -> impl Iterator<Item = &'static str> {
 
 /// Runs each command line against a fresh store and returns the results. Drops the errors from `stty`, which
 /// Debian's etcdctl runs even without a terminal.
-fn run(program: PathBuf, url: &str) -> Vec<(i32, String, String)> {
+fn run_command_lines(program: PathBuf, url: &str) -> Vec<(i32, String, String)> {
     let ctl = Etcdctl {
         program,
         prefix: "/none",
@@ -40,7 +40,7 @@ fn run(program: PathBuf, url: &str) -> Vec<(i32, String, String)> {
         .collect()
 }
 
-fn differences(real: &[(i32, String, String)], actual: &[(i32, String, String)]) -> String {
+fn describe_output_differences(real: &[(i32, String, String)], actual: &[(i32, String, String)]) -> String {
     let mut differences = String::new();
     for ((line, real), actual) in command_lines().zip(real).zip(actual) {
         if real != actual {
@@ -54,15 +54,15 @@ fn differences(real: &[(i32, String, String)], actual: &[(i32, String, String)])
 fn users_and_roles_match_real_etcdctl_and_etcd() {
     let (one, other, third) = (Scratch::new(), Scratch::new(), Scratch::new());
     let etcd = Etcd::start(&one);
-    let real = run(PathBuf::from(REAL_ETCDCTL), &format!("http://{}", etcd.address()));
+    let real = run_command_lines(PathBuf::from(REAL_ETCDCTL), &format!("http://{}", etcd.address()));
     assert!(real.len() > 80, "only {} lines", real.len());
     let etcd = Etcd::start(&other);
-    let ours = run(etcdctl_symlink(other.path()), &format!("http://{}", etcd.address()));
-    let wrong = differences(&real, &ours);
+    let ours = run_command_lines(etcdctl_symlink(other.path()), &format!("http://{}", etcd.address()));
+    let wrong = describe_output_differences(&real, &ours);
     assert!(wrong.is_empty(), "berth's etcdctl on etcd\n{wrong}");
     let store = Store::start(&berth(), &third);
-    let theirs = run(PathBuf::from(REAL_ETCDCTL), &store.url());
-    let wrong = differences(&real, &theirs);
+    let theirs = run_command_lines(PathBuf::from(REAL_ETCDCTL), &store.url());
+    let wrong = describe_output_differences(&real, &theirs);
     assert!(wrong.is_empty(), "Debian's etcdctl on berth's store\n{wrong}");
 }
 

@@ -6,13 +6,13 @@ use berth_harness::{Etcd, Scratch, Store};
 
 use crate::berth;
 
-const KEYS: usize = 1250;
+const KEY_COUNT: usize = 1250;
 
 /// Checks that a bad key fails only its own line, not the batch, and that the last line wins for a duplicate key.
-fn import_twice(url: &str, scratch: &Scratch) {
+fn check_import_edge_cases(url: &str, scratch: &Scratch) {
     let run = |args: &[&str]| berth().run(&[&["--endpoints", url], args].concat());
     let line = |key: &str, value: &str| format!(r#"{{"key":"{key}","value":"{value}","ttl":900}}"#);
-    let mut lines: Vec<String> = (0..KEYS).map(|at| line(&format!("/many/{at}"), "ä &=")).collect();
+    let mut lines: Vec<String> = (0..KEY_COUNT).map(|at| line(&format!("/many/{at}"), "ä &=")).collect();
     lines.insert(1150, line("/file/below", "refused"));
     lines.push(line("/many/1249", "later"));
     let file = scratch.join("lines").display().to_string();
@@ -29,7 +29,7 @@ fn import_twice(url: &str, scratch: &Scratch) {
     }
     assert_eq!(run(&["get", "/many/1249"]).ok(), "later");
     let exported = run(&["export", "/many"]).stdout;
-    assert_eq!(exported.matches(r#""value":"ä &=","ttl":"#).count(), KEYS - 1);
+    assert_eq!(exported.matches(r#""value":"ä &=","ttl":"#).count(), KEY_COUNT - 1);
 
     run(&["rm", "/many/1040"]).ok();
     let second = run(&["import", "--keys", "--skip-existing", &file]);
@@ -41,12 +41,12 @@ fn import_twice(url: &str, scratch: &Scratch) {
 fn batched_import_behaves_like_single_writes() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    import_twice(&store.url(), &scratch);
+    check_import_edge_cases(&store.url(), &scratch);
 }
 
 #[test]
 fn import_falls_back_to_single_writes_without_transactions() {
     let scratch = Scratch::new();
     let etcd = Etcd::start(&scratch);
-    import_twice(&format!("http://{}", etcd.address()), &scratch);
+    check_import_edge_cases(&format!("http://{}", etcd.address()), &scratch);
 }

@@ -23,12 +23,12 @@ fn sleeper_script(file: &Path) -> String {
 }
 
 /// Whether any process started by `sleeper_script` is still running.
-fn is_running(file: &Path) -> bool {
+fn is_sleeper_running(file: &Path) -> bool {
     let file = File::open(file).unwrap();
     Flock::lock(file, FlockArg::LockExclusiveNonblock).is_err()
 }
 
-fn wait_ready(file: &Path, process: &mut Process) {
+fn wait_for_ready_file(file: &Path, process: &mut Process) {
     until("the command", TIMEOUT, || {
         assert_eq!(process.exit_status(), None, "{}", process.output());
         (std::fs::read_to_string(file).ok()? == "ready\n").then_some(())
@@ -56,7 +56,7 @@ fn command_exits_before_next_holder_acquires_lock() {
         .map(|signal| {
             let file = scratch.join(&format!("{signal}.file"));
             let mut first = lock(signal.as_str(), &sleeper_script(&file), &format!("{signal}.out"));
-            wait_ready(&file, &mut first);
+            wait_for_ready_file(&file, &mut first);
             (signal, file, first)
         })
         .collect();
@@ -119,12 +119,12 @@ fn command_gets_lock_index_and_stops_when_lock_is_deleted() {
         berth().command(&args).arg(sleeper_script(&file)),
         &scratch.join("lost.out"),
     );
-    wait_ready(&file, &mut lost);
+    wait_for_ready_file(&file, &mut lost);
     run(&["rm", "--recursive", "/_etcd/mod/lock/l"]).ok();
     assert_eq!(lost.wait(TIMEOUT).code(), Some(1));
     let why = "the lock is lost: it no longer exists in the store";
     assert!(lost.output().contains(why), "{}", lost.output());
-    assert!(!is_running(&file));
+    assert!(!is_sleeper_running(&file));
 }
 
 #[test]
@@ -134,13 +134,13 @@ fn locked_command_does_not_outlive_its_supervisor() {
     let (url, file) = (store.url(), scratch.join("file"));
     let args = ["--endpoints", &url, "lock", "/l", "sh", "-c", &sleeper_script(&file)];
     let mut held = Process::start(&mut berth().command(&args), &scratch.join("out"));
-    wait_ready(&file, &mut held);
+    wait_for_ready_file(&file, &mut held);
     let children = format!("/proc/{0}/task/{0}/children", held.id());
     let guard = std::fs::read_to_string(children).unwrap();
     kill(Pid::from_raw(guard.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
     assert_eq!(held.wait(TIMEOUT).code(), Some(1));
     assert!(held.output().contains("all processes were killed"), "{}", held.output());
-    assert!(!is_running(&file));
+    assert!(!is_sleeper_running(&file));
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn background_server_started_by_command_keeps_running() {
     let started = berth().run(&["--endpoints", &store.url(), "lock", "/l", "sh", "-c", &script]);
     let (_, server) = started.ok().split_once('\n').unwrap();
     until("the server", TIMEOUT, || {
-        (file.exists() && is_running(&file)).then_some(())
+        (file.exists() && is_sleeper_running(&file)).then_some(())
     });
     kill(Pid::from_raw(server.parse().unwrap()), Signal::SIGKILL).unwrap();
 }
@@ -172,10 +172,12 @@ fn commands_exit_with_their_berth_parent() {
         let script = sleeper_script(&file);
         let args = [&["--endpoints", &url], &command[..], &["sh", "-c", &script]].concat();
         let mut process = Process::start(&mut berth().command(&args), &scratch.join("out"));
-        wait_ready(&file, &mut process);
+        wait_for_ready_file(&file, &mut process);
         process.signal(signal);
         process.wait(TIMEOUT);
-        until("the command to exit", TIMEOUT, || (!is_running(&file)).then_some(()));
+        until("the command to exit", TIMEOUT, || {
+            (!is_sleeper_running(&file)).then_some(())
+        });
     }
 }
 
@@ -207,7 +209,7 @@ fn a_command_keeps_its_terminal() {
     shell.send_keys("fg\n");
     until("the job to resume", TIMEOUT, || {
         shell.send_keys("y\n");
-        shell.text().contains("y\r\ny\r\n").then_some(())
+        shell.terminal_output().contains("y\r\ny\r\n").then_some(())
     });
     shell.send_keys("\x03");
     shell.expect_output("<3>");

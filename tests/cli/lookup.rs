@@ -10,12 +10,12 @@ use crate::berth;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs berth against the store.
-fn run(store: &Store, args: &[&str]) -> CommandOutput {
+fn run_berth(store: &Store, args: &[&str]) -> CommandOutput {
     berth().run(&[&["--endpoints", &store.url()], args].concat())
 }
 
 /// Starts a store with registration keys, plus unrelated keys that lookup must ignore.
-fn start(scratch: &Scratch) -> Store {
+fn start_store_with_services(scratch: &Scratch) -> Store {
     let store = Store::start(&berth(), scratch);
     for (key, value) in [
         ("/services/web/443-tcp", "10.0.0.2:443"),
@@ -27,7 +27,7 @@ fn start(scratch: &Scratch) -> Store {
         ("/services/web/more/80-tcp", "10.0.0.9:80"),
         ("/elsewhere/web/80-tcp", "10.1.0.2:80"),
     ] {
-        run(&store, &["set", key, value]).ok();
+        run_berth(&store, &["set", key, value]).ok();
     }
     store
 }
@@ -35,8 +35,8 @@ fn start(scratch: &Scratch) -> Store {
 #[test]
 fn addresses_are_printed() {
     let scratch = Scratch::new();
-    let store = start(&scratch);
-    let lookup = |args: &[&str]| run(&store, &[&["lookup"], args].concat()).ok().to_owned();
+    let store = start_store_with_services(&scratch);
+    let lookup = |args: &[&str]| run_berth(&store, &[&["lookup"], args].concat()).ok().to_owned();
     assert_eq!(lookup(&["web"]), "10.0.0.2:53\n10.0.0.2:80\n10.0.0.3:80\n10.0.0.2:443");
     assert_eq!(lookup(&["web", "--port", "80"]), "10.0.0.2:80\n10.0.0.3:80");
     assert_eq!(lookup(&["web", "--port", "53/udp"]), "10.0.0.2:53");
@@ -68,11 +68,11 @@ fn filters_by_tag_and_reachability() {
         let address = addresses.next().unwrap();
         let document = serde_json::json!({"service": "db", "id": id, "tags": [tag], "network": network, "state": "healthy",
             "ports": [{"port": 80, "protocol": "tcp", "address": address, "bridge": true}]});
-        run(&store, &["set", &format!("/services/db/{key}"), address]).ok();
+        run_berth(&store, &["set", &format!("/services/db/{key}"), address]).ok();
         let instance_key = format!("/services/_instances/db/{id}");
-        run(&store, &["set", &instance_key, &document.to_string()]).ok();
+        run_berth(&store, &["set", &instance_key, &document.to_string()]).ok();
     }
-    let lookup = |args: &[&str]| run(&store, &[&["lookup", "db"], args].concat());
+    let lookup = |args: &[&str]| run_berth(&store, &[&["lookup", "db"], args].concat());
     assert_eq!(lookup(&["--tag", "shop"]).ok(), "10.0.0.2:80");
     assert_eq!(lookup(&["--tag", "blog"]).ok(), "10.0.0.3:80");
     let missing = lookup(&["--tag", "other"]);
@@ -84,7 +84,7 @@ fn filters_by_tag_and_reachability() {
 #[test]
 fn fails_when_nothing_matches() {
     let scratch = Scratch::new();
-    let store = start(&scratch);
+    let store = start_store_with_services(&scratch);
     for (args, expected) in [
         (&["other"][..], "no running container is registered as \"other\""),
         (
@@ -94,11 +94,11 @@ fn fails_when_nothing_matches() {
         (&["web", "--port", "80/udp"], "with port 80/udp"),
         (&["../elsewhere"], "it has a slash"),
     ] {
-        let missing = run(&store, &[&["lookup"], args].concat());
+        let missing = run_berth(&store, &[&["lookup"], args].concat());
         assert_eq!((missing.code, missing.stdout.as_str()), (1, ""), "{args:?}");
         assert!(missing.stderr.contains(expected), "{}", missing.stderr);
     }
-    assert_eq!(run(&store, &["lookup", "web", "--port", "http"]).code, 2);
+    assert_eq!(run_berth(&store, &["lookup", "web", "--port", "http"]).code, 2);
     let nowhere = format!("http://127.0.0.1:{}", berth_harness::free_port());
     assert_eq!(berth().run(&["--endpoints", &nowhere, "lookup", "web"]).code, 2);
 }
@@ -118,15 +118,15 @@ fn watch_reprints_the_list_on_each_change() {
         });
     };
     wait_for_output(&watch, &expected);
-    run(&store, &["set", "/services/web/80-tcp", "10.0.0.2:80"]).ok();
+    run_berth(&store, &["set", "/services/web/80-tcp", "10.0.0.2:80"]).ok();
     expected += "10.0.0.2:80\n\n";
     wait_for_output(&watch, &expected);
     // A key that holds no address produces no output.
-    run(&store, &["set", "/services/web/notes", "see the wiki"]).ok();
-    run(&store, &["set", "/services/web/80-tcp.0123456789ab", "10.0.0.3:80"]).ok();
+    run_berth(&store, &["set", "/services/web/notes", "see the wiki"]).ok();
+    run_berth(&store, &["set", "/services/web/80-tcp.0123456789ab", "10.0.0.3:80"]).ok();
     expected += "10.0.0.2:80\n10.0.0.3:80\n\n";
     wait_for_output(&watch, &expected);
-    run(&store, &["rm", "--recursive", "/services"]).ok();
+    run_berth(&store, &["rm", "--recursive", "/services"]).ok();
     expected += "\n";
     wait_for_output(&watch, &expected);
     watch.signal(nix::sys::signal::Signal::SIGINT);
@@ -136,7 +136,7 @@ fn watch_reprints_the_list_on_each_change() {
 #[test]
 fn shell_completes_service_names() {
     let scratch = Scratch::new();
-    let store = start(&scratch);
+    let store = start_store_with_services(&scratch);
     // Simulate pressing Tab in bash.
     let script = "source <(berth completion bash); COMP_WORDS=(berth lookup we); COMP_CWORD=2; COMP_TYPE=9; \
                   _clap_complete_berth berth we; printf '%s\\n' \"${COMPREPLY[@]}\"";

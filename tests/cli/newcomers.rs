@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use berth_harness::{Engine, Scratch, Store, busybox_rootfs, need_root, request, run};
+use berth_harness::{Engine, Scratch, Store, need_root, request, run, write_busybox_rootfs};
 
 use crate::berth;
 use crate::etcdctl::REAL_ETCDCTL;
@@ -103,7 +103,7 @@ fn imports_keys_from_v2_responses_and_pretty_json() {
 fn error_names_the_missing_interpreter_or_program() {
     let scratch = Scratch::new();
     let mut engine = engine_with_app(&scratch);
-    let host = engine.host();
+    let host = engine.socket_url();
     let run = |args: &[&str]| berth().run(&[&["--host", &host], args].concat());
     let dir = scratch.join("scripts");
     fs::create_dir(&dir).unwrap();
@@ -234,7 +234,7 @@ fn connection_error_asks_whether_server_is_running() {
 #[test]
 fn socket_permission_error_says_who_has_access() {
     need_root();
-    const NOBODY: u32 = 65_534;
+    const NOBODY_UID: u32 = 65_534;
     let scratch = Scratch::new();
     let open = |path: &std::path::Path| fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     open(scratch.path());
@@ -252,8 +252,8 @@ fn socket_permission_error_says_who_has_access() {
             .args(["--host", &format!("unix://{}", socket.display()), "ps"])
             .current_dir("/")
             .stdin(Stdio::null())
-            .uid(NOBODY)
-            .gid(NOBODY);
+            .uid(NOBODY_UID)
+            .gid(NOBODY_UID);
         run(&mut client, TIMEOUT).stderr
     };
     assert!(
@@ -300,8 +300,14 @@ fn help_is_short_by_default_and_full_on_request() {
 fn engine_with_app(scratch: &Scratch) -> Engine {
     need_root();
     let engine = Engine::start(&berth(), scratch, &[]);
-    let rootfs = busybox_rootfs(scratch.path());
-    let imported = berth().run(&["--host", &engine.host(), "import", rootfs.to_str().unwrap(), "app"]);
+    let rootfs = write_busybox_rootfs(scratch.path());
+    let imported = berth().run(&[
+        "--host",
+        &engine.socket_url(),
+        "import",
+        rootfs.to_str().unwrap(),
+        "app",
+    ]);
     assert!(imported.ok().starts_with("sha256:"));
     engine
 }
@@ -310,7 +316,7 @@ fn engine_with_app(scratch: &Scratch) -> Engine {
 fn save_and_export_accept_docker_output_flags() {
     let scratch = Scratch::new();
     let mut engine = engine_with_app(&scratch);
-    let host = engine.host();
+    let host = engine.socket_url();
     let run = |args: &[&str]| berth().run(&[&["--host", &host], args].concat());
     let file = |name: &str| scratch.join(name).to_str().unwrap().to_owned();
     for (args, name) in [
@@ -335,10 +341,10 @@ fn save_and_export_accept_docker_output_flags() {
 
 #[test]
 fn docker_flags_have_the_same_meaning() {
-    const OPTION: &str = "com.docker.network.bridge.enable_icc";
+    const BRIDGE_ICC_OPTION: &str = "com.docker.network.bridge.enable_icc";
     let scratch = Scratch::new();
     let mut engine = engine_with_app(&scratch);
-    let host = engine.host();
+    let host = engine.socket_url();
     let run = |line: &str| {
         let args: Vec<&str> = line.split(' ').collect();
         berth().run(&[&["--host", &host], &args[..]].concat())
@@ -364,7 +370,7 @@ fn docker_flags_have_the_same_meaning() {
             .ok()
             .contains("\"type\":\"tmpfs\"")
     );
-    run(&format!("network create -o {OPTION}=false net")).ok();
+    run(&format!("network create -o {BRIDGE_ICC_OPTION}=false net")).ok();
     for (line, expected) in [
         ("ps -l --format {{.Names}}", "web"),
         ("stop -s TERM -t 30 web", "web"),
@@ -375,7 +381,7 @@ fn docker_flags_have_the_same_meaning() {
         ("network ls -f name=net --format {{.Name}}", "net"),
         (
             "network inspect -f {{.Driver}}{{.Options}} net",
-            &format!("bridgemap[{OPTION}:false]"),
+            &format!("bridgemap[{BRIDGE_ICC_OPTION}:false]"),
         ),
         ("info --format {{.Containers}}", "1"),
         ("version -f {{.Server.ApiVersion}}", "1.44"),

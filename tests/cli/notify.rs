@@ -13,13 +13,13 @@ use crate::berth;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn start(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
+fn spawn_berth(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
     let url = store.url();
     let args = [&["--endpoints", &url], args].concat();
     Process::start(&mut berth().command(&args), &scratch.join("notify.log"))
 }
 
-fn run(store: &Store, args: &[&str]) {
+fn run_berth(store: &Store, args: &[&str]) {
     berth().run(&[&["--endpoints", &store.url()], args].concat()).ok();
 }
 
@@ -74,19 +74,19 @@ fn lost_instances_are_reported_once() {
         ("web/80-tcp.1", "10.0.0.3:80"),
         ("db/1-tcp", "10.0.0.2:1"),
     ] {
-        run(&store, &["set", "--ttl", "600", &format!("/services/{key}"), address]);
+        run_berth(&store, &["set", "--ttl", "600", &format!("/services/{key}"), address]);
     }
     let (url, bodies) = start_webhook();
     let file = scratch.join("notices");
     let command = format!("cat >> {0}; echo >> {0}", file.display());
-    let notify = start(&store, &scratch, &["notify", "--url", &url, "--command", &command]);
+    let notify = spawn_berth(&store, &scratch, &["notify", "--url", &url, "--command", &command]);
     until("the initial service listing", TIMEOUT, || {
         notify.output().contains("2 services are followed").then_some(())
     });
     // One web instance stops and the other takes over its key. The db key expires, as if its host were lost.
-    run(&store, &["set", "/services/web/80-tcp", "10.0.0.3:80"]);
-    run(&store, &["rm", "/services/web/80-tcp.1"]);
-    run(&store, &["set", "--ttl", "1", "/services/db/1-tcp", "10.0.0.2:1"]);
+    run_berth(&store, &["set", "/services/web/80-tcp", "10.0.0.3:80"]);
+    run_berth(&store, &["rm", "/services/web/80-tcp.1"]);
+    run_berth(&store, &["set", "--ttl", "1", "/services/db/1-tcp", "10.0.0.2:1"]);
     until("the notices", TIMEOUT, || {
         let text = fs::read_to_string(&file).unwrap_or_default();
         (text.contains("web (1 left): 10.0.0.2:80 is gone") && text.contains("its host is gone")).then_some(())
@@ -111,7 +111,7 @@ fn lost_instances_are_reported_once() {
 fn in_flight_notice_is_delivered_before_exit() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    run(&store, &["set", "/services/web/80-tcp", "10.0.0.2:80"]);
+    run_berth(&store, &["set", "/services/web/80-tcp", "10.0.0.2:80"]);
     let [gate, started, file] = ["gate", "begun", "notice"].map(|name| scratch.join(name));
     nix::unistd::mkfifo(&gate, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let command = format!(
@@ -120,11 +120,11 @@ fn in_flight_notice_is_delivered_before_exit() {
         gate.display(),
         file.display()
     );
-    let mut notify = start(&store, &scratch, &["notify", "--command", &command]);
+    let mut notify = spawn_berth(&store, &scratch, &["notify", "--command", &command]);
     until("the initial service listing", TIMEOUT, || {
         notify.output().contains("1 services are followed").then_some(())
     });
-    run(&store, &["rm", "/services/web/80-tcp"]);
+    run_berth(&store, &["rm", "/services/web/80-tcp"]);
     until("the receiver", TIMEOUT, || started.exists().then_some(()));
     notify.signal(nix::sys::signal::Signal::SIGTERM);
     fs::write(&gate, "go\n").unwrap();
@@ -137,21 +137,21 @@ fn in_flight_notice_is_delivered_before_exit() {
 fn exec_watch_passes_service_addresses_to_command() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    run(&store, &["set", "/services/web/80-tcp", "10.0.0.2:80"]);
-    run(&store, &["set", "/services/web/443-tcp", "10.0.0.2:443"]);
+    run_berth(&store, &["set", "/services/web/80-tcp", "10.0.0.2:80"]);
+    run_berth(&store, &["set", "/services/web/443-tcp", "10.0.0.2:443"]);
     let args = ["exec-watch", "--service", "web", "--port", "80", "--"];
     let script = ["sh", "-c", "echo \"$BERTH_SERVICE: $BERTH_ADDRESSES\""];
-    let mut watch = start(&store, &scratch, &[&args[..], &script].concat());
+    let mut watch = spawn_berth(&store, &scratch, &[&args[..], &script].concat());
     let wait_for_output = |expected: &str| {
         until(&format!("{expected:?}"), TIMEOUT, || {
             (watch.output() == expected).then_some(())
         });
     };
     wait_for_output("web: 10.0.0.2:80\n");
-    run(&store, &["rm", "/services/web/443-tcp"]);
-    run(&store, &["set", "/services/web/80-tcp.1", "10.0.0.3:80"]);
+    run_berth(&store, &["rm", "/services/web/443-tcp"]);
+    run_berth(&store, &["set", "/services/web/80-tcp.1", "10.0.0.3:80"]);
     wait_for_output("web: 10.0.0.2:80\nweb: 10.0.0.2:80 10.0.0.3:80\n");
-    run(&store, &["rm", "--recursive", "/services/web"]);
+    run_berth(&store, &["rm", "--recursive", "/services/web"]);
     wait_for_output("web: 10.0.0.2:80\nweb: 10.0.0.2:80 10.0.0.3:80\nweb: \n");
     watch.signal(nix::sys::signal::Signal::SIGINT);
     assert_eq!(watch.wait(TIMEOUT).code(), Some(0));

@@ -17,12 +17,12 @@ use crate::berth;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn run(store: &Store, args: &[&str]) -> CommandOutput {
+fn run_berth(store: &Store, args: &[&str]) -> CommandOutput {
     berth().run(&[&["--endpoints", &store.url()], args].concat())
 }
 
-fn set(store: &Store, key: &str, value: &str) {
-    run(store, &["set", key, value]).ok();
+fn set_key(store: &Store, key: &str, value: &str) {
+    run_berth(store, &["set", key, value]).ok();
 }
 
 /// Starts `berth template` in watch mode, logging to a file.
@@ -32,7 +32,7 @@ fn start_template(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
     Process::start(&mut berth().command(&args), &scratch.join("template.log"))
 }
 
-fn wait_file(path: &std::path::Path, expected: &str) {
+fn wait_for_file_content(path: &std::path::Path, expected: &str) {
     until(&format!("{expected:?} in {}", path.display()), TIMEOUT, || {
         (fs::read_to_string(path).unwrap_or_default() == expected).then_some(())
     });
@@ -59,21 +59,21 @@ fn files_are_replaced_atomically() {
     };
     wait_for_log("a.tmpl line 1: getv: there is no key /app/port");
     assert_eq!(fs::read_to_string(&target).unwrap(), "old\n");
-    set(&store, "/app/port", "1");
-    wait_file(&target, "port 1\n");
-    set(&store, "/services/web/80-tcp", "10.0.0.2:80");
-    wait_file(&target, "port 1\n10.0.0.2 80\n");
+    set_key(&store, "/app/port", "1");
+    wait_for_file_content(&target, "port 1\n");
+    set_key(&store, "/services/web/80-tcp", "10.0.0.2:80");
+    wait_for_file_content(&target, "port 1\n10.0.0.2 80\n");
     assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o7777, 0o640);
-    set(&store, "/app/port", "bad");
+    set_key(&store, "/app/port", "bad");
     wait_for_log("port bad");
     assert_eq!(fs::read_to_string(&target).unwrap(), "port 1\n10.0.0.2 80\n");
     store.kill();
     wait_for_log("keeping the current files until the store is back");
     store.restart();
     // Unchanged output triggers no reload.
-    set(&store, "/app/port", "1");
-    set(&store, "/app/port", "2");
-    wait_file(&target, "port 2\n10.0.0.2 80\n");
+    set_key(&store, "/app/port", "1");
+    set_key(&store, "/app/port", "2");
+    wait_for_file_content(&target, "port 2\n10.0.0.2 80\n");
     until("three reloads", TIMEOUT, || {
         (fs::read_to_string(&reloads).unwrap_or_default() == "x\nx\nx\n").then_some(())
     });
@@ -91,12 +91,12 @@ fn files_are_replaced_atomically() {
 fn templates_accept_bom_crlf_and_utf16() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    set(&store, "/app/name", "größe");
-    set(&store, "/app/x/y", "1");
+    set_key(&store, "/app/name", "größe");
+    set_key(&store, "/app/x/y", "1");
     let source = scratch.join("a.tmpl");
     let render = |bytes: &[u8]| {
         fs::write(&source, bytes).unwrap();
-        run(&store, &["template", &source.to_string_lossy()])
+        run_berth(&store, &["template", &source.to_string_lossy()])
     };
     let text = "{{range gets \"/app/*\"}}{{base .Key}}={{.Value}}\n{{end}}{{lsdir \"/app\" | len}}\n{{with ls \"/app\"}}{{join . \",\"}}{{end}}";
     let utf16: Vec<u8> = format!("\u{feff}{text}")
@@ -124,7 +124,7 @@ fn templates_accept_bom_crlf_and_utf16() {
     let nowhere = scratch.join("no/such/file");
     let pair = format!("{}:{}", source.display(), nowhere.display());
     fs::write(&source, "x").unwrap();
-    run(&store, &["template", "--once", &pair]).assert_fails("no/such/file: No such file");
+    run_berth(&store, &["template", "--once", &pair]).assert_fails("no/such/file: No such file");
 }
 
 #[test]
@@ -137,14 +137,14 @@ fn consul_template_syntax_is_compatible() {
         let ports = serde_json::json!([{"port": 80, "protocol": "tcp", "address": address}]);
         let document = serde_json::json!({"service": "web", "name": "web", "id": id, "host": "h", "image": "",
             "tags": [tag], "ports": ports, "state": "healthy", "reason": "", "since": ""});
-        set(&store, &format!("/services/_instances/web/{id}"), &document.to_string());
-        set(&store, &format!("/services/web/80-tcp.{id}"), &address);
+        set_key(&store, &format!("/services/_instances/web/{id}"), &document.to_string());
+        set_key(&store, &format!("/services/web/80-tcp.{id}"), &address);
     }
-    set(&store, "/services/a.b/80-tcp", "10.0.0.3:80");
+    set_key(&store, "/services/a.b/80-tcp", "10.0.0.3:80");
     let source = scratch.join("a.tmpl");
     let render = |text: &str| {
         fs::write(&source, text).unwrap();
-        run(&store, &["template", &source.to_string_lossy()])
+        run_berth(&store, &["template", &source.to_string_lossy()])
     };
     let list = |service: &str| render(&format!("{{{{range service {service}}}}}{{{{.Address}}}} {{{{end}}}}"));
     for (service, expected) in [
@@ -170,9 +170,9 @@ fn consul_template_syntax_is_compatible() {
 fn renders_confd_template_resources() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    set(&store, "/prod/web/port", "80");
-    set(&store, "/prod/db/port", "5432");
-    set(&store, "/web/port", "1");
+    set_key(&store, "/prod/web/port", "80");
+    set_key(&store, "/prod/db/port", "5432");
+    set_key(&store, "/web/port", "1");
     let dir = scratch.join("confd");
     let scratch_path = |name: &str| scratch.join(name).display().to_string();
     for subdir in ["conf.d", "templates"] {
@@ -204,7 +204,7 @@ fn renders_confd_template_resources() {
         &resource("all.tmpl", "all.conf", "prefix = \"/prod\"\nkeys = [\"/\"]\n"),
     );
     let path = dir.display().to_string();
-    run(&store, &["template", "--once", &path]).ok();
+    run_berth(&store, &["template", "--once", &path]).ok();
     let read = |name: &str| fs::read_to_string(scratch.join(name)).unwrap();
     assert_eq!(read("web.conf"), "80 /web/port");
     assert_eq!(read("all.conf"), " /db/port=5432 /web/port=80");
@@ -216,13 +216,13 @@ fn renders_confd_template_resources() {
     let all = dir.join("conf.d/all.toml").display().to_string();
     let reload = format!("cp {{{{.src}}}} {}; test -e {{{{.dest}}}}", scratch_path("copy"));
     let template = start_template(&store, &scratch, &["--reload", &reload, &all]);
-    set(&store, "/test/a/port", "2");
-    wait_file(&scratch.join("copy"), " /a/port=2");
+    set_key(&store, "/test/a/port", "2");
+    wait_for_file_content(&scratch.join("copy"), " /a/port=2");
     drop(template);
     save("conf.d/web.toml", &resource("web.tmpl", "web.conf", "owners = 1\n"));
-    run(&store, &["template", "--once", &path]).assert_fails("web.toml line 5: unknown field `owners`");
+    run_berth(&store, &["template", "--once", &path]).assert_fails("web.toml line 5: unknown field `owners`");
     let pair = format!("{all}:{}", scratch_path("x"));
-    run(&store, &["template", "--once", "--reload", "echo {{.scr}}", &pair])
+    run_berth(&store, &["template", "--once", "--reload", "echo {{.scr}}", &pair])
         .assert_fails("--reload: echo {{.scr}}: there is no {{.scr}}, only {{.src}}");
 }
 
@@ -262,7 +262,7 @@ impl Backend {
         }
     }
 
-    fn count(&self) -> usize {
+    fn request_count(&self) -> usize {
         self.requests.load(Ordering::SeqCst)
     }
 }
@@ -277,7 +277,7 @@ impl Drop for Backend {
     }
 }
 
-const HAPROXY: &str = r#"defaults
+const HAPROXY_CONFIG_TEMPLATE: &str = r#"defaults
   mode http
   retries 3
   option redispatch
@@ -294,12 +294,12 @@ fn haproxy_keeps_serving_while_backends_change() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let (source, target, pid) = (scratch.join("h.tmpl"), scratch.join("haproxy.cfg"), scratch.join("pid"));
-    fs::write(&source, HAPROXY).unwrap();
+    fs::write(&source, HAPROXY_CONFIG_TEMPLATE).unwrap();
     let front = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let mut backends = vec![Backend::start()];
     let key = |at: usize| format!("/services/web/80-tcp.{at}");
-    set(&store, "/front", &front.port().to_string());
-    set(&store, &key(0), &backends[0].address.to_string());
+    set_key(&store, "/front", &front.port().to_string());
+    set_key(&store, &key(0), &backends[0].address.to_string());
     let pair = format!("{}:{}", source.display(), target.display());
     let reload = format!("! test -e {0} || kill -USR2 $(cat {0})", pid.display());
     let args = ["--check", "haproxy -c -f {{.src}}", "--reload", &reload, &pair];
@@ -322,19 +322,19 @@ fn haproxy_keeps_serving_while_backends_change() {
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             for at in 1..5 {
                 let next = Backend::start();
-                set(&store, &key(at), &next.address.to_string());
+                set_key(&store, &key(at), &next.address.to_string());
                 until("requests for the new backend", TIMEOUT, || {
-                    (next.count() > 0).then_some(())
+                    (next.request_count() > 0).then_some(())
                 });
-                run(&store, &["rm", &key(at - 1)]).ok();
+                run_berth(&store, &["rm", &key(at - 1)]).ok();
                 let old = backends.remove(0);
                 until("no more requests for the old backend", TIMEOUT, || {
                     assert!(!client.is_finished(), "a request has failed");
-                    let (seen, all) = (old.count(), served.load(Ordering::SeqCst));
+                    let (seen, all) = (old.request_count(), served.load(Ordering::SeqCst));
                     until("more requests", TIMEOUT, || {
                         (client.is_finished() || served.load(Ordering::SeqCst) > all + 30).then_some(())
                     });
-                    (old.count() == seen).then_some(())
+                    (old.request_count() == seen).then_some(())
                 });
                 drop(old);
                 backends.push(next);

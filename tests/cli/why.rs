@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::berth;
 
 /// Starts a store with a service of two instances, one unhealthy, and its change history.
-fn start(scratch: &Scratch) -> Store {
+fn start_store_with_service(scratch: &Scratch) -> Store {
     let store = Store::start(&berth(), scratch);
     let instance = |name: &str, id: &str, state: &str, reason: &str, address: &str| {
         json!({
@@ -42,13 +42,13 @@ fn start(scratch: &Scratch) -> Store {
         ("local/80-tcp", "127.0.0.1:80".to_owned()),
         ("local/81-tcp", "here".to_owned()),
     ] {
-        run(&store, &["set", &format!("/services/{key}"), &value]).ok();
+        run_berth(&store, &["set", &format!("/services/{key}"), &value]).ok();
     }
     store
 }
 
 /// Runs berth against the store, with no engine available.
-fn run(store: &Store, args: &[&str]) -> CommandOutput {
+fn run_berth(store: &Store, args: &[&str]) -> CommandOutput {
     let common = ["--endpoints", &store.url(), "--host", "unix:///nowhere/berth.sock"];
     berth().run(&[&common[..], args].concat())
 }
@@ -56,9 +56,9 @@ fn run(store: &Store, args: &[&str]) -> CommandOutput {
 #[test]
 fn prints_one_line_per_instance() {
     let scratch = Scratch::new();
-    let store = start(&scratch);
+    let store = start_store_with_service(&scratch);
     let why = |name: &str| {
-        let output = run(&store, &["why", name]);
+        let output = run_berth(&store, &["why", name]);
         (output.code, output.stdout)
     };
     let all = "web1 on h1: found at 10.0.0.2:80\n\
@@ -105,8 +105,8 @@ fn prints_one_line_per_instance() {
 #[test]
 fn supports_json_output() {
     let scratch = Scratch::new();
-    let store = start(&scratch);
-    let output = run(&store, &["why", "api", "--output", "json"]);
+    let store = start_store_with_service(&scratch);
+    let output = run_berth(&store, &["why", "api", "--output", "json"]);
     let document: Value = serde_json::from_str(output.ok()).unwrap();
     assert_eq!(document["found"], true);
     assert_eq!(document["instances"][0]["addresses"], json!(["10.0.0.2:80"]));

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use berth_harness::{CommandOutput, ProxyRules, Registry, RegistryProxy, is_full_run, run};
 
 use crate::debian13::DockerFixture;
-use crate::programs::{LONG_TIMEOUT, clean_command, require_package};
+use crate::programs::{LONG_TIMEOUT, command_with_clean_env, require_package};
 
 fn assert_contains_all(text: &str, fragments: &[&str]) {
     for fragment in fragments {
@@ -96,7 +96,7 @@ fn buildx_builds_a_directory() {
     assert_contains_all(&second.stderr, &["CACHED"]);
     assert!(!second.stderr.contains("secret has abc"), "{}", second.stderr);
     assert_eq!(fs::read_to_string(&id).unwrap(), image_id);
-    fixture.finish();
+    fixture.teardown();
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn quiet_build_prints_image_id() {
     let built = fixture.docker(&["build", "-q", "--target=tools", "--no-cache", &dir]);
     let output = fixture.docker(&["run", "--rm", built.ok(), "cat", "/tool"]);
     assert_eq!(output.ok(), "tool");
-    fixture.finish();
+    fixture.teardown();
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn a_failed_step_is_shown_with_its_line() {
     );
     let missing = fixture.docker(&["build", "-f", "nothing", &dir]);
     assert_ne!(missing.code, 0);
-    fixture.finish();
+    fixture.teardown();
 }
 
 const CONTEXTS_DOCKERFILE: &str = "\
@@ -193,8 +193,8 @@ fn additional_build_contexts_can_be_directories_or_images() {
     fixture
         .docker(&[&["build", "-t", "first"], &contexts[..], &[&dir]].concat())
         .ok();
-    let mut berth = clean_command(env!("CARGO_BIN_EXE_berth"), fixture.scratch.path());
-    berth.env("BERTH_HOST", fixture.engine.host());
+    let mut berth = command_with_clean_env(env!("CARGO_BIN_EXE_berth"), fixture.scratch.path());
+    berth.env("BERTH_HOST", fixture.engine.socket_url());
     run(
         berth.args(["build", "-t", "second"]).args(contexts).arg(&dir),
         LONG_TIMEOUT,
@@ -209,7 +209,7 @@ fn additional_build_contexts_can_be_directories_or_images() {
         let files = fixture.docker(&["run", "--rm", image, "ls", "-A", "/source"]);
         assert_eq!(files.ok(), ".dockerignore\na", "{image}");
     }
-    fixture.finish();
+    fixture.teardown();
 }
 
 const SHARED_CONTEXT_COMPOSE: &str = "\
@@ -245,7 +245,7 @@ fn two_services_share_a_build_context() {
     let up = compose(&["up", "--build"]);
     assert_contains_all(up.ok(), &["one-1  | shared", "one-1  | further", "two-1  | shared"]);
     compose(&["down", "-t", "0"]).ok();
-    fixture.finish();
+    fixture.teardown();
 }
 
 /// Runs the command with `file` as stdin.
@@ -280,7 +280,7 @@ fn builds_from_stdin() {
     );
     outside.ok();
     assert_eq!(fixture.docker(&["run", "--rm", "outside"]).ok(), "alone");
-    fixture.finish();
+    fixture.teardown();
 }
 
 #[test]
@@ -311,7 +311,7 @@ fn build_output_exports_files_instead_of_an_image() {
     assert_contains_all(fixture.docker(&["buildx", "du"]).ok(), &["steps"]);
     fixture.docker(&["buildx", "prune", "-f"]).ok();
     assert!(!fixture.docker(&["buildx", "du"]).ok().contains("steps"));
-    fixture.finish();
+    fixture.teardown();
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn build_uses_registry_credentials_for_base_image() {
     assert_ne!(refused.code, 0);
     assert_contains_all(&refused.stderr, &["Dockerfile:1", "denied"]);
     drop((gate, registry));
-    fixture.finish();
+    fixture.teardown();
 }
 
 /// Uninstalling Docker Desktop leaves its `credsStore` entry in `config.json`.
@@ -372,9 +372,9 @@ fn missing_credential_helper_is_tolerated() {
     );
     fixture.docker(&["rmi", "-f", &name]).ok();
     let berth = |arguments: &[&str]| {
-        let mut berth = clean_command(env!("CARGO_BIN_EXE_berth"), fixture.scratch.path());
+        let mut berth = command_with_clean_env(env!("CARGO_BIN_EXE_berth"), fixture.scratch.path());
         run(
-            berth.env("BERTH_HOST", fixture.engine.host()).args(arguments),
+            berth.env("BERTH_HOST", fixture.engine.socket_url()).args(arguments),
             LONG_TIMEOUT,
         )
     };
@@ -387,7 +387,7 @@ fn missing_credential_helper_is_tolerated() {
     berth(&["login", "-u", "ann", "-p", "secret", &registry.address().to_string()])
         .assert_fails("docker-credential-desktop");
     drop(registry);
-    fixture.finish();
+    fixture.teardown();
 }
 
 const SERVICE_CONTEXT_COMPOSE: &str = "\
@@ -442,8 +442,8 @@ fn built_image_can_be_context_of_another_build() {
         fixture.docker(&[&project[..], &down].concat()).ok();
     }
     let berth = |args: &[&str]| {
-        let mut berth = clean_command(env!("CARGO_BIN_EXE_berth"), fixture.scratch.path());
-        berth.env("BERTH_HOST", fixture.engine.host());
+        let mut berth = command_with_clean_env(env!("CARGO_BIN_EXE_berth"), fixture.scratch.path());
+        berth.env("BERTH_HOST", fixture.engine.socket_url());
         run(berth.current_dir(&dir).arg("compose").args(args), LONG_TIMEOUT)
     };
     assert_output(&berth(&up));
@@ -459,10 +459,10 @@ fn built_image_can_be_context_of_another_build() {
     down().ok();
     assert_eq!(images(), 0);
     assert!(!down().stderr.contains("Removed"));
-    fixture.finish();
+    fixture.teardown();
 }
 
-const PROJECT: &str = "\
+const COMPOSE_FILE: &str = "\
 services:
   web:
     build:
@@ -486,7 +486,7 @@ fn compose_builds_a_project() {
     let dir = fixture.dir_with_files(
         "project",
         &[
-            ("compose.yaml", PROJECT),
+            ("compose.yaml", COMPOSE_FILE),
             (
                 "web/Dockerfile",
                 "FROM base\nARG WORD\nRUN echo $WORD > /word\nCOPY page /\n",
@@ -509,7 +509,7 @@ fn compose_builds_a_project() {
     compose(&["up", "-d", "--build"]).ok();
     assert_eq!(compose(&["exec", "-T", "web", "cat", "/page"]).ok(), "second");
     compose(&["down", "-t", "0"]).ok();
-    fixture.finish();
+    fixture.teardown();
 }
 
 #[test]
@@ -521,9 +521,9 @@ fn docker_builtin_buildkit_client_builds() {
         &[("Dockerfile", APP_DOCKERFILE), ("kept", "kept\n"), ("token", "abcdef")],
     );
     let build = |arguments: &[&str]| {
-        let mut docker = clean_command("/usr/bin/docker", fixture.scratch.path());
+        let mut docker = command_with_clean_env("/usr/bin/docker", fixture.scratch.path());
         docker
-            .env("DOCKER_HOST", fixture.engine.host())
+            .env("DOCKER_HOST", fixture.engine.socket_url())
             .env("DOCKER_BUILDKIT", "1")
             .args(["build", "--progress=plain"])
             .args(arguments);
@@ -538,5 +538,5 @@ fn docker_builtin_buildkit_client_builds() {
     let failed = build(&["--target=unused", &dir]);
     assert_ne!(failed.code, 0);
     assert_contains_all(&failed.stderr, &["Dockerfile:6", "exit code: 1"]);
-    fixture.finish();
+    fixture.teardown();
 }

@@ -6,11 +6,12 @@ use std::process::Command;
 
 use berth_harness::{Process, run, until};
 
-use crate::etcdctl3::{Etcdctl, etcdctl_3_4};
+use crate::etcdctl3::{Etcdctl, etcdctl_3_4_path};
 use crate::members::Members;
-use crate::network::in_own_network;
+use crate::network::run_in_new_netns;
 use crate::programs::{
-    ETCD_SOURCES, LONG_TIMEOUT, build_go_tests, clean_command, require_package, runs_in_full_mode, source_path,
+    ETCD_SOURCES, LONG_TIMEOUT, build_go_tests, command_with_clean_env, is_full_run_or_skip, require_package,
+    source_path,
 };
 
 /// The Go test that relies on this harness to kill members.
@@ -19,8 +20,8 @@ const KILL_COUNT: usize = 6;
 /// Number of mutex handoffs to wait for before each kill and each restart.
 const MUTEX_HANDOFFS: usize = 10;
 
-fn command(suite: &Path, members: &Members, name: &str) -> Command {
-    let mut command = clean_command(suite, members.dir());
+fn go_test_command(suite: &Path, members: &Members, name: &str) -> Command {
+    let mut command = command_with_clean_env(suite, members.dir());
     command
         .env("ENDPOINTS", members.urls())
         .args(["-test.v", "-test.run", &format!("^{name}$")]);
@@ -34,21 +35,24 @@ fn build_go_test_binary() -> PathBuf {
 
 #[test]
 fn go_clientv3_recipes_work_and_survive_member_kills() {
-    if !runs_in_full_mode("Go's clientv3") {
+    if !is_full_run_or_skip("Go's clientv3") {
         return;
     }
     let suite = build_go_test_binary();
-    in_own_network(|| {
+    run_in_new_netns(|| {
         let mut members = Members::start();
-        let listed = run(clean_command(&suite, members.dir()).arg("-test.list=."), LONG_TIMEOUT);
+        let listed = run(
+            command_with_clean_env(&suite, members.dir()).arg("-test.list=."),
+            LONG_TIMEOUT,
+        );
         for name in listed.ok().lines().filter(|name| *name != MEMBER_KILL_TEST) {
-            let finished = run(&mut command(&suite, &members, name), LONG_TIMEOUT);
+            let finished = run(&mut go_test_command(&suite, &members, name), LONG_TIMEOUT);
             assert!(finished.ok().contains(&format!("--- PASS: {name} ")), "{finished:?}");
             println!("{name} passed");
         }
 
         let log = members.dir().join("bank.log");
-        let mut bank = Process::start(&mut command(&suite, &members, MEMBER_KILL_TEST), &log);
+        let mut bank = Process::start(&mut go_test_command(&suite, &members, MEMBER_KILL_TEST), &log);
         let mut wait_for_progress = || {
             let before = bank.output().matches("unlocked").count();
             until("mutex handoffs", LONG_TIMEOUT, || {
@@ -63,7 +67,7 @@ fn go_clientv3_recipes_work_and_survive_member_kills() {
             wait_for_progress();
             members.restart(&[victim]);
         }
-        Etcdctl::new(&etcdctl_3_4(), &members.urls(), members.dir()).ok("put /stop now");
+        Etcdctl::new(&etcdctl_3_4_path(), &members.urls(), members.dir()).run_ok("put /stop now");
         assert!(bank.wait(LONG_TIMEOUT).success());
         let output = bank.output();
         assert!(output.contains(&format!("--- PASS: {MEMBER_KILL_TEST} ")), "{output}");

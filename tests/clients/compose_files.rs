@@ -12,14 +12,14 @@ use std::path::{Path, PathBuf};
 use berth_harness::{Scratch, is_full_run, run};
 
 use crate::debian13::{debian13_clients_dir, latest_clients_dir};
-use crate::programs::{SHORT_TIMEOUT, clean_command};
+use crate::programs::{SHORT_TIMEOUT, command_with_clean_env};
 use case::{Case, PROJECT_DIR};
 
 /// Number of cases checked in parallel.
 const CONCURRENCY: usize = 4;
 
 /// Maps the path of a test case's file into the temporary directory `root`.
-fn under_root(root: &Path, path: &Path) -> PathBuf {
+fn path_under_root(root: &Path, path: &Path) -> PathBuf {
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
@@ -27,19 +27,19 @@ fn under_root(root: &Path, path: &Path) -> PathBuf {
 fn compose_config(programs: &Path, case: &Case) -> Result<String, String> {
     let scratch = Scratch::new();
     let root = scratch.path();
-    let dir = under_root(root, Path::new(PROJECT_DIR));
+    let dir = path_under_root(root, Path::new(PROJECT_DIR));
     fs::create_dir_all(&dir).unwrap();
     for (path, text) in &case.files {
-        let place = under_root(root, path);
+        let place = path_under_root(root, path);
         fs::create_dir_all(place.parent().unwrap()).unwrap();
         fs::write(place, text).unwrap();
     }
-    let mut compose = clean_command(programs.join("usr/libexec/docker/cli-plugins/docker-compose"), root);
+    let mut compose = command_with_clean_env(programs.join("usr/libexec/docker/cli-plugins/docker-compose"), root);
     compose.current_dir(&dir);
     for (name, value) in &case.variables {
         let is_home = name == "HOME";
         let value = if is_home {
-            under_root(root, Path::new(value)).to_string_lossy().into_owned()
+            path_under_root(root, Path::new(value)).to_string_lossy().into_owned()
         } else {
             value.clone()
         };
@@ -62,15 +62,17 @@ fn compose_config(programs: &Path, case: &Case) -> Result<String, String> {
 }
 
 /// Describes how Berth and Compose differ on a test case, or `None` if they agree.
-fn difference(programs: &Path, case: &Case) -> Option<String> {
-    let ours = case.project().and_then(|project| case.planned_engine_calls(&project));
+fn describe_compose_mismatch(programs: &Path, case: &Case) -> Option<String> {
+    let ours = case
+        .load_project()
+        .and_then(|project| case.planned_engine_calls(&project));
     let theirs = match (compose_config(programs, case), &ours) {
         (Err(_), Err(_)) => return None,
         (Err(refused), Ok(_)) => return Some(format!("Compose refuses it: {refused}")),
         (Ok(text), _) => case.with_config_output(text),
     };
     let theirs = theirs
-        .project()
+        .load_project()
         .and_then(|project| theirs.planned_engine_calls(&project));
     // Compare only the reason: line numbers in the errors may differ.
     let reason = |error: &String| error.rsplit(": ").next().unwrap_or_default().to_owned();
@@ -81,7 +83,7 @@ fn difference(programs: &Path, case: &Case) -> Option<String> {
     }
 }
 
-fn compare(programs: &Path) {
+fn compare_with_docker_compose(programs: &Path) {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("client/compose/tests/projects");
     let texts = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let texts = texts.filter(|path| path.extension().is_some_and(|end| end == "txt"));
@@ -96,7 +98,7 @@ fn compare(programs: &Path) {
     let check_cases = |cases: &[&str]| -> Vec<String> {
         let found = cases.iter().filter_map(|text| {
             let case = Case::read(text);
-            let found = difference(programs, &case).filter(|_| !case.differs)?;
+            let found = describe_compose_mismatch(programs, &case).filter(|_| !case.differs)?;
             Some(format!("{}\n{found}", text.lines().next().unwrap_or_default()))
         });
         found.collect()
@@ -112,8 +114,8 @@ fn compare(programs: &Path) {
 
 #[test]
 fn parsing_matches_docker_compose() {
-    compare(&debian13_clients_dir());
+    compare_with_docker_compose(&debian13_clients_dir());
     if is_full_run() {
-        compare(&latest_clients_dir());
+        compare_with_docker_compose(&latest_clients_dir());
     }
 }

@@ -5,9 +5,9 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 
-use berth_harness::{Berth, CommandOutput, Engine, Scratch, busybox_rootfs, need_root, run};
+use berth_harness::{Berth, CommandOutput, Engine, Scratch, need_root, run, write_busybox_rootfs};
 
-use crate::programs::{LONG_TIMEOUT, clean_command, install_once, require_package, source_path};
+use crate::programs::{LONG_TIMEOUT, command_with_clean_env, install_once, require_package, source_path};
 
 /// Installs the latest Docker clients from Debian sid, which changes daily.
 pub(crate) fn latest_clients_dir() -> PathBuf {
@@ -68,16 +68,16 @@ impl DockerFixture {
             scratch,
             programs,
         };
-        let rootfs = busybox_rootfs(fixture.scratch.path());
+        let rootfs = write_busybox_rootfs(fixture.scratch.path());
         fixture.docker(&["import", rootfs.to_str().unwrap(), "base"]).ok();
         fixture
     }
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let mut docker = clean_command(self.programs.join("usr/bin/docker"), self.scratch.path());
+        let mut docker = command_with_clean_env(self.programs.join("usr/bin/docker"), self.scratch.path());
         docker
             .env("DOCKER_CONFIG", self.scratch.join("docker"))
-            .env("DOCKER_HOST", self.engine.host())
+            .env("DOCKER_HOST", self.engine.socket_url())
             .args(arguments);
         docker
     }
@@ -97,7 +97,7 @@ impl DockerFixture {
         dir.to_str().unwrap().to_owned()
     }
 
-    pub(crate) fn finish(mut self) {
+    pub(crate) fn teardown(mut self) {
         self.engine.teardown();
         self.engine.leftovers().expect_none();
     }

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use berth_harness::{Berth, Engine, Scratch, busybox_rootfs, need_root, run};
+use berth_harness::{Berth, Engine, Scratch, need_root, run, write_busybox_rootfs};
 
-use crate::programs::{LONG_TIMEOUT, clean_command, install_once, require_package, source_path};
+use crate::programs::{LONG_TIMEOUT, command_with_clean_env, install_once, require_package, source_path};
 
 const PYTHON: &str = "/usr/bin/python3";
 const DEBIAN_DOCKER_PY: &str = "/usr/lib/python3/dist-packages/docker/client.py";
@@ -20,7 +20,7 @@ const PINNED_PACKAGES: &[&str] = &[
 ];
 
 /// Installs the latest docker-py and returns its directory.
-pub(crate) fn latest_docker_py() -> PathBuf {
+pub(crate) fn install_latest_docker_py() -> PathBuf {
     require_package("/usr/bin/pip3", "python3-pip");
     install_once("docker-py-7.1.0", |dir| {
         let mut pip = Command::new(PYTHON);
@@ -37,15 +37,15 @@ fn run_script(name: &str, library: Option<PathBuf>) {
     require_package(PYTHON, "python3");
     let scratch = Scratch::new();
     let mut engine = Engine::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), &scratch, &[]);
-    let mut python = clean_command(PYTHON, scratch.path());
+    let mut python = command_with_clean_env(PYTHON, scratch.path());
     if let Some(library) = library {
         python.env("PYTHONPATH", library);
     }
     python
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .arg(source_path("python").join(name))
-        .arg(engine.host())
-        .arg(busybox_rootfs(scratch.path()));
+        .arg(engine.socket_url())
+        .arg(write_busybox_rootfs(scratch.path()));
     run(&mut python, LONG_TIMEOUT).ok();
     engine.teardown();
     engine.leftovers().expect_none();
@@ -65,10 +65,10 @@ fn debians_docker_py_works_with_files_volumes_and_networks() {
 
 #[test]
 fn the_newest_docker_py_works_with_containers() {
-    run_script("docker_containers.py", Some(latest_docker_py()));
+    run_script("docker_containers.py", Some(install_latest_docker_py()));
 }
 
 #[test]
 fn the_newest_docker_py_works_with_files_volumes_and_networks() {
-    run_script("docker_things.py", Some(latest_docker_py()));
+    run_script("docker_things.py", Some(install_latest_docker_py()));
 }

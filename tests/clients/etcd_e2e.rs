@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use berth_harness::{CommandOutput, Scratch, run};
 
-use crate::network::in_own_network;
+use crate::network::run_in_new_netns;
 use crate::programs::{
-    ETCD_SOURCES, SHORT_TIMEOUT, build_go_tests, clean_command, require_package, runs_in_full_mode, source_path,
+    ETCD_SOURCES, SHORT_TIMEOUT, build_go_tests, command_with_clean_env, is_full_run_or_skip, require_package,
+    source_path,
 };
 use crate::server::{Server, is_testing_real_etcd};
 
@@ -32,15 +33,15 @@ const FAILS_ON_ETCD_MARKER: &str = "Fails on etcd too";
 const ETCDCTL_VERSION_TEST: &str = "TestCtlV3Version";
 
 /// The Go test binaries, each linked with the version string it should expect.
-struct Suites {
+struct GoTestBinaries {
     with_etcdctl_version: PathBuf,
     with_server_version: PathBuf,
 }
 
-impl Suites {
+impl GoTestBinaries {
     fn build() -> Self {
         let mut response = serde_json::Value::Null;
-        in_own_network(|| response = Server::start().request("GET", "/version", "").json());
+        run_in_new_netns(|| response = Server::start().request("GET", "/version", "").json());
         let version = response["etcdserver"].as_str().unwrap();
         let flag = format!("-ldflags=-X=go.etcd.io/etcd/version.Version={version}");
         let package = Path::new(ETCD_SOURCES).join("tests/e2e");
@@ -64,7 +65,7 @@ fn expected_failures() -> BTreeSet<String> {
 
 /// Runs one test in its own network namespace, because its ports are fixed, and its own PID namespace, which
 /// cleans up leftover processes.
-fn run_test(suites: &Suites, name: &str) -> CommandOutput {
+fn run_test(suites: &GoTestBinaries, name: &str) -> CommandOutput {
     let scratch = Scratch::new();
     let (programs, work_dir) = (scratch.join("bin"), scratch.join("tests/e2e"));
     for dir in [&programs, &work_dir] {
@@ -79,7 +80,7 @@ fn run_test(suites: &Suites, name: &str) -> CommandOutput {
     symlink("/usr/bin/etcdctl", programs.join("etcdctl")).unwrap();
     // The tests expect their certificates two directories up.
     symlink(Path::new(ETCD_SOURCES).join("integration"), scratch.join("integration")).unwrap();
-    let mut command = clean_command("/usr/bin/unshare", &work_dir);
+    let mut command = command_with_clean_env("/usr/bin/unshare", &work_dir);
     command
         .args(["--pid", "--fork", "--kill-child=KILL", "--mount-proc"])
         .arg(if name == ETCDCTL_VERSION_TEST {
@@ -95,17 +96,17 @@ fn run_test(suites: &Suites, name: &str) -> CommandOutput {
         .env("TMPDIR", scratch.path())
         .env("BERTH", env!("CARGO_BIN_EXE_berth"));
     let mut finished = None;
-    in_own_network(|| finished = Some(run(&mut command, TEST_TIMEOUT + SHORT_TIMEOUT)));
+    run_in_new_netns(|| finished = Some(run(&mut command, TEST_TIMEOUT + SHORT_TIMEOUT)));
     finished.unwrap()
 }
 
-fn has_passed(name: &str, finished: &CommandOutput) -> bool {
+fn did_go_test_pass(name: &str, finished: &CommandOutput) -> bool {
     finished.code == 0 && finished.stdout.contains(&format!("--- PASS: {name} "))
 }
 
 /// Runs the tests in parallel and returns those that failed. Prints the output of unexpected failures.
 fn run_and_collect_failures<'a>(
-    suites: &Suites,
+    suites: &GoTestBinaries,
     names: &[&'a str],
     exceptions: &BTreeSet<String>,
 ) -> BTreeSet<&'a str> {
@@ -116,7 +117,7 @@ fn run_and_collect_failures<'a>(
             scope.spawn(|| {
                 while let Some(name) = next() {
                     let finished = run_test(suites, name);
-                    if !has_passed(name, &finished) {
+                    if !did_go_test_pass(name, &finished) {
                         if !exceptions.contains(*name) {
                             println!("==== {name}\n{}{}", finished.stdout, finished.stderr);
                         }
@@ -131,17 +132,17 @@ fn run_and_collect_failures<'a>(
 
 #[test]
 fn etcds_own_end_to_end_tests_pass() {
-    if !runs_in_full_mode("etcd's end-to-end tests") {
+    if !is_full_run_or_skip("etcd's end-to-end tests") {
         return;
     }
     require_package("/usr/bin/etcdctl", "etcd-client");
     require_package("/usr/bin/curl", "curl");
     require_package(ETCD_SOURCES, "golang-etcd-server-dev");
-    let suites = Suites::build();
+    let suites = GoTestBinaries::build();
     let filter = std::env::var("CASE").ok();
     let pattern = filter.as_deref().unwrap_or(V3_TEST_PATTERN);
     let listed = run(
-        clean_command(&suites.with_server_version, Path::new("/")).args(["-test.list", pattern]),
+        command_with_clean_env(&suites.with_server_version, Path::new("/")).args(["-test.list", pattern]),
         SHORT_TIMEOUT,
     );
     let names: Vec<&str> = listed.ok().lines().collect();

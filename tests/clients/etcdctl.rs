@@ -7,8 +7,8 @@ use std::time::Duration;
 use berth_harness::{CommandOutput, Process, run, until};
 use serde_json::Value;
 
-use crate::network::in_own_network;
-use crate::programs::{SHORT_TIMEOUT, clean_command, require_package};
+use crate::network::run_in_new_netns;
+use crate::programs::{SHORT_TIMEOUT, command_with_clean_env, require_package};
 use crate::server::Server;
 
 /// etcdctl's exit code for a server error.
@@ -19,7 +19,7 @@ struct Etcdctl<'a>(&'a Server);
 
 impl Etcdctl<'_> {
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = clean_command("/usr/bin/etcdctl", self.0.dir());
+        let mut command = command_with_clean_env("/usr/bin/etcdctl", self.0.dir());
         command
             .env("ETCDCTL_API", "2")
             .args(["--endpoints", &self.0.url()])
@@ -32,14 +32,14 @@ impl Etcdctl<'_> {
     }
 
     /// The output of a command that must succeed.
-    fn ok(&self, arguments: &[&str]) -> String {
+    fn run_ok(&self, arguments: &[&str]) -> String {
         let finished = self.run(arguments);
         assert_eq!(finished.code, 0, "etcdctl {arguments:?}: {}", finished.stderr);
         finished.stdout.trim_end_matches('\n').to_owned()
     }
 
     fn json(&self, arguments: &[&str]) -> Value {
-        let text = self.ok(&[&["-o", "json"], arguments].concat());
+        let text = self.run_ok(&[&["-o", "json"], arguments].concat());
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {text}"))
     }
 
@@ -68,23 +68,23 @@ impl Etcdctl<'_> {
 
 fn with_etcdctl(test: impl FnOnce(&Etcdctl<'_>) + Send) {
     require_package("/usr/bin/etcdctl", "etcd-client");
-    in_own_network(|| test(&Etcdctl(&Server::start())));
+    run_in_new_netns(|| test(&Etcdctl(&Server::start())));
 }
 
 #[test]
 fn etcdctl_sets_gets_updates_and_removes() {
     with_etcdctl(|ctl| {
-        assert_eq!(ctl.ok(&["set", "/a", "1"]), "1");
-        assert_eq!(ctl.ok(&["get", "/a"]), "1");
-        assert_eq!(ctl.ok(&["get", "--quorum", "/a"]), "1");
-        assert_eq!(ctl.ok(&["mk", "/b", "9"]), "9");
+        assert_eq!(ctl.run_ok(&["set", "/a", "1"]), "1");
+        assert_eq!(ctl.run_ok(&["get", "/a"]), "1");
+        assert_eq!(ctl.run_ok(&["get", "--quorum", "/a"]), "1");
+        assert_eq!(ctl.run_ok(&["mk", "/b", "9"]), "9");
         ctl.expect_error(&["mk", "/b", "9"], "105: Key already exists (/b)");
-        assert_eq!(ctl.ok(&["update", "/b", "10"]), "10");
+        assert_eq!(ctl.run_ok(&["update", "/b", "10"]), "10");
         ctl.expect_error(&["update", "/none", "1"], "100: Key not found (/none)");
         let node = ctl.json(&["get", "/b"])["node"].clone();
         assert_eq!((&node["key"], &node["value"]), (&"/b".into(), &"10".into()));
         assert!(node["modifiedIndex"].as_u64() > node["createdIndex"].as_u64());
-        let extended = ctl.ok(&["-o", "extended", "get", "/b"]);
+        let extended = ctl.run_ok(&["-o", "extended", "get", "/b"]);
         let fields: Vec<&str> = extended.lines().collect();
         assert_eq!(fields[0], "Key: /b");
         assert_eq!(fields[2], format!("Modified-Index: {}", node["modifiedIndex"]));
@@ -92,19 +92,19 @@ fn etcdctl_sets_gets_updates_and_removes() {
             &fields[3..],
             ["TTL: 0", &format!("Index: {}", node["modifiedIndex"]), "", "10"]
         );
-        assert_eq!(ctl.ok(&["rm", "/a"]), "PrevNode.Value: 1");
+        assert_eq!(ctl.run_ok(&["rm", "/a"]), "PrevNode.Value: 1");
         ctl.expect_error(&["get", "/a"], "100: Key not found (/a)");
         ctl.expect_error(&["rm", "/a"], "100: Key not found (/a)");
-        assert_eq!(ctl.ok(&["set", "/odd/ä ö%&=+;", "ü & <x>\ty"]), "ü & <x>\ty");
-        assert_eq!(ctl.ok(&["get", "/odd/ä ö%&=+;"]), "ü & <x>\ty");
+        assert_eq!(ctl.run_ok(&["set", "/odd/ä ö%&=+;", "ü & <x>\ty"]), "ü & <x>\ty");
+        assert_eq!(ctl.run_ok(&["get", "/odd/ä ö%&=+;"]), "ü & <x>\ty");
     });
 }
 
 #[test]
 fn etcdctl_compare_and_swap_and_compare_and_delete() {
     with_etcdctl(|ctl| {
-        ctl.ok(&["set", "/a", "1"]);
-        assert_eq!(ctl.ok(&["set", "/a", "2", "--swap-with-value", "1"]), "2");
+        ctl.run_ok(&["set", "/a", "1"]);
+        assert_eq!(ctl.run_ok(&["set", "/a", "2", "--swap-with-value", "1"]), "2");
         ctl.expect_error(
             &["set", "/a", "3", "--swap-with-value", "1"],
             "101: Compare failed ([1 != 2])",
@@ -114,16 +114,16 @@ fn etcdctl_compare_and_swap_and_compare_and_delete() {
             &["set", "/a", "3", "--swap-with-index", "1"],
             &format!("101: Compare failed ([1 != {index}])"),
         );
-        assert_eq!(ctl.ok(&["set", "/a", "3", "--swap-with-index", &index]), "3");
+        assert_eq!(ctl.run_ok(&["set", "/a", "3", "--swap-with-index", &index]), "3");
         ctl.expect_error(&["rm", "/a", "--with-value", "no"], "101: Compare failed ([no != 3])");
-        ctl.ok(&["rm", "/a", "--with-value", "3"]);
-        ctl.ok(&["set", "/a", "4"]);
+        ctl.run_ok(&["rm", "/a", "--with-value", "3"]);
+        ctl.run_ok(&["set", "/a", "4"]);
         let index = ctl.json(&["get", "/a"])["node"]["modifiedIndex"].to_string();
         ctl.expect_error(
             &["rm", "/a", "--with-index", "1"],
             &format!("101: Compare failed ([1 != {index}])"),
         );
-        ctl.ok(&["rm", "/a", "--with-index", &index]);
+        ctl.run_ok(&["rm", "/a", "--with-index", &index]);
         ctl.expect_error(&["get", "/a"], "100: Key not found (/a)");
     });
 }
@@ -131,21 +131,21 @@ fn etcdctl_compare_and_swap_and_compare_and_delete() {
 #[test]
 fn etcdctl_creates_lists_and_removes_directories() {
     with_etcdctl(|ctl| {
-        ctl.ok(&["mkdir", "/d"]);
+        ctl.run_ok(&["mkdir", "/d"]);
         ctl.expect_error(&["mkdir", "/d"], "105: Key already exists (/d)");
-        ctl.ok(&["mkdir", "/d/e/f"]);
-        ctl.ok(&["set", "/d/k", "v"]);
-        ctl.ok(&["set", "/d/_hidden", "v"]);
-        ctl.ok(&["setdir", "/s", "--ttl", "100"]);
-        ctl.ok(&["updatedir", "/s", "--ttl", "200"]);
+        ctl.run_ok(&["mkdir", "/d/e/f"]);
+        ctl.run_ok(&["set", "/d/k", "v"]);
+        ctl.run_ok(&["set", "/d/_hidden", "v"]);
+        ctl.run_ok(&["setdir", "/s", "--ttl", "100"]);
+        ctl.run_ok(&["updatedir", "/s", "--ttl", "200"]);
         let left = ctl.json(&["ls", "/s"])["node"]["ttl"].as_i64().unwrap();
         assert!((190..=200).contains(&left), "{left} s");
         ctl.expect_error(&["updatedir", "/none", "--ttl", "200"], "100: Key not found (/none)");
         assert_eq!(
-            ctl.ok(&["ls", "--sort", "--recursive", "-p", "/"]),
+            ctl.run_ok(&["ls", "--sort", "--recursive", "-p", "/"]),
             "/d/\n/d/e/\n/d/e/f/\n/d/k\n/s/"
         );
-        let mut plain: Vec<String> = ctl.ok(&["ls"]).lines().map(str::to_owned).collect();
+        let mut plain: Vec<String> = ctl.run_ok(&["ls"]).lines().map(str::to_owned).collect();
         plain.sort();
         assert_eq!(plain, ["/d", "/s"]);
         let result = ctl.run(&["get", "/d"]);
@@ -153,10 +153,10 @@ fn etcdctl_creates_lists_and_removes_directories() {
         ctl.expect_error(&["rm", "/d"], "102: Not a file (/d)");
         ctl.expect_error(&["rmdir", "/d"], "108: Directory not empty (/d)");
         ctl.expect_error(&["rm", "--dir", "/d"], "108: Directory not empty (/d)");
-        ctl.ok(&["rmdir", "/d/e/f"]);
-        ctl.ok(&["rm", "--dir", "/d/e"]);
-        ctl.ok(&["rm", "--recursive", "/d"]);
-        assert_eq!(ctl.ok(&["ls"]), "/s");
+        ctl.run_ok(&["rmdir", "/d/e/f"]);
+        ctl.run_ok(&["rm", "--dir", "/d/e"]);
+        ctl.run_ok(&["rm", "--recursive", "/d"]);
+        assert_eq!(ctl.run_ok(&["ls"]), "/s");
     });
 }
 
@@ -164,10 +164,10 @@ fn etcdctl_creates_lists_and_removes_directories() {
 fn etcdctl_creates_in_order_keys() {
     with_etcdctl(|ctl| {
         for value in ["one", "two", "three"] {
-            assert_eq!(ctl.ok(&["mk", "--in-order", "/queue", value]), value);
+            assert_eq!(ctl.run_ok(&["mk", "--in-order", "/queue", value]), value);
         }
-        let keys = ctl.ok(&["ls", "--sort", "/queue"]);
-        let values: Vec<String> = keys.lines().map(|key| ctl.ok(&["get", key])).collect();
+        let keys = ctl.run_ok(&["ls", "--sort", "/queue"]);
+        let values: Vec<String> = keys.lines().map(|key| ctl.run_ok(&["get", key])).collect();
         assert_eq!(values, ["one", "two", "three"]);
         assert!(keys.lines().all(|key| key.len() == "/queue/".len() + 20), "{keys}");
     });
@@ -176,15 +176,15 @@ fn etcdctl_creates_in_order_keys() {
 #[test]
 fn etcdctl_sets_key_ttls() {
     with_etcdctl(|ctl| {
-        ctl.ok(&["set", "/short", "v", "--ttl", "1"]);
-        ctl.ok(&["mk", "/made", "v", "--ttl", "1"]);
-        ctl.ok(&["mkdir", "/folder", "--ttl", "1"]);
-        ctl.ok(&["set", "/kept", "v", "--ttl", "30"]);
-        ctl.ok(&["update", "/kept", "w", "--ttl", "300"]);
+        ctl.run_ok(&["set", "/short", "v", "--ttl", "1"]);
+        ctl.run_ok(&["mk", "/made", "v", "--ttl", "1"]);
+        ctl.run_ok(&["mkdir", "/folder", "--ttl", "1"]);
+        ctl.run_ok(&["set", "/kept", "v", "--ttl", "30"]);
+        ctl.run_ok(&["update", "/kept", "w", "--ttl", "300"]);
         let left = ctl.json(&["get", "/kept"])["node"]["ttl"].as_i64().unwrap();
         assert!((290..=300).contains(&left), "{left} s");
         until("short-lived keys to expire", Duration::from_secs(6), || {
-            (ctl.ok(&["ls"]) == "/kept").then_some(())
+            (ctl.run_ok(&["ls"]) == "/kept").then_some(())
         });
     });
 }
@@ -194,13 +194,13 @@ fn etcdctl_watches_live_and_historical_events() {
     with_etcdctl(|ctl| {
         let output = ctl.0.dir().join("watch");
         let mut now = ctl.watch(&["watch", "/w"], &output);
-        ctl.ok(&["set", "/other", "0"]);
-        ctl.ok(&["set", "/w", "1"]);
+        ctl.run_ok(&["set", "/other", "0"]);
+        ctl.run_ok(&["set", "/w", "1"]);
         assert!(now.wait(SHORT_TIMEOUT).success(), "{}", now.output());
         assert_eq!(now.output().trim_end(), "1");
 
         let index = ctl.json(&["get", "/w"])["node"]["modifiedIndex"].as_u64().unwrap();
-        ctl.ok(&["rm", "/w"]);
+        ctl.run_ok(&["rm", "/w"]);
         // `--after-index` is the last index that the caller has already seen.
         let before = (index - 1).to_string();
         let past = ctl.json(&["watch", "/w", "--after-index", &before]);
@@ -210,9 +210,9 @@ fn etcdctl_watches_live_and_historical_events() {
 
         let output = ctl.0.dir().join("forever");
         let mut forever = ctl.watch(&["watch", "--forever", "--recursive", "/tree"], &output);
-        ctl.ok(&["set", "/tree/a", "1"]);
-        ctl.ok(&["mk", "/tree/b/c", "2"]);
-        ctl.ok(&["rm", "/tree/a"]);
+        ctl.run_ok(&["set", "/tree/a", "1"]);
+        ctl.run_ok(&["mk", "/tree/b/c", "2"]);
+        ctl.run_ok(&["rm", "/tree/a"]);
         let expected = "[set] /tree/a\n1\n[create] /tree/b/c\n2\n[delete] /tree/a\nPrevNode.Value: 1\n";
         until("three events of a tree", SHORT_TIMEOUT, || {
             (forever.output().lines().count() >= expected.lines().count()).then_some(())
@@ -242,12 +242,12 @@ fn etcdctl_runs_a_program_for_each_event() {
 #[test]
 fn etcdctl_sees_a_healthy_cluster() {
     with_etcdctl(|ctl| {
-        let members = ctl.ok(&["member", "list"]);
+        let members = ctl.run_ok(&["member", "list"]);
         assert!(
             members.contains(&format!("clientURLs={}", ctl.0.url())) && members.ends_with("isLeader=true"),
             "{members}"
         );
-        let health = ctl.ok(&["cluster-health"]);
+        let health = ctl.run_ok(&["cluster-health"]);
         assert!(health.ends_with("cluster is healthy"), "{health}");
     });
 }

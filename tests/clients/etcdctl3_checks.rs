@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use berth_harness::{Etcd, Scratch, run};
 
-use crate::etcdctl3::{Etcdctl, etcdctl_3_5};
-use crate::network::in_own_network;
-use crate::programs::runs_in_full_mode;
+use crate::etcdctl3::{Etcdctl, etcdctl_3_5_path};
+use crate::network::run_in_new_netns;
+use crate::programs::is_full_run_or_skip;
 use crate::server::Server;
 
 /// Timeout for an `etcdctl check` command; `check perf` alone writes for a minute.
@@ -25,11 +25,11 @@ fn run_etcdctl_check(etcdctl: &Etcdctl, line: &str) -> String {
 
 #[test]
 fn etcdctl_3_perf_and_datascale_checks_compare_with_etcd() {
-    if !runs_in_full_mode("etcdctl's checks") {
+    if !is_full_run_or_skip("etcdctl's checks") {
         return;
     }
-    let program = etcdctl_3_5();
-    in_own_network(|| {
+    let program = etcdctl_3_5_path();
+    run_in_new_netns(|| {
         let (server, scratch) = (Server::start(), Scratch::new());
         let etcd = Etcd::start(&scratch);
         let ours = Etcdctl::new(&program, &server.url(), server.dir());
@@ -56,7 +56,7 @@ fn etcdctl_3_perf_and_datascale_checks_compare_with_etcd() {
                 berth_result.contains(passed) || !etcd_result.contains(passed),
                 "{berth_result}"
             );
-            assert_eq!(ours.ok("get / --prefix --keys-only --limit 1"), "");
+            assert_eq!(ours.run_ok("get / --prefix --keys-only --limit 1"), "");
         }
     });
 }

@@ -5,28 +5,28 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-use berth_harness::{CommandOutput, Dns, Process, run, srv_zone, until};
+use berth_harness::{CommandOutput, Process, TestDnsServer, run, srv_zone, until};
 
-use crate::network::in_own_network;
-use crate::programs::{SHORT_TIMEOUT, clean_command, require_package};
+use crate::network::run_in_new_netns;
+use crate::programs::{SHORT_TIMEOUT, command_with_clean_env, require_package};
 use crate::server::{PORT, Server};
 
 /// A port that no client tries by default.
 const NON_DEFAULT_PORT: u16 = 12_379;
 
 /// The two etcdctl implementations: Debian's, and berth invoked as `etcdctl`.
-const PROGRAMS: [&str; 2] = ["/usr/bin/etcdctl", "etcdctl"];
+const ETCDCTL_PROGRAMS: [&str; 2] = ["/usr/bin/etcdctl", "etcdctl"];
 
 /// An etcdctl implementation and the server it talks to.
-struct Ctl<'a> {
+struct Etcdctl<'a> {
     server: &'a Server,
     program: &'a str,
 }
 
-impl Ctl<'_> {
+impl Etcdctl<'_> {
     fn command(&self, args: &[&str]) -> Command {
         let dir = self.server.dir();
-        let mut command = clean_command(dir.join(self.program), dir);
+        let mut command = command_with_clean_env(dir.join(self.program), dir);
         command.env("ETCDCTL_API", "2").args(args);
         command
     }
@@ -35,7 +35,7 @@ impl Ctl<'_> {
         run(&mut self.command(args), SHORT_TIMEOUT)
     }
 
-    fn ok(&self, args: &[&str]) -> String {
+    fn run_ok(&self, args: &[&str]) -> String {
         let finished = self.run(args);
         assert_eq!(finished.code, 0, "{} {args:?}: {}", self.program, finished.stderr);
         finished.stdout.trim_end_matches('\n').to_owned()
@@ -51,18 +51,18 @@ impl Ctl<'_> {
 }
 
 /// Runs a test with each etcdctl implementation, each against its own server.
-fn with_each_etcdctl(test: impl Fn(&Ctl<'_>) + Send + Sync) {
+fn with_each_etcdctl(test: impl Fn(&Etcdctl<'_>) + Send + Sync) {
     with_each_etcdctl_on_port(PORT, test);
 }
 
-fn with_each_etcdctl_on_port(port: u16, test: impl Fn(&Ctl<'_>) + Send + Sync) {
+fn with_each_etcdctl_on_port(port: u16, test: impl Fn(&Etcdctl<'_>) + Send + Sync) {
     require_package("/usr/bin/etcdctl", "etcd-client");
-    in_own_network(|| {
-        for program in PROGRAMS {
+    run_in_new_netns(|| {
+        for program in ETCDCTL_PROGRAMS {
             let server = Server::start_on(port);
             let link = server.dir().join("etcdctl");
             std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_berth"), link).unwrap();
-            test(&Ctl {
+            test(&Etcdctl {
                 server: &server,
                 program,
             });
@@ -73,8 +73,8 @@ fn with_each_etcdctl_on_port(port: u16, test: impl Fn(&Ctl<'_>) + Send + Sync) {
 #[test]
 fn read_and_connection_options() {
     with_each_etcdctl(|ctl| {
-        ctl.ok(&["set", "/d/b", "1"]);
-        ctl.ok(&["set", "/d/a", "2"]);
+        ctl.run_ok(&["set", "/d/b", "1"]);
+        ctl.run_ok(&["set", "/d/a", "2"]);
         let url = ctl.server.url();
         for (args, expected) in [
             (&["ls", "--quorum", "--sort", "/d"][..], "/d/a\n/d/b"),
@@ -91,7 +91,7 @@ fn read_and_connection_options() {
             ),
             (&["--timeout", "9s", "--total-timeout", "9s", "get", "/d/a"], "2"),
         ] {
-            assert_eq!(ctl.ok(args), expected, "{} {args:?}", ctl.program);
+            assert_eq!(ctl.run_ok(args), expected, "{} {args:?}", ctl.program);
         }
         let debug = ctl.run(&["--debug", "get", "/d/a"]);
         let output = format!("{}{}", debug.stdout, debug.stderr);
@@ -101,7 +101,7 @@ fn read_and_connection_options() {
         );
         // Without a value argument, `set` reads the value from stdin.
         assert_eq!(ctl.run_with_input(&["set", "/read"], "from a file").code, 0);
-        assert_eq!(ctl.ok(&["get", "/read"]), "from a file");
+        assert_eq!(ctl.run_ok(&["get", "/read"]), "from a file");
         let gone = ctl.run(&["--endpoints", "http://127.0.0.1:1", "get", "/d/a"]);
         assert!(gone.code != 0 && !gone.stderr.is_empty(), "{gone:?}");
     });
@@ -111,23 +111,23 @@ fn read_and_connection_options() {
 fn users_roles_and_auth() {
     with_each_etcdctl(|ctl| {
         assert_eq!(ctl.run_with_input(&["user", "add", "root"], "pw\n").code, 0);
-        ctl.ok(&["user", "add", "alice:one"]);
-        ctl.ok(&["role", "add", "app"]);
-        ctl.ok(&["role", "grant", "app", "--path", "/app/*", "--readwrite"]);
-        ctl.ok(&["role", "grant", "app", "--path", "/see", "--read"]);
-        ctl.ok(&["user", "grant", "alice", "--roles", "app"]);
-        assert_eq!(ctl.ok(&["user", "list"]), "alice\nroot");
-        assert_eq!(ctl.ok(&["user", "get", "alice"]), "User: alice\nRoles:  app");
-        assert_eq!(ctl.ok(&["role", "list"]), "app\nroot");
-        let role = ctl.ok(&["role", "get", "app"]);
+        ctl.run_ok(&["user", "add", "alice:one"]);
+        ctl.run_ok(&["role", "add", "app"]);
+        ctl.run_ok(&["role", "grant", "app", "--path", "/app/*", "--readwrite"]);
+        ctl.run_ok(&["role", "grant", "app", "--path", "/see", "--read"]);
+        ctl.run_ok(&["user", "grant", "alice", "--roles", "app"]);
+        assert_eq!(ctl.run_ok(&["user", "list"]), "alice\nroot");
+        assert_eq!(ctl.run_ok(&["user", "get", "alice"]), "User: alice\nRoles:  app");
+        assert_eq!(ctl.run_ok(&["role", "list"]), "app\nroot");
+        let role = ctl.run_ok(&["role", "get", "app"]);
         assert!(
             role.contains("KV Read:\n\t/app/*\n\t/see") && role.contains("KV Write:\n\t/app/*"),
             "{role}"
         );
-        ctl.ok(&["auth", "enable"]);
-        ctl.ok(&["-u", "root:pw", "role", "revoke", "guest", "--path", "/*", "--rw"]);
+        ctl.run_ok(&["auth", "enable"]);
+        ctl.run_ok(&["-u", "root:pw", "role", "revoke", "guest", "--path", "/*", "--rw"]);
         assert_eq!(ctl.run(&["set", "/app/k", "1"]).code, 4);
-        assert_eq!(ctl.ok(&["-u", "alice:one", "set", "/app/k", "1"]), "1");
+        assert_eq!(ctl.run_ok(&["-u", "alice:one", "set", "/app/k", "1"]), "1");
         assert_eq!(ctl.run(&["-u", "alice:one", "set", "/see", "1"]).code, 4);
         assert_eq!(ctl.run(&["-u", "alice:two", "get", "/app/k"]).code, 4);
         assert_eq!(
@@ -135,16 +135,16 @@ fn users_roles_and_auth() {
                 .code,
             0
         );
-        assert_eq!(ctl.ok(&["--username", "alice:two", "get", "/app/k"]), "1");
-        ctl.ok(&["-u", "root:pw", "role", "revoke", "app", "--path", "/app/*", "--write"]);
+        assert_eq!(ctl.run_ok(&["--username", "alice:two", "get", "/app/k"]), "1");
+        ctl.run_ok(&["-u", "root:pw", "role", "revoke", "app", "--path", "/app/*", "--write"]);
         assert_eq!(ctl.run(&["-u", "alice:two", "set", "/app/k", "2"]).code, 4);
-        ctl.ok(&["-u", "root:pw", "user", "revoke", "alice", "--roles", "app"]);
+        ctl.run_ok(&["-u", "root:pw", "user", "revoke", "alice", "--roles", "app"]);
         assert_eq!(ctl.run(&["-u", "alice:two", "get", "/app/k"]).code, 4);
-        ctl.ok(&["-u", "root:pw", "role", "remove", "app"]);
-        ctl.ok(&["-u", "root:pw", "user", "remove", "alice"]);
-        ctl.ok(&["-u", "root:pw", "auth", "disable"]);
-        assert_eq!(ctl.ok(&["user", "list"]), "root");
-        assert_eq!(ctl.ok(&["get", "/app/k"]), "1");
+        ctl.run_ok(&["-u", "root:pw", "role", "remove", "app"]);
+        ctl.run_ok(&["-u", "root:pw", "user", "remove", "alice"]);
+        ctl.run_ok(&["-u", "root:pw", "auth", "disable"]);
+        assert_eq!(ctl.run_ok(&["user", "list"]), "root");
+        assert_eq!(ctl.run_ok(&["get", "/app/k"]), "1");
     });
 }
 
@@ -152,12 +152,12 @@ fn users_roles_and_auth() {
 fn long_running_commands_keep_running() {
     with_each_etcdctl(|ctl| {
         let index = |args: &[&str]| {
-            let text = ctl.ok(&[&["-o", "json"], args].concat());
+            let text = ctl.run_ok(&[&["-o", "json"], args].concat());
             let json: serde_json::Value = serde_json::from_str(&text).unwrap();
             json["node"]["modifiedIndex"].as_u64().unwrap()
         };
         let first = index(&["set", "/w/a", "1"]);
-        ctl.ok(&["set", "/w/b", "2"]);
+        ctl.run_ok(&["set", "/w/b", "2"]);
         let after = (first - 1).to_string();
         let started = |args: &[&str], output: &Path| Process::start(&mut ctl.command(args), output);
         let output = ctl.server.dir().join("watched");
@@ -171,8 +171,8 @@ fn long_running_commands_keep_running() {
             let past = watch.output() == "[set] /w/a\n1\n[set] /w/b\n2\n";
             (past && ctl.server.watch_count() == 2).then_some(())
         });
-        ctl.ok(&["rm", "/w/a"]);
-        ctl.ok(&["mk", "/w/c", "3"]);
+        ctl.run_ok(&["rm", "/w/a"]);
+        ctl.run_ok(&["mk", "/w/c", "3"]);
         until("live events", SHORT_TIMEOUT, || {
             let seen = (watch.output(), exec.output());
             let both = seen.0.ends_with("[delete] /w/a\nPrevNode.Value: 1\n[create] /w/c\n3\n")
@@ -190,11 +190,11 @@ fn long_running_commands_keep_running() {
 }
 
 /// Runs `etcdctl` with `/etc/resolv.conf` pointing at the test's DNS server.
-fn run_with_test_dns(ctl: &Ctl<'_>, args: &[&str]) -> CommandOutput {
+fn run_with_test_dns(ctl: &Etcdctl<'_>, args: &[&str]) -> CommandOutput {
     let dir = ctl.server.dir();
     std::fs::write(dir.join("resolv.conf"), "nameserver 127.0.0.1\noptions attempts:1\n").unwrap();
     let script = "mount --bind resolv.conf /etc/resolv.conf && exec \"$@\"";
-    let mut command = clean_command("unshare", dir);
+    let mut command = command_with_clean_env("unshare", dir);
     command.env("ETCDCTL_API", "2");
     command.args(["--mount", "sh", "-c", script, "sh"]);
     command.arg(dir.join(ctl.program)).args(args);
@@ -204,9 +204,9 @@ fn run_with_test_dns(ctl: &Ctl<'_>, args: &[&str]) -> CommandOutput {
 #[test]
 fn discovers_members_via_dns_srv() {
     with_each_etcdctl_on_port(NON_DEFAULT_PORT, |ctl| {
-        ctl.ok(&["--endpoints", &ctl.server.url(), "set", "/k", "found"]);
+        ctl.run_ok(&["--endpoints", &ctl.server.url(), "set", "/k", "found"]);
         let own = SocketAddr::from(([127, 0, 0, 1], 53));
-        let dns = Dns::start_at(own, srv_zone("_etcd-client._tcp.example.test", &[NON_DEFAULT_PORT]));
+        let dns = TestDnsServer::start_at(own, srv_zone("_etcd-client._tcp.example.test", &[NON_DEFAULT_PORT]));
         let found = run_with_test_dns(ctl, &["-D", "example.test", "--insecure-discovery", "get", "/k"]);
         assert_eq!((found.code, found.stdout.trim_end()), (0, "found"), "{}", found.stderr);
         let found = run_with_test_dns(

@@ -5,13 +5,13 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-use berth_harness::{Berth, Hosts, Scratch, busybox_rootfs, need_root, run};
+use berth_harness::{Berth, Hosts, Scratch, need_root, run, write_busybox_rootfs};
 
 use crate::debian13::debian13_clients_dir;
-use crate::docker_py::latest_docker_py;
-use crate::programs::{LONG_TIMEOUT, clean_command, require_package, source_path};
+use crate::docker_py::install_latest_docker_py;
+use crate::programs::{LONG_TIMEOUT, command_with_clean_env, require_package, source_path};
 
-const PROJECT: &str = "
+const COMPOSE_FILE: &str = "
 services:
   web:
     image: app
@@ -27,14 +27,14 @@ volumes:
   data:
 ";
 
-fn cluster(count: u8) -> Hosts {
+fn start_cluster(count: u8) -> Hosts {
     need_root();
     let hosts = Hosts::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), count);
     hosts.join_all();
     hosts
 }
 
-fn socket(hosts: &Hosts, at: u8) -> String {
+fn cluster_socket_url(hosts: &Hosts, at: u8) -> String {
     format!("unix://{}", hosts.path(at, "cluster.sock").display())
 }
 
@@ -51,11 +51,11 @@ impl Project {
         let plugin = "usr/libexec/docker/cli-plugins/docker-compose";
         symlink(debian13_clients_dir().join(plugin), plugins.join("docker-compose")).unwrap();
         let project = Self(scratch);
-        project.write(file);
+        project.write_compose_file(file);
         project
     }
 
-    fn write(&self, file: &str) {
+    fn write_compose_file(&self, file: &str) {
         fs::write(self.0.join("project/compose.yaml"), file).unwrap();
     }
 
@@ -63,14 +63,14 @@ impl Project {
     fn compose(&self, hosts: &Hosts, client: usize, at: u8, args: &[&str]) -> String {
         let scratch = &self.0;
         let mut command: Command = match client {
-            0 => clean_command("/usr/bin/docker-compose", scratch.path()),
-            1 => clean_command(debian13_clients_dir().join("usr/bin/docker"), scratch.path()),
-            _ => clean_command(env!("CARGO_BIN_EXE_berth"), scratch.path()),
+            0 => command_with_clean_env("/usr/bin/docker-compose", scratch.path()),
+            1 => command_with_clean_env(debian13_clients_dir().join("usr/bin/docker"), scratch.path()),
+            _ => command_with_clean_env(env!("CARGO_BIN_EXE_berth"), scratch.path()),
         };
         command
             .env("DOCKER_CONFIG", scratch.join("docker"))
-            .env("DOCKER_HOST", socket(hosts, at))
-            .env("BERTH_HOST", socket(hosts, at))
+            .env("DOCKER_HOST", cluster_socket_url(hosts, at))
+            .env("BERTH_HOST", cluster_socket_url(hosts, at))
             .current_dir(scratch.join("project"));
         command.args((client > 0).then_some("compose")).args(args);
         let done = run(&mut command, LONG_TIMEOUT);
@@ -81,15 +81,15 @@ impl Project {
 
 #[test]
 fn latest_docker_py_works_through_cluster_socket() {
-    let hosts = cluster(2);
+    let hosts = start_cluster(2);
     let scratch = Scratch::new();
-    let mut python = clean_command("/usr/bin/python3", scratch.path());
+    let mut python = command_with_clean_env("/usr/bin/python3", scratch.path());
     python
-        .env("PYTHONPATH", latest_docker_py())
+        .env("PYTHONPATH", install_latest_docker_py())
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .arg(source_path("python/docker_containers.py"))
-        .arg(socket(&hosts, 1))
-        .arg(busybox_rootfs(scratch.path()))
+        .arg(cluster_socket_url(&hosts, 1))
+        .arg(write_busybox_rootfs(scratch.path()))
         .args(["host0", "host1"]);
     run(&mut python, LONG_TIMEOUT).ok();
 }
@@ -97,10 +97,10 @@ fn latest_docker_py_works_through_cluster_socket() {
 /// Starts the project through one host and runs all other commands through the other.
 #[test]
 fn projects_are_the_same_from_every_host_with_each_client() {
-    let hosts = cluster(2);
+    let hosts = start_cluster(2);
     // Leave the image on only one host, as after a build.
     hosts.docker(0)[0].ok(&["rmi", "app"]);
-    let project = Project::new(PROJECT);
+    let project = Project::new(COMPOSE_FILE);
     let compose = |client: usize, at: u8, args: &[&str]| project.compose(&hosts, client, at, args);
     for client in 0..3 {
         compose(client, 1, &["up", "-d"]);
@@ -146,7 +146,7 @@ fn constrained_compose_file(version: u8) -> String {
 
 #[test]
 fn projects_and_docker_py_are_placed_by_their_constraints() {
-    let hosts = cluster(2);
+    let hosts = start_cluster(2);
     let project = Project::new("");
     let (entry_host, target_host) = (&hosts.docker(0)[0], &hosts.docker(1)[0]);
     for client in 0..3 {
@@ -154,7 +154,7 @@ fn projects_and_docker_py_are_placed_by_their_constraints() {
         // On the second `up`, the new container of service `s0` needs the published port that the old
         // container still holds.
         for version in [1, 2] {
-            project.write(&constrained_compose_file(version));
+            project.write_compose_file(&constrained_compose_file(version));
             compose(&["up", "-d"]);
             assert_eq!(target_host.ok(&["ps", "-q"]).lines().count(), 10, "client {client}");
             let output = compose(&[
@@ -181,12 +181,16 @@ fn projects_and_docker_py_are_placed_by_their_constraints() {
     let script = "import docker, sys; client = docker.DockerClient(sys.argv[1]); \
         one = client.containers.run('app', 'true', detach=True, mem_limit='32m', environment=['constraint:node!=host0']); \
         print(one.attrs['Node']['Name'], one.wait()['StatusCode'])";
-    let mut python = clean_command("/usr/bin/python3", project.0.path());
+    let mut python = command_with_clean_env("/usr/bin/python3", project.0.path());
     python
-        .env("PYTHONPATH", latest_docker_py())
+        .env("PYTHONPATH", install_latest_docker_py())
         .env("PYTHONDONTWRITEBYTECODE", "1");
     assert_eq!(
-        run(python.args(["-c", script, &socket(&hosts, 0)]), LONG_TIMEOUT).ok(),
+        run(
+            python.args(["-c", script, &cluster_socket_url(&hosts, 0)]),
+            LONG_TIMEOUT
+        )
+        .ok(),
         "host1 0"
     );
 }

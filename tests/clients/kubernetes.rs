@@ -13,9 +13,10 @@ use berth_harness::{CommandOutput, Process, Response, request_within, run, until
 use serde_json::{Value, json};
 
 use crate::members::Members;
-use crate::network::in_own_network;
+use crate::network::run_in_new_netns;
 use crate::programs::{
-    GO, LONG_TIMEOUT, clean_command, install_once_within, require_package, runs_in_full_mode, source_path,
+    GO, LONG_TIMEOUT, command_with_clean_env, install_once_with_timeout, is_full_run_or_skip, require_package,
+    source_path,
 };
 
 /// Timeout for building the apiserver, allowing for a busy machine.
@@ -29,7 +30,7 @@ const CONFIGMAPS_PATH: &str = "/api/v1/namespaces/shop/configmaps";
 const KILL_COUNT: usize = 10;
 /// Number of objects created before each kill and each restart.
 const OBJECTS_PER_PHASE: usize = 40;
-const WRITERS: usize = 3;
+const WRITER_COUNT: usize = 3;
 
 const APISERVER_FLAGS: &[&str] = &[
     "--bind-address=127.0.0.1",
@@ -70,9 +71,9 @@ impl Kubernetes {
     }
 
     /// Starts an apiserver and waits until it is ready.
-    fn serve(&self) -> Process {
+    fn start_apiserver(&self) -> Process {
         let started = Instant::now();
-        let mut command = clean_command(self.programs.join("kube-apiserver"), &self.dir);
+        let mut command = command_with_clean_env(self.programs.join("kube-apiserver"), &self.dir);
         command.args(APISERVER_FLAGS).args(["--etcd-servers", &self.members]);
         let mut server = Process::start(&mut command, &self.dir.join("apiserver.log"));
         until("a ready apiserver", START_TIMEOUT, || {
@@ -84,7 +85,7 @@ impl Kubernetes {
     }
 
     fn kubectl(&self, line: &str) -> Command {
-        let mut command = clean_command(self.programs.join("kubectl"), &self.dir);
+        let mut command = command_with_clean_env(self.programs.join("kubectl"), &self.dir);
         command
             .args(["--server=https://127.0.0.1:6443", "--token=secret", "--namespace=shop"])
             .arg("--certificate-authority=certificates/apiserver.crt")
@@ -132,7 +133,7 @@ fn api_request(method: &str, target: &str, body: &Value) -> Option<Response> {
 }
 
 /// Runs basic kubectl commands. No controllers run, so objects stay as written.
-fn use_kubectl(kubernetes: &Kubernetes) {
+fn check_kubectl_commands(kubernetes: &Kubernetes) {
     fs::copy(source_path("kubernetes.yaml"), kubernetes.dir.join("shop.yaml")).unwrap();
     assert_eq!(
         kubernetes
@@ -189,7 +190,7 @@ impl Drop for StopGuard<'_> {
 
 impl Workload {
     /// Creates objects and increments a counter shared by all writers.
-    fn write(&self, writer: usize) {
+    fn write_until_stopped(&self, writer: usize) {
         for number in (0..).take_while(|_| !self.stop.load(Relaxed)) {
             let name = format!("w{writer}-{number}");
             let map = json!({"metadata": {"name": name}, "data": {"value": name}});
@@ -236,7 +237,7 @@ impl Workload {
     }
 }
 
-fn write_and_kill(members: &mut Members, since: &str) -> Workload {
+fn write_while_killing_members(members: &mut Members, since: &str) -> Workload {
     let workload = Workload::default();
     workload.watched.lock().unwrap().0.push_str(since);
     std::thread::scope(|scope| {
@@ -247,8 +248,8 @@ fn write_and_kill(members: &mut Members, since: &str) -> Workload {
                 workload.poll_watch();
             }
         });
-        for writer in 0..WRITERS {
-            scope.spawn(move || workload.write(writer));
+        for writer in 0..WRITER_COUNT {
+            scope.spawn(move || workload.write_until_stopped(writer));
         }
         for round in 0..KILL_COUNT {
             workload.wait_for_more_objects();
@@ -301,7 +302,7 @@ fn assert_nothing_lost(workload: &Workload, maps: &[String]) {
 
 /// The directory with kube-apiserver and kubectl, built from Debian's sources.
 pub(crate) fn binaries_dir() -> PathBuf {
-    install_once_within("kubernetes-debian-12", BUILD_TIMEOUT, |dir| {
+    install_once_with_timeout("kubernetes-debian-12", BUILD_TIMEOUT, |dir| {
         let mut script = Command::new(source_path("kubernetes.sh"));
         script.arg(dir);
         script
@@ -310,23 +311,23 @@ pub(crate) fn binaries_dir() -> PathBuf {
 
 #[test]
 fn kubernetes_serves_kubectl_and_loses_nothing_while_members_are_killed() {
-    if !runs_in_full_mode("Kubernetes' apiserver") {
+    if !is_full_run_or_skip("Kubernetes' apiserver") {
         return;
     }
     require_package(GO, "golang-go");
     let programs = binaries_dir();
-    in_own_network(|| {
+    run_in_new_netns(|| {
         let mut members = Members::start();
         let kubernetes = Kubernetes::new(&programs, &members);
-        let mut server = kubernetes.serve();
-        use_kubectl(&kubernetes);
+        let mut server = kubernetes.start_apiserver();
+        check_kubectl_commands(&kubernetes);
         let first = kubernetes.run_and_print("get configmap counter -o jsonpath={.metadata.resourceVersion}");
         let proxy = Process::start(&mut kubernetes.kubectl("proxy"), &kubernetes.dir.join("proxy.log"));
         until("kubectl's proxy", LONG_TIMEOUT, || {
             proxy.output().contains("Starting to serve").then_some(())
         });
 
-        let workload = write_and_kill(&mut members, &first);
+        let workload = write_while_killing_members(&mut members, &first);
         let maps = kubernetes.config_maps();
         assert_nothing_lost(&workload, &maps);
         until("the apiserver's compaction", LONG_TIMEOUT, || {
@@ -345,7 +346,7 @@ fn kubernetes_serves_kubectl_and_loses_nothing_while_members_are_killed() {
         server.kill();
         (0..3).for_each(|at| members.kill(at));
         members.restart(&[0, 1, 2]);
-        let _server = kubernetes.serve();
+        let _server = kubernetes.start_apiserver();
         assert_eq!(kubernetes.config_maps(), maps);
         assert_eq!(
             kubernetes

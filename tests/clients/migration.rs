@@ -11,8 +11,10 @@ use berth_harness::{Berth, CommandOutput, Process, Scratch, Store, request, run,
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::network::in_own_network;
-use crate::programs::{LONG_TIMEOUT, SHORT_TIMEOUT, clean_command, install_once, require_package, source_path};
+use crate::network::run_in_new_netns;
+use crate::programs::{
+    LONG_TIMEOUT, SHORT_TIMEOUT, command_with_clean_env, install_once, require_package, source_path,
+};
 
 const ROOT_USER_ARGS: [&str; 2] = ["--user", "root:secret"];
 
@@ -28,7 +30,7 @@ struct EtcdRelease {
 }
 
 impl EtcdRelease {
-    fn system() -> Self {
+    fn system_installed() -> Self {
         require_package("/usr/bin/etcd", "etcd-server");
         require_package("/usr/bin/etcdctl", "etcd-client");
         Self {
@@ -48,7 +50,7 @@ impl EtcdRelease {
 
     /// Starts etcd with the data directory `data`, which may be new. The peer port is `port + 1`.
     fn start(&self, data: &Path, port: u16) -> (Process, Client) {
-        let mut etcd = clean_command(self.dir.join("etcd"), data.parent().unwrap());
+        let mut etcd = command_with_clean_env(self.dir.join("etcd"), data.parent().unwrap());
         let url = format!("http://127.0.0.1:{port}");
         etcd.args(["--heartbeat-interval=20", "--election-timeout=200", "--bcrypt-cost=4"])
             .args(["--listen-client-urls", &url, "--advertise-client-urls", &url])
@@ -75,7 +77,7 @@ impl EtcdRelease {
     /// Verifies a snapshot's bbolt pages and restores it into a data directory.
     fn restore(&self, snapshot: &Path, data: &Path) {
         let tool = |args: &[&str]| {
-            let mut tool = clean_command(self.dir.join(self.restore_tool), data.parent().unwrap());
+            let mut tool = command_with_clean_env(self.dir.join(self.restore_tool), data.parent().unwrap());
             run(tool.arg("snapshot").args(args).arg(snapshot), LONG_TIMEOUT).ok();
         };
         tool(&["status"]);
@@ -95,12 +97,12 @@ impl Client {
     }
 
     fn run(&self, user: &[&str], args: &str) -> CommandOutput {
-        let mut etcdctl = clean_command(&self.etcdctl, Path::new("/"));
+        let mut etcdctl = command_with_clean_env(&self.etcdctl, Path::new("/"));
         etcdctl.args(["--endpoints", &self.url()]).args(user);
         run(etcdctl.args(args.split(' ')), LONG_TIMEOUT)
     }
 
-    fn ok(&self, args: &str) {
+    fn run_ok(&self, args: &str) {
         self.run(&[], args).ok();
     }
 
@@ -124,7 +126,7 @@ impl Client {
         response["header"]["revision"].as_str().unwrap().parse().unwrap()
     }
 
-    fn keys(&self, revision: i64) -> Value {
+    fn keys_at_revision(&self, revision: i64) -> Value {
         self.post(
             "kv/range",
             &json!({"key": "AA==", "range_end": "AA==", "revision": revision}),
@@ -132,8 +134,8 @@ impl Client {
     }
 
     /// Keys with their values and leases, without revisions.
-    fn values(&self) -> Vec<[Value; 3]> {
-        let keys = self.keys(0)["kvs"].as_array().cloned().unwrap_or_default();
+    fn keys_without_revisions(&self) -> Vec<[Value; 3]> {
+        let keys = self.keys_at_revision(0)["kvs"].as_array().cloned().unwrap_or_default();
         keys.iter()
             .map(|kv| ["key", "value", "lease"].map(|name| kv[name].clone()))
             .collect()
@@ -154,7 +156,7 @@ impl Client {
     }
 
     /// Runs random put and delete transactions over a few hundred keys. Some values span several bbolt pages.
-    fn churn(&self, seed: u64, transactions: usize) {
+    fn run_random_transactions(&self, seed: u64, transactions: usize) {
         let mut random = fastrand::Rng::with_seed(seed);
         for _ in 0..transactions {
             let keys = random.choose_multiple(0..300_u16, 30);
@@ -172,7 +174,7 @@ impl Client {
         }
     }
 
-    fn grant(&self, id: u8, ttl: u32) {
+    fn grant_lease(&self, id: u8, ttl: u32) {
         self.post("lease/grant", &json!({"ID": id, "TTL": ttl}));
     }
 
@@ -185,9 +187,9 @@ impl Client {
     }
 
     fn enable_auth(&self) {
-        self.ok("user add root:secret");
-        self.ok("user grant-role root root");
-        self.ok("auth enable");
+        self.run_ok("user add root:secret");
+        self.run_ok("user grant-role root root");
+        self.run_ok("auth enable");
     }
 }
 
@@ -195,7 +197,7 @@ fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-fn restore(file: &Path, data: &Path, flags: &[&str]) -> CommandOutput {
+fn run_berth_restore(file: &Path, data: &Path, flags: &[&str]) -> CommandOutput {
     berth().run(&[&["restore", path_str(file), "--data-dir", path_str(data)], flags].concat())
 }
 
@@ -203,16 +205,16 @@ fn restore(file: &Path, data: &Path, flags: &[&str]) -> CommandOutput {
 fn migrate_by_snapshot(from: &Client, user: &[&str], data: &Path) -> Store {
     let file = data.with_extension("db");
     from.run(user, &format!("snapshot save {}", path_str(&file))).ok();
-    restore(&file, data, &[]).ok();
+    run_berth_restore(&file, data, &[]).ok();
     Store::start_in(&berth(), data, &[])
 }
 
-fn assert_same(one: &Client, other: &Client, first: i64) {
+fn assert_same_keys_and_hashes(one: &Client, other: &Client, first: i64) {
     assert_eq!(one.revision(), other.revision());
     assert_eq!(one.hashes(first), other.hashes(first));
     for revision in [first, 0] {
         assert!(
-            one.keys(revision) == other.keys(revision),
+            one.keys_at_revision(revision) == other.keys_at_revision(revision),
             "the keys differ at {revision}"
         );
     }
@@ -222,25 +224,25 @@ fn assert_same(one: &Client, other: &Client, first: i64) {
 fn assert_round_trip(release: &EtcdRelease) {
     let scratch = Scratch::new();
     let (_process, etcd) = release.start(&scratch.join("old"), 2379);
-    etcd.grant(7, 600);
-    etcd.grant(8, 700);
-    etcd.churn(1, short_or_full(20, 400));
+    etcd.grant_lease(7, 600);
+    etcd.grant_lease(8, 700);
+    etcd.run_random_transactions(1, short_or_full(20, 400));
     let uncompacted = migrate_by_snapshot(&etcd, &[], &scratch.join("whole"));
     let uncompacted = release.client(uncompacted.address());
-    assert_same(&etcd, &uncompacted, 1);
+    assert_same_keys_and_hashes(&etcd, &uncompacted, 1);
 
     // The same writes and the same compaction on both sides give the same hashes.
     let compacted = etcd.revision() - 5;
     for side in [&etcd, &uncompacted] {
-        side.churn(2, 5);
+        side.run_random_transactions(2, 5);
         side.compact(compacted);
     }
-    assert_same(&etcd, &uncompacted, compacted + 1);
+    assert_same_keys_and_hashes(&etcd, &uncompacted, compacted + 1);
 
     let store = migrate_by_snapshot(&etcd, &[], &scratch.join("compacted"));
     let ours = release.client(store.address());
-    assert_same(&etcd, &ours, compacted + 1);
-    assert!(etcd.keys(compacted) == ours.keys(compacted));
+    assert_same_keys_and_hashes(&etcd, &ours, compacted + 1);
+    assert!(etcd.keys_at_revision(compacted) == ours.keys_at_revision(compacted));
     ours.run(&[], &format!("get k --rev {}", compacted - 1))
         .assert_fails("has been compacted");
     ours.run(&[], &format!("endpoint hashkv --rev {}", compacted - 1))
@@ -248,41 +250,41 @@ fn assert_round_trip(release: &EtcdRelease) {
     ours.run(&[], "endpoint hashkv --rev 99999")
         .assert_fails("future revision");
 
-    ours.churn(3, 10);
+    ours.run_random_transactions(3, 10);
     let compacted = ours.revision() - 4;
     ours.compact(compacted);
     let file = scratch.join("back.db");
-    ours.ok(&format!("snapshot save {}", path_str(&file)));
+    ours.run_ok(&format!("snapshot save {}", path_str(&file)));
     release.restore(&file, &scratch.join("new"));
     let (_process, back) = release.start(&scratch.join("new"), 2479);
-    assert_same(&ours, &back, compacted + 1);
+    assert_same_keys_and_hashes(&ours, &back, compacted + 1);
 
     // Make etcd split and merge the bbolt pages that Berth wrote, and check that keys are still attached to
     // their lease.
     for side in [&ours, &back] {
-        side.churn(4, 5);
-        side.ok("lease revoke 7");
-        side.grant(7, 600);
+        side.run_random_transactions(4, 5);
+        side.run_ok("lease revoke 7");
+        side.grant_lease(7, 600);
         side.compact(side.revision() - 1);
     }
-    assert_same(&ours, &back, ours.revision());
+    assert_same_keys_and_hashes(&ours, &back, ours.revision());
     // etcd hashes an empty keyspace differently.
     for side in [&ours, &back] {
         side.post("kv/deleterange", &json!({"key": "AA==", "range_end": "AA=="}));
     }
-    assert_same(&ours, &back, ours.revision() - 1);
+    assert_same_keys_and_hashes(&ours, &back, ours.revision() - 1);
 }
 
 #[test]
 fn snapshot_round_trip_with_etcd_3_4_preserves_hashes() {
-    let release = EtcdRelease::system();
-    in_own_network(|| assert_round_trip(&release));
+    let release = EtcdRelease::system_installed();
+    run_in_new_netns(|| assert_round_trip(&release));
 }
 
 #[test]
 fn snapshot_round_trip_with_etcd_3_5_preserves_hashes() {
     let release = EtcdRelease::debian_13();
-    in_own_network(|| assert_round_trip(&release));
+    run_in_new_netns(|| assert_round_trip(&release));
 }
 
 fn assert_auth_enforced(client: &Client) {
@@ -301,8 +303,8 @@ fn assert_auth_enforced(client: &Client) {
 
 #[test]
 fn auth_survives_snapshot_round_trip_and_backup() {
-    let release = EtcdRelease::system();
-    in_own_network(|| {
+    let release = EtcdRelease::system_installed();
+    run_in_new_netns(|| {
         let scratch = Scratch::new();
         let (_process, etcd) = release.start(&scratch.join("old"), 2379);
         for args in [
@@ -315,7 +317,7 @@ fn auth_survives_snapshot_round_trip_and_backup() {
             "user add cert --no-password",
             "user grant-role cert reader",
         ] {
-            etcd.ok(args);
+            etcd.run_ok(args);
         }
         etcd.enable_auth();
         let store = migrate_by_snapshot(&etcd, &ROOT_USER_ARGS, &scratch.join("store"));
@@ -349,7 +351,7 @@ fn auth_survives_snapshot_round_trip_and_backup() {
                 path_str(&backup),
             ])
             .ok();
-        restore(&backup, &scratch.join("restored"), &[]).ok();
+        run_berth_restore(&backup, &scratch.join("restored"), &[]).ok();
         let restored = Store::start_in(&berth(), &scratch.join("restored"), &[]);
         assert_auth_enforced(&release.client(restored.address()));
     });
@@ -357,28 +359,28 @@ fn auth_survives_snapshot_round_trip_and_backup() {
 
 #[test]
 fn backup_includes_v3_history_and_leases() {
-    let (release, scratch) = (EtcdRelease::system(), Scratch::new());
+    let (release, scratch) = (EtcdRelease::system_installed(), Scratch::new());
     let store = Store::start(&berth(), &scratch);
     let ours = release.client(store.address());
-    ours.grant(7, 600);
-    ours.grant(8, 700);
-    ours.churn(1, 12);
+    ours.grant_lease(7, 600);
+    ours.grant_lease(8, 700);
+    ours.run_random_transactions(1, 12);
     ours.compact(6);
     let backup = scratch.join("backup");
     berth()
         .run(&["--endpoints", &store.url(), "backup", path_str(&backup)])
         .ok();
-    restore(&backup, &scratch.join("restored"), &[]).ok();
+    run_berth_restore(&backup, &scratch.join("restored"), &[]).ok();
     let restored = Store::start_in(&berth(), &scratch.join("restored"), &[]);
     let restored = release.client(restored.address());
-    assert_same(&ours, &restored, 6);
+    assert_same_keys_and_hashes(&ours, &restored, 6);
     let hash = |side: &Client| side.post("maintenance/hash", &json!({}));
     let before = hash(&ours);
     assert_eq!(hash(&restored), before);
     for side in [&ours, &restored] {
-        side.ok("lease revoke 7");
+        side.run_ok("lease revoke 7");
     }
-    assert!(ours.keys(0) == restored.keys(0));
+    assert!(ours.keys_at_revision(0) == restored.keys_at_revision(0));
     assert_ne!(hash(&ours), before);
 }
 
@@ -397,27 +399,29 @@ fn corrupt_snapshot_is_rejected_and_leaves_no_data_dir() {
         (without_checksum, "--skip-hash-check"),
     ] {
         fs::write(&file, bytes).unwrap();
-        restore(&file, &data, &[]).assert_fails(message);
+        run_berth_restore(&file, &data, &[]).assert_fails(message);
         assert!(!data.exists());
     }
-    let output = restore(&file, &data, &["--skip-hash-check"]);
+    let output = run_berth_restore(&file, &data, &["--skip-hash-check"]);
     assert!(output.ok().contains("6 keys of v3 at revision 13"), "{}", output.stdout);
 }
 
 #[test]
 fn import_copies_a_running_etcd_and_follows_it() {
-    let release = EtcdRelease::system();
-    in_own_network(|| {
+    let release = EtcdRelease::system_installed();
+    run_in_new_netns(|| {
         let scratch = Scratch::new();
         let (mut process, etcd) = release.start(&scratch.join("old"), 2379);
         let store = Store::start(&berth(), &scratch);
         let (ours, from, to) = (release.client(store.address()), etcd.url(), store.url());
         let import = ["--endpoints", &to, "import", "--etcd", &from];
-        etcd.grant(7, 600);
-        etcd.grant(8, 700);
-        etcd.churn(1, 20);
+        etcd.grant_lease(7, 600);
+        etcd.grant_lease(8, 700);
+        etcd.run_random_transactions(1, 20);
         berth().run(&import).ok();
-        assert!(ours.values() == etcd.values() && ours.values().len() > 150);
+        assert!(
+            ours.keys_without_revisions() == etcd.keys_without_revisions() && ours.keys_without_revisions().len() > 150
+        );
         assert_eq!([7, 8].map(|id| ours.granted_ttl(id)), ["600", "700"]);
         berth()
             .run(&["--endpoints", &to, "import", "--etcd", &to])
@@ -428,15 +432,15 @@ fn import_copies_a_running_etcd_and_follows_it() {
         until("the first copy", SHORT_TIMEOUT, || {
             following.output().contains("following").then_some(())
         });
-        etcd.churn(2, 5);
+        etcd.run_random_transactions(2, 5);
         process.kill();
         let (_process, etcd) = release.start(&scratch.join("old"), 2379);
         assert_imported_lease_is_kept_alive(&etcd, &ours);
-        etcd.churn(3, 5);
-        etcd.ok("lease revoke 7");
+        etcd.run_random_transactions(3, 5);
+        etcd.run_ok("lease revoke 7");
         following.signal(Signal::SIGINT);
         assert!(following.wait(SHORT_TIMEOUT).success(), "{}", following.output());
-        assert!(ours.values() == etcd.values());
+        assert!(ours.keys_without_revisions() == etcd.keys_without_revisions());
 
         etcd.enable_auth();
         berth().run(&import).assert_fails("without --etcd-user");
@@ -457,20 +461,20 @@ fn import_copies_a_running_etcd_and_follows_it() {
 /// Checks that an imported lease that is renewed only in etcd outlives a later Berth lease with the same TTL.
 fn assert_imported_lease_is_kept_alive(etcd: &Client, ours: &Client) {
     let renew = || etcd.post("lease/keepalive", &json!({"ID": 9}));
-    etcd.grant(9, 2);
+    etcd.grant_lease(9, 2);
     etcd.post("kv/put", &json!({"key": "bG9jaw==", "lease": 9}));
     let key_exists = || ours.post("kv/range", &json!({"key": "bG9jaw=="}))["count"] == "1";
     until("the leased key", SHORT_TIMEOUT, || {
         renew();
         key_exists().then_some(())
     });
-    ours.grant(10, 2);
+    ours.grant_lease(10, 2);
     until("the other lease to expire", SHORT_TIMEOUT, || {
         renew();
         ours.granted_ttl(10).is_null().then_some(())
     });
     assert!(key_exists());
-    etcd.ok("lease revoke 9");
+    etcd.run_ok("lease revoke 9");
 }
 
 /// The unpacked packages of etcd 3.5.

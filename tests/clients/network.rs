@@ -14,7 +14,7 @@ const LINK_UP_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// The namespace is destroyed when the thread and its child processes have exited. A new thread is needed
 /// because the caller's thread may also run other tests.
-pub(crate) fn in_own_network(test: impl FnOnce() + Send) {
+pub(crate) fn run_in_new_netns(test: impl FnOnce() + Send) {
     need_root();
     let result = std::thread::scope(|scope| {
         let inside = || {

@@ -5,11 +5,11 @@ use std::process::Command;
 
 use berth_harness::run;
 
-use crate::network::in_own_network;
-use crate::programs::{LONG_TIMEOUT, clean_command, install_once, require_package, source_path};
+use crate::network::run_in_new_netns;
+use crate::programs::{LONG_TIMEOUT, command_with_clean_env, install_once, require_package, source_path};
 use crate::server::{PORT, Server};
 
-const NODE: &str = "/usr/bin/node";
+const NODE_BINARY: &str = "/usr/bin/node";
 const NPM: &str = "/usr/bin/npm";
 /// The pinned npm package.
 const PINNED_PACKAGE: &str = "node-etcd@7.0.0";
@@ -33,12 +33,12 @@ pub(crate) fn install_node_etcd() -> PathBuf {
 }
 
 fn run_script(name: &str) {
-    require_package(NODE, "nodejs");
+    require_package(NODE_BINARY, "nodejs");
     require_package(NPM, "npm");
     let library = install_node_etcd();
-    in_own_network(|| {
+    run_in_new_netns(|| {
         let server = Server::start();
-        let mut node = clean_command(NODE, server.dir());
+        let mut node = command_with_clean_env(NODE_BINARY, server.dir());
         node.env("NODE_PATH", library.join("node_modules"))
             .env("NODE_NO_WARNINGS", "1")
             .arg(source_path("node").join(name))

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use berth_harness::{Process, run, until};
 use serde_json::Value;
 
-use crate::network::in_own_network;
-use crate::programs::{SHORT_TIMEOUT, clean_command, require_package};
+use crate::network::run_in_new_netns;
+use crate::programs::{SHORT_TIMEOUT, command_with_clean_env, require_package};
 use crate::server::{Server, form_request};
 
 /// TTL of the leader key, in seconds.
-pub(crate) const TTL: u64 = 15;
+pub(crate) const LEADER_KEY_TTL_SECS: u64 = 15;
 /// Patroni's `loop_wait`: seconds between polls of the store.
 pub(crate) const LOOP_WAIT_SECS: u64 = 2;
 /// Patroni's `retry_timeout`: seconds for which a failed store request is retried.
@@ -59,12 +59,14 @@ impl Node {
         let dir = server.dir().join(&name);
         fs::create_dir(&dir).unwrap();
         let owner = run(
-            clean_command("/usr/bin/chown", server.dir()).arg("nobody:").arg(&dir),
+            command_with_clean_env("/usr/bin/chown", server.dir())
+                .arg("nobody:")
+                .arg(&dir),
             SHORT_TIMEOUT,
         );
         owner.ok();
         let config = server.dir().join(format!("{name}.yml"));
-        let text = configuration(
+        let text = render_patroni_config(
             &name,
             rest_port,
             database_port,
@@ -74,7 +76,7 @@ impl Node {
         );
         fs::write(&config, text).unwrap();
         let log = server.dir().join(format!("{name}.log"));
-        let process = launch(&config, &dir, &log);
+        let process = spawn_patroni(&config, &dir, &log);
         Self {
             name,
             rest_port,
@@ -87,7 +89,7 @@ impl Node {
 
     fn restart(&mut self) {
         let dir = self.config.with_extension("");
-        self.process = launch(&self.config, &dir, &self.log);
+        self.process = spawn_patroni(&self.config, &dir, &self.log);
     }
 
     /// The node's status from Patroni's REST API.
@@ -97,14 +99,14 @@ impl Node {
         serde_json::from_slice(&response.body).ok()
     }
 
-    fn runs_as(&self, role: &str) -> bool {
+    fn is_running_with_role(&self, role: &str) -> bool {
         self.status()
             .is_some_and(|status| status["state"] == "running" && status["role"] == role)
     }
 
     /// Runs an SQL statement on the node's database.
     fn query(&self, programs: &Path, statement: &str) -> Result<String, String> {
-        let mut psql = clean_command(programs.join("psql"), Path::new("/"));
+        let mut psql = command_with_clean_env(programs.join("psql"), Path::new("/"));
         psql.env("PGCONNECT_TIMEOUT", "5")
             .args(["--host=127.0.0.1", "--username=postgres", "--dbname=postgres"])
             .args(["--no-psqlrc", "--tuples-only", "--no-align", "--quiet"])
@@ -119,8 +121,8 @@ impl Node {
     }
 }
 
-fn launch(config: &Path, dir: &Path, log: &Path) -> Process {
-    let mut command = clean_command("/usr/bin/unshare", dir);
+fn spawn_patroni(config: &Path, dir: &Path, log: &Path) -> Process {
+    let mut command = command_with_clean_env("/usr/bin/unshare", dir);
     command
         .args([
             "--pid",
@@ -136,7 +138,14 @@ fn launch(config: &Path, dir: &Path, log: &Path) -> Process {
     Process::start(&mut command, log)
 }
 
-fn configuration(name: &str, rest_port: u16, database_port: u16, dir: &Path, programs: &Path, store: &str) -> String {
+fn render_patroni_config(
+    name: &str,
+    rest_port: u16,
+    database_port: u16,
+    dir: &Path,
+    programs: &Path,
+    store: &str,
+) -> String {
     let dir = dir.display();
     let programs = programs.display();
     format!(
@@ -147,7 +156,7 @@ restapi: {{listen: '127.0.0.1:{rest_port}', connect_address: '127.0.0.1:{rest_po
 {store}
 bootstrap:
   dcs:
-    ttl: {TTL}
+    ttl: {LEADER_KEY_TTL_SECS}
     loop_wait: {LOOP_WAIT_SECS}
     retry_timeout: {RETRY_TIMEOUT_SECS}
     postgresql:
@@ -171,7 +180,7 @@ postgresql:
 }
 
 /// Reads Patroni's leader key.
-fn leader(server: &Server) -> Option<Value> {
+fn read_leader_key(server: &Server) -> Option<Value> {
     let response = server.request("GET", "/v2/keys/service/demo/leader", "");
     (response.status == 200).then(|| response.json()["node"].clone())
 }
@@ -193,13 +202,13 @@ fn wait_for_role(node: &mut Node, role: &str, limit: Duration) {
             node.name,
             read_log()
         );
-        node.runs_as(role).then_some(())
+        node.is_running_with_role(role).then_some(())
     });
 }
 
 /// Starts a leader and a replica and waits until a row has replicated. `api` is the Patroni config section:
 /// `etcd` or `etcd3`.
-pub(crate) fn start_pair(server: &Server, programs: &Path, api: &str) -> (Node, Node) {
+pub(crate) fn start_leader_and_replica(server: &Server, programs: &Path, api: &str) -> (Node, Node) {
     let mut first = Node::start(server, programs, api, 0);
     wait_for_role(&mut first, "master", BOOTSTRAP_TIMEOUT);
     let mut second = Node::start(server, programs, api, 1);
@@ -229,14 +238,14 @@ pub(crate) fn expect_promotion_and_rejoin(programs: &Path, first: &mut Node, sec
 fn patroni_fails_over_when_the_leader_dies() {
     require_package("/usr/lib/python3/dist-packages/etcd/client.py", "python3-etcd");
     let programs = postgresql_bin_dir();
-    in_own_network(|| {
+    run_in_new_netns(|| {
         let server = Server::start();
         // PostgreSQL's unprivileged user must be able to traverse this directory.
         fs::set_permissions(server.dir(), fs::Permissions::from_mode(0o755)).unwrap();
-        let (mut first, mut second) = start_pair(&server, &programs, "etcd");
-        expect_keys(&server, &first, &second);
+        let (mut first, mut second) = start_leader_and_replica(&server, &programs, "etcd");
+        assert_patroni_keys(&server, &first, &second);
 
-        let lock = leader(&server).unwrap();
+        let lock = read_leader_key(&server).unwrap();
         let (index, left) = (lock["modifiedIndex"].as_u64().unwrap(), lock["ttl"].as_u64().unwrap());
         let killed = Instant::now();
         first.process.kill();
@@ -245,7 +254,7 @@ fn patroni_fails_over_when_the_leader_dies() {
         });
         expect_change_of_leader(&server, &first, &second, index);
         let took = killed.elapsed();
-        let limit = Duration::from_secs(TTL) + FAILOVER_MARGIN;
+        let limit = Duration::from_secs(LEADER_KEY_TTL_SECS) + FAILOVER_MARGIN;
         // Allow one second, because the store rounds the TTL up.
         assert!(
             took.as_secs() + 1 >= left,
@@ -258,7 +267,7 @@ fn patroni_fails_over_when_the_leader_dies() {
 }
 
 /// Checks Patroni's keys in the store, and that the leader key's TTL is renewed.
-fn expect_keys(server: &Server, first: &Node, second: &Node) {
+fn assert_patroni_keys(server: &Server, first: &Node, second: &Node) {
     for key in ["initialize", "config", "status", "history"] {
         // The `history` key is created only at the first leader change.
         let expected = if key == "history" { 404 } else { 200 };
@@ -271,21 +280,27 @@ fn expect_keys(server: &Server, first: &Node, second: &Node) {
         let names: Vec<&str> = listed.iter().filter_map(|node| node["key"].as_str()).collect();
         let alive = listed
             .iter()
-            .all(|node| node["ttl"].as_u64().is_some_and(|left| left <= TTL));
+            .all(|node| node["ttl"].as_u64().is_some_and(|left| left <= LEADER_KEY_TTL_SECS));
         let expected = [&first.name, &second.name].map(|name| format!("/service/demo/members/{name}"));
         (names == expected && alive).then_some(())
     });
-    let lock = leader(server).unwrap();
+    let lock = read_leader_key(server).unwrap();
     assert_eq!(lock["value"], first.name.as_str());
     assert!(
-        lock["ttl"].as_u64().is_some_and(|left| (1..=TTL).contains(&left)),
+        lock["ttl"]
+            .as_u64()
+            .is_some_and(|left| (1..=LEADER_KEY_TTL_SECS).contains(&left)),
         "{lock}"
     );
-    until("a renewal of the leader's key", Duration::from_secs(TTL), || {
-        let now = leader(server)?;
-        assert_eq!(now["value"], first.name.as_str());
-        (now["expiration"].as_str() > lock["expiration"].as_str()).then_some(())
-    });
+    until(
+        "a renewal of the leader's key",
+        Duration::from_secs(LEADER_KEY_TTL_SECS),
+        || {
+            let now = read_leader_key(server)?;
+            assert_eq!(now["value"], first.name.as_str());
+            (now["expiration"].as_str() > lock["expiration"].as_str()).then_some(())
+        },
+    );
 }
 
 /// Checks the leader key's events after `index`: optional renewals, then expiry, then creation by the other node.
@@ -317,7 +332,7 @@ fn next_event(server: &Server, index: &mut u64) -> Value {
 
 /// Checks the roles shown by `patronictl list`.
 pub(crate) fn assert_patronictl_roles(server: &Server, first: &Node, second: &Node) {
-    let mut patronictl = clean_command("/usr/bin/patronictl", server.dir());
+    let mut patronictl = command_with_clean_env("/usr/bin/patronictl", server.dir());
     patronictl
         .arg("-c")
         .arg(&second.config)

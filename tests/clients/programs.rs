@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{CommandOutput, is_full_run, run, skip};
+use berth_harness::{CommandOutput, is_full_run, report_skip, run};
 
 /// Timeout for an installation, including download and a full build on a busy machine.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(400);
@@ -40,22 +40,22 @@ pub(crate) fn require_package(file: &str, package: &str) {
 }
 
 /// Whether `BERTH_TEST_FULL=1` is set. If not, reports the test as skipped.
-pub(crate) fn runs_in_full_mode(what: &str) -> bool {
+pub(crate) fn is_full_run_or_skip(what: &str) -> bool {
     if !is_full_run() {
-        skip(&format!("{what}, without BERTH_TEST_FULL=1"));
+        report_skip(&format!("{what}, without BERTH_TEST_FULL=1"));
     }
     is_full_run()
 }
 
 /// Takes a file lock that excludes other test processes until the file is dropped.
-fn lock(name: &str) -> fs::File {
+fn acquire_file_lock(name: &str) -> fs::File {
     let file = fs::File::create(cache_dir("locks").join(name)).unwrap();
     file.lock().unwrap();
     file
 }
 
 /// A command with a clean environment: it inherits no proxies, endpoints or credentials.
-pub(crate) fn clean_command(program: impl AsRef<std::ffi::OsStr>, home: &Path) -> Command {
+pub(crate) fn command_with_clean_env(program: impl AsRef<std::ffi::OsStr>, home: &Path) -> Command {
     let mut command = Command::new(program);
     command
         .env_clear()
@@ -73,12 +73,12 @@ pub(crate) fn clean_command(program: impl AsRef<std::ffi::OsStr>, home: &Path) -
 
 /// Runs an installation step with the inherited environment, which configures the package registries.
 pub(crate) fn install(what: &str, command: &mut Command) -> CommandOutput {
-    install_within(what, INSTALL_TIMEOUT, command)
+    install_with_timeout(what, INSTALL_TIMEOUT, command)
 }
 
-fn install_within(what: &str, limit: Duration, command: &mut Command) -> CommandOutput {
+fn install_with_timeout(what: &str, limit: Duration, command: &mut Command) -> CommandOutput {
     // Serialize installations, because they share package manager caches.
-    let _lock = lock("installing");
+    let _lock = acquire_file_lock("installing");
     let finished = run(command.stdin(std::process::Stdio::null()), limit);
     assert_eq!(
         finished.code, 0,
@@ -111,12 +111,16 @@ pub(crate) fn build_go_tests(name: &str, package: &Path, flags: &[&str]) -> Path
 /// `name` includes the versions. The directory is renamed into place when complete, so a partial install is
 /// never visible.
 pub(crate) fn install_once(name: &str, command: impl FnOnce(&Path) -> Command) -> PathBuf {
-    install_once_within(name, INSTALL_TIMEOUT, command)
+    install_once_with_timeout(name, INSTALL_TIMEOUT, command)
 }
 
 /// Like `install_once`, with a custom timeout.
-pub(crate) fn install_once_within(name: &str, limit: Duration, command: impl FnOnce(&Path) -> Command) -> PathBuf {
-    let _lock = lock(name);
+pub(crate) fn install_once_with_timeout(
+    name: &str,
+    limit: Duration,
+    command: impl FnOnce(&Path) -> Command,
+) -> PathBuf {
+    let _lock = acquire_file_lock(name);
     let parent = cache_dir("installed");
     let complete = parent.join(name);
     if complete.exists() {
@@ -125,7 +129,7 @@ pub(crate) fn install_once_within(name: &str, limit: Duration, command: impl FnO
     let partial = parent.join(format!("{name}.partial"));
     let _ = fs::remove_dir_all(&partial);
     fs::create_dir_all(&partial).unwrap();
-    install_within(name, limit, &mut command(&partial));
+    install_with_timeout(name, limit, &mut command(&partial));
     fs::rename(&partial, &complete).unwrap();
     complete
 }

@@ -8,7 +8,9 @@ use std::process::Command;
 use berth_harness::{Berth, CommandOutput, Scratch, Store, is_full_run, request, run, until};
 
 use crate::debian13::DockerFixture;
-use crate::programs::{LONG_TIMEOUT, SHORT_TIMEOUT, clean_command, install_once, require_package, source_path};
+use crate::programs::{
+    LONG_TIMEOUT, SHORT_TIMEOUT, command_with_clean_env, install_once, require_package, source_path,
+};
 
 /// The Debian 13 packages in the `debian-base` image: Python and Redis.
 const BASE_PACKAGES: [&str; 6] = [
@@ -25,7 +27,7 @@ const STOP_TIMEOUT_SECS: &str = "1";
 
 /// A Compose implementation.
 #[derive(Debug, Clone, Copy)]
-enum Client {
+enum ComposeClient {
     /// Debian 12's Python `docker-compose`.
     DockerCompose,
     /// Debian 13's `docker compose` CLI plugin.
@@ -33,10 +35,14 @@ enum Client {
     Berth,
 }
 
-const CLIENTS: [Client; 3] = [Client::DockerCompose, Client::Compose, Client::Berth];
+const COMPOSE_CLIENTS: [ComposeClient; 3] = [
+    ComposeClient::DockerCompose,
+    ComposeClient::Compose,
+    ComposeClient::Berth,
+];
 
 /// A minimal Debian 13 root filesystem.
-pub(crate) fn debian_base() -> PathBuf {
+pub(crate) fn install_debian_rootfs() -> PathBuf {
     install_once("debian-13-python", |dir| {
         // Precompile the bytecode, or Python would recompile all imports on every start.
         let steps = r#""$0" "$@" && chroot "$1" python3 -E -c "import flask.cli, redis""#;
@@ -58,7 +64,7 @@ struct ComposeFixture {
 impl ComposeFixture {
     fn new() -> Self {
         require_package("/usr/bin/docker-compose", "docker-compose");
-        let base = debian_base();
+        let base = install_debian_rootfs();
         let files = Scratch::new();
         let store = Store::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), &files);
         let docker_fixture = DockerFixture::with_flags(&["--store", &store.url()]);
@@ -76,21 +82,21 @@ impl ComposeFixture {
     }
 
     /// Runs a Compose command in the project's directory.
-    fn compose(&self, client: Client, project: &str, arguments: &[&str]) -> CommandOutput {
+    fn compose(&self, client: ComposeClient, project: &str, arguments: &[&str]) -> CommandOutput {
         let home = self.docker_fixture.scratch.path();
         let mut command = match client {
-            Client::DockerCompose => clean_command("/usr/bin/docker-compose", home),
-            Client::Compose => self.docker_fixture.command(&["compose"]),
-            Client::Berth => {
-                let mut berth = clean_command(env!("CARGO_BIN_EXE_berth"), home);
+            ComposeClient::DockerCompose => command_with_clean_env("/usr/bin/docker-compose", home),
+            ComposeClient::Compose => self.docker_fixture.command(&["compose"]),
+            ComposeClient::Berth => {
+                let mut berth = command_with_clean_env(env!("CARGO_BIN_EXE_berth"), home);
                 berth
-                    .env("BERTH_HOST", self.docker_fixture.engine.host())
+                    .env("BERTH_HOST", self.docker_fixture.engine.socket_url())
                     .arg("compose");
                 berth
             }
         };
         command
-            .env("DOCKER_HOST", self.docker_fixture.engine.host())
+            .env("DOCKER_HOST", self.docker_fixture.engine.socket_url())
             .current_dir(project_dir(project))
             .args(arguments);
         run(&mut command, LONG_TIMEOUT)
@@ -125,8 +131,8 @@ impl ComposeFixture {
         });
     }
 
-    fn finish(self) {
-        self.docker_fixture.finish();
+    fn teardown(self) {
+        self.docker_fixture.teardown();
     }
 }
 
@@ -145,7 +151,7 @@ fn fetch_page(address: SocketAddr) -> String {
 #[test]
 fn a_web_application_counts_in_redis_with_each_client() {
     let fixture = ComposeFixture::new();
-    for client in CLIENTS {
+    for client in COMPOSE_CLIENTS {
         fixture.compose(client, "counter", &["up", "-d"]).ok();
         let published = fixture.compose(client, "counter", &["port", "web", "5000"]);
         let published: SocketAddr = published.ok().parse().unwrap();
@@ -179,16 +185,16 @@ fn a_web_application_counts_in_redis_with_each_client() {
     fixture.wait_registered("redis", "6379-tcp");
     docker(&["rm", "-fv", "web", "redis"]);
     fixture.assert_cleaned_up();
-    fixture.finish();
+    fixture.teardown();
 }
 
 #[test]
 fn three_tier_project_starts_in_dependency_order_with_each_client() {
     let fixture = ComposeFixture::new();
     let clients = if is_full_run() {
-        &CLIENTS[..]
+        &COMPOSE_CLIENTS[..]
     } else {
-        &[Client::Compose][..]
+        &[ComposeClient::Compose][..]
     };
     for &client in clients {
         let compose = |arguments: &[&str]| fixture.compose(client, "tiers", arguments);
@@ -215,5 +221,5 @@ fn three_tier_project_starts_in_dependency_order_with_each_client() {
         compose(&["down", "-v", "-t", STOP_TIMEOUT_SECS]).ok();
         fixture.assert_cleaned_up();
     }
-    fixture.finish();
+    fixture.teardown();
 }

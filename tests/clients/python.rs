@@ -6,8 +6,8 @@ use std::process::Command;
 
 use berth_harness::run;
 
-use crate::network::in_own_network;
-use crate::programs::{LONG_TIMEOUT, clean_command, install_once, require_package, source_path};
+use crate::network::run_in_new_netns;
+use crate::programs::{LONG_TIMEOUT, command_with_clean_env, install_once, require_package, source_path};
 use crate::server::{PORT, Server};
 
 const PYTHON: &str = "/usr/bin/python3";
@@ -39,9 +39,9 @@ fn run_v3_script(name: &str) {
 }
 
 fn run_script(name: &str, library: &Path) {
-    in_own_network(|| {
+    run_in_new_netns(|| {
         let server = Server::start();
-        let mut python = clean_command(PYTHON, server.dir());
+        let mut python = command_with_clean_env(PYTHON, server.dir());
         python
             .env("PYTHONPATH", library)
             .env("PYTHONDONTWRITEBYTECODE", "1")

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use berth_harness::run;
 
-use crate::network::in_own_network;
-use crate::programs::{LONG_TIMEOUT, cache_dir, clean_command, install, source_path};
+use crate::network::run_in_new_netns;
+use crate::programs::{LONG_TIMEOUT, cache_dir, command_with_clean_env, install, source_path};
 use crate::server::Server;
 
 /// Builds the client, unless it is up to date.
@@ -30,9 +30,9 @@ pub(crate) fn build_client() -> PathBuf {
 #[test]
 fn the_etcd_crate_works_with_keys_watches_members_and_stats() {
     let program = build_client();
-    in_own_network(|| {
+    run_in_new_netns(|| {
         let server = Server::start();
-        let mut client = clean_command(&program, server.dir());
+        let mut client = command_with_clean_env(&program, server.dir());
         run(client.arg(server.url()), LONG_TIMEOUT).ok();
     });
 }

@@ -8,12 +8,12 @@ use crate::{debian13, docker_py, etcdctl3, kubernetes, libkv, migration, node, p
 fn clients_are_installed() {
     let mut paths = vec![
         debian13::debian13_clients_dir(),
-        docker_py::latest_docker_py(),
-        etcdctl3::etcdctl_3_5(),
+        docker_py::install_latest_docker_py(),
+        etcdctl3::etcdctl_3_5_path(),
         libkv::build_libkv_tests(),
         migration::etcd_3_5_dir(),
         node::install_node_etcd(),
-        projects::debian_base(),
+        projects::install_debian_rootfs(),
         python::install_python_etcd(),
         rust_crate::build_client(),
     ];

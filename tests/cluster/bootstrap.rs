@@ -31,7 +31,7 @@ fn every_member_accepts_and_replicates_writes() {
         let all = cluster.request(at, "GET", "/v2/keys/k?quorum=true", "").unwrap().json();
         assert_eq!(all["node"]["nodes"].as_array().unwrap().len(), 3, "{all}");
     }
-    check_members(&cluster);
+    check_members_and_leader(&cluster);
     // Client URLs survive a restart once they are in the Raft log. The peer port lists only URLs from the log.
     until("client URLs in the log", Duration::from_secs(10), || {
         let members = request(cluster.members()[1].peer, "GET", "/members", &[], b"").ok()?;
@@ -45,15 +45,15 @@ fn every_member_accepts_and_replicates_writes() {
     cluster.restart(0);
     cluster.restart(1);
     cluster.wait_healthy(1);
-    check_members_of(&cluster, 1);
+    check_listed_members(&cluster, 1);
     let read = cluster.request(1, "GET", "/v2/keys/k/2?quorum=true", "").unwrap();
     assert_eq!(read.json()["node"]["value"], "2");
 }
 
-fn check_members(cluster: &Cluster) {
+fn check_members_and_leader(cluster: &Cluster) {
     let leader = cluster.leader();
     for at in 0..3 {
-        check_members_of(cluster, at);
+        check_listed_members(cluster, at);
         let led = cluster.request(at, "GET", "/v2/members/leader", "").unwrap().json();
         assert_eq!(led["name"], cluster.members()[leader].name.as_str());
         let metrics = cluster.request(at, "GET", "/metrics", "").unwrap().text();
@@ -68,7 +68,7 @@ fn check_members(cluster: &Cluster) {
     }
 }
 
-fn check_members_of(cluster: &Cluster, at: usize) {
+fn check_listed_members(cluster: &Cluster, at: usize) {
     let mut expected: Vec<String> = cluster
         .clients()
         .iter()
@@ -227,7 +227,7 @@ fn berth_invoked_as_etcd_forms_a_cluster() {
         .collect();
     let address = std::net::SocketAddr::from(([127, 0, 0, 1], ports[2].0));
     until("a write", Duration::from_secs(30), || {
-        crate::workload::put(address, "/k", "v")
+        crate::workload::put_key(address, "/k", "v")
     });
     drop(members);
 }
@@ -259,7 +259,7 @@ fn members_find_each_other_by_a_discovery_url() {
     for client in &clients {
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], *client));
         until("a write", Duration::from_secs(30), || {
-            crate::workload::put(address, &format!("/{client}"), "v")
+            crate::workload::put_key(address, &format!("/{client}"), "v")
         });
         let members = request(address, "GET", "/v2/members", &[], b"").unwrap().json();
         assert_eq!(members["members"].as_array().unwrap().len(), 3);

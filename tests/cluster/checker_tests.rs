@@ -2,7 +2,7 @@
 
 use berth_checker::{Call, CallResult, RegisterValue};
 
-use crate::history::{Event, History, Lease, RecordedRequest, WatchLog};
+use crate::history::{History, RecordedRequest, TtlKeyWrite, WatchEvent, WatchLog};
 use crate::replay::Observation;
 
 fn register_value(value: u64, modified: u64) -> RegisterValue {
@@ -18,8 +18,8 @@ fn completed_request(invoke: u64, back: u64, call: Call, response: CallResult) -
     }
 }
 
-fn event(index: u64, value: Option<u64>, prev: Option<RegisterValue>) -> Event {
-    Event {
+fn event(index: u64, value: Option<u64>, prev: Option<RegisterValue>) -> WatchEvent {
+    WatchEvent {
         index,
         key: "/h/0".to_owned(),
         action: if value.is_some() { "set" } else { "delete" }.to_owned(),
@@ -38,12 +38,12 @@ fn valid_history() -> History {
         outcome: None,
         call,
     };
-    let lease = |index: u64, action: &str, value| Event {
+    let lease = |index: u64, action: &str, value| WatchEvent {
         key: "/h/l/1".to_owned(),
         action: action.to_owned(),
         ..event(index, value, None)
     };
-    let expiry = Event {
+    let expiry = WatchEvent {
         prev: Some(register_value(9, 8)),
         ..lease(9, "expire", None)
     };
@@ -81,7 +81,7 @@ fn valid_history() -> History {
             unacknowledged(50, Call::Delete),
             completed_request(60, 70, Call::Read, CallResult::Missing),
         ],
-        leases: vec![Lease {
+        leases: vec![TtlKeyWrite {
             key: "/h/l/1".to_owned(),
             sent: 90,
             ttl: 2_000_000,
@@ -229,7 +229,7 @@ fn injected_violations_are_detected() {
 }
 
 /// Applies the same change to the events of both recursive watchers.
-fn edit_events(history: &mut History, change: impl Fn(&mut Vec<(u64, Event)>)) {
+fn edit_events(history: &mut History, change: impl Fn(&mut Vec<(u64, WatchEvent)>)) {
     history.watch_logs[..2]
         .iter_mut()
         .for_each(|watch_log| change(&mut watch_log.events));
@@ -237,7 +237,7 @@ fn edit_events(history: &mut History, change: impl Fn(&mut Vec<(u64, Event)>)) {
 
 #[test]
 fn events_without_a_request_are_detected() {
-    let late = |key: &str, action: &str, value| Event {
+    let late = |key: &str, action: &str, value| WatchEvent {
         key: key.to_owned(),
         action: action.to_owned(),
         ..event(10, value, None)

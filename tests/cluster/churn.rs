@@ -7,16 +7,16 @@ use berth_checker::prng::Prng;
 use berth_harness::{Cluster, Lan, Response, Scratch, need_root, request_within, short_or_full, until};
 use serde_json::Value;
 
-use crate::nemesis::{MAX_FAULT_INTERVAL_MS, env_or, inject_random_fault, pick, sleep_ms};
+use crate::nemesis::{MAX_FAULT_INTERVAL_MS, env_or, inject_random_fault, pick_random, sleep_ms};
 use crate::recorder::{Recording, assert_history_consistent, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// Cluster size before and after each membership change.
 const CLUSTER_SIZE: u8 = 3;
 /// Enough hosts for one extra member, plus one that joins while another is still leaving.
-const HOSTS: u8 = CLUSTER_SIZE + 2;
+const HOST_COUNT: u8 = CLUSTER_SIZE + 2;
 /// Timeout for a membership change, including faults injected during it.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for one members API request; a partitioned leader never responds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Duration in milliseconds of a fault during a membership change: the minimum and the maximum random addition.
@@ -57,20 +57,20 @@ impl ChurnFixture<'_> {
         response["members"].as_array()?.iter().map(pair).collect()
     }
 
-    fn url(&self, at: usize) -> String {
+    fn peer_url(&self, at: usize) -> String {
         format!("http://{}", self.cluster.members()[at].peer)
     }
 
     /// Sends the removal to each member in turn until it succeeds. A request without a response may still
     /// have been applied.
-    fn remove(&self, through: &[usize], victim: usize) {
-        let url = self.url(victim);
-        let id = until("a listed member", CHANGE_TIMEOUT, || {
+    fn remove_member(&self, through: &[usize], victim: usize) {
+        let url = self.peer_url(victim);
+        let id = until("a listed member", MEMBERSHIP_CHANGE_TIMEOUT, || {
             let known = self.member_list(through[through.len() - 1])?;
             known.into_iter().find(|(known, _)| *known == url).map(|(_, id)| id)
         });
         let mut candidates = through.iter().cycle();
-        until("a removal", CHANGE_TIMEOUT, || {
+        until("a removal", MEMBERSHIP_CHANGE_TIMEOUT, || {
             let at = *candidates.next()?;
             let response = self.request(at, "DELETE", &format!("/v2/members/{id}"), "")?;
             [204, 410].contains(&response.status).then_some(())
@@ -90,7 +90,7 @@ impl ChurnFixture<'_> {
     fn remove_isolated_and_restart(&mut self, victim: usize, time: u64) {
         let departure = self.recording().mark_departure(self.cluster.client(victim));
         self.lan.isolate(self.hosts[victim]);
-        self.remove(&self.other_members(victim), victim);
+        self.remove_member(&self.other_members(victim), victim);
         self.cluster.kill(victim);
         self.lan.heal();
         sleep_ms(time);
@@ -106,15 +106,15 @@ impl ChurnFixture<'_> {
             .iter()
             .map(|at| self.hosts[*at])
             .collect();
-        let host = (0..HOSTS).find(|host| !taken.contains(host)).expect("a free host");
+        let host = (0..HOST_COUNT).find(|host| !taken.contains(host)).expect("a free host");
         let at = self
             .cluster
             .prepare_member_at(self.scratch, self.lan.member_endpoint(host));
         self.hosts.push(host);
-        let (url, name) = (self.url(at), self.cluster.members()[at].name.clone());
+        let (url, name) = (self.peer_url(at), self.cluster.members()[at].name.clone());
         let body = format!("{{\"peerURLs\":[\"{url}\"]}}");
         let mut candidates = through.iter().cycle();
-        let known = until("an added member", CHANGE_TIMEOUT, || {
+        let known = until("an added member", MEMBERSHIP_CHANGE_TIMEOUT, || {
             let through = *candidates.next()?;
             let response = self.request(through, "POST", "/v2/members", &body)?;
             // No other client adds this member, so a 409 means that an earlier attempt succeeded without a response.
@@ -124,7 +124,7 @@ impl ChurnFixture<'_> {
         });
         let pairs = known.iter().map(|(known, _)| {
             let present = self.cluster.current_members();
-            let own = present.into_iter().find(|at| self.url(*at) == *known);
+            let own = present.into_iter().find(|at| self.peer_url(*at) == *known);
             let name = own.map_or(&name, |own| &self.cluster.members()[own].name);
             format!("{name}={known}")
         });
@@ -142,21 +142,21 @@ impl ChurnFixture<'_> {
 fn change_membership(fixture: &mut ChurnFixture<'_>, prng: &mut Prng) -> &'static str {
     let leader = fixture.cluster.leader();
     let present = fixture.cluster.current_members();
-    let victim = pick(prng, &present);
+    let victim = pick_random(prng, &present);
     let time = FAULT_DURATION_MS.0 + prng.below(FAULT_DURATION_MS.1);
     match prng.below(7) {
         0 => {
             let departure = fixture.recording().mark_departure(fixture.cluster.client(leader));
             // Try the leader itself first, then the others, because it may exit before responding.
             let through: Vec<usize> = [leader].into_iter().chain(fixture.other_members(leader)).collect();
-            fixture.remove(&through, leader);
+            fixture.remove_member(&through, leader);
             fixture.wait_for_removed_exit(leader, departure);
             fixture.join(&fixture.other_members(leader), |_| ());
             "removal of the leader through itself"
         }
         1 => {
             let departure = fixture.recording().mark_departure(fixture.cluster.client(leader));
-            fixture.remove(&fixture.other_members(leader), leader);
+            fixture.remove_member(&fixture.other_members(leader), leader);
             fixture.wait_for_removed_exit(leader, departure);
             fixture.join(&fixture.other_members(leader), |_| ());
             "removal of the leader through another"
@@ -174,14 +174,14 @@ fn change_membership(fixture: &mut ChurnFixture<'_>, prng: &mut Prng) -> &'stati
             });
             let through: Vec<usize> = [new].into_iter().chain(fixture.other_members(victim)).collect();
             let departure = fixture.recording().mark_departure(fixture.cluster.client(victim));
-            fixture.remove(&through, victim);
+            fixture.remove_member(&through, victim);
             fixture.wait_for_removed_exit(victim, departure);
             "addition while the leader dies, then a removal through the new one"
         }
         4 => {
             let departure = fixture.recording().mark_departure(fixture.cluster.client(leader));
             fixture.lan.isolate(fixture.hosts[leader]);
-            fixture.remove(&fixture.other_members(leader), leader);
+            fixture.remove_member(&fixture.other_members(leader), leader);
             sleep_ms(time);
             fixture.lan.heal();
             fixture.wait_for_removed_exit(leader, departure);
@@ -196,10 +196,10 @@ fn change_membership(fixture: &mut ChurnFixture<'_>, prng: &mut Prng) -> &'stati
         _ => {
             let departure = fixture.recording().mark_departure(fixture.cluster.client(victim));
             let through = fixture.other_members(victim);
-            fixture.remove(&through, victim);
+            fixture.remove_member(&through, victim);
             fixture.wait_for_removed_exit(victim, departure);
             fixture.join(&through, |fixture| {
-                let paused = pick(prng, &through);
+                let paused = pick_random(prng, &through);
                 fixture.cluster.pause(paused);
                 sleep_ms(time);
                 fixture.cluster.resume(paused);
@@ -213,7 +213,7 @@ fn remove_dead_member(fixture: &mut ChurnFixture<'_>, victim: usize) {
     let address = fixture.cluster.client(victim);
     let departure = fixture.recording().mark_departure(address);
     fixture.cluster.kill(victim);
-    fixture.remove(&fixture.other_members(victim), victim);
+    fixture.remove_member(&fixture.other_members(victim), victim);
     fixture.cluster.mark_removed(victim);
     fixture.recording().remove_member(address, departure);
 }
@@ -224,7 +224,7 @@ fn membership_changes_survive_other_faults() {
     let time = Duration::from_secs(env_or("BERTH_FAULT_SECONDS", short_or_full(4, 8)));
     let seed = env_or("BERTH_FAULT_SEED", 3);
     let scratch = Scratch::new();
-    let lan = Lan::new(&scratch, HOSTS);
+    let lan = Lan::new(&scratch, HOST_COUNT);
     let flags = [&FAST_ELECTION_FLAGS[..], &["--snapshot-count", "500"]].concat();
     let locations = (0..CLUSTER_SIZE).map(|host| lan.member_endpoint(host)).collect();
     let mut fixture = ChurnFixture {
@@ -234,7 +234,7 @@ fn membership_changes_survive_other_faults() {
         hosts: (0..CLUSTER_SIZE).collect(),
         recording: None,
     };
-    lan.on_bridge(|| {
+    lan.run_in_bridge_netns(|| {
         fixture.cluster.wait_all_healthy();
         let mut prng = Prng::new(seed, "churn");
         let (mut changes, mut faults) = (Vec::new(), Vec::new());

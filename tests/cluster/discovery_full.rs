@@ -28,14 +28,14 @@ fn free_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], free_port()))
 }
 
-fn put(address: SocketAddr, key: &str, value: &str) -> Option<()> {
+fn put_key(address: SocketAddr, key: &str, value: &str) -> Option<()> {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let body = format!("value={value}");
     let response = request(address, "PUT", key, &form, body.as_bytes()).ok()?;
     (response.status < 300).then_some(())
 }
 
-fn get(address: SocketAddr, key: &str) -> Option<String> {
+fn get_value(address: SocketAddr, key: &str) -> Option<String> {
     let response = request(address, "GET", &format!("/v2/keys{key}"), &[], b"").ok()?;
     Some(response.json()["node"]["value"].as_str()?.to_owned())
 }
@@ -44,11 +44,11 @@ impl DiscoveryFixture {
     fn new() -> DiscoveryFixture {
         let scratch = Scratch::new();
         let service = Store::start(&berth(), &scratch);
-        put(service.address(), &format!("{DISCOVERY_PATH}/_config/size"), "1").expect("a size");
+        put_key(service.address(), &format!("{DISCOVERY_PATH}/_config/size"), "1").expect("a size");
         let address = free_address();
         let url = format!("{}{DISCOVERY_PATH}", service.url());
-        let member = store(&scratch, "first", address, &["--discovery", &url]);
-        until("a member", TIMEOUT, || put(address, "/v2/keys/first", "1"));
+        let member = spawn_store(&scratch, "first", address, &["--discovery", &url]);
+        until("a member", TIMEOUT, || put_key(address, "/v2/keys/first", "1"));
         DiscoveryFixture {
             service,
             member,
@@ -57,12 +57,12 @@ impl DiscoveryFixture {
         }
     }
 
-    fn url(&self) -> String {
+    fn discovery_url(&self) -> String {
         format!("{}{DISCOVERY_PATH}", self.service.url())
     }
 
     /// Starts berth as `etcd` with a data directory, listen URLs and extra `args`.
-    fn etcd(&self, address: SocketAddr, args: &[&str]) -> Process {
+    fn spawn_as_etcd(&self, address: SocketAddr, args: &[&str]) -> Process {
         let program = self.scratch.join("etcd");
         if !program.exists() {
             symlink(berth().program(), &program).unwrap();
@@ -84,13 +84,13 @@ impl DiscoveryFixture {
     fn expect_gateway(&self, process: &mut Process, address: SocketAddr) {
         until("a write through the gateway", TIMEOUT, || {
             assert_eq!(process.exit_status(), None, "{}", process.output());
-            put(address, "/v2/keys/through", &address.to_string())
+            put_key(address, "/v2/keys/through", &address.to_string())
         });
-        assert_eq!(get(self.address, "/through"), Some(address.to_string()));
+        assert_eq!(get_value(self.address, "/through"), Some(address.to_string()));
     }
 }
 
-fn store(scratch: &Scratch, name: &str, address: SocketAddr, args: &[&str]) -> Process {
+fn spawn_store(scratch: &Scratch, name: &str, address: SocketAddr, args: &[&str]) -> Process {
     let mut command = berth().command(&["store", "--name", name]);
     command
         .arg("--data-dir")
@@ -104,12 +104,12 @@ fn store(scratch: &Scratch, name: &str, address: SocketAddr, args: &[&str]) -> P
 #[test]
 fn extra_member_becomes_gateway_or_exits() {
     let mut fixture = DiscoveryFixture::new();
-    let (url, address) = (fixture.url(), free_address());
-    let mut exiting = store(&fixture.scratch, "second", address, &["--discovery", &url]);
+    let (url, address) = (fixture.discovery_url(), free_address());
+    let mut exiting = spawn_store(&fixture.scratch, "second", address, &["--discovery", &url]);
     assert_eq!(exiting.wait(TIMEOUT).code(), Some(1));
     assert!(exiting.output().contains("is full"), "{}", exiting.output());
     let args = ["--discovery", &url, "--discovery-fallback", "proxy"];
-    let mut gateway = store(&fixture.scratch, "second", address, &args);
+    let mut gateway = spawn_store(&fixture.scratch, "second", address, &args);
     fixture.expect_gateway(&mut gateway, address);
     until("the members in a file", TIMEOUT, || {
         fixture.scratch.join("second/proxy/cluster").exists().then_some(())
@@ -120,14 +120,14 @@ fn extra_member_becomes_gateway_or_exits() {
     // As in etcd, a member that finds the cluster full becomes a proxy by default; with the discovery
     // fallback set to `exit`, it exits.
     let address = free_address();
-    let mut gateway = fixture.etcd(address, &["--discovery", &url]);
+    let mut gateway = fixture.spawn_as_etcd(address, &["--discovery", &url]);
     fixture.expect_gateway(&mut gateway, address);
     until("the members in a file", TIMEOUT, || {
         fixture.scratch.join("late/proxy/cluster").exists().then_some(())
     });
     assert!(gateway.stop().success());
     let advertise = format!("--advertise-client-urls=http://{address}");
-    let mut ended = fixture.etcd(
+    let mut ended = fixture.spawn_as_etcd(
         address,
         &[
             "--data-dir=other",
@@ -138,7 +138,7 @@ fn extra_member_becomes_gateway_or_exits() {
         ],
     );
     assert_eq!(ended.wait(TIMEOUT).code(), Some(1));
-    let mut odd = fixture.etcd(
+    let mut odd = fixture.spawn_as_etcd(
         address,
         &[
             "--data-dir=other",
@@ -152,10 +152,10 @@ fn extra_member_becomes_gateway_or_exits() {
     // Both processes that found the cluster full restart as proxies, even when the discovery service is down.
     fixture.service.kill();
     let address = free_address();
-    let mut gateway = store(&fixture.scratch, "second", address, &args);
+    let mut gateway = spawn_store(&fixture.scratch, "second", address, &args);
     fixture.expect_gateway(&mut gateway, address);
     let address = free_address();
-    let mut gateway = fixture.etcd(address, &["--discovery", &url]);
+    let mut gateway = fixture.spawn_as_etcd(address, &["--discovery", &url]);
     fixture.expect_gateway(&mut gateway, address);
     assert!(fixture.member.stop().success());
 }
@@ -163,12 +163,12 @@ fn extra_member_becomes_gateway_or_exits() {
 #[test]
 fn gateways_find_members_by_discovery_url() {
     let fixture = DiscoveryFixture::new();
-    let (url, address) = (fixture.url(), free_address());
+    let (url, address) = (fixture.discovery_url(), free_address());
     let mut command = berth().command(&["proxy", "--discovery", &url, "--listen-client", &address.to_string()]);
     let mut gateway = Process::start(&mut command, &fixture.scratch.join("gateway.log"));
     fixture.expect_gateway(&mut gateway, address);
     let address = free_address();
-    let mut gateway = fixture.etcd(address, &["--proxy", "on", "--discovery", &url]);
+    let mut gateway = fixture.spawn_as_etcd(address, &["--proxy", "on", "--discovery", &url]);
     fixture.expect_gateway(&mut gateway, address);
     assert!(gateway.stop().success());
     let both = [
@@ -178,7 +178,7 @@ fn gateways_find_members_by_discovery_url() {
         &url,
         "--initial-cluster=a=http://h:1",
     ];
-    let mut refused = fixture.etcd(address, &both);
+    let mut refused = fixture.spawn_as_etcd(address, &both);
     assert_eq!(refused.wait(TIMEOUT).code(), Some(1));
     assert!(
         refused.output().contains("multiple discovery or bootstrap flags"),
@@ -188,7 +188,7 @@ fn gateways_find_members_by_discovery_url() {
 }
 
 /// Starts a plain HTTP forward proxy that reports each request line on a channel.
-fn http_proxy() -> (SocketAddr, mpsc::Receiver<String>) {
+fn start_http_proxy() -> (SocketAddr, mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let (sender, seen) = mpsc::channel();
@@ -238,22 +238,22 @@ fn forward_request(mut socket: TcpStream, seen: &mpsc::Sender<String>) -> std::i
 fn discovery_requests_use_the_http_proxy() {
     let scratch = Scratch::new();
     let service = Store::start(&berth(), &scratch);
-    put(service.address(), &format!("{DISCOVERY_PATH}/_config/size"), "1").expect("a size");
-    let (proxy, seen) = http_proxy();
+    put_key(service.address(), &format!("{DISCOVERY_PATH}/_config/size"), "1").expect("a size");
+    let (proxy, seen) = start_http_proxy();
     let address = free_address();
     let url = format!("{}{DISCOVERY_PATH}", service.url());
     let proxy_address = proxy.to_string();
-    let mut member = store(
+    let mut member = spawn_store(
         &scratch,
         "first",
         address,
         &["--discovery", &url, "--discovery-proxy", &proxy_address],
     );
-    until("a member", TIMEOUT, || put(address, "/v2/keys/first", "1"));
+    until("a member", TIMEOUT, || put_key(address, "/v2/keys/first", "1"));
     let first = seen.recv_timeout(TIMEOUT).unwrap();
     assert_eq!(first, format!("GET {url}/_config/size HTTP/1.1"));
     assert!(member.stop().success());
-    let mut odd = store(
+    let mut odd = spawn_store(
         &scratch,
         "odd",
         address,
@@ -267,9 +267,9 @@ fn discovery_requests_use_the_http_proxy() {
 fn process_waiting_for_discovery_stops_cleanly() {
     let scratch = Scratch::new();
     let service = Store::start(&berth(), &scratch);
-    put(service.address(), &format!("{DISCOVERY_PATH}/_config/size"), "2").expect("a size");
+    put_key(service.address(), &format!("{DISCOVERY_PATH}/_config/size"), "2").expect("a size");
     let url = format!("{}{DISCOVERY_PATH}", service.url());
-    let mut member = store(&scratch, "first", free_address(), &["--discovery", &url]);
+    let mut member = spawn_store(&scratch, "first", free_address(), &["--discovery", &url]);
     let address = free_address().to_string();
     let mut command = berth().command(&["proxy", "--discovery", &url, "--listen-client", &address]);
     let mut gateway = Process::start(&mut command, &scratch.join("gateway.log"));

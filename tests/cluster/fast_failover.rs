@@ -19,7 +19,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Starts three members without waiting for an election timeout: a single member leads immediately, and the
 /// others join it.
-fn start(scratch: &Scratch) -> Cluster {
+fn start_three_members(scratch: &Scratch) -> Cluster {
     let mut cluster = Cluster::start(&berth(), scratch, 1, &LONG_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     for _ in 0..2 {
@@ -40,7 +40,7 @@ fn write_succeeds(cluster: &Cluster, at: usize) -> bool {
 #[test]
 fn killed_leader_is_replaced_well_before_election_timeout() {
     let scratch = Scratch::new();
-    let mut cluster = start(&scratch);
+    let mut cluster = start_three_members(&scratch);
     let mut gaps = Vec::new();
     for _ in 0..short_or_full(LEADER_KILL_COUNT, FULL_RUN_LEADER_KILL_COUNT) {
         let leader = cluster.leader();
@@ -60,7 +60,7 @@ fn killed_leader_is_replaced_well_before_election_timeout() {
 #[test]
 fn leader_keeps_leadership_when_followers_exit() {
     let scratch = Scratch::new();
-    let mut cluster = start(&scratch);
+    let mut cluster = start_three_members(&scratch);
     let leader = cluster.leader();
     let term = |cluster: &Cluster| {
         let response = cluster.request(leader, "GET", "/v2/keys/", "").unwrap();

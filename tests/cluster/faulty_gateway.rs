@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_harness::{Cluster, Response, Scratch, Stream, is_full_run, request_within, until};
+use berth_harness::{Cluster, Response, Scratch, StreamingResponse, is_full_run, request_within, until};
 use serde_json::{Value, json};
 
 use crate::recorder::{MIN_FINAL_VALUE, REQUEST_TIMEOUT, record_history, verify_history};
@@ -18,7 +18,7 @@ const FAULT_PERIOD: u64 = 10;
 /// How long the clients record a history.
 const RECORDING_DURATION: Duration = Duration::from_millis(1_200);
 /// Number of faults tested in parallel. Each recording keeps one CPU busy.
-const CONCURRENCY: usize = 3;
+const PARALLEL_FAULT_TESTS: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum InjectedFault {
@@ -51,7 +51,7 @@ enum InjectedFault {
 }
 
 /// Each fault with fragments of the expected checker error. Any one of them must match.
-const FAULTS: [(InjectedFault, &[&str]); 13] = [
+const EXPECTED_ERRORS_BY_FAULT: [(InjectedFault, &[&str]); 13] = [
     (InjectedFault::Nothing, &["nothing: "]),
     (
         InjectedFault::WriteLost,
@@ -111,7 +111,7 @@ impl Request {
     }
 
     /// Whether this is a quorum read of the first shared key.
-    fn reads_first_key(&self) -> bool {
+    fn is_quorum_read_of_first_key(&self) -> bool {
         self.method == "GET" && self.target == "/v2/keys/h/0?quorum=true"
     }
 }
@@ -139,7 +139,7 @@ fn read_request(client: &TcpStream) -> Option<Request> {
 }
 
 /// A fault-injecting proxy in front of one member.
-struct Gateway {
+struct FaultInjectingProxy {
     member: SocketAddr,
     fault: InjectedFault,
     /// Number of opportunities to inject the fault so far.
@@ -150,12 +150,12 @@ struct Gateway {
     saved_response: std::sync::Mutex<Option<Response>>,
 }
 
-impl Gateway {
+impl FaultInjectingProxy {
     /// Listens on a free port until the test process exits.
     fn start(member: SocketAddr, fault: InjectedFault) -> SocketAddr {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let address = listener.local_addr().unwrap();
-        let gateway = Arc::new(Gateway {
+        let gateway = Arc::new(FaultInjectingProxy {
             member,
             fault,
             opportunities: AtomicU64::new(0),
@@ -182,7 +182,7 @@ impl Gateway {
         if request.target.contains("stream=true") {
             return self.relay(&request, client);
         }
-        let response = self.response(request)?;
+        let response = self.response_with_fault(request)?;
         let mut head = format!("HTTP/1.1 {} Mock\r\n", response.status);
         for name in ["content-type", "x-etcd-index", "x-raft-index", "x-raft-term"] {
             if let Some(value) = response.header(name) {
@@ -201,7 +201,7 @@ impl Gateway {
         request_within(self.member, &request.method, target, &form, body, REQUEST_TIMEOUT).ok()
     }
 
-    fn response(&self, mut request: Request) -> Option<Response> {
+    fn response_with_fault(&self, mut request: Request) -> Option<Response> {
         let plain = request.is_plain_write();
         let leased = request.body.contains("&ttl=");
         if request.target.contains("wait=true") && self.should_fake_cleared(1) {
@@ -235,12 +235,12 @@ impl Gateway {
         }
         let mut saved = self.saved_response.lock().ok()?;
         let repeats = plain && done && self.should_inject(InjectedFault::AnswerOfAnother)
-            || request.reads_first_key() && self.should_inject(InjectedFault::StaleRead);
+            || request.is_quorum_read_of_first_key() && self.should_inject(InjectedFault::StaleRead);
         if repeats && let Some(earlier) = saved.clone() {
             return Some(earlier);
         }
         let writes = self.fault == InjectedFault::AnswerOfAnother && plain;
-        let reads = self.fault == InjectedFault::StaleRead && request.reads_first_key() && saved.is_none();
+        let reads = self.fault == InjectedFault::StaleRead && request.is_quorum_read_of_first_key() && saved.is_none();
         if done && (writes || reads) {
             *saved = Some(response.clone());
         }
@@ -274,7 +274,7 @@ impl Gateway {
             let length = body.len();
             return write!(client, "HTTP/1.1 400 Mock\r\ncontent-length: {length}\r\n\r\n{body}").ok();
         }
-        let mut stream = Stream::try_open(self.member, &request.target, REQUEST_TIMEOUT).ok()?;
+        let mut stream = StreamingResponse::try_open(self.member, &request.target, REQUEST_TIMEOUT).ok()?;
         let index = stream.head.header("x-etcd-index")?.to_owned();
         write!(
             client,
@@ -283,7 +283,7 @@ impl Gateway {
         .ok()?;
         let (mut rest, mut held) = (String::new(), None);
         while !self.should_close_watch()
-            && let Some(chunk) = stream.chunk()
+            && let Some(chunk) = stream.next_chunk()
         {
             rest.push_str(&chunk);
             while let Some((line, others)) = rest.split_once('\n') {
@@ -319,7 +319,7 @@ impl Gateway {
     /// The events to send in place of one real event.
     fn corrupt_event(&self, line: &str, held: &mut Option<String>) -> Vec<String> {
         let line = line.to_owned();
-        let is_end_marker = line.contains(crate::recorder::END_KEY);
+        let is_end_marker = line.contains(crate::recorder::END_MARKER_KEY);
         if let Some(earlier) = held.take() {
             return vec![line, earlier];
         }
@@ -352,7 +352,7 @@ fn hide_first_listed_key(mut response: Response) -> Response {
         nodes.retain({
             let mut hidden = false;
             move |node| {
-                let hides = !hidden && node["value"].is_string() && node["key"] != crate::recorder::BEGIN_KEY;
+                let hides = !hidden && node["value"].is_string() && node["key"] != crate::recorder::BEGIN_MARKER_KEY;
                 hidden |= hides;
                 !hides
             }
@@ -380,7 +380,7 @@ fn record_and_check(fault: InjectedFault, recorded_for: Duration) -> Result<Stri
     let scratch = Scratch::new();
     let cluster = Cluster::start(&berth(), &scratch, 1, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    let gateway = Gateway::start(cluster.client(0), fault);
+    let gateway = FaultInjectingProxy::start(cluster.client(0), fault);
     let history = record_history(&[gateway], 7, |_| {
         let end = Instant::now() + recorded_for;
         until("a moment", recorded_for * 10, || (Instant::now() >= end).then_some(()));
@@ -390,11 +390,11 @@ fn record_and_check(fault: InjectedFault, recorded_for: Duration) -> Result<Stri
 
 #[test]
 fn checker_detects_every_injected_fault() {
-    let faults: Vec<_> = FAULTS
+    let faults: Vec<_> = EXPECTED_ERRORS_BY_FAULT
         .iter()
         .filter(|(fault, _)| is_full_run() || DEFAULT_FAULTS.contains(fault))
         .collect();
-    for batch in faults.chunks(CONCURRENCY) {
+    for batch in faults.chunks(PARALLEL_FAULT_TESTS) {
         std::thread::scope(|scope| {
             for (fault, expected) in batch {
                 scope.spawn(move || {

@@ -8,17 +8,17 @@ use berth_harness::{Cluster, Scratch, request, until};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-const KEYS: usize = 120;
+const KEY_COUNT: usize = 120;
 const FORCE_NEW_CLUSTER_FLAG: &str = "--force-new-cluster";
 
-fn put(at: SocketAddr, key: &str, value: &str) -> Option<u64> {
+fn put_key(at: SocketAddr, key: &str, value: &str) -> Option<u64> {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let body = format!("value={value}");
     let response = request(at, "PUT", &format!("/v2/keys{key}"), &form, body.as_bytes()).ok()?;
     (response.status < 300).then(|| response.json()["node"]["modifiedIndex"].as_u64().unwrap())
 }
 
-fn get(at: SocketAddr, key: &str) -> Option<String> {
+fn get_value(at: SocketAddr, key: &str) -> Option<String> {
     let response = request(at, "GET", &format!("/v2/keys{key}"), &[], b"").ok()?;
     Some(response.json()["node"]["value"].as_str()?.to_owned())
 }
@@ -39,12 +39,12 @@ fn member_names(at: SocketAddr) -> Vec<String> {
 /// Writes keys through all members, waits until the survivor has the last one, and returns its index.
 fn populate_keys(cluster: &Cluster, survivor: usize) -> u64 {
     let mut last = 0;
-    for number in 0..KEYS {
+    for number in 0..KEY_COUNT {
         let at = cluster.client(number % 3);
-        last = put(at, &format!("/k{number}"), &number.to_string()).expect("a write");
+        last = put_key(at, &format!("/k{number}"), &number.to_string()).expect("a write");
     }
     until("the last write at the survivor", TIMEOUT, || {
-        get(cluster.client(survivor), &format!("/k{}", KEYS - 1))
+        get_value(cluster.client(survivor), &format!("/k{}", KEY_COUNT - 1))
     });
     last
 }
@@ -73,10 +73,10 @@ fn survivor_keeps_all_acknowledged_writes() {
     cluster.start_joining(2, &list, &[FORCE_NEW_CLUSTER_FLAG]);
     cluster.wait_healthy(2);
     let alone = cluster.client(2);
-    for number in 0..KEYS {
-        assert_eq!(get(alone, &format!("/k{number}")), Some(number.to_string()));
+    for number in 0..KEY_COUNT {
+        assert_eq!(get_value(alone, &format!("/k{number}")), Some(number.to_string()));
     }
-    assert!(put(alone, "/new", "1").expect("a write") > last);
+    assert!(put_key(alone, "/new", "1").expect("a write") > last);
     assert_eq!(member_names(alone), ["m2"]);
     let after = cluster_id(alone);
     assert_ne!(after, before);
@@ -85,12 +85,12 @@ fn survivor_keeps_all_acknowledged_writes() {
     cluster.restart(0);
     cluster.restart(1);
     until("a write to the old cluster", TIMEOUT, || {
-        put(cluster.client(0), "/old", "1")
+        put_key(cluster.client(0), "/old", "1")
     });
-    assert!(put(alone, "/new", "2").is_some());
-    assert_eq!((get(alone, "/old"), member_names(alone).len()), (None, 1));
+    assert!(put_key(alone, "/new", "2").is_some());
+    assert_eq!((get_value(alone, "/old"), member_names(alone).len()), (None, 1));
     assert_eq!(
-        (get(cluster.client(1), "/new"), cluster_id(cluster.client(1))),
+        (get_value(cluster.client(1), "/new"), cluster_id(cluster.client(1))),
         (None, before)
     );
     cluster.kill(0);
@@ -101,7 +101,7 @@ fn survivor_keeps_all_acknowledged_writes() {
     // The new cluster can grow normally, and accidentally leaving the flag set does not evict new members.
     let added = cluster.join(&scratch, 2);
     cluster.wait_voter(added);
-    assert_eq!(get(cluster.client(added), "/new").as_deref(), Some("2"));
+    assert_eq!(get_value(cluster.client(added), "/new").as_deref(), Some("2"));
     cluster.stop(2);
     cluster.restart(2);
     let (code, log) = cluster.wait_exit(2);
@@ -112,25 +112,25 @@ fn survivor_keeps_all_acknowledged_writes() {
 }
 
 #[test]
-fn flag_is_a_no_op_for_single_member_cluster() {
+fn force_new_cluster_is_a_no_op_for_single_member_cluster() {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 1, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    put(cluster.client(0), "/k", "v").expect("a write");
+    put_key(cluster.client(0), "/k", "v").expect("a write");
     let before = cluster_id(cluster.client(0));
     let list = cluster.initial_cluster(0, 0);
     cluster.stop(0);
     for _ in 0..2 {
         cluster.start_joining(0, &list, &[FORCE_NEW_CLUSTER_FLAG]);
         cluster.wait_healthy(0);
-        assert_eq!(get(cluster.client(0), "/k").as_deref(), Some("v"));
+        assert_eq!(get_value(cluster.client(0), "/k").as_deref(), Some("v"));
         assert_eq!(cluster_id(cluster.client(0)), before);
         cluster.stop(0);
     }
 }
 
 #[test]
-fn flag_is_rejected_for_empty_data_directory() {
+fn force_new_cluster_is_rejected_for_empty_data_directory() {
     let scratch = Scratch::new();
     let data = scratch.join("nothing");
     let data = data.to_str().unwrap();

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_checker::{Call, CallResult, NEVER, Op, RegisterValue, Verdict, check};
+use berth_checker::{Call, CallResult, NEVER_RETURNED, Op, RegisterValue, Verdict, check};
 
-use crate::replay::{Observation, check_gaps_exceed_history};
+use crate::replay::{Observation, check_index_cleared_errors};
 
 /// A recorded client request. Times are microseconds since the recording started.
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ pub(crate) struct RecordedRequest {
 
 /// A key that was written exactly once, with a TTL.
 #[derive(Clone, Debug)]
-pub(crate) struct Lease {
+pub(crate) struct TtlKeyWrite {
     pub(crate) key: String,
     /// When the write was sent.
     pub(crate) sent: u64,
@@ -32,7 +32,7 @@ pub(crate) struct Lease {
 
 /// An event as a watcher saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Event {
+pub(crate) struct WatchEvent {
     pub(crate) index: u64,
     pub(crate) key: String,
     pub(crate) action: String,
@@ -45,7 +45,7 @@ pub(crate) struct Event {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WatchLog {
     /// Events in arrival order, with arrival times.
-    pub(crate) events: Vec<(u64, Event)>,
+    pub(crate) events: Vec<(u64, WatchEvent)>,
     /// Half-open index ranges that the server reported as cleared from its event history.
     pub(crate) gaps: Vec<(u64, u64)>,
     /// Set if the member left the cluster early. It must have delivered all events up to this index; later
@@ -68,7 +68,7 @@ impl WatchLog {
         }
     }
 
-    fn covers(&self, event: &Event) -> bool {
+    fn watches_key_of(&self, event: &WatchEvent) -> bool {
         self.only_key.as_ref().is_none_or(|key| *key == event.key)
     }
 }
@@ -77,7 +77,7 @@ impl WatchLog {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     pub(crate) requests: Vec<RecordedRequest>,
-    pub(crate) leases: Vec<Lease>,
+    pub(crate) leases: Vec<TtlKeyWrite>,
     pub(crate) watch_logs: Vec<WatchLog>,
     pub(crate) observations: Vec<Observation>,
     /// The index after which the watches start. None of the keys existed at that point.
@@ -86,7 +86,7 @@ pub(crate) struct History {
 
 /// Statistics of a checked history, for the test output.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
+pub(crate) struct HistoryStats {
     pub(crate) acknowledged: usize,
     pub(crate) unknown: usize,
     pub(crate) reads: usize,
@@ -104,11 +104,11 @@ pub(crate) type CheckResult<T = ()> = Result<T, String>;
 
 impl History {
     /// Checks all invariants and returns the first violation.
-    pub(crate) fn check(&self) -> CheckResult<Counts> {
+    pub(crate) fn check(&self) -> CheckResult<HistoryStats> {
         let union = self.merge_watch_events()?;
-        self.watch_logs.iter().try_for_each(check_gaps_exceed_history)?;
-        self.watches_are_complete(&union)?;
-        self.acknowledged_writes_happened(&union)?;
+        self.watch_logs.iter().try_for_each(check_index_cleared_errors)?;
+        self.check_no_missed_events(&union)?;
+        self.check_acknowledged_writes(&union)?;
         self.check_events_match_requests(&union)?;
         self.replay(&union)?;
         let mut counts = self.check_lease_expiry(&union)?;
@@ -118,7 +118,7 @@ impl History {
             .map(|request| &request.key)
             .collect::<BTreeSet<_>>()
         {
-            match check(&self.operations(key, &union)?) {
+            match check(&self.operations_on_key(key, &union)?) {
                 Verdict::Linearizable => (),
                 Verdict::Violation => return Err(format!("operations on {key} are not linearizable")),
                 Verdict::Undecided => counts.undecided += 1,
@@ -149,8 +149,8 @@ impl History {
     }
 
     /// Merges all watchers' events by index, checking that they agree and arrived once and in order.
-    fn merge_watch_events(&self) -> CheckResult<BTreeMap<u64, Event>> {
-        let mut union: BTreeMap<u64, Event> = BTreeMap::new();
+    fn merge_watch_events(&self) -> CheckResult<BTreeMap<u64, WatchEvent>> {
+        let mut union: BTreeMap<u64, WatchEvent> = BTreeMap::new();
         for (member, watch_log) in self.watch_logs.iter().enumerate() {
             let mut last = 0;
             for (_, event) in &watch_log.events {
@@ -173,16 +173,16 @@ impl History {
     }
 
     /// Checks that no watcher missed an event, unless it was reported as cleared.
-    fn watches_are_complete(&self, union: &BTreeMap<u64, Event>) -> CheckResult {
+    fn check_no_missed_events(&self, union: &BTreeMap<u64, WatchEvent>) -> CheckResult {
         for (member, watch_log) in self.watch_logs.iter().enumerate() {
             let seen: BTreeSet<u64> = watch_log.events.iter().map(|(_, event)| event.index).collect();
             let last_required = watch_log.last_required_index();
             for (_, event) in &watch_log.events {
-                if !watch_log.covers(event) {
+                if !watch_log.watches_key_of(event) {
                     return Err(format!("member {member} sent {event:?} to a watcher of another key"));
                 }
             }
-            let required = union.values().filter(|event| watch_log.covers(event));
+            let required = union.values().filter(|event| watch_log.watches_key_of(event));
             for index in required
                 .map(|event| &event.index)
                 .filter(|index| **index <= last_required && !seen.contains(index))
@@ -196,7 +196,7 @@ impl History {
         Ok(())
     }
 
-    fn acknowledged_writes_happened(&self, union: &BTreeMap<u64, Event>) -> CheckResult {
+    fn check_acknowledged_writes(&self, union: &BTreeMap<u64, WatchEvent>) -> CheckResult {
         let mut given = BTreeSet::new();
         for request in &self.requests {
             let Some((_, CallResult::Done { modified, prev })) = request.outcome else {
@@ -216,8 +216,8 @@ impl History {
     }
 
     /// Checks that every key with a TTL expired, and none early.
-    fn check_lease_expiry(&self, union: &BTreeMap<u64, Event>) -> CheckResult<Counts> {
-        let mut counts = Counts::default();
+    fn check_lease_expiry(&self, union: &BTreeMap<u64, WatchEvent>) -> CheckResult<HistoryStats> {
+        let mut counts = HistoryStats::default();
         for lease in &self.leases {
             let expiry = union
                 .values()
@@ -242,7 +242,7 @@ impl History {
     }
 
     /// The operations on a key. Values are unique, so the events reveal the outcome of a write that got no response.
-    fn operations(&self, key: &str, union: &BTreeMap<u64, Event>) -> CheckResult<Vec<Op>> {
+    fn operations_on_key(&self, key: &str, union: &BTreeMap<u64, WatchEvent>) -> CheckResult<Vec<Op>> {
         let mut ops = Vec::new();
         let mut open_removals = 0_usize;
         let mut explained = BTreeSet::new();
@@ -261,7 +261,7 @@ impl History {
                         .find(|event| event.key == key && event.value == written_value(request.call));
                     let Some(own) = own else { continue };
                     (
-                        NEVER,
+                        NEVER_RETURNED,
                         CallResult::Done {
                             modified: own.index,
                             prev: own.prev,
@@ -294,7 +294,7 @@ impl History {
             open_removals -= 1;
             ops.push(Op {
                 invoke: earliest.unwrap_or(0),
-                returned_at: NEVER,
+                returned_at: NEVER_RETURNED,
                 call: Call::Delete,
                 response: CallResult::Done {
                     modified: event.index,

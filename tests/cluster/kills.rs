@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Cluster, Scratch, short_or_full, until};
 
-use crate::workload::under_load;
+use crate::workload::run_under_load;
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// Number of leader kills in a normal run, and in a run with `BERTH_TEST_FULL`.
@@ -12,8 +12,8 @@ const LEADER_KILL_COUNT: usize = 2;
 const FULL_RUN_LEADER_KILL_COUNT: usize = 10;
 
 /// Number of writes sent right after a leader loss in a normal run, and in a run with `BERTH_TEST_FULL`.
-const LEADER_LOSSES: usize = 2;
-const FULL_RUN_LEADER_LOSSES: usize = 8;
+const FAILOVER_WRITE_COUNT: usize = 2;
+const FULL_RUN_FAILOVER_WRITE_COUNT: usize = 8;
 
 /// Number of times the leader is paused and resumed in a normal run, and in a run with `BERTH_TEST_FULL`.
 const LEADER_PAUSE_COUNT: usize = 1;
@@ -44,7 +44,7 @@ fn killed_leaders_lose_no_acknowledged_write() {
     cluster.wait_all_healthy();
     let clients = cluster.clients();
     let mut timestamps = Vec::new();
-    let report = under_load(&clients, || {
+    let report = run_under_load(&clients, || {
         for round in 0..kills {
             let leader = cluster.leader();
             sleep_for(Duration::from_millis(200 + 37 * round as u64));
@@ -55,7 +55,7 @@ fn killed_leaders_lose_no_acknowledged_write() {
             cluster.wait_healthy(leader);
         }
     });
-    report.check(&cluster);
+    report.assert_no_lost_writes(&cluster);
     let mut gaps = report.longest_write_outages(&timestamps);
     gaps.sort_unstable();
     println!(
@@ -80,10 +80,10 @@ fn writes_not_forwarded_to_dead_leader_go_to_new_leader() {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    for round in 0..short_or_full(LEADER_LOSSES, FULL_RUN_LEADER_LOSSES) {
+    for round in 0..short_or_full(FAILOVER_WRITE_COUNT, FULL_RUN_FAILOVER_WRITE_COUNT) {
         let leader = cluster.leader();
         let follower = (leader + 1) % 3;
-        let id = cluster.id(follower, leader);
+        let id = cluster.member_id(follower, leader);
         cluster.kill(leader);
         until("a lost connection", Duration::from_secs(10), || {
             (!is_connected(&cluster, follower, &id)).then_some(())
@@ -102,7 +102,7 @@ fn paused_leader_is_replaced_and_becomes_follower_on_resume() {
     let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let clients = cluster.clients();
-    let report = under_load(&clients, || {
+    let report = run_under_load(&clients, || {
         for _ in 0..short_or_full(LEADER_PAUSE_COUNT, FULL_RUN_LEADER_PAUSE_COUNT) {
             // Wait until writes in flight to the previous leader have timed out and new ones have succeeded.
             sleep_for(crate::workload::REQUEST_TIMEOUT + Duration::from_millis(500));
@@ -119,7 +119,7 @@ fn paused_leader_is_replaced_and_becomes_follower_on_resume() {
             assert_ne!(next, leader);
         }
     });
-    report.check(&cluster);
+    report.assert_no_lost_writes(&cluster);
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn rolling_restart_barely_interrupts_writes() {
     cluster.wait_all_healthy();
     let clients = cluster.clients();
     let mut timestamps = Vec::new();
-    let report = under_load(&clients, || {
+    let report = run_under_load(&clients, || {
         // Restart the leader first, then every member, to force leadership transfers.
         for at in [cluster.leader(), 0, 1, 2] {
             timestamps.push(Instant::now());
@@ -138,7 +138,7 @@ fn rolling_restart_barely_interrupts_writes() {
             cluster.wait_healthy(at);
         }
     });
-    report.check(&cluster);
+    report.assert_no_lost_writes(&cluster);
     let gaps = report.longest_write_outages(&timestamps);
     println!(
         "{} writes acknowledged; times without one while members restarted: {gaps:?}",

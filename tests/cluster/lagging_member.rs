@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use berth_harness::{Cluster, Connection, Response, Scratch, request_within, until};
 
-use crate::workload::put;
+use crate::workload::put_key;
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// Timeout for a watch on a member that is installing a snapshot, allowing for a busy machine.
@@ -13,7 +13,7 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(120);
 /// Number of log entries that the lagging member misses: more than the leader retains after a snapshot, so it
 /// must be sent a snapshot.
 const MISSED_ENTRIES: u64 = 6_400;
-const WRITERS: u64 = 8;
+const WRITER_THREADS: u64 = 8;
 
 /// Fills the Raft log, either with writes or with failing compare-and-swaps, which produce no events.
 fn fill_log(cluster: &Cluster, at: usize, with_events: bool) {
@@ -23,10 +23,10 @@ fn fill_log(cluster: &Cluster, at: usize, with_events: bool) {
         "/v2/keys/watched?prevValue=never&value=x"
     };
     std::thread::scope(|scope| {
-        for _ in 0..WRITERS {
+        for _ in 0..WRITER_THREADS {
             scope.spawn(|| {
                 let mut connection = Connection::open(cluster.client(at));
-                for _ in 0..MISSED_ENTRIES / WRITERS {
+                for _ in 0..MISSED_ENTRIES / WRITER_THREADS {
                     let response = connection.request("PUT", target);
                     assert!(response.status < 500, "{}", response.text());
                 }
@@ -60,14 +60,14 @@ fn lagging_member_gets_snapshot_and_watchers_get_event_or_401() {
         let target = format!("/v2/keys/watched?wait=true&waitIndex={since}");
         request_within(client, "GET", &target, &[], b"", WATCH_TIMEOUT).unwrap()
     };
-    let seen = put(client, "/watched", "first").unwrap();
+    let seen = put_key(client, "/watched", "first").unwrap();
     std::thread::scope(|scope| {
         // The snapshot's event history covers the watch index, so the watcher gets its event.
         let waiting = scope.spawn(|| watch(seen + 1));
         wait_for_watchers(&cluster, lagging, 1);
         cluster.pause(lagging);
         fill_log(&cluster, leader, false);
-        let missed = put(cluster.client(leader), "/watched", "second").unwrap();
+        let missed = put_key(cluster.client(leader), "/watched", "second").unwrap();
         cluster.resume(lagging);
         cluster.wait_healthy(lagging);
         let event = waiting.join().unwrap().json();
@@ -81,7 +81,7 @@ fn lagging_member_gets_snapshot_and_watchers_get_event_or_401() {
         wait_for_watchers(&cluster, lagging, 1);
         cluster.pause(lagging);
         fill_log(&cluster, leader, true);
-        put(cluster.client(leader), "/watched", "third").unwrap();
+        put_key(cluster.client(leader), "/watched", "third").unwrap();
         cluster.resume(lagging);
         cluster.wait_healthy(lagging);
         assert_eq!(waiting.join().unwrap().text(), "");
@@ -89,10 +89,10 @@ fn lagging_member_gets_snapshot_and_watchers_get_event_or_401() {
         let cleared = watch(missed + 1).json();
         assert_eq!(cleared["errorCode"], 401, "{cleared}");
     });
-    check_equal(&cluster, lagging, leader);
+    assert_same_keys_and_index(&cluster, lagging, leader);
 }
 
-fn check_equal(cluster: &Cluster, one: usize, other: usize) {
+fn assert_same_keys_and_index(cluster: &Cluster, one: usize, other: usize) {
     let all = |at: usize| {
         let response = cluster
             .request(at, "GET", "/v2/keys/?recursive=true&quorum=true", "")

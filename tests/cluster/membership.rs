@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use berth_harness::{Cluster, Response, Scratch, free_port, until};
 
-use crate::workload::{put, under_load};
+use crate::workload::{put_key, run_under_load};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-fn remove(cluster: &Cluster, through: usize, at: usize) -> Response {
-    let id = cluster.id(through, at);
+fn remove_member(cluster: &Cluster, through: usize, at: usize) -> Response {
+    let id = cluster.member_id(through, at);
     cluster.request_json(through, "DELETE", &format!("/v2/members/{id}"), "")
 }
 
@@ -38,7 +38,7 @@ fn a_lone_member_grows_to_five_and_shrinks_to_three_under_load() {
     cluster.wait_all_healthy();
     // Send load only to members that will not be removed.
     let clients = cluster.clients();
-    let report = under_load(&clients, || {
+    let report = run_under_load(&clients, || {
         for size in 2..=5 {
             let through = size % cluster.members().len();
             let at = cluster.join(&scratch, through);
@@ -47,14 +47,14 @@ fn a_lone_member_grows_to_five_and_shrinks_to_three_under_load() {
             assert_eq!(member_count(&cluster, at), size);
         }
         for at in [4, 3] {
-            let removed = remove(&cluster, (at + 2) % 3, at);
+            let removed = remove_member(&cluster, (at + 2) % 3, at);
             assert_eq!(removed.status, 204, "{}", removed.text());
             assert_eq!(removed.text(), "");
             check_removed(&mut cluster, at);
         }
     });
     println!("{} writes acknowledged", report.acknowledged.len());
-    report.check(&cluster);
+    report.assert_no_lost_writes(&cluster);
     // Both the founding member and those that joined restart with the current membership.
     for at in 0..3 {
         cluster.stop(at);
@@ -65,7 +65,7 @@ fn a_lone_member_grows_to_five_and_shrinks_to_three_under_load() {
     // Two of three form a quorum, which shows that all three are voters.
     cluster.kill(0);
     until("a write", Duration::from_secs(30), || {
-        put(cluster.client(1), "/after", "v")
+        put_key(cluster.client(1), "/after", "v")
     });
 }
 
@@ -77,9 +77,9 @@ fn a_dead_member_is_replaced() {
     let leader = cluster.leader();
     let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let clients = vec![cluster.client(leader), cluster.client(other)];
-    let report = under_load(&clients, || {
+    let report = run_under_load(&clients, || {
         cluster.kill(dead);
-        let removed = remove(&cluster, other, dead);
+        let removed = remove_member(&cluster, other, dead);
         assert_eq!(removed.status, 204, "{}", removed.text());
         cluster.mark_removed(dead);
         let new = cluster.join(&scratch, other);
@@ -89,10 +89,10 @@ fn a_dead_member_is_replaced() {
         cluster.restart(dead);
         check_removed(&mut cluster, dead);
     });
-    report.check(&cluster);
+    report.assert_no_lost_writes(&cluster);
     cluster.kill(other);
     until("a write", Duration::from_secs(30), || {
-        put(cluster.client(leader), "/after", "v")
+        put_key(cluster.client(leader), "/after", "v")
     });
 }
 
@@ -103,24 +103,24 @@ fn the_leader_is_removed_through_itself_and_through_another() {
     cluster.wait_all_healthy();
     // Writers fail over to the next member when one exits.
     let clients = cluster.clients();
-    let report = under_load(&clients, || {
+    let report = run_under_load(&clients, || {
         for through_itself in [true, false] {
             let leader = cluster.leader();
             let present = cluster.current_members();
             let other = present.into_iter().find(|at| *at != leader).unwrap();
             let through = if through_itself { leader } else { other };
-            let removed = remove(&cluster, through, leader);
+            let removed = remove_member(&cluster, through, leader);
             assert_eq!(removed.status, 204, "{}", removed.text());
             check_removed(&mut cluster, leader);
             // The remaining members accept writes.
             for number in 0..20 {
                 until("a write", Duration::from_secs(30), || {
-                    put(cluster.client(other), &format!("/left/{number}"), "v")
+                    put_key(cluster.client(other), &format!("/left/{number}"), "v")
                 });
             }
         }
     });
-    report.check(&cluster);
+    report.assert_no_lost_writes(&cluster);
     assert_eq!(cluster.current_members().len(), 2);
 }
 
@@ -132,7 +132,7 @@ fn member_joins_by_snapshot_after_log_compaction() {
     let mut cluster = Cluster::start(&berth(), &scratch, 1, &flags);
     cluster.wait_all_healthy();
     for number in 0..500 {
-        put(cluster.client(0), &format!("/k/{number}"), "v").unwrap();
+        put_key(cluster.client(0), &format!("/k/{number}"), "v").unwrap();
     }
     // A single-member cluster retains no log entries behind a snapshot.
     until("a snapshot", Duration::from_secs(30), || {
@@ -159,7 +159,7 @@ fn a_member_moves_to_another_address() {
     let leader = cluster.leader();
     let (at, through) = ((leader + 1) % 3, (leader + 2) % 3);
     let peer = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let id = cluster.id(through, at);
+    let id = cluster.member_id(through, at);
     let body = format!("{{\"peerURLs\":[\"http://{peer}\"]}}");
     let target = format!("/v2/members/{id}");
     // Send the peer URL update twice, to check that it is idempotent.
@@ -179,7 +179,7 @@ fn a_member_moves_to_another_address() {
     // Prove that the new address is reachable: with another member down, quorum needs the moved one.
     cluster.kill(through);
     until("a write", Duration::from_secs(30), || {
-        put(cluster.client(at), "/moved", "v")
+        put_key(cluster.client(at), "/moved", "v")
     });
 }
 
@@ -219,7 +219,7 @@ fn learner_status_appears_only_in_berth_specific_output() {
     assert!(listed.contains(id) && !listed.contains("earner"), "{listed}");
     let page = cluster.request_json(leader, "GET", "/metrics", "").text();
     let votes = |id: &str, votes: u8| page.contains(&format!("berth_raft_member_votes{{member=\"{id}\"}} {votes}\n"));
-    let leading = cluster.id(leader, leader);
+    let leading = cluster.member_id(leader, leader);
     assert!(votes(id, 0) && votes(&leading, 1), "{page}");
     let url = format!("http://{}", cluster.client(leader));
     let list = |output_format: &str| {

@@ -155,7 +155,7 @@ fn move_leader_transfers_leadership() {
     let follower = (cluster.leader() + 1) % 3;
     let url = format!("http://{}", cluster.client(follower));
     let name = &cluster.members()[follower].name;
-    let id = cluster.id(follower, follower);
+    let id = cluster.member_id(follower, follower);
     let ctl = |args: &[&str]| berth().run(&[&["--endpoints", &url, "member"], args].concat());
     for target in [name.as_str(), id.as_str()] {
         assert_eq!(

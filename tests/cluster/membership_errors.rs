@@ -14,7 +14,7 @@ fn invalid_member_requests_return_etcd_errors() {
     cluster.wait_all_healthy();
     let follower = (cluster.leader() + 1) % 3;
     let taken = format!("{{\"peerURLs\":[\"http://{}\"]}}", cluster.members()[0].peer);
-    let own = cluster.id(follower, 1);
+    let own = cluster.member_id(follower, 1);
     let own = own.as_str();
     let exists = "membership: peerURL exists";
     let free = r#"{"peerURLs":["http://127.0.0.1:1"]}"#;
@@ -75,7 +75,7 @@ fn removal_that_breaks_quorum_is_rejected_and_removed_id_returns_410() {
     cluster.wait_all_healthy();
     let leader = cluster.leader();
     let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (dead_id, other_id) = (cluster.id(leader, dead), cluster.id(leader, other));
+    let (dead_id, other_id) = (cluster.member_id(leader, dead), cluster.member_id(leader, other));
     let unreachable_warnings = |cluster: &Cluster| cluster.log(leader).matches("cannot reach a member").count();
     let before = unreachable_warnings(&cluster);
     cluster.kill(dead);
@@ -102,7 +102,7 @@ fn the_only_member_is_not_removed() {
     let scratch = Scratch::new();
     let cluster = Cluster::start(&berth(), &scratch, 1, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
-    let target = format!("/v2/members/{}", cluster.id(0, 0));
+    let target = format!("/v2/members/{}", cluster.member_id(0, 0));
     assert_eq!(cluster.request_json(0, "DELETE", &target, "").status, 500);
     assert_eq!(cluster.request(0, "PUT", "/v2/keys/k", "value=1").unwrap().status, 201);
 }
@@ -155,7 +155,7 @@ fn join_flags_that_mismatch_the_cluster_are_rejected() {
     let list = format!("{listed},{own}");
     cluster.start_joining(at, &list, &[]);
     cluster.wait_voter(at);
-    assert_eq!(cluster.id(0, at), cluster.id(at, at));
+    assert_eq!(cluster.member_id(0, at), cluster.member_id(at, at));
     cluster.kill(at);
     std::fs::remove_dir_all(&cluster.members()[at].data).unwrap();
     assert_rejected(

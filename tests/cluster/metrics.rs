@@ -8,7 +8,7 @@ use crate::{FAST_ELECTION_FLAGS, berth};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn scrape(cluster: &Cluster, at: usize) -> String {
+fn scrape_metrics(cluster: &Cluster, at: usize) -> String {
     cluster.request(at, "GET", "/metrics", "").unwrap().text()
 }
 
@@ -54,7 +54,7 @@ fn exports_raft_disk_and_peer_metrics_and_accurate_health() {
         let target = format!("/v2/keys/k{number}");
         cluster.request(leader, "PUT", &target, "value=1").unwrap();
     }
-    let metrics = scrape(&cluster, leader);
+    let metrics = scrape_metrics(&cluster, leader);
     for (sample, min) in MIN_METRIC_VALUES {
         assert!(metric_value(&metrics, sample) >= min, "{sample} in:\n{metrics}");
     }
@@ -75,7 +75,7 @@ fn exports_raft_disk_and_peer_metrics_and_accurate_health() {
         (health.status == 503).then(|| assert_eq!(health.text(), "{\"health\":\"false\"}\n"))
     });
     until("no leader any more", TIMEOUT, || {
-        let metrics = scrape(&cluster, leader);
+        let metrics = scrape_metrics(&cluster, leader);
         let failures: f64 = ["no_leader", "no_quorum"]
             .iter()
             .map(|reason| metric_value(&metrics, &format!("berth_health_failures_total{{reason=\"{reason}\"}}")))
@@ -87,7 +87,7 @@ fn exports_raft_disk_and_peer_metrics_and_accurate_health() {
         (metric_value(&metrics, "etcd_server_has_leader ") < 1.0).then_some(())
     });
     until("no active peers", TIMEOUT, || {
-        let metrics = scrape(&cluster, leader);
+        let metrics = scrape_metrics(&cluster, leader);
         let mut active = metrics
             .lines()
             .filter(|line| line.starts_with("etcd_network_active_peers{"));

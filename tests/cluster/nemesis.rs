@@ -21,7 +21,7 @@ pub(crate) fn sleep_ms(milliseconds: u64) {
 }
 
 /// Picks a random element.
-pub(crate) fn pick<T: Copy>(prng: &mut Prng, among: &[T]) -> T {
+pub(crate) fn pick_random<T: Copy>(prng: &mut Prng, among: &[T]) -> T {
     among[usize::try_from(prng.below(among.len() as u64)).unwrap()]
 }
 
@@ -40,12 +40,12 @@ pub(crate) fn inject_random_fault(cluster: &mut Cluster, lan: &Lan, hosts: &[u8]
     let present = cluster.current_members();
     let host = |at: usize| hosts[at];
     // Target the leader half of the time.
-    let victim = match cluster.current_leader().filter(|_| prng.coin()) {
+    let victim = match cluster.current_leader().filter(|_| prng.flip_coin()) {
         Some(leader) => leader,
-        None => pick(prng, &present),
+        None => pick_random(prng, &present),
     };
     let others: Vec<usize> = present.iter().copied().filter(|at| *at != victim).collect();
-    let other = pick(prng, &others);
+    let other = pick_random(prng, &others);
     let time = FAULT_DURATION_MS.0 + prng.below(FAULT_DURATION_MS.1);
     match prng.below(9) {
         0 => {
@@ -105,13 +105,13 @@ pub(crate) fn inject_random_fault(cluster: &mut Cluster, lan: &Lan, hosts: &[u8]
     }
 }
 
-fn run_nemesis(size: u8, seed: u64, time: Duration) {
+fn run_random_fault_test(size: u8, seed: u64, time: Duration) {
     need_root();
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, size);
     let flags = [&FAST_ELECTION_FLAGS[..], &["--snapshot-count", "500"]].concat();
     let mut cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &flags);
-    lan.on_bridge(|| {
+    lan.run_in_bridge_netns(|| {
         cluster.wait_all_healthy();
         let clients = cluster.clients();
         let mut prng = Prng::new(seed, "nemesis");
@@ -138,11 +138,11 @@ pub(crate) fn env_or(name: &str, default: u64) -> u64 {
 #[test]
 fn three_members_survive_any_order_of_faults() {
     let time = env_or("BERTH_FAULT_SECONDS", short_or_full(5, 12));
-    run_nemesis(3, env_or("BERTH_FAULT_SEED", 1), Duration::from_secs(time));
+    run_random_fault_test(3, env_or("BERTH_FAULT_SEED", 1), Duration::from_secs(time));
 }
 
 #[test]
 fn five_members_survive_any_order_of_faults() {
     let time = env_or("BERTH_FAULT_SECONDS", short_or_full(4, 10));
-    run_nemesis(5, env_or("BERTH_FAULT_SEED", 2), Duration::from_secs(time));
+    run_random_fault_test(5, env_or("BERTH_FAULT_SEED", 2), Duration::from_secs(time));
 }

@@ -6,7 +6,7 @@ use berth_harness::{Cluster, Lan, Scratch, need_root, short_or_full, until};
 
 use crate::nemesis::{env_or, sleep_ms};
 use crate::recorder::{assert_history_consistent, record_history};
-use crate::workload::under_load;
+use crate::workload::run_under_load;
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 #[test]
@@ -15,10 +15,10 @@ fn partitioned_leader_is_replaced_without_losing_writes() {
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
     let cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &FAST_ELECTION_FLAGS);
-    lan.on_bridge(|| {
+    lan.run_in_bridge_netns(|| {
         cluster.wait_all_healthy();
         let clients = cluster.clients();
-        let report = under_load(&clients, || {
+        let report = run_under_load(&clients, || {
             // Isolate the leader completely.
             let leader = cluster.leader();
             lan.isolate(host_of(leader));
@@ -39,19 +39,19 @@ fn partitioned_leader_is_replaced_without_losing_writes() {
             lan.cut_link(host_of((leader + 1) % 3), host_of(leader));
             until("a write", Duration::from_secs(20), || {
                 let third = cluster.client((leader + 2) % 3);
-                crate::workload::put(third, "/third", "x")
+                crate::workload::put_key(third, "/third", "x")
             });
             lan.heal();
             cluster.wait_all_healthy();
         });
-        report.check(&cluster);
+        report.assert_no_lost_writes(&cluster);
     });
 }
 
 /// Percentage of the leader's outgoing packets that are dropped, and the default duration of the loss.
 const PACKET_LOSS_PERCENT: u8 = 30;
-const LOSSY_SECONDS: u64 = 4;
-const FULL_RUN_LOSSY_SECONDS: u64 = 8;
+const PACKET_LOSS_SECS: u64 = 4;
+const FULL_RUN_PACKET_LOSS_SECS: u64 = 8;
 /// Minimum writes acknowledged during packet loss: TCP retransmits, and a barely reachable leader is replaced.
 const MIN_WRITES: usize = 100;
 const FULL_RUN_MIN_WRITES: usize = 200;
@@ -62,7 +62,7 @@ fn sustained_packet_loss_at_leader_loses_no_writes() {
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
     let cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &FAST_ELECTION_FLAGS);
-    lan.on_bridge(|| {
+    lan.run_in_bridge_netns(|| {
         cluster.wait_all_healthy();
         let leader = cluster.leader();
         let history = record_history(&cluster.clients(), 13, |_| {
@@ -70,7 +70,7 @@ fn sustained_packet_loss_at_leader_loses_no_writes() {
             sleep_ms(
                 env_or(
                     "BERTH_FAULT_SECONDS",
-                    short_or_full(LOSSY_SECONDS, FULL_RUN_LOSSY_SECONDS),
+                    short_or_full(PACKET_LOSS_SECS, FULL_RUN_PACKET_LOSS_SECS),
                 ) * 1_000,
             );
             println!("led first by {leader}, then by {:?}", cluster.current_leader());

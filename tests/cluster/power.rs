@@ -11,8 +11,8 @@ use crate::recorder::{PROBE_KEY, assert_history_consistent, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// Number of power cuts, alternating between the whole cluster and one member.
-const POWER_CUTS: usize = 2;
-const FULL_RUN_POWER_CUTS: usize = 5;
+const POWER_CUT_COUNT: usize = 2;
+const FULL_RUN_POWER_CUT_COUNT: usize = 5;
 const DISK_SIZE: u64 = 256;
 
 /// Creates a data disk for each of the three members.
@@ -35,7 +35,7 @@ fn power_cuts_lose_nothing_that_was_acknowledged() {
     let clients = cluster.clients();
     let mut prng = Prng::new(3, "power");
     let history = record_history(&clients, 3, |_| {
-        for cut in 0..short_or_full(POWER_CUTS, FULL_RUN_POWER_CUTS) {
+        for cut in 0..short_or_full(POWER_CUT_COUNT, FULL_RUN_POWER_CUT_COUNT) {
             sleep_ms(300 + prng.below(900));
             let victims: Vec<usize> = match cut % 2 {
                 0 => vec![0, 1, 2],
@@ -58,8 +58,8 @@ const MAX_STALL_MS: u64 = 900;
 const MAX_STALL_INTERVAL_MS: u64 = 300;
 /// Time within which the other members must accept a write while one member's disk is stalled.
 const LONG_STALL_MS: u64 = 4_000;
-const STALLS: usize = 2;
-const FULL_RUN_STALLS: usize = 8;
+const DISK_STALL_COUNT: usize = 2;
+const FULL_RUN_DISK_STALL_COUNT: usize = 8;
 
 #[test]
 fn disk_stalls_lose_nothing_and_do_not_block_other_members() {
@@ -71,7 +71,7 @@ fn disk_stalls_lose_nothing_and_do_not_block_other_members() {
     cluster.wait_all_healthy();
     let mut prng = Prng::new(9, "stalls");
     let history = record_history(&cluster.clients(), 9, |_| {
-        for round in 0..short_or_full(STALLS, FULL_RUN_STALLS) {
+        for round in 0..short_or_full(DISK_STALL_COUNT, FULL_RUN_DISK_STALL_COUNT) {
             let at = match round % 2 {
                 0 => cluster.leader(),
                 _ => usize::try_from(prng.below(3)).unwrap(),
@@ -87,7 +87,7 @@ fn disk_stalls_lose_nothing_and_do_not_block_other_members() {
         until(
             "a write while a disk is stalled",
             Duration::from_millis(LONG_STALL_MS),
-            || crate::workload::put(cluster.client((leader + 1) % 3), PROBE_KEY, "1"),
+            || crate::workload::put_key(cluster.client((leader + 1) % 3), PROBE_KEY, "1"),
         );
         println!("a write during a disk stall took {:?}", started.elapsed());
         sleep_ms(MAX_STALL_MS);
@@ -113,7 +113,7 @@ fn leader_with_full_disk_steps_down_and_recovers() {
             fill_disk(&filler);
             let other = clients[(leader + 1) % 3];
             until("a write although a disk is full", Duration::from_secs(30), || {
-                crate::workload::put(other, PROBE_KEY, "1").filter(|_| cluster.current_leader() != Some(leader))
+                crate::workload::put_key(other, PROBE_KEY, "1").filter(|_| cluster.current_leader() != Some(leader))
             });
             std::fs::remove_file(filler).unwrap();
             cluster.wait_all_healthy();
@@ -219,7 +219,7 @@ fn leader_stays_and_reads_work_when_all_disks_are_full() {
     until(
         "a write with one disk that has free space",
         Duration::from_secs(30),
-        || crate::workload::put(clients[leader], "/new", "1").filter(|_| cluster.current_leader() != Some(leader)),
+        || crate::workload::put_key(clients[leader], "/new", "1").filter(|_| cluster.current_leader() != Some(leader)),
     );
     for at in [leader, (leader + 2) % 3] {
         std::fs::remove_file(&fillers[at]).unwrap();

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use berth_harness::{Cluster, Process, Response, Scratch, Stream, free_port, request, until};
+use berth_harness::{Cluster, Process, Response, Scratch, StreamingResponse, free_port, request, until};
 
 use crate::{FAST_ELECTION_FLAGS, berth};
 
@@ -17,7 +17,7 @@ fn loopback_address(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-fn put(at: SocketAddr, key: &str, form: &str) -> Response {
+fn put_key(at: SocketAddr, key: &str, form: &str) -> Response {
     let kind = [("Content-Type", "application/x-www-form-urlencoded")];
     request(at, "PUT", &format!("/v2/keys{key}"), &kind, form.as_bytes()).unwrap()
 }
@@ -58,7 +58,7 @@ fn gateway_discovers_members_streams_watches_and_fails_over() {
     let mut all: Vec<String> = cluster.clients().iter().map(|at| format!("http://{at}")).collect();
     all.sort();
     until("all members", TIMEOUT, || (proxy_endpoints(at)? == all).then_some(()));
-    let created = put(at, "/k", "value=1");
+    let created = put_key(at, "/k", "value=1");
     assert_eq!(created.status, 201, "{}", created.text());
     assert!(created.header("x-etcd-index").is_some() && created.header("x-raft-term").is_some());
     let read = request(at, "GET", "/v2/keys/k?quorum=true", &[], b"").unwrap();
@@ -66,11 +66,11 @@ fn gateway_discovers_members_streams_watches_and_fails_over() {
     let missing = request(at, "GET", "/v2/keys/nope", &[], b"").unwrap();
     assert_eq!((missing.status, missing.json()["errorCode"].as_u64()), (404, Some(100)));
     // A watch's response headers arrive before its first event.
-    let mut stream = Stream::open(at, "/v2/keys/w?wait=true&stream=true&recursive=true");
+    let mut stream = StreamingResponse::open(at, "/v2/keys/w?wait=true&stream=true&recursive=true");
     assert_eq!(stream.head.status, 200);
     for value in ["a", "b"] {
-        put(at, "/w/x", &format!("value={value}"));
-        let event = stream.chunk().unwrap();
+        put_key(at, "/w/x", &format!("value={value}"));
+        let event = stream.next_chunk().unwrap();
         assert!(event.contains(&format!("\"value\":\"{value}\"")), "{event}");
     }
     drop(stream);
@@ -81,7 +81,7 @@ fn gateway_discovers_members_streams_watches_and_fails_over() {
         assert_eq!(read.json()["node"]["value"], "1", "{}", read.text());
         if victim == 1 {
             until("a write by the others", TIMEOUT, || {
-                (put(at, "/k2", "value=2").status < 300).then_some(())
+                (put_key(at, "/k2", "value=2").status < 300).then_some(())
             });
         }
     }
@@ -178,7 +178,7 @@ fn write_with_unknown_outcome_is_not_retried() {
         let kind = [("Content-Type", "application/json")];
         request(at, "POST", "/berth/transaction", &kind, b"{\"writes\":[]}").unwrap()
     };
-    let writes: [&dyn Fn(SocketAddr) -> Response; 2] = [&|at| put(at, "/k", "value=1"), &transact];
+    let writes: [&dyn Fn(SocketAddr) -> Response; 2] = [&|at| put_key(at, "/k", "value=1"), &transact];
     for write in writes {
         // Both members read the request and close the connection without responding.
         let ((one, seen_one), (two, seen_two)) = (start_mock_member(""), start_mock_member(""));
@@ -197,7 +197,7 @@ fn read_only_allows_only_get_and_invalid_flags_are_rejected() {
     cluster.wait_all_healthy();
     let url = format!("http://{}", cluster.client(1));
     let (_process, at) = start_proxy(&scratch, &url, &["--read-only"]);
-    assert_eq!(put(cluster.client(0), "/k", "value=1").status, 201);
+    assert_eq!(put_key(cluster.client(0), "/k", "value=1").status, 201);
     assert_eq!(
         request(at, "GET", "/v2/keys/k?quorum=true", &[], b"").unwrap().status,
         200
@@ -256,7 +256,7 @@ fn etcds_proxy_finds_members_by_their_peer_urls_and_remembers_them() {
             assert_eq!(process.exit_status(), None, "{}", process.output());
             (proxy_endpoints(at)?.len() == 3).then_some(())
         });
-        assert!(put(at, "/k", "value=1").status < 300);
+        assert!(put_key(at, "/k", "value=1").status < 300);
         until("the members in a file", TIMEOUT, || {
             let kept = std::fs::read_to_string(scratch.join("gw/proxy/cluster")).ok()?;
             (kept.starts_with("{\"PeerURLs\":[") && kept.matches("http://").count() == 3).then_some(())
@@ -277,10 +277,10 @@ fn gateway_abandons_unresponsive_member_and_closes_its_watches() {
         (proxy_endpoints(at)?.len() == 3).then_some(())
     });
     let name = |at: SocketAddr| request(at, "GET", "/v2/stats/self", &[], b"").unwrap().json()["name"].clone();
-    let mut watch = Stream::open(at, "/v2/keys/never?wait=true");
+    let mut watch = StreamingResponse::open(at, "/v2/keys/never?wait=true");
     let used = (0..3).find(|member| name(cluster.client(*member)) == name(at)).unwrap();
     cluster.pause(used);
-    assert_eq!(watch.chunk(), None);
+    assert_eq!(watch.next_chunk(), None);
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     until("a write through another member", TIMEOUT, || {
         let response = request(at, "PUT", "/v2/keys/after", &form, b"value=x").ok()?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Cluster, Scratch, until};
 
-use crate::workload::put;
+use crate::workload::put_key;
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 #[test]
@@ -14,7 +14,7 @@ fn without_quorum_reads_work_and_writes_time_out() {
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let leader = cluster.leader();
-    put(cluster.client(leader), "/k", "1").unwrap();
+    put_key(cluster.client(leader), "/k", "1").unwrap();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     for other in others {
         cluster.kill(other);
@@ -42,7 +42,7 @@ fn without_quorum_reads_work_and_writes_time_out() {
     cluster.wait_healthy(leader);
     cluster.wait_healthy(others[0]);
     // The timed-out write may or may not have been applied; the next write must succeed.
-    put(cluster.client(others[0]), "/k", "3").unwrap();
+    put_key(cluster.client(others[0]), "/k", "3").unwrap();
     let read = cluster.request(leader, "GET", "/v2/keys/k?quorum=true", "").unwrap();
     assert_eq!(read.json()["node"]["value"], "3");
     cluster.restart(others[1]);
@@ -57,7 +57,7 @@ fn peer_messages_are_handled_without_waiting_for_a_tick() {
     let cluster = Cluster::start(&berth(), &scratch, 3, &slow);
     cluster.wait_all_healthy();
     let leader = cluster.leader();
-    put(cluster.client(leader), "/k", "1").unwrap();
+    put_key(cluster.client(leader), "/k", "1").unwrap();
     let started = Instant::now();
     for _ in 0..200 {
         for follower in (0..3).filter(|at| *at != leader) {

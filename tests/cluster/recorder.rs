@@ -13,31 +13,31 @@ use berth_checker::{Call, CallResult, Compare, RegisterValue};
 use berth_harness::{Cluster, Response, request_within, until};
 use serde_json::Value;
 
-use crate::history::{Counts, History, Lease, RecordedRequest, WatchLog};
+use crate::history::{History, HistoryStats, RecordedRequest, TtlKeyWrite, WatchLog};
 use crate::replay::{Observation, collect_keys};
 use crate::watcher::{long_poll_key, stream_watch_events};
 
 /// Number of concurrent clients sharing the same keys.
-const CLIENTS: u64 = 5;
+const CLIENT_COUNT: u64 = 5;
 /// Number of shared keys.
-const KEYS: u64 = 5;
+const SHARED_KEY_COUNT: u64 = 5;
 /// Lease TTL in seconds. Longer than an election, so that some leases expire during faults and some after.
-const TTL: u64 = 2;
+const LEASE_TTL_SECS: u64 = 2;
 /// Request timeout, after which a client switches to another member. Injected faults drop some responses.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Minimum interval between a client's requests, so that watchers keep up with the limited event history.
 pub(crate) const REQUEST_INTERVAL: Duration = Duration::from_millis(4);
 /// Minimum interval between writes of keys with a TTL.
-const LEASE_INTERVAL: Duration = Duration::from_millis(150);
+const TTL_WRITE_INTERVAL: Duration = Duration::from_millis(150);
 /// Timeout for the cluster to recover after the faults.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+const CLUSTER_RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for all leases to expire after recovery: the TTL, half a second for detection, and a margin for a
 /// busy machine.
-const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(TTL + 10);
+const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(LEASE_TTL_SECS + 10);
 
-const FORM: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
-pub(crate) const BEGIN_KEY: &str = "/h/begin";
-pub(crate) const END_KEY: &str = "/h/end";
+const FORM_HEADERS: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
+pub(crate) const BEGIN_MARKER_KEY: &str = "/h/begin";
+pub(crate) const END_MARKER_KEY: &str = "/h/end";
 /// Highest v2 store index that a five-member cluster can reach by bootstrapping alone. As in etcd, that is
 /// two per member plus one.
 const MAX_BOOTSTRAP_INDEX: u64 = 11;
@@ -53,7 +53,7 @@ pub(crate) const MIN_FINAL_VALUE: u64 = 1_000_000_000_000;
 /// Key that fault injection code writes to probe whether the cluster accepts writes.
 pub(crate) const PROBE_KEY: &str = "/h/mark";
 /// Minimum interval between reads that sample the members' state.
-const OBSERVE_INTERVAL: Duration = Duration::from_millis(15);
+const STATE_READ_INTERVAL: Duration = Duration::from_millis(15);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Clock(Instant);
@@ -81,7 +81,7 @@ pub(crate) fn parse_register_value(node: &Value) -> Option<RegisterValue> {
 }
 
 /// Parses a response into an operation result, or `None` if the outcome is unknown.
-fn parsed_response(call: Call, response: &Response) -> Option<CallResult> {
+fn parse_call_result(call: Call, response: &Response) -> Option<CallResult> {
     match response.status {
         200 | 201 => {
             let outcome = response.json();
@@ -120,15 +120,15 @@ fn parse_observation(response: &Response, invoke: u64, quorum: bool, key: Option
 }
 
 /// Until stopped, reads one key or all keys from each member in turn, with or without quorum.
-fn run_observer(recording: &Recording, mut prng: Prng) -> Vec<Observation> {
+fn run_reader(recording: &Recording, mut prng: Prng) -> Vec<Observation> {
     let mut observations = Vec::new();
     let mut next = Instant::now();
     for member in 0_usize.. {
         if recording.stopped() {
             break;
         }
-        throttle(&mut next, OBSERVE_INTERVAL);
-        let key = (prng.below(4) > 0).then(|| format!("/h/{}", prng.below(KEYS)));
+        throttle(&mut next, STATE_READ_INTERVAL);
+        let key = (prng.below(4) > 0).then(|| format!("/h/{}", prng.below(SHARED_KEY_COUNT)));
         let quorum = prng.below(4) == 0;
         let clients = recording.clients();
         let target = match &key {
@@ -162,9 +162,9 @@ fn build_http_request(key: &str, call: Call) -> (&'static str, String, String) {
     }
 }
 
-fn random_call(prng: &mut Prng, value: u64, known: Option<RegisterValue>) -> Call {
+fn random_key_operation(prng: &mut Prng, value: u64, known: Option<RegisterValue>) -> Call {
     let known = known.unwrap_or(RegisterValue { value: 1, modified: 1 });
-    let compare = match prng.coin() {
+    let compare = match prng.flip_coin() {
         true => Compare::Value(known.value),
         false => Compare::Index(known.modified),
     };
@@ -236,7 +236,7 @@ impl Recording {
     /// Called before a member leaves the cluster: writes `DEPARTURE_KEY` and waits until that member's
     /// watcher receives it. Returns the write's index, up to which the member must deliver all events.
     pub(crate) fn mark_departure(&self, address: SocketAddr) -> u64 {
-        let index = until("the departure marker write", SETTLE_TIMEOUT, || {
+        let index = until("the departure marker write", CLUSTER_RECOVERY_TIMEOUT, || {
             let client = *self.clients().iter().find(|client| **client != address)?;
             put_marker(client, DEPARTURE_KEY)
         });
@@ -245,9 +245,11 @@ impl Recording {
             let own = watchers.iter().rfind(|watcher| watcher.address == address);
             Arc::clone(&own.expect("a watcher of the member").next)
         };
-        until("the departure marker at the leaving member", SETTLE_TIMEOUT, || {
-            (next.load(Ordering::Relaxed) > index).then_some(())
-        });
+        until(
+            "the departure marker at the leaving member",
+            CLUSTER_RECOVERY_TIMEOUT,
+            || (next.load(Ordering::Relaxed) > index).then_some(()),
+        );
         index
     }
 
@@ -259,7 +261,7 @@ impl Recording {
         let own = watchers.iter().rfind(|watcher| watcher.address == address);
         let own = own.expect("a watcher of the member");
         *own.left.lock().unwrap() = Some(departure);
-        until("the watcher to exit", SETTLE_TIMEOUT, || {
+        until("the watcher to exit", CLUSTER_RECOVERY_TIMEOUT, || {
             own.thread.is_finished().then_some(())
         });
     }
@@ -285,7 +287,7 @@ impl Recording {
 /// Writes a marker key that no client uses and returns its index.
 fn put_marker(address: SocketAddr, key: &str) -> Option<u64> {
     let target = format!("/v2/keys{key}");
-    let response = request_within(address, "PUT", &target, &FORM, b"value=1", REQUEST_TIMEOUT).ok()?;
+    let response = request_within(address, "PUT", &target, &FORM_HEADERS, b"value=1", REQUEST_TIMEOUT).ok()?;
     response.json()["node"]["modifiedIndex"].as_u64()
 }
 
@@ -309,17 +311,25 @@ fn run_client(recording: &Recording, mut prng: Prng, client: u64) -> (Vec<Record
                 REQUEST_INTERVAL
             },
         );
-        let key = format!("/h/{}", prng.below(KEYS));
-        let call = random_call(&mut prng, client * 1_000_000_000 + number, known.get(&key).copied());
+        let key = format!("/h/{}", prng.below(SHARED_KEY_COUNT));
+        let call = random_key_operation(&mut prng, client * 1_000_000_000 + number, known.get(&key).copied());
         let (method, target, body) = build_http_request(&key, call);
         let clients = recording.clients();
         let invoke = clock.now();
         let address = clients[member % clients.len()];
-        let response = request_within(address, method, &target, &FORM, body.as_bytes(), REQUEST_TIMEOUT).ok();
+        let response = request_within(
+            address,
+            method,
+            &target,
+            &FORM_HEADERS,
+            body.as_bytes(),
+            REQUEST_TIMEOUT,
+        )
+        .ok();
         if let Some(response) = response.as_ref().filter(|_| call == Call::Read) {
             observations.extend(parse_observation(response, invoke, true, Some(&key)));
         }
-        let outcome = response.and_then(|response| Some((clock.now(), parsed_response(call, &response)?)));
+        let outcome = response.and_then(|response| Some((clock.now(), parse_call_result(call, &response)?)));
         match outcome {
             None => member += 1,
             Some((_, CallResult::Found(cell))) => {
@@ -338,25 +348,25 @@ fn run_client(recording: &Recording, mut prng: Prng, client: u64) -> (Vec<Record
 }
 
 /// Writes keys with a TTL until the recording stops.
-fn run_lease_writer(recording: &Recording) -> Vec<Lease> {
+fn run_ttl_key_writer(recording: &Recording) -> Vec<TtlKeyWrite> {
     let mut leases = Vec::new();
     let mut next = Instant::now();
     for number in 1_usize.. {
         if recording.stopped() {
             break;
         }
-        throttle(&mut next, LEASE_INTERVAL);
+        throttle(&mut next, TTL_WRITE_INTERVAL);
         let key = format!("/h/l/{number}");
         let clients = recording.clients();
         let sent = recording.clock.now();
-        let body = format!("value={number}&ttl={TTL}");
+        let body = format!("value={number}&ttl={LEASE_TTL_SECS}");
         let address = clients[number % clients.len()];
         let target = format!("/v2/keys{key}");
-        let response = request_within(address, "PUT", &target, &FORM, body.as_bytes(), REQUEST_TIMEOUT);
-        leases.push(Lease {
+        let response = request_within(address, "PUT", &target, &FORM_HEADERS, body.as_bytes(), REQUEST_TIMEOUT);
+        leases.push(TtlKeyWrite {
             key,
             sent,
-            ttl: TTL * 1_000_000,
+            ttl: LEASE_TTL_SECS * 1_000_000,
             value: number as u64,
             acknowledged: response.is_ok_and(|response| response.status == 201),
         });
@@ -369,8 +379,8 @@ fn run_lease_writer(recording: &Recording) -> Vec<Lease> {
 pub(crate) fn record_history(clients: &[SocketAddr], seed: u64, faults: impl FnOnce(&Arc<Recording>)) -> History {
     let recording = Arc::new(Recording {
         clock: Clock(Instant::now()),
-        start_index: until("a first write", SETTLE_TIMEOUT, || {
-            put_marker(clients[0], BEGIN_KEY).filter(|index| *index > MAX_BOOTSTRAP_INDEX)
+        start_index: until("a first write", CLUSTER_RECOVERY_TIMEOUT, || {
+            put_marker(clients[0], BEGIN_MARKER_KEY).filter(|index| *index > MAX_BOOTSTRAP_INDEX)
         }),
         clients: Mutex::default(),
         watchers: Mutex::default(),
@@ -385,14 +395,14 @@ pub(crate) fn record_history(clients: &[SocketAddr], seed: u64, faults: impl FnO
     };
     let done = std::thread::scope(|scope| {
         let shared = &recording;
-        let client_threads: Vec<_> = (1..=CLIENTS)
+        let client_threads: Vec<_> = (1..=CLIENT_COUNT)
             .map(|client| {
                 let prng = Prng::new(seed, &format!("client {client}"));
                 scope.spawn(move || run_client(shared, prng, client))
             })
             .collect();
-        let leaser = scope.spawn(move || run_lease_writer(shared));
-        let observer = scope.spawn(move || run_observer(shared, Prng::new(seed, "looks")));
+        let leaser = scope.spawn(move || run_ttl_key_writer(shared));
+        let observer = scope.spawn(move || run_reader(shared, Prng::new(seed, "looks")));
         let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| faults(shared)));
         recording.stop.store(true, Ordering::Relaxed);
         for client_thread in client_threads {
@@ -431,12 +441,20 @@ fn write_final_events(clients: &[SocketAddr], clock: Clock) -> Vec<RecordedReque
         none.then_some(())
     });
     let mut last = Vec::new();
-    until("the last write of a key", SETTLE_TIMEOUT, || {
+    until("the last write of a key", CLUSTER_RECOVERY_TIMEOUT, || {
         let call = Call::Set(MIN_FINAL_VALUE + last.len() as u64);
         let (method, target, body) = build_http_request(POLLED_KEY, call);
         let invoke = clock.now();
-        let response = request_within(clients[0], method, &target, &FORM, body.as_bytes(), REQUEST_TIMEOUT).ok();
-        let outcome = response.and_then(|response| Some((clock.now(), parsed_response(call, &response)?)));
+        let response = request_within(
+            clients[0],
+            method,
+            &target,
+            &FORM_HEADERS,
+            body.as_bytes(),
+            REQUEST_TIMEOUT,
+        )
+        .ok();
+        let outcome = response.and_then(|response| Some((clock.now(), parse_call_result(call, &response)?)));
         last.push(RecordedRequest {
             key: POLLED_KEY.to_owned(),
             invoke,
@@ -445,9 +463,9 @@ fn write_final_events(clients: &[SocketAddr], clock: Clock) -> Vec<RecordedReque
         });
         outcome.map(drop)
     });
-    until("the last write", SETTLE_TIMEOUT, || {
-        let target = format!("/v2/keys{END_KEY}");
-        let response = request_within(clients[0], "PUT", &target, &FORM, b"value=1", REQUEST_TIMEOUT).ok()?;
+    until("the last write", CLUSTER_RECOVERY_TIMEOUT, || {
+        let target = format!("/v2/keys{END_MARKER_KEY}");
+        let response = request_within(clients[0], "PUT", &target, &FORM_HEADERS, b"value=1", REQUEST_TIMEOUT).ok()?;
         (response.status < 300).then_some(())
     });
     last
@@ -470,11 +488,11 @@ pub(crate) fn assert_history_consistent(history: &History, cluster: &Cluster) {
 
 /// Checks the recorded history for consistency, and that the final state at each client address matches it.
 /// Returns an error instead of panicking.
-pub(crate) fn verify_history(history: &History, clients: &[SocketAddr]) -> Result<Counts, String> {
+pub(crate) fn verify_history(history: &History, clients: &[SocketAddr]) -> Result<HistoryStats, String> {
     let counts = history.check()?;
     let end = history.final_state()?;
     let state = |client: &SocketAddr| {
-        until("a listing with a quorum", SETTLE_TIMEOUT, || {
+        until("a listing with a quorum", CLUSTER_RECOVERY_TIMEOUT, || {
             let target = "/v2/keys/h?recursive=true&sorted=true&quorum=true";
             let response = request_within(*client, "GET", target, &[], b"", REQUEST_TIMEOUT).ok()?;
             (response.status == 200).then(|| response.json())

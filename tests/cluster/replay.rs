@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_checker::{Call, CallResult, RegisterValue};
 
-use crate::history::{CheckResult, Event, History, WatchLog};
-use crate::recorder::{BEGIN_KEY, DEPARTURE_KEY, PROBE_KEY};
+use crate::history::{CheckResult, History, WatchEvent, WatchLog};
+use crate::recorder::{BEGIN_MARKER_KEY, DEPARTURE_KEY, PROBE_KEY};
 
 /// Size of the server's event history. A watch within this window must never get "event index cleared".
 const EVENT_HISTORY_SIZE: u64 = 1_000;
@@ -41,7 +41,7 @@ impl ReplayedState {
         self.since_gap = Some(BTreeSet::new());
     }
 
-    fn apply(&mut self, event: &Event) -> CheckResult {
+    fn apply(&mut self, event: &WatchEvent) -> CheckResult {
         let before = self.cells.get(&event.key).copied();
         if self.is_key_state_known(&event.key) && before != event.prev {
             return Err(format!("{event:?} came after {before:?}"));
@@ -83,7 +83,7 @@ fn v2_action_name(call: Call) -> &'static str {
 }
 
 /// Checks that no watcher got "event index cleared" for events still in the server's history.
-pub(crate) fn check_gaps_exceed_history(watch_log: &WatchLog) -> CheckResult {
+pub(crate) fn check_index_cleared_errors(watch_log: &WatchLog) -> CheckResult {
     match watch_log.gaps.iter().find(|(from, to)| to - from <= EVENT_HISTORY_SIZE) {
         Some((from, to)) => Err(format!("cleared although the history has them: {from} to {to}")),
         None => Ok(()),
@@ -92,7 +92,7 @@ pub(crate) fn check_gaps_exceed_history(watch_log: &WatchLog) -> CheckResult {
 
 impl History {
     /// Checks that each event matches a request in key and action.
-    pub(crate) fn check_events_match_requests(&self, union: &BTreeMap<u64, Event>) -> CheckResult {
+    pub(crate) fn check_events_match_requests(&self, union: &BTreeMap<u64, WatchEvent>) -> CheckResult {
         let requested: BTreeSet<&str> = self.requests.iter().map(|requested| requested.key.as_str()).collect();
         let leases: BTreeMap<&str, u64> = self
             .leases
@@ -148,7 +148,10 @@ impl History {
 
     /// Replays the events, checking each event's previous value and that each read matches the state at its
     /// index. Returns the final state unless events are missing.
-    pub(crate) fn replay(&self, union: &BTreeMap<u64, Event>) -> CheckResult<Option<BTreeMap<String, RegisterValue>>> {
+    pub(crate) fn replay(
+        &self,
+        union: &BTreeMap<u64, WatchEvent>,
+    ) -> CheckResult<Option<BTreeMap<String, RegisterValue>>> {
         let mut observations: Vec<&Observation> = self.observations.iter().collect();
         observations.sort_by_key(|observation| observation.index);
         let mut observations = observations.into_iter().peekable();
@@ -219,7 +222,7 @@ pub(crate) fn collect_keys(node: &serde_json::Value, found: &mut BTreeMap<String
         Some(nodes) => nodes.iter().for_each(|node| collect_keys(node, found)),
         None => {
             let key = node["key"].as_str().unwrap();
-            let is_marker = key == BEGIN_KEY || key == crate::recorder::END_KEY;
+            let is_marker = key == BEGIN_MARKER_KEY || key == crate::recorder::END_MARKER_KEY;
             if let Some(cell) = crate::recorder::parse_register_value(node).filter(|_| !is_marker) {
                 found.insert(key.to_owned(), cell);
             }

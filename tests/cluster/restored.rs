@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_harness::{Cluster, Process, Scratch, free_port, request, until};
 
-use crate::workload::put;
+use crate::workload::put_key;
 use crate::{FAST_ELECTION_FLAGS, berth};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -16,12 +16,12 @@ fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
     let mut cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let url = |cluster: &Cluster, at: usize| format!("http://{}", cluster.client(at));
-    assert!(put(cluster.client(0), "/k", "old").is_some());
+    assert!(put_key(cluster.client(0), "/k", "old").is_some());
     let backup = scratch.join("backup").display().to_string();
     let endpoint = url(&cluster, 0);
     let on_first = |args: &[&str]| berth().run(&[&["--endpoints", &endpoint], args].concat());
     on_first(&["backup", &backup]).ok();
-    assert!(put(cluster.client(0), "/k", "new").is_some());
+    assert!(put_key(cluster.client(0), "/k", "new").is_some());
     // A member publishes its client URLs shortly after it starts.
     until("a healthy cluster", TIMEOUT, || {
         let health = on_first(&["cluster-health"]).stdout;

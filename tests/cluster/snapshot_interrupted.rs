@@ -9,7 +9,7 @@ use crate::berth;
 use crate::nemesis::env_or;
 use crate::recorder::{Recording, assert_history_consistent, record_history};
 use crate::snapshot_large::{
-    INSTALL_TIMEOUT, POLL_TIMEOUT, StopGuard, leader_and_term, poll_leadership, put, write_data_and_compact_log,
+    INSTALL_TIMEOUT, POLL_TIMEOUT, StopGuard, leader_and_term, poll_leadership, send_put, write_data_and_compact_log,
 };
 
 /// Bandwidth to the receiver: 8 MB/s.
@@ -57,7 +57,7 @@ fn failed_snapshot_sends(cluster: &Cluster, at: usize) -> usize {
 
 /// Heals the link, cuts it during the snapshot transfer, and heals it again.
 fn interrupt_snapshot_transfer(recording: &Recording, cluster: &Cluster, lan: &Lan, leader: usize, lagging: usize) {
-    let id = cluster.id(leader, lagging);
+    let id = cluster.member_id(leader, lagging);
     let host = u8::try_from(lagging).unwrap();
     let (before, slow) = (bytes_sent(cluster, leader, &id), slow_round_trips(cluster, leader, &id));
     lan.heal();
@@ -95,12 +95,12 @@ fn interrupted_snapshot_is_resent_and_watchers_miss_nothing() {
     let lan = Lan::new(&scratch, 3);
     let flags = ["--snapshot-count", "1000", "--election-timeout", "2000"];
     let cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &flags);
-    lan.on_bridge(|| {
+    lan.run_in_bridge_netns(|| {
         cluster.wait_all_healthy();
         let leader = cluster.leader();
         let (lagging, other) = ((leader + 1) % 3, (leader + 2) % 3);
         let host = u8::try_from(lagging).unwrap();
-        put(&cluster, leader, "/v2/keys/mark", "value=1");
+        send_put(&cluster, leader, "/v2/keys/mark", "value=1");
         lan.isolate(host);
         write_data_and_compact_log(&cluster, leader, bytes);
         lan.throttle_ingress(host, LINK_KBIT_PER_SEC);

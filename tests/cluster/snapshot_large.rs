@@ -8,11 +8,11 @@ use berth_harness::{Cluster, Connection, Response, Scratch, request_within, shor
 
 use crate::berth;
 use crate::nemesis::env_or;
-use crate::workload::under_load;
+use crate::workload::run_under_load;
 
 /// Value size in bytes, close to the request size limit.
 const VALUE_BYTES: usize = 400 << 10;
-const WRITERS: usize = 4;
+const WRITER_THREADS: usize = 4;
 /// Number of snapshots needed before the large writes are compacted out of the Raft log. A snapshot is taken
 /// every 1,000 entries, and the log keeps 2,500 entries before it while all connected members are caught up.
 /// The test triggers them with no-op writes.
@@ -22,7 +22,7 @@ pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for creating, sending and installing a snapshot.
 pub(crate) const INSTALL_TIMEOUT: Duration = Duration::from_secs(180);
 
-pub(crate) fn put(cluster: &Cluster, at: usize, target: &str, body: &str) -> Response {
+pub(crate) fn send_put(cluster: &Cluster, at: usize, target: &str, body: &str) -> Response {
     let response = cluster.request(at, "PUT", target, body).unwrap();
     assert!(response.status < 500, "{}", response.text());
     response
@@ -40,18 +40,18 @@ pub(crate) fn write_data_and_compact_log(cluster: &Cluster, at: usize, bytes: us
     let body = format!("value={}", "x".repeat(VALUE_BYTES));
     let body = body.as_str();
     std::thread::scope(|scope| {
-        for writer in 0..WRITERS {
+        for writer in 0..WRITER_THREADS {
             scope.spawn(move || {
-                for number in (writer..bytes.div_ceil(VALUE_BYTES)).step_by(WRITERS) {
+                for number in (writer..bytes.div_ceil(VALUE_BYTES)).step_by(WRITER_THREADS) {
                     let key = format!("/v2/keys/large/{number}");
-                    assert_eq!(put(cluster, at, &key, body).status, 201);
+                    assert_eq!(send_put(cluster, at, &key, body).status, 201);
                 }
             });
         }
     });
     let (expected, started) = (snapshots_saved(cluster, at) + SNAPSHOT_COUNT, Instant::now());
     std::thread::scope(|scope| {
-        for _ in 0..WRITERS {
+        for _ in 0..WRITER_THREADS {
             scope.spawn(|| {
                 let mut connection = Connection::open(cluster.client(at));
                 // Use a plain loop: the `until` polling helper would sleep for twice as long as the writes take.
@@ -118,7 +118,7 @@ fn large_snapshot_installs_under_load_without_election() {
     let (lagging, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.stop(lagging);
     let started = Instant::now();
-    put(&cluster, leader, "/v2/keys/mark", "value=1");
+    send_put(&cluster, leader, "/v2/keys/mark", "value=1");
     write_data_and_compact_log(&cluster, leader, bytes);
     println!("{megabytes} MiB written in {:?}", started.elapsed());
     let expected = until("a leader that both know", POLL_TIMEOUT * 3, || {
@@ -131,7 +131,7 @@ fn large_snapshot_installs_under_load_without_election() {
     let (report, (polls, others)) = std::thread::scope(|scope| {
         let poller = scope.spawn(|| poll_leadership(&clients, &expected, &stop));
         let _stop = StopGuard(&stop);
-        let report = under_load(&clients, || {
+        let report = run_under_load(&clients, || {
             timestamps.push(Instant::now());
             cluster.restart(lagging);
             until("an installed snapshot", INSTALL_TIMEOUT, || {
@@ -160,7 +160,7 @@ fn large_snapshot_installs_under_load_without_election() {
     );
     assert_eq!(others, [], "the leader or the term changed from {expected:?}");
     assert!(polls > 2, "too few leader polls");
-    report.check(&cluster);
+    report.assert_no_lost_writes(&cluster);
     let listed = cluster.request(lagging, "GET", "/v2/keys/large", "").unwrap().json();
     let nodes = listed["node"]["nodes"].as_array().unwrap();
     assert_eq!(nodes.len(), bytes.div_ceil(VALUE_BYTES));

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use berth_harness::{Dns, Process, Scratch, Zone, free_port, request, srv_zone, until};
+use berth_harness::{Process, Scratch, TestDnsServer, Zone, free_port, request, srv_zone, until};
 
 use crate::{FAST_ELECTION_FLAGS, berth};
 
@@ -43,7 +43,7 @@ fn srv_records_bootstrap_cluster_on_first_start_only() {
     let clients = [free_port(), free_port(), free_port()];
     let mut records = example_srv_zone("_etcd-server._tcp", &peers);
     records.extend(example_srv_zone("_etcd-client._tcp", &clients));
-    let dns = Dns::start(records);
+    let dns = TestDnsServer::start(records);
     let mut members: Vec<Process> = (0..3)
         .map(|at| start_member(&scratch, at, clients[at], peers[at], dns.address(), &[]))
         .collect();
@@ -100,21 +100,21 @@ fn srv_records_bootstrap_cluster_on_first_start_only() {
 fn missing_srv_records_fail_startup_and_name_the_flag() {
     let scratch = Scratch::new();
     let (client, peer) = (free_port(), free_port());
-    let refused = |dns: &Dns, more: &[&str]| {
+    let refused = |dns: &TestDnsServer, more: &[&str]| {
         let mut process = start_member(&scratch, 9, client, peer, dns.address(), more);
         assert!(!process.wait(TIMEOUT).success());
         process.output()
     };
-    let nothing = Dns::start(Zone::new());
+    let nothing = TestDnsServer::start(Zone::new());
     let output = refused(&nothing, &[]);
     assert!(
         output.contains("--discovery-srv example.test: no records for _etcd-server._tcp"),
         "{output}"
     );
-    let others = Dns::start(example_srv_zone("_etcd-server._tcp", &[peer + 1]));
+    let others = TestDnsServer::start(example_srv_zone("_etcd-server._tcp", &[peer + 1]));
     let output = refused(&others, &[]);
     assert!(output.contains("no record names this member"), "{output}");
-    let named = Dns::start(example_srv_zone("_etcd-server-blue._tcp", &[peer]));
+    let named = TestDnsServer::start(example_srv_zone("_etcd-server-blue._tcp", &[peer]));
     let output = refused(&named, &[]);
     assert!(output.contains("no records for"), "{output}");
     let output = refused(&named, &["--initial-cluster", "m9=http://127.0.0.1:1"]);
@@ -149,7 +149,7 @@ fn start_proxy(scratch: &Scratch, dns: SocketAddr, more: &[&str]) -> (Process, S
 fn gateways_discover_members_by_client_or_server_srv_records() {
     let scratch = Scratch::new();
     let (client, peer) = (free_port(), free_port());
-    let forming = Dns::start(example_srv_zone("_etcd-server._tcp", &[peer]));
+    let forming = TestDnsServer::start(example_srv_zone("_etcd-server._tcp", &[peer]));
     let mut member = start_member(&scratch, 0, client, peer, forming.address(), &[]);
     wait_healthy(&mut member, client);
     for (service, port, more) in [
@@ -158,7 +158,7 @@ fn gateways_discover_members_by_client_or_server_srv_records() {
         ("_etcd-client-blue._tcp", client, &["--discovery-srv-name", "blue"]),
         ("_etcd-server-blue._tcp", peer, &["--discovery-srv-name", "blue"]),
     ] {
-        let dns = Dns::start(example_srv_zone(service, &[port]));
+        let dns = TestDnsServer::start(example_srv_zone(service, &[port]));
         let (mut process, at) = start_proxy(&scratch, dns.address(), more);
         let form = [("Content-Type", "application/x-www-form-urlencoded")];
         until(service, TIMEOUT, || {
@@ -168,7 +168,7 @@ fn gateways_discover_members_by_client_or_server_srv_records() {
         });
         assert!(process.stop().success());
     }
-    let nothing = Dns::start(Zone::new());
+    let nothing = TestDnsServer::start(Zone::new());
     let (mut process, _) = start_proxy(&scratch, nothing.address(), &[]);
     assert_eq!(process.wait(TIMEOUT).code(), Some(1));
     let output = process.output();

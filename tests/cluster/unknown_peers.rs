@@ -12,14 +12,14 @@ use crate::{FAST_ELECTION_FLAGS, berth};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-const HELLO: u8 = 1;
-const ACCEPT: u8 = 2;
-const MESSAGE: u8 = 6;
-const QUERY: u8 = 13;
-const QUERY_RESPONSE: u8 = 14;
+const HELLO_FRAME: u8 = 1;
+const ACCEPT_FRAME: u8 = 2;
+const MESSAGE_FRAME: u8 = 6;
+const QUERY_FRAME: u8 = 13;
+const QUERY_RESPONSE_FRAME: u8 = 14;
 
 /// Number of fake peer IDs that the test connects with; more than a member keeps track of.
-const UNKNOWN_PEERS: u64 = 4_200;
+const UNKNOWN_PEER_COUNT: u64 = 4_200;
 
 fn crc32c(bytes: &[u8]) -> u32 {
     let step = |crc: u32, byte: &u8| {
@@ -55,10 +55,10 @@ fn exchange_frame(at: SocketAddr, bytes: &[u8]) -> Option<(u8, Vec<u8>)> {
 }
 
 /// Queries the cluster ID and the named member's ID. Anyone may do so; the cluster ID is also in every client response.
-fn cluster_info(at: SocketAddr, name: &str) -> (u64, u64) {
+fn query_cluster_and_member_id(at: SocketAddr, name: &str) -> (u64, u64) {
     let query = br#"{"protocol":"berth-peer","versions":[1,1]}"#;
-    let (kind, payload) = exchange_frame(at, &encode_frame(QUERY, query)).expect("a response");
-    assert_eq!(kind, QUERY_RESPONSE);
+    let (kind, payload) = exchange_frame(at, &encode_frame(QUERY_FRAME, query)).expect("a response");
+    assert_eq!(kind, QUERY_RESPONSE_FRAME);
     let told: serde_json::Value = serde_json::from_slice(&payload).unwrap();
     let members = told["members"].as_array().unwrap().iter();
     let mut matching = members.filter(|member| member["name"] == name);
@@ -75,15 +75,15 @@ fn unknown_peers_are_not_persisted_and_do_not_block_joins() {
     let (id, to) = until("the member's name", TIMEOUT, || {
         let listed = request(cluster.client(0), "GET", "/v2/members", &[], b"").ok()?.json();
         let named = listed["members"].as_array()?.iter().all(|member| member["name"] != "");
-        named.then(|| cluster_info(at, "m0"))
+        named.then(|| query_cluster_and_member_id(at, "m0"))
     });
-    for peer_id in 1..=UNKNOWN_PEERS {
+    for peer_id in 1..=UNKNOWN_PEER_COUNT {
         let hello = format!(
             "{{\"protocol\":\"berth-peer\",\"versions\":[1,1],\"cluster\":{id},\"from\":{peer_id},\"to\":{to},\
              \"birth\":{peer_id},\"stream\":\"control\",\"about\":{{\"name\":\"x\",\"peer_urls\":[],\"client_urls\":[]}}}}"
         );
-        let response_kind = exchange_frame(at, &encode_frame(HELLO, hello.as_bytes())).map(|(kind, _)| kind);
-        assert_eq!(response_kind, Some(ACCEPT), "unknown peer {peer_id}");
+        let response_kind = exchange_frame(at, &encode_frame(HELLO_FRAME, hello.as_bytes())).map(|(kind, _)| kind);
+        assert_eq!(response_kind, Some(ACCEPT_FRAME), "unknown peer {peer_id}");
     }
     let saved = std::fs::read_to_string(cluster.members()[0].data.join("acquaintances")).unwrap();
     assert_eq!(saved.matches("met ").count(), 2, "{saved}");
@@ -108,7 +108,7 @@ fn idle_or_oversized_connections_do_not_block_members() {
     cluster.wait_all_healthy();
     let at = cluster.members()[0].peer;
     // A frame that only members may send is rejected from its header alone.
-    let mut large = encode_frame(MESSAGE, b"");
+    let mut large = encode_frame(MESSAGE_FRAME, b"");
     large[..4].copy_from_slice(&(8_u32 << 20).to_be_bytes());
     let mut socket = TcpStream::connect(at).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
@@ -132,6 +132,6 @@ fn idle_or_oversized_connections_do_not_block_members() {
         })
         .collect();
     // A connection from the members' IP address still gets a response.
-    cluster_info(at, "m0");
+    query_cluster_and_member_id(at, "m0");
     drop(silent);
 }

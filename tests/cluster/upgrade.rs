@@ -21,8 +21,8 @@ const PEER_PORT: u16 = 2380;
 const PROXY_PORT: u16 = 12_380;
 /// Peer protocol frame types whose payload includes the sender's supported version range: the handshake
 /// (`HELLO`) and the cluster information request (`QUERY`).
-const HELLO: u8 = 1;
-const QUERY: u8 = 13;
+const HELLO_FRAME: u8 = 1;
+const QUERY_FRAME: u8 = 13;
 /// Frame header size: length, checksum and kind.
 const HEADER_BYTES: usize = 9;
 /// Timeout for a fault to take effect.
@@ -57,7 +57,7 @@ impl VersionProxy {
             max_version: AtomicU16::new(versions.1),
             rewritten: AtomicU64::new(0),
         });
-        let (own, name) = (Arc::clone(&proxy), lan.host(host));
+        let (own, name) = (Arc::clone(&proxy), lan.host_netns(host));
         let address = SocketAddr::new(lan.address(host), PEER_PORT);
         let (ready, opened) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
@@ -73,7 +73,7 @@ impl VersionProxy {
         opened.recv_timeout(TIMEOUT).unwrap();
         let rule = format!(
             "netns exec {} iptables -t nat -A PREROUTING -p tcp --dport {PEER_PORT} -j REDIRECT --to-ports {PROXY_PORT}",
-            lan.host(host)
+            lan.host_netns(host)
         );
         let result = run(Command::new("ip").args(rule.split_whitespace()), TIMEOUT);
         assert_eq!(result.code, 0, "{}", result.stderr);
@@ -88,7 +88,7 @@ impl VersionProxy {
         let mut payload = vec![0; usize::try_from(length).ok()?];
         caller.read_exact(&mut payload).ok()?;
         let kind = header[HEADER_BYTES - 1];
-        if kind == HELLO || kind == QUERY {
+        if kind == HELLO_FRAME || kind == QUERY_FRAME {
             payload = self.rewrite_handshake(&payload);
             self.rewritten.fetch_add(1, Ordering::Relaxed);
         }
@@ -121,7 +121,7 @@ fn rolling_upgrade_to_newer_peer_protocol() {
     let lan = Lan::new(&scratch, 3);
     let flags = [&FAST_ELECTION_FLAGS[..], &["--snapshot-count", "300"]].concat();
     let mut cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &flags);
-    lan.on_bridge(|| {
+    lan.run_in_bridge_netns(|| {
         cluster.wait_all_healthy();
         let history = record_history(&cluster.clients(), 17, |_| {
             for at in 0..3 {
@@ -151,7 +151,7 @@ fn rolling_upgrade_to_newer_peer_protocol() {
 }
 
 /// Sends a member a transaction with two writes.
-fn transact(cluster: &Cluster, at: usize) -> Response {
+fn send_transaction(cluster: &Cluster, at: usize) -> Response {
     let body = r#"{"writes":[{"action":"set","key":"/a"},{"action":"set","key":"/b"}]}"#;
     cluster.request_json(at, "POST", "/berth/transaction", body)
 }
@@ -164,10 +164,10 @@ fn transactions_are_accepted_once_all_members_are_upgraded() {
     let proxies: Vec<_> = (0..3).map(|at| VersionProxy::open(&lan, at, (1, 1))).collect();
     let flags = [&FAST_ELECTION_FLAGS[..], &["--snapshot-count", "20"]].concat();
     let mut cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &flags);
-    lan.on_bridge(|| {
+    lan.run_in_bridge_netns(|| {
         cluster.wait_all_healthy();
         for at in 0..3 {
-            let response = transact(&cluster, at);
+            let response = send_transaction(&cluster, at);
             assert_eq!(response.status, 503, "{}", response.text());
             assert!(
                 response.text().contains("does not know transactions"),
@@ -175,7 +175,7 @@ fn transactions_are_accepted_once_all_members_are_upgraded() {
                 response.text()
             );
         }
-        assert!(crate::workload::put(cluster.client(0), "/single", "1").is_some());
+        assert!(crate::workload::put_key(cluster.client(0), "/single", "1").is_some());
         for (at, proxy) in proxies.iter().enumerate() {
             cluster.stop(at);
             proxy.max_version.store(2, Ordering::Relaxed);
@@ -185,21 +185,21 @@ fn transactions_are_accepted_once_all_members_are_upgraded() {
         // Try every member, so that the two followers forward the transaction to the leader.
         for at in 0..3 {
             until("a transaction", TIMEOUT, || {
-                (transact(&cluster, at).status == 200).then_some(())
+                (send_transaction(&cluster, at).status == 200).then_some(())
             });
         }
         // A member that restarts while a peer is down does not know that peer's protocol version. It still
         // accepts transactions, because earlier ones prove that all members support them, even after being
         // compacted into a snapshot.
         for number in 0..50 {
-            assert!(crate::workload::put(cluster.client(0), "/single", &number.to_string()).is_some());
+            assert!(crate::workload::put_key(cluster.client(0), "/single", &number.to_string()).is_some());
         }
         cluster.kill(2);
         cluster.stop(0);
         cluster.restart(0);
         cluster.wait_healthy(0);
         until("a transaction without a member", TIMEOUT, || {
-            (transact(&cluster, 0).status == 200).then_some(())
+            (send_transaction(&cluster, 0).status == 200).then_some(())
         });
     });
 }
@@ -211,7 +211,7 @@ fn v3_is_served_once_the_last_member_is_upgraded() {
     let lan = Lan::new(&scratch, 3);
     let proxies: Vec<_> = (0..3).map(|at| VersionProxy::open(&lan, at, (1, 2))).collect();
     let mut cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &FAST_ELECTION_FLAGS);
-    lan.on_bridge(|| {
+    lan.run_in_bridge_netns(|| {
         cluster.wait_all_healthy();
         for at in 0..3 {
             let error = V3JsonClient::new(cluster.client(at)).put("k", "1").unwrap_err();
@@ -243,7 +243,7 @@ fn incompatible_member_is_rejected_with_reason_and_cluster_keeps_working() {
     let scratch = Scratch::new();
     let lan = Lan::new(&scratch, 3);
     let mut cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &FAST_ELECTION_FLAGS);
-    lan.on_bridge(|| {
+    lan.run_in_bridge_netns(|| {
         cluster.wait_all_healthy();
         let old = 2;
         cluster.stop(old);
@@ -257,7 +257,7 @@ fn incompatible_member_is_rejected_with_reason_and_cluster_keeps_working() {
             logged.then_some(())
         });
         until("a write of the others", TIMEOUT, || {
-            crate::workload::put(cluster.client(0), "/newer", "1")
+            crate::workload::put_key(cluster.client(0), "/newer", "1")
         });
         assert_ne!(cluster.current_leader(), Some(old));
     });

@@ -25,15 +25,15 @@ fn start_cluster(scratch: &Scratch, size: usize) -> Cluster {
 }
 
 /// A put that is retried across elections, so it may be applied twice.
-fn put(client: &V3JsonClient, key: &str, value: &str) -> i64 {
+fn put_with_retry(client: &V3JsonClient, key: &str, value: &str) -> i64 {
     until("a write", TIMEOUT, || client.put(key, value).ok())
 }
 
-fn revision(response: &Value) -> i64 {
+fn header_revision(response: &Value) -> i64 {
     decode_int64(&response["header"]["revision"])
 }
 
-fn events(response: &Value) -> &[Value] {
+fn watch_response_events(response: &Value) -> &[Value] {
     response["events"].as_array().map_or(&[], Vec::as_slice)
 }
 
@@ -45,7 +45,7 @@ fn watch_create_request(start: i64) -> Value {
     json!({"create_request": {"key": base64("k"), "start_revision": start, "prev_kv": true}})
 }
 
-fn watch(client: &V3JsonClient, start: i64) -> V3Stream {
+fn open_watch(client: &V3JsonClient, start: i64) -> V3Stream {
     let mut responses = client.stream("watch", &[watch_create_request(start)]).unwrap();
     assert_eq!(responses.next().unwrap()["created"], true);
     responses
@@ -55,7 +55,11 @@ fn watch(client: &V3JsonClient, start: i64) -> V3Stream {
 fn expect_revisions(responses: &mut V3Stream, revisions: RangeInclusive<i64>) {
     let mut seen = Vec::new();
     while seen.last() < Some(revisions.end()) {
-        seen.extend(events(&responses.next().unwrap()).iter().map(mod_revision));
+        seen.extend(
+            watch_response_events(&responses.next().unwrap())
+                .iter()
+                .map(mod_revision),
+        );
     }
     assert_eq!(seen, revisions.collect::<Vec<_>>());
 }
@@ -71,7 +75,7 @@ fn assert_members_agree(cluster: &Cluster, token: &str) {
             client.call("maintenance/hashkv", &json!({})).ok()
         };
         let all: Vec<Value> = cluster.clients().into_iter().map(hash).collect::<Option<_>>()?;
-        let position = |one: &Value| (revision(one), one["compact_revision"].clone());
+        let position = |one: &Value| (header_revision(one), one["compact_revision"].clone());
         all.iter().all(|one| position(one) == position(&all[0])).then_some(all)
     });
     assert!(hashes.iter().all(|one| one["hash"] == hashes[0]["hash"]), "{hashes:?}");
@@ -85,7 +89,7 @@ fn run_workload(client: &V3JsonClient, key: &str) -> i64 {
         let Ok(deleted) = client.call("kv/deleterange", &json!({"key": base64(key)})) else {
             break;
         };
-        last = revision(&deleted);
+        last = header_revision(&deleted);
         // Ignore compaction errors: another writer may already have compacted to a later revision.
         drop(client.call("kv/compaction", &json!({"revision": last})));
         drop(client.call("maintenance/defragment", &json!({})));
@@ -103,11 +107,13 @@ fn kill_causes_no_lost_revision_or_divergence() {
         for round in 0..short_or_full(2, 20) {
             let at = cluster.leader();
             let client = &V3JsonClient::new(cluster.client(at));
-            let first = put(client, "first", "v");
+            let first = put_with_retry(client, "first", "v");
             let acknowledged = std::thread::scope(|scope| {
                 let writers = ["a", "b", "c", "d"].map(|key| scope.spawn(move || run_workload(client, key)));
                 let goal = first + 40 + 7 * round;
-                until("some load", TIMEOUT, || (put(client, "last", "v") > goal).then_some(()));
+                until("some load", TIMEOUT, || {
+                    (put_with_retry(client, "last", "v") > goal).then_some(())
+                });
                 cluster.kill(at);
                 writers.map(|writer| writer.join().unwrap()).into_iter().max().unwrap()
             });
@@ -116,7 +122,7 @@ fn kill_causes_no_lost_revision_or_divergence() {
                 client.call("kv/range", &json!({"key": base64("last")})).ok()
             });
             assert!(
-                acknowledged > first && revision(&read) >= acknowledged,
+                acknowledged > first && header_revision(&read) >= acknowledged,
                 "{acknowledged}: {read}"
             );
             assert_members_agree(&cluster, "");
@@ -147,18 +153,18 @@ fn all_members_reject_the_same_requests() {
         }
     });
     for _ in 0..120 {
-        put(&app, "k", "before");
+        put_with_retry(&app, "k", "before");
     }
     cluster.stop((leader + 1) % 3);
     cluster.restart((leader + 1) % 3);
-    let last = put(&app, "k", "after");
+    let last = put_with_retry(&app, "k", "after");
     assert_eq!(app.put("other", "v").unwrap_err(), "etcdserver: permission denied");
     root.ok("kv/compaction", &json!({"revision": last}));
     let write = json!({"request_put": {"key": base64("k"), "value": base64("lost")}});
     let old_read = json!({"request_range": {"key": base64("k"), "revision": last - 1}});
     let error = app.call("kv/txn", &json!({"success": [write, old_read]})).unwrap_err();
     assert!(error.ends_with("has been compacted"), "{error}");
-    assert_eq!(put(&root, "end", "v"), last + 1);
+    assert_eq!(put_with_retry(&root, "end", "v"), last + 1);
     assert_members_agree(&cluster, &root.token);
 }
 
@@ -166,15 +172,15 @@ fn all_members_reject_the_same_requests() {
 /// overtake events (#15220). A transaction's events are delivered once (#17247). Compacting at a delete keeps
 /// its event, both for open watches (#18089) and for those starting at that revision (#19179).
 #[test]
-fn watches_deliver_each_event_once_and_before_progress() {
-    const WATCHES: usize = 20;
+fn watches_deliver_each_event_once_and_before_progress_notifications() {
+    const WATCH_COUNT: usize = 20;
     let scratch = Scratch::new();
     let cluster = start_cluster(&scratch, 1);
     let client = V3JsonClient::new(cluster.client(0));
     let value = "v".repeat(2_000);
-    let first = (0..50).map(|_| put(&client, "k", &value)).min().unwrap();
+    let first = (0..50).map(|_| put_with_retry(&client, "k", &value)).min().unwrap();
     let requests = [
-        vec![watch_create_request(first); WATCHES],
+        vec![watch_create_request(first); WATCH_COUNT],
         vec![json!({"progress_request": {}})],
     ]
     .concat();
@@ -182,31 +188,34 @@ fn watches_deliver_each_event_once_and_before_progress() {
     let write = json!({"request_put": {"key": base64("k"), "value": base64(&value)}});
     let read = json!({"request_range": {"key": base64("k")}});
     let txn = json!({"success": [read, write, read]});
-    let last = (0..50).map(|_| revision(&client.ok("kv/txn", &txn))).max().unwrap();
-    let (mut next, mut has_progress) = ([first; WATCHES], false);
-    while !has_progress || next != [last + 1; WATCHES] {
+    let last = (0..50)
+        .map(|_| header_revision(&client.ok("kv/txn", &txn)))
+        .max()
+        .unwrap();
+    let (mut next, mut has_progress) = ([first; WATCH_COUNT], false);
+    while !has_progress || next != [last + 1; WATCH_COUNT] {
         let response = starved.next().unwrap();
         let Ok(id) = usize::try_from(decode_int64(&response["watch_id"])) else {
             assert!(
-                next.iter().all(|next| *next > revision(&response)),
+                next.iter().all(|next| *next > header_revision(&response)),
                 "{response} before {next:?}"
             );
             has_progress = true;
             continue;
         };
-        for event in events(&response) {
+        for event in watch_response_events(&response) {
             assert_eq!(mod_revision(event), next[id]);
             assert!(next[id] == first || decode_int64(&event["prev_kv"]["mod_revision"]) == next[id] - 1);
             next[id] += 1;
         }
     }
-    let open = watch(&client, 0);
-    let deleted = revision(&client.ok("kv/deleterange", &json!({"key": base64("k")})));
+    let open = open_watch(&client, 0);
+    let deleted = header_revision(&client.ok("kv/deleterange", &json!({"key": base64("k")})));
     client.ok("kv/compaction", &json!({"revision": deleted}));
-    for mut responses in [open, watch(&client, deleted)] {
+    for mut responses in [open, open_watch(&client, deleted)] {
         let response = responses.next().unwrap();
         assert!(
-            matches!(events(&response), [event] if event["type"] == "DELETE" && mod_revision(event) == deleted),
+            matches!(watch_response_events(&response), [event] if event["type"] == "DELETE" && mod_revision(event) == deleted),
             "{response}"
         );
     }
@@ -222,7 +231,7 @@ fn watches_honour_start_revision_across_snapshot_catch_up() {
     let lan = Lan::new(&scratch, 3);
     let flags = ["--snapshot-count", "200", "--election-timeout", "2000"];
     let cluster = Cluster::start_at(&berth(), &scratch, lan.member_endpoints(), &flags);
-    lan.on_bridge(|| {
+    lan.run_in_bridge_netns(|| {
         cluster.wait_all_healthy();
         let lagging = (cluster.leader() + 1) % 3;
         let [ahead, behind] = [cluster.leader(), lagging].map(|at| V3JsonClient {
@@ -230,11 +239,11 @@ fn watches_honour_start_revision_across_snapshot_catch_up() {
             ..V3JsonClient::new(cluster.client(at))
         });
         for round in 1..=short_or_full(1, 3) {
-            let before = put(&ahead, "k", "before");
+            let before = put_with_retry(&ahead, "k", "before");
             behind.get("k").unwrap();
-            let mut present = watch(&behind, 0);
+            let mut present = open_watch(&behind, 0);
             lan.isolate(u8::try_from(lagging).unwrap());
-            let last = (0..10).map(|_| put(&ahead, "k", "meanwhile")).max().unwrap();
+            let last = (0..10).map(|_| put_with_retry(&ahead, "k", "meanwhile")).max().unwrap();
             let mut future = behind
                 .stream(
                     "watch",
@@ -246,7 +255,7 @@ fn watches_honour_start_revision_across_snapshot_catch_up() {
                 for _ in 0..16 {
                     scope.spawn(|| {
                         (0..ENTRIES_TO_FORCE_SNAPSHOT / 16)
-                            .map(|_| put(&ahead, "filler", ""))
+                            .map(|_| put_with_retry(&ahead, "filler", ""))
                             .max()
                     });
                 }
@@ -261,9 +270,17 @@ fn watches_honour_start_revision_across_snapshot_catch_up() {
             let response = future.next().unwrap();
             // After a short partition, the old connection delivers some entries before the snapshot, each in
             // its own watch response.
-            let newest = events(&response).iter().map(mod_revision).max().unwrap_or(last);
+            let newest = watch_response_events(&response)
+                .iter()
+                .map(mod_revision)
+                .max()
+                .unwrap_or(last);
             assert!(
-                newest <= last && events(&response).iter().map(mod_revision).eq(last - 2..=newest),
+                newest <= last
+                    && watch_response_events(&response)
+                        .iter()
+                        .map(mod_revision)
+                        .eq(last - 2..=newest),
                 "{response}"
             );
             if newest < last {
@@ -286,10 +303,10 @@ fn resumed_leader_serves_no_stale_reads() {
             timeout: Duration::from_millis(500),
             ..other
         };
-        put(&old, "k", "old");
+        put_with_retry(&old, "k", "old");
         cluster.pause(leader);
         let value = format!("new {round}");
-        put(&short_timeout_client, "k", &value);
+        put_with_retry(&short_timeout_client, "k", &value);
         // Send reads while the old leader is paused, so that they are already waiting in its sockets when it resumes.
         let range = json!({"key": base64("k")});
         let results = std::thread::scope(|scope| {

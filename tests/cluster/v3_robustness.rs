@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use berth_checker::prng::Prng;
 use berth_checker::v3::{
-    Call, CallOutcome, Event, LEASED_KEY_BIT, PAIRED_KEY_BIT, Record, RecordedCall, RecordedWatchResponse,
+    Call, CallOutcome, ClientRecording, Event, LEASED_KEY_BIT, PAIRED_KEY_BIT, RecordedCall, RecordedWatchResponse,
     ValueAndRevision,
 };
 use berth_harness::{
@@ -16,18 +16,18 @@ use berth_harness::{
 };
 use serde_json::{Value, json};
 
-use crate::nemesis::{MAX_FAULT_INTERVAL_MS, env_or, inject_random_fault, pick, sleep_ms};
+use crate::nemesis::{MAX_FAULT_INTERVAL_MS, env_or, inject_random_fault, pick_random, sleep_ms};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-const KEYS: u64 = 3;
-const TTL: Duration = Duration::from_secs(1);
+const KEY_COUNT: u64 = 3;
+const LEASE_TTL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Recording {
     members: Vec<SocketAddr>,
     started: Instant,
-    record: Mutex<Record>,
+    record: Mutex<ClientRecording>,
     /// Counter for unique values and lease IDs.
     last_id: AtomicU64,
     /// The revision that each member's watcher waits for.
@@ -69,11 +69,11 @@ impl Recording {
         self.started.elapsed().as_micros().try_into().unwrap()
     }
 
-    fn record(&self) -> MutexGuard<'_, Record> {
+    fn lock_record(&self) -> MutexGuard<'_, ClientRecording> {
         self.record.lock().unwrap()
     }
 
-    fn client(&self, address: SocketAddr) -> V3JsonClient {
+    fn v3_client(&self, address: SocketAddr) -> V3JsonClient {
         V3JsonClient {
             timeout: REQUEST_TIMEOUT,
             ..V3JsonClient::new(address)
@@ -85,7 +85,7 @@ impl Recording {
     }
 
     fn send_and_record(&self, prng: &mut Prng, key: u64, call: Call) -> CallOutcome {
-        let (client, sent) = (self.client(pick(prng, &self.members)), self.now());
+        let (client, sent) = (self.v3_client(pick_random(prng, &self.members)), self.now());
         let response = match call {
             Call::Get => client.call("kv/range", &json!({"key": base64(key.to_string())})),
             Call::Swap(expected, value) => client.call("kv/txn", &compare_and_swap_txn(key, expected, value)),
@@ -102,7 +102,7 @@ impl Recording {
             }
         });
         let back = self.now();
-        self.record().calls.push(RecordedCall {
+        self.lock_record().calls.push(RecordedCall {
             key,
             call,
             sent,
@@ -116,7 +116,7 @@ impl Recording {
     fn run_compare_and_swap_client(&self, mut prng: Prng) {
         let mut known = BTreeMap::new();
         while self.clients_running.load(Ordering::Relaxed) {
-            let key = prng.below(KEYS);
+            let key = prng.below(KEY_COUNT);
             let call = match (known.remove(&key), prng.below(5)) {
                 (None, _) => Call::Get,
                 (Some(expected), 0) => Call::Swap(expected, None),
@@ -132,24 +132,28 @@ impl Recording {
     /// Repeatedly grants a lease, renews it for a while through random members, and compacts up to the newest
     /// watched revision.
     fn run_lease_client(&self, mut prng: Prng) {
-        let ttl = u64::try_from(TTL.as_micros()).unwrap();
+        let ttl = u64::try_from(LEASE_TTL.as_micros()).unwrap();
         while self.clients_running.load(Ordering::Relaxed) {
-            let (lease, client, sent) = (self.next_id(), self.client(pick(&mut prng, &self.members)), self.now());
+            let (lease, client, sent) = (
+                self.next_id(),
+                self.v3_client(pick_random(&mut prng, &self.members)),
+                self.now(),
+            );
             if client
-                .call("lease/grant", &json!({"ID": lease, "TTL": TTL.as_secs()}))
+                .call("lease/grant", &json!({"ID": lease, "TTL": LEASE_TTL.as_secs()}))
                 .is_err()
             {
                 sleep_ms(50);
                 continue;
             }
-            self.record().record_lease_renewal(lease, sent, ttl);
+            self.lock_record().record_lease_renewal(lease, sent, ttl);
             self.send_and_record(&mut prng, LEASED_KEY_BIT | lease, Call::Swap(0, Some(lease)));
             for _ in 0..prng.below(4) {
                 sleep_ms(prng.below(900));
-                let (client, sent) = (self.client(pick(&mut prng, &self.members)), self.now());
+                let (client, sent) = (self.v3_client(pick_random(&mut prng, &self.members)), self.now());
                 let renewed = client.call("lease/keepalive", &json!({"ID": lease}));
                 if renewed.is_ok_and(|renewed| decode_int64(&renewed["result"]["TTL"]) > 0) {
-                    self.record().record_lease_renewal(lease, sent, ttl);
+                    self.lock_record().record_lease_renewal(lease, sent, ttl);
                 }
             }
             let revision = self
@@ -158,7 +162,7 @@ impl Recording {
                 .map(|next| next.load(Ordering::Relaxed) - 1)
                 .max()
                 .unwrap();
-            self.record().compacted = revision;
+            self.lock_record().compacted = revision;
             drop(client.call("kv/compaction", &json!({"revision": revision})));
         }
     }
@@ -169,7 +173,7 @@ impl Recording {
         while self.watchers_running.load(Ordering::Relaxed) {
             let all = json!({"key": "AA==", "range_end": "AA==", "prev_kv": true, "start_revision": next.load(Ordering::Relaxed)});
             let requests = [json!({"create_request": all}), json!({"progress_request": {}})];
-            let responses = self.client(self.members[at]).stream("watch", &requests);
+            let responses = self.v3_client(self.members[at]).stream("watch", &requests);
             for response in responses
                 .into_iter()
                 .flatten()
@@ -190,7 +194,7 @@ impl Recording {
                     is_create: event["kv"]["create_revision"] == event["kv"]["mod_revision"],
                     previous: parse_value_and_revision(&event["prev_kv"]),
                 });
-                self.record().watch_responses.push(RecordedWatchResponse {
+                self.lock_record().watch_responses.push(RecordedWatchResponse {
                     at: self.now(),
                     from,
                     through,
@@ -205,7 +209,7 @@ impl Recording {
     /// Waits until all leases have expired and all watchers have caught up.
     fn wait_for_leases_and_watchers(&self) {
         let revision = until("all leases to expire", TIMEOUT, || {
-            let response = self.client(self.members[0]).call("lease/leases", &json!({})).ok()?;
+            let response = self.v3_client(self.members[0]).call("lease/leases", &json!({})).ok()?;
             response["leases"]
                 .is_null()
                 .then(|| decode_int64(&response["header"]["revision"]))
@@ -249,7 +253,7 @@ fn watch_txn_and_lease_guarantees_hold_under_random_faults() {
         clients_running: AtomicBool::new(true),
         watchers_running: AtomicBool::new(true),
     };
-    lan.on_bridge(|| {
+    lan.run_in_bridge_netns(|| {
         cluster.wait_all_healthy();
         V3JsonClient::new(cluster.client(0)).ok("lease/grant", &json!({"TTL": 1}));
         std::thread::scope(|scope| {
@@ -275,7 +279,7 @@ fn watch_txn_and_lease_guarantees_hold_under_random_faults() {
             recording.wait_for_leases_and_watchers();
         });
     });
-    let record = recording.record();
+    let record = recording.lock_record();
     let revisions = record.check().unwrap();
     println!(
         "seed {seed}: {revisions} revisions, {} calls, {} leases",

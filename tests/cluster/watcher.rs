@@ -4,17 +4,17 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use berth_harness::{Stream, request_within};
+use berth_harness::{StreamingResponse, request_within};
 use serde_json::Value;
 
-use crate::history::{Event, WatchLog};
+use crate::history::{WatchEvent, WatchLog};
 use crate::recorder::{
-    END_KEY, MIN_FINAL_VALUE, POLLED_KEY, REQUEST_INTERVAL, REQUEST_TIMEOUT, Recording, parse_register_value,
+    END_MARKER_KEY, MIN_FINAL_VALUE, POLLED_KEY, REQUEST_INTERVAL, REQUEST_TIMEOUT, Recording, parse_register_value,
 };
 
-fn parse_event(json: &Value) -> Event {
+fn parse_event(json: &Value) -> WatchEvent {
     let node = &json["node"];
-    Event {
+    WatchEvent {
         index: node["modifiedIndex"].as_u64().unwrap(),
         key: node["key"].as_str().unwrap().to_owned(),
         action: json["action"].as_str().unwrap().to_owned(),
@@ -83,7 +83,7 @@ pub(crate) fn stream_watch_events(
         }
         next_index.store(next, Ordering::Relaxed);
         let target = format!("/v2/keys/h?recursive=true&wait=true&stream=true&waitIndex={next}");
-        let Ok(mut stream) = Stream::try_open(address, &target, REQUEST_TIMEOUT) else {
+        let Ok(mut stream) = StreamingResponse::try_open(address, &target, REQUEST_TIMEOUT) else {
             std::thread::park_timeout(REQUEST_INTERVAL);
             continue;
         };
@@ -104,14 +104,14 @@ pub(crate) fn stream_watch_events(
             continue;
         }
         let mut rest = String::new();
-        while let Some(chunk) = stream.chunk() {
+        while let Some(chunk) = stream.next_chunk() {
             rest.push_str(&chunk);
             while let Some((line, others)) = rest.split_once('\n') {
                 let received = parse_event(&serde_json::from_str(line).unwrap());
                 rest = others.to_owned();
                 next = received.index + 1;
                 next_index.store(next, Ordering::Relaxed);
-                if received.key == END_KEY {
+                if received.key == END_MARKER_KEY {
                     return watch_log;
                 }
                 watch_log.events.push((recording.clock.now(), received));

@@ -16,7 +16,7 @@ const MIN_WRITES: usize = 50;
 /// Timeout for reaching `MIN_WRITES` after the faults.
 const WRITES_TIMEOUT: Duration = Duration::from_secs(30);
 
-const FORM: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
+const FORM_HEADERS: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
 
 /// A write that was acknowledged.
 pub(crate) struct AcknowledgedWrite {
@@ -26,18 +26,18 @@ pub(crate) struct AcknowledgedWrite {
 }
 
 /// The results of a workload.
-pub(crate) struct Report {
+pub(crate) struct WorkloadResults {
     pub(crate) acknowledged: Vec<AcknowledgedWrite>,
     /// Number of successful quorum reads.
     pub(crate) reads: usize,
 }
 
-fn send(address: SocketAddr, method: &str, target: &str, body: &str) -> Option<Response> {
-    request_within(address, method, target, &FORM, body.as_bytes(), REQUEST_TIMEOUT).ok()
+fn send_request(address: SocketAddr, method: &str, target: &str, body: &str) -> Option<Response> {
+    request_within(address, method, target, &FORM_HEADERS, body.as_bytes(), REQUEST_TIMEOUT).ok()
 }
 
-pub(crate) fn put(address: SocketAddr, target: &str, value: &str) -> Option<u64> {
-    let response = send(address, "PUT", &format!("/v2/keys{target}"), &format!("value={value}"))?;
+pub(crate) fn put_key(address: SocketAddr, target: &str, value: &str) -> Option<u64> {
+    let response = send_request(address, "PUT", &format!("/v2/keys{target}"), &format!("value={value}"))?;
     let done = response.status == 200 || response.status == 201;
     done.then(|| response.json()["node"]["modifiedIndex"].as_u64().unwrap())
 }
@@ -50,7 +50,7 @@ fn run_writer(clients: &[SocketAddr], writer: usize, stop: &AtomicBool, count: &
     while !stop.load(Ordering::Relaxed) {
         number += 1;
         for key in [format!("/w/{writer}/{number}"), format!("/c/{writer}")] {
-            match put(clients[member % clients.len()], &key, &number.to_string()) {
+            match put_key(clients[member % clients.len()], &key, &number.to_string()) {
                 Some(index) => {
                     acknowledged.push(AcknowledgedWrite {
                         key,
@@ -73,7 +73,7 @@ fn run_reader(clients: &[SocketAddr], stop: &AtomicBool) -> usize {
     while !stop.load(Ordering::Relaxed) {
         member += 1;
         let address = clients[member % clients.len()];
-        let Some(response) = send(address, "GET", "/v2/keys/c/0?quorum=true", "") else {
+        let Some(response) = send_request(address, "GET", "/v2/keys/c/0?quorum=true", "") else {
             continue;
         };
         if response.status != 200 {
@@ -90,7 +90,7 @@ fn run_reader(clients: &[SocketAddr], stop: &AtomicBool) -> usize {
 }
 
 /// Keeps four writers and a reader busy while `faults` runs.
-pub(crate) fn under_load(clients: &[SocketAddr], faults: impl FnOnce()) -> Report {
+pub(crate) fn run_under_load(clients: &[SocketAddr], faults: impl FnOnce()) -> WorkloadResults {
     let (stop, count) = (AtomicBool::new(false), AtomicUsize::new(0));
     std::thread::scope(|scope| {
         let (stop, count) = (&stop, &count);
@@ -113,14 +113,14 @@ pub(crate) fn under_load(clients: &[SocketAddr], faults: impl FnOnce()) -> Repor
         let reads = reader.join().unwrap();
         done.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         acknowledged.sort_by_key(|write| write.at);
-        Report { acknowledged, reads }
+        WorkloadResults { acknowledged, reads }
     })
 }
 
-impl Report {
+impl WorkloadResults {
     /// Asserts that every member has every acknowledged key at its acknowledged index, and that no index was
     /// assigned twice.
-    pub(crate) fn check(&self, cluster: &Cluster) {
+    pub(crate) fn assert_no_lost_writes(&self, cluster: &Cluster) {
         assert!(
             self.acknowledged.len() > MIN_WRITES,
             "too few writes: {}",
@@ -135,7 +135,7 @@ impl Report {
         for at in cluster.current_members() {
             let stored = until("a listing with a quorum", Duration::from_secs(20), || {
                 let target = "/v2/keys/w?recursive=true&quorum=true";
-                let response = send(cluster.client(at), "GET", target, "")?;
+                let response = send_request(cluster.client(at), "GET", target, "")?;
                 (response.status == 200).then(|| response.json())
             });
             let mut found = BTreeMap::new();

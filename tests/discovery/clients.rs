@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The supervised client processes. They are stopped on drop.
 #[derive(Debug)]
-pub(crate) struct Clients {
+pub(crate) struct ClientSupervisor {
     all: Arc<Mutex<Vec<Process>>>,
     /// Dropping this sender stops the thread that supervises the clients. No message is ever sent.
     stop_sender: Option<Sender<()>>,
@@ -25,9 +25,9 @@ pub(crate) struct Clients {
 /// Callback run on the clients at each poll, before exited ones are restarted.
 pub(crate) type PollHook = Box<dyn FnMut(&mut [Process]) + Send>;
 
-impl Clients {
+impl ClientSupervisor {
     /// Starts one client per command line, each logging to the corresponding file.
-    pub(crate) fn start(commands: Vec<Vec<String>>, logs: Vec<PathBuf>, mut on_poll: PollHook) -> Clients {
+    pub(crate) fn start(commands: Vec<Vec<String>>, logs: Vec<PathBuf>, mut on_poll: PollHook) -> ClientSupervisor {
         let count = commands.len();
         let spawn = move |at: usize| {
             // Discard the previous process's output.
@@ -50,7 +50,7 @@ impl Clients {
                 }
             }
         });
-        Clients {
+        ClientSupervisor {
             all,
             stop_sender: Some(stop_sender),
             thread: Some(thread),
@@ -78,7 +78,7 @@ impl Clients {
     }
 }
 
-impl Drop for Clients {
+impl Drop for ClientSupervisor {
     fn drop(&mut self) {
         self.stop();
     }

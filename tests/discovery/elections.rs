@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use berth_harness::{Berth, Process, Scratch};
 use nix::sys::signal::Signal;
 
-use crate::clients::{Clients, netns_exec_args};
+use crate::clients::{ClientSupervisor, netns_exec_args};
 
 /// TTL of the election leader's key, in seconds. A leader that cannot renew it has the last quarter of the
 /// TTL to report the loss of leadership, which must suffice on a busy machine.
-const TTL: &str = "8";
+const LEADER_KEY_TTL_SECS: &str = "8";
 
 /// Time allowed for a candidate that resumes after SIGSTOP to notice leadership changes that it missed. It
 /// takes no action before it notices.
@@ -21,7 +21,7 @@ const RESUME_GRACE: Duration = Duration::from_secs(2);
 /// The election candidates, one per host.
 #[derive(Debug)]
 pub(crate) struct Candidates {
-    clients: Clients,
+    clients: ClientSupervisor,
     leader_log: Arc<Mutex<LeaderLog>>,
     _scratch: Scratch,
 }
@@ -40,7 +40,14 @@ impl Candidates {
     pub(crate) fn start(berth: &Berth, hosts: &[String], stores: &str) -> Candidates {
         let scratch = Scratch::new();
         let logs: Vec<PathBuf> = hosts.iter().map(|host| scratch.join(host)).collect();
-        let command = |host: &String| netns_exec_args(berth, host, stores, &["elect", "--ttl", TTL, "/first", host]);
+        let command = |host: &String| {
+            netns_exec_args(
+                berth,
+                host,
+                stores,
+                &["elect", "--ttl", LEADER_KEY_TTL_SECS, "/first", host],
+            )
+        };
         let leader_log = Arc::<Mutex<LeaderLog>>::default();
         let (names, shared_log) = (hosts.to_vec(), Arc::clone(&leader_log));
         let mut paused_at = vec![None; hosts.len()];
@@ -49,7 +56,7 @@ impl Candidates {
             leader_log.observe(&names, clients, &mut paused_at);
         };
         Candidates {
-            clients: Clients::start(hosts.iter().map(command).collect(), logs, Box::new(on_poll)),
+            clients: ClientSupervisor::start(hosts.iter().map(command).collect(), logs, Box::new(on_poll)),
             leader_log,
             _scratch: scratch,
         }

@@ -4,19 +4,19 @@ use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
-use berth_harness::{Berth, Cluster, Engine, Lan, Scratch, busybox_rootfs, request_unix, short_or_full};
+use berth_harness::{Berth, Cluster, Engine, Lan, Scratch, request_unix, short_or_full, write_busybox_rootfs};
 use serde_json::Value;
 
 use crate::elections::Candidates;
 use crate::locks::LockContenders;
 
 /// Number of test hosts. With three, the store keeps quorum when one fails.
-pub(crate) const HOSTS: u8 = 3;
+pub(crate) const HOST_COUNT: u8 = 3;
 
 /// The DNS ports of each host's member and engine.
 const MEMBER_DNS_PORT: u16 = 5300;
 const ENGINE_DNS_PORT: u16 = 5301;
-const JSON: [(&str, &str); 1] = [("Content-Type", "application/json")];
+const JSON_HEADERS: [(&str, &str); 1] = [("Content-Type", "application/json")];
 
 /// Registration TTL in seconds, short to keep the test fast. `BERTH_TEST_FULL` uses the default TTL, because
 /// an engine needs several seconds to fail over from an unresponsive member and then renew all its keys.
@@ -56,9 +56,9 @@ impl Hosts {
     /// Starts members, then engines, then imports the image `app` into each.
     pub(crate) fn start(berth: &Berth) -> Hosts {
         let scratch = Scratch::new();
-        let lan = Lan::new(&scratch, HOSTS);
+        let lan = Lan::new(&scratch, HOST_COUNT);
         let dns = format!("0.0.0.0:{MEMBER_DNS_PORT}");
-        let cluster = lan.on_bridge(|| {
+        let cluster = lan.run_in_bridge_netns(|| {
             let cluster = Cluster::start_at(berth, &scratch, lan.member_endpoints(), &["--listen-dns", &dns]);
             cluster.wait_all_healthy();
             cluster
@@ -75,10 +75,10 @@ impl Hosts {
             lan,
             _scratch: scratch,
         };
-        for at in 0..HOSTS {
+        for at in 0..HOST_COUNT {
             let scratch = Scratch::new();
             let engine = hosts.lan.on_host(at, || Engine::start(berth, &scratch, &flags));
-            let rootfs = std::fs::read(busybox_rootfs(scratch.path())).unwrap();
+            let rootfs = std::fs::read(write_busybox_rootfs(scratch.path())).unwrap();
             hosts.hosts.push(Host {
                 scratch,
                 engine: Some(engine),
@@ -114,9 +114,9 @@ impl Hosts {
     }
 
     /// The HTTP and DNS servers to query now. Partitioned hosts are excluded, because they serve stale data.
-    pub(crate) fn servers(&self) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
+    pub(crate) fn reachable_lookup_servers(&self) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
         let (mut http, mut dns) = (Vec::new(), Vec::new());
-        for host in (0..HOSTS).filter(|host| !self.faults(*host).isolated) {
+        for host in (0..HOST_COUNT).filter(|host| !self.faults(*host).isolated) {
             let address = self.lan.address(host);
             if !self.faults(host).member_down {
                 http.push(self.cluster.client(usize::from(host)));
@@ -131,25 +131,25 @@ impl Hosts {
 
     /// Starts a client on each host, all contending for one lock.
     pub(crate) fn start_lock_clients(&self, berth: &Berth) -> LockContenders {
-        let hosts: Vec<String> = (0..HOSTS).map(|host| self.lan.host(host)).collect();
+        let hosts: Vec<String> = (0..HOST_COUNT).map(|host| self.lan.host_netns(host)).collect();
         LockContenders::start(berth, &hosts, &member_client_urls(&self.cluster))
     }
 
     /// Starts an election candidate on each host.
     pub(crate) fn start_candidates(&self, berth: &Berth) -> Candidates {
-        let hosts: Vec<String> = (0..HOSTS).map(|host| self.lan.host(host)).collect();
+        let hosts: Vec<String> = (0..HOST_COUNT).map(|host| self.lan.host_netns(host)).collect();
         Candidates::start(berth, &hosts, &member_client_urls(&self.cluster))
     }
 
     /// Runs `work` in a network namespace that can reach every host.
     pub(crate) fn run_in_bridge_netns<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        self.lan.on_bridge(work)
+        self.lan.run_in_bridge_netns(work)
     }
 
     /// Sends a Docker API request to a running engine.
     pub(crate) fn request(&self, host: u8, method: &str, target: &str, body: &str) -> Value {
         let target = format!("/v1.41{target}");
-        let response = request_unix(&self.socket(host), method, &target, &JSON, body.as_bytes()).unwrap();
+        let response = request_unix(&self.socket(host), method, &target, &JSON_HEADERS, body.as_bytes()).unwrap();
         assert!(
             response.status < 300,
             "host {host}, {method} {target} {body}: {} {}",
@@ -209,13 +209,13 @@ impl Hosts {
         }
         if faults.member_down {
             let cluster = &self.cluster;
-            self.lan.on_bridge(|| cluster.wait_healthy(usize::from(host)));
+            self.lan.run_in_bridge_netns(|| cluster.wait_healthy(usize::from(host)));
         }
     }
 
     /// Stops all engines and their containers, and fails if any resources leaked.
     pub(crate) fn finish(mut self) {
-        for host in 0..HOSTS {
+        for host in 0..HOST_COUNT {
             let engine = self.hosts[usize::from(host)].engine.as_mut().unwrap();
             self.lan.on_host(host, || {
                 engine.teardown();
@@ -227,7 +227,7 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        for host in 0..HOSTS {
+        for host in 0..HOST_COUNT {
             // Each engine is torn down in its own network namespace. After a failed start, some hosts are missing.
             let entry = self.hosts.get_mut(usize::from(host));
             let engine = entry.and_then(|entry| entry.engine.take());

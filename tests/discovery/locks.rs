@@ -6,18 +6,18 @@ use std::path::PathBuf;
 use berth_harness::{Berth, Scratch};
 use nix::sys::signal::Signal;
 
-use crate::clients::{Clients, netns_exec_args};
+use crate::clients::{ClientSupervisor, netns_exec_args};
 
 /// The script that each client runs while it holds the distributed lock. It also takes a local `flock`, which
 /// stays held until all its processes exit, so the next holder detects any overlap. Arguments: the `flock`
 /// file, the acquisition log and the overlap log.
-const CRITICAL_SECTION: &str = r#"flock --nonblock --conflict-exit-code 9 "$0" sh -c 'echo $BERTH_LOCK_INDEX >>"$0"; setsid sleep 1' "$1"
+const LOCK_HOLDER_SCRIPT: &str = r#"flock --nonblock --conflict-exit-code 9 "$0" sh -c 'echo $BERTH_LOCK_INDEX >>"$0"; setsid sleep 1' "$1"
 [ $? != 9 ] || echo $BERTH_LOCK_INDEX >>"$2""#;
 
 /// The lock clients, one per host.
 #[derive(Debug)]
 pub(crate) struct LockContenders {
-    clients: Clients,
+    clients: ClientSupervisor,
     scratch: Scratch,
 }
 
@@ -33,14 +33,14 @@ impl LockContenders {
             "/turns",
             "sh",
             "-c",
-            CRITICAL_SECTION,
+            LOCK_HOLDER_SCRIPT,
             held,
             acquisitions,
             overlaps,
         ];
         let commands = hosts.iter().map(|host| netns_exec_args(berth, host, stores, &args));
         LockContenders {
-            clients: Clients::start(commands.collect(), logs, Box::new(|_| {})),
+            clients: ClientSupervisor::start(commands.collect(), logs, Box::new(|_| {})),
             scratch,
         }
     }

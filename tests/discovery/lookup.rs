@@ -13,7 +13,7 @@ use hickory_resolver::proto::op::{Message, MessageType, OpCode, Query, ResponseC
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use serde_json::Value;
 
-use crate::owners::{AddressOwners, foreign_addresses};
+use crate::owners::{AddressOwners, addresses_of_other_services};
 
 /// Maps each resolvable name to its addresses.
 pub(crate) type AddressesByName = BTreeMap<String, BTreeSet<IpAddr>>;
@@ -88,7 +88,7 @@ pub(crate) struct ProbeTargets {
 
 /// A background thread that continuously looks up services. It stops on drop.
 #[derive(Debug)]
-pub(crate) struct Prober {
+pub(crate) struct BackgroundLookups {
     targets: Arc<Mutex<ProbeTargets>>,
     /// Dropping this sender stops the background lookup thread. No message is ever sent.
     stop_sender: Option<Sender<()>>,
@@ -103,15 +103,15 @@ pub(crate) struct ProbeResults {
     pub(crate) wrong_addresses: Vec<String>,
 }
 
-impl Prober {
+impl BackgroundLookups {
     /// Starts the background lookup thread. Must be called in a network namespace that can reach all HTTP and
     /// DNS servers.
-    pub(crate) fn start(owners: AddressOwners) -> Prober {
+    pub(crate) fn start(owners: AddressOwners) -> BackgroundLookups {
         let targets = Arc::new(Mutex::new(ProbeTargets::default()));
         let (stop_sender, stop_receiver) = channel();
         let shared_targets = Arc::clone(&targets);
         let thread = std::thread::spawn(move || {
-            fastrand::seed(berth_harness::seed(1));
+            fastrand::seed(berth_harness::choose_random_seed(1));
             let mut results = ProbeResults::default();
             while stop_receiver.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let targets = shared_targets.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -119,7 +119,7 @@ impl Prober {
             }
             results
         });
-        Prober {
+        BackgroundLookups {
             targets,
             stop_sender: Some(stop_sender),
             thread: Some(thread),
@@ -136,7 +136,7 @@ impl Prober {
     }
 }
 
-impl Drop for Prober {
+impl Drop for BackgroundLookups {
     fn drop(&mut self) {
         self.stop_sender = None;
         // Ignore the result: a panic has already printed its message.
@@ -158,7 +158,7 @@ fn probe_once(targets: &ProbeTargets, owners: &AddressOwners, results: &mut Prob
     let after = owners.snapshot();
     for (name, response) in responses {
         results.responses += 1;
-        let wrong_addresses = foreign_addresses(&name, &response, &before, &after).into_iter();
+        let wrong_addresses = addresses_of_other_services(&name, &response, &before, &after).into_iter();
         let line = |(address, owner)| format!("{name} resolved to {address}, which belongs to {owner:?}");
         results.wrong_addresses.extend(wrong_addresses.map(line));
     }

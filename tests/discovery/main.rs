@@ -16,15 +16,15 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Berth, need_root, short_or_full};
 
-use hosts::{HOSTS, Hosts};
+use hosts::{HOST_COUNT, Hosts};
 use scenario::Scenario;
 
 /// Duration of fault injection; the second value applies with `BERTH_TEST_FULL`.
-const DURATION: Duration = Duration::from_secs(6);
-const FULL_RUN_DURATION: Duration = Duration::from_secs(600);
+const FAULT_PHASE_DURATION: Duration = Duration::from_secs(6);
+const FULL_RUN_FAULT_PHASE_DURATION: Duration = Duration::from_secs(600);
 /// Containers per host. With `BERTH_TEST_FULL` there are about 200 in total.
-const CONTAINERS: usize = 3;
-const FULL_RUN_CONTAINERS: usize = 67;
+const CONTAINERS_PER_HOST: usize = 3;
+const FULL_RUN_CONTAINERS_PER_HOST: usize = 67;
 
 fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
@@ -33,9 +33,14 @@ fn berth() -> Berth {
 #[test]
 fn names_resolve_to_running_containers_under_random_faults() {
     need_root();
-    let seed = berth_harness::seed(1);
+    let seed = berth_harness::choose_random_seed(1);
     let hosts = Hosts::start(&berth());
-    let mut scenario = Scenario::new(&berth(), hosts, seed, short_or_full(CONTAINERS, FULL_RUN_CONTAINERS));
+    let mut scenario = Scenario::new(
+        &berth(),
+        hosts,
+        seed,
+        short_or_full(CONTAINERS_PER_HOST, FULL_RUN_CONTAINERS_PER_HOST),
+    );
     scenario.start_containers();
     scenario.wait_for_convergence();
     // Partition the first member in the endpoint list, which all engines are using by now.
@@ -43,15 +48,15 @@ fn names_resolve_to_running_containers_under_random_faults() {
     scenario.wait_for_convergence();
     scenario.heal(0);
     scenario.wait_for_convergence();
-    let end = Instant::now() + short_or_full(DURATION, FULL_RUN_DURATION);
+    let end = Instant::now() + short_or_full(FAULT_PHASE_DURATION, FULL_RUN_FAULT_PHASE_DURATION);
     while Instant::now() < end {
         scenario.inject_faults();
         scenario.wait_for_convergence();
     }
-    for host in 0..HOSTS {
+    for host in 0..HOST_COUNT {
         scenario.heal(host);
     }
     scenario.wait_for_convergence();
-    println!("{}", scenario.report());
+    println!("{}", scenario.format_summary());
     scenario.finish();
 }

@@ -35,7 +35,7 @@ impl AddressOwners {
 }
 
 /// The addresses in a lookup response that belonged to another service for the whole duration of the lookup.
-pub(crate) fn foreign_addresses(
+pub(crate) fn addresses_of_other_services(
     name: &str,
     response: &BTreeSet<IpAddr>,
     before: &BTreeMap<IpAddr, AddressOwner>,
@@ -49,7 +49,7 @@ pub(crate) fn foreign_addresses(
 }
 
 #[test]
-fn address_is_foreign_only_if_owned_by_another_throughout() {
+fn address_is_wrong_only_if_another_service_owned_it_for_the_whole_lookup() {
     let owner = |name: &str| AddressOwner {
         id: name.to_owned(),
         names: BTreeSet::from([name.to_owned()]),
@@ -60,11 +60,14 @@ fn address_is_foreign_only_if_owned_by_another_throughout() {
         BTreeMap::from([(address, owner("a"))]),
         BTreeMap::from([(address, owner("b"))]),
     );
-    assert_eq!(foreign_addresses("a", &response, &mine, &mine), []);
-    assert_eq!(foreign_addresses("a", &response, &mine, &other), []);
-    assert_eq!(foreign_addresses("a", &response, &other, &BTreeMap::new()), []);
+    assert_eq!(addresses_of_other_services("a", &response, &mine, &mine), []);
+    assert_eq!(addresses_of_other_services("a", &response, &mine, &other), []);
     assert_eq!(
-        foreign_addresses("a", &response, &other, &other),
+        addresses_of_other_services("a", &response, &other, &BTreeMap::new()),
+        []
+    );
+    assert_eq!(
+        addresses_of_other_services("a", &response, &other, &other),
         [(address, owner("b"))]
     );
 }

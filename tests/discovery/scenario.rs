@@ -11,20 +11,20 @@ use berth_harness::{Berth, until};
 use nix::sys::signal::Signal;
 
 use crate::elections::Candidates;
-use crate::hosts::{HOSTS, Hosts, registration_ttl_secs};
+use crate::hosts::{HOST_COUNT, Hosts, registration_ttl_secs};
 use crate::locks::LockContenders;
-use crate::lookup::{AddressesByName, ProbeResults, ProbeTargets, Prober, lookup_dns, lookup_http};
+use crate::lookup::{AddressesByName, BackgroundLookups, ProbeResults, ProbeTargets, lookup_dns, lookup_http};
 use crate::owners::{AddressOwner, AddressOwners};
 
 /// Extra time allowed for name lookups to become correct after a fault, in case the test machine is busy.
-const BUSY_MARGIN: Duration = Duration::from_secs(20);
+const BUSY_MACHINE_MARGIN: Duration = Duration::from_secs(20);
 /// Maximum number of faults between two convergence checks.
 const MAX_FAULTS_PER_ROUND: usize = 4;
 /// Instances per service: few enough to fit in one DNS datagram.
-const INSTANCES: usize = 10;
+const INSTANCES_PER_SERVICE: usize = 10;
 
 /// The guaranteed time for all names to resolve correctly after any fault.
-fn convergence_limit() -> Duration {
+fn lookup_recovery_time_limit() -> Duration {
     Duration::from_secs(registration_ttl_secs() + 1)
 }
 
@@ -40,7 +40,7 @@ struct Container {
 
 /// The state of a running fault scenario.
 pub(crate) struct Scenario {
-    prober: Prober,
+    prober: BackgroundLookups,
     contenders: LockContenders,
     candidates: Candidates,
     hosts: Hosts,
@@ -77,7 +77,7 @@ impl Scenario {
     pub(crate) fn new(berth: &Berth, hosts: Hosts, seed: u64, each: usize) -> Scenario {
         let owners = AddressOwners::default();
         let (contenders, candidates) = (hosts.start_lock_clients(berth), hosts.start_candidates(berth));
-        let prober = hosts.run_in_bridge_netns(|| Prober::start(owners.clone()));
+        let prober = hosts.run_in_bridge_netns(|| BackgroundLookups::start(owners.clone()));
         Scenario {
             prober,
             contenders,
@@ -85,7 +85,7 @@ impl Scenario {
             hosts,
             random: fastrand::Rng::with_seed(seed),
             containers: Vec::new(),
-            target_count: each * usize::from(HOSTS),
+            target_count: each * usize::from(HOST_COUNT),
             created: 0,
             known_names: BTreeSet::new(),
             owners,
@@ -96,7 +96,7 @@ impl Scenario {
 
     /// Starts all containers.
     pub(crate) fn start_containers(&mut self) {
-        for host in (0..HOSTS).cycle().take(self.target_count) {
+        for host in (0..HOST_COUNT).cycle().take(self.target_count) {
             self.run_container(host);
         }
     }
@@ -104,7 +104,10 @@ impl Scenario {
     fn run_container(&mut self, host: u8) {
         self.created += 1;
         let name = format!("c{}", self.created);
-        let service = format!("s{}", self.created % self.target_count.div_ceil(INSTANCES).max(2));
+        let service = format!(
+            "s{}",
+            self.created % self.target_count.div_ceil(INSTANCES_PER_SERVICE).max(2)
+        );
         let body = format!(
             "{{\"Image\":\"app\",\"Cmd\":[\"sleep\",\"100000\"],\"Env\":[\"SERVICE_NAME={service}\"],\
              \"ExposedPorts\":{{\"80/tcp\":{{}}}},\"StopSignal\":\"SIGKILL\"}}"
@@ -160,14 +163,14 @@ impl Scenario {
             };
             *self.fault_counts.entry(fault).or_default() += 1;
         }
-        for fault in [self.disturb_lock(), self.disturb_election()] {
+        for fault in [self.kill_or_pause_lock_client(), self.kill_or_pause_candidate()] {
             *self.fault_counts.entry(fault).or_default() += 1;
         }
     }
 
     /// Kills a random lock client, or pauses it until the next round.
-    fn disturb_lock(&mut self) -> &'static str {
-        for host in 0..HOSTS {
+    fn kill_or_pause_lock_client(&mut self) -> &'static str {
+        for host in 0..HOST_COUNT {
             self.contenders.signal(host, Signal::SIGCONT);
         }
         let (host, signal) = self.pick_host_and_signal();
@@ -180,8 +183,8 @@ impl Scenario {
     }
 
     /// Kills a random election candidate, or pauses it until the next round.
-    fn disturb_election(&mut self) -> &'static str {
-        for host in 0..HOSTS {
+    fn kill_or_pause_candidate(&mut self) -> &'static str {
+        for host in 0..HOST_COUNT {
             self.candidates.signal(host, Signal::SIGCONT);
         }
         let (host, signal) = self.pick_host_and_signal();
@@ -195,12 +198,12 @@ impl Scenario {
 
     fn pick_host_and_signal(&mut self) -> (u8, Signal) {
         let signals = [Signal::SIGKILL, Signal::SIGSTOP];
-        (self.random.u8(0..HOSTS), signals[self.random.usize(0..2)])
+        (self.random.u8(0..HOST_COUNT), signals[self.random.usize(0..2)])
     }
 
     fn change_containers(&mut self) -> &'static str {
         let up = |host: u8| !self.hosts.faults(host).engine_down;
-        let hosts: Vec<u8> = (0..HOSTS).filter(|host| up(*host)).collect();
+        let hosts: Vec<u8> = (0..HOST_COUNT).filter(|host| up(*host)).collect();
         let reached = |(at, container): (usize, &Container)| up(container.host).then_some(at);
         let reached: Vec<usize> = self.containers.iter().enumerate().filter_map(reached).collect();
         let (Some(host), at) = (self.random.choice(hosts), self.random.choice(reached)) else {
@@ -238,7 +241,7 @@ impl Scenario {
     }
 
     fn inject_host_fault(&mut self) -> &'static str {
-        let host = self.random.u8(0..HOSTS);
+        let host = self.random.u8(0..HOST_COUNT);
         let faults = self.hosts.faults(host);
         let (killed, may_lose_one) = (self.random.bool(), self.hosts.can_tolerate_member_failure());
         match self.random.u8(0..6) {
@@ -298,7 +301,7 @@ impl Scenario {
     pub(crate) fn wait_for_convergence(&mut self) {
         let started = Instant::now();
         let expected_addresses = self.expected_addresses();
-        let (http, dns) = self.hosts.servers();
+        let (http, dns) = self.hosts.reachable_lookup_servers();
         self.known_names.extend(expected_addresses.keys().cloned());
         let names: Vec<String> = self.known_names.iter().cloned().collect();
         self.prober.set_targets(ProbeTargets {
@@ -308,7 +311,7 @@ impl Scenario {
         });
         self.hosts.run_in_bridge_netns(|| {
             let difference = LookupMismatch::default();
-            until(&difference, convergence_limit() + BUSY_MARGIN, || {
+            until(&difference, lookup_recovery_time_limit() + BUSY_MACHINE_MARGIN, || {
                 for member in &http {
                     let found = lookup_http(*member);
                     if found.as_ref() != Some(&expected_addresses) {
@@ -332,10 +335,10 @@ impl Scenario {
     }
 
     /// Summarizes the injected faults and convergence times.
-    pub(crate) fn report(&self) -> String {
+    pub(crate) fn format_summary(&self) -> String {
         let mut times = self.times.clone();
         times.sort_unstable();
-        let convergence_limit = convergence_limit();
+        let convergence_limit = lookup_recovery_time_limit();
         let late = times.iter().filter(|time| **time > convergence_limit).count();
         format!(
             "{} rounds, converged after {:?} (median) to {:?}, {late} later than {convergence_limit:?}; {:?}",

@@ -165,13 +165,17 @@ fn build_tar_archive(entries: &[(u8, &str, &str)]) -> Vec<u8> {
     for (kind, name, content) in entries {
         let mut header = [0_u8; 512];
         let mut put = |at: usize, text: &[u8]| header[at..at + text.len()].copy_from_slice(text);
-        let data = if *kind == FILE { content.as_bytes() } else { b"" };
+        let data = if *kind == TAR_TYPE_FILE {
+            content.as_bytes()
+        } else {
+            b""
+        };
         put(0, name.as_bytes());
         put(100, b"0000644\x000000000\x000000000\0");
         put(124, format!("{:011o}\x0000000000000\0", data.len()).as_bytes());
         put(148, b"        ");
         put(156, &[*kind]);
-        if *kind != FILE {
+        if *kind != TAR_TYPE_FILE {
             put(157, content.as_bytes());
         }
         put(257, b"ustar\x0000");
@@ -185,9 +189,9 @@ fn build_tar_archive(entries: &[(u8, &str, &str)]) -> Vec<u8> {
     bytes
 }
 
-const FILE: u8 = b'0';
-const HARD_LINK: u8 = b'1';
-const SYMLINK: u8 = b'2';
+const TAR_TYPE_FILE: u8 = b'0';
+const TAR_TYPE_HARD_LINK: u8 = b'1';
+const TAR_TYPE_SYMLINK: u8 = b'2';
 
 #[test]
 fn malicious_archives_and_symlinks_cannot_escape_container() {
@@ -206,12 +210,18 @@ fn malicious_archives_and_symlinks_cannot_escape_container() {
         "until test -L /up; do true; done 2>/dev/null || true",
     ]);
     for (name, entries) in [
-        ("climbs", vec![(FILE, "../../../../../../../../tmp/berth-escaped", "x")]),
+        (
+            "climbs",
+            vec![(TAR_TYPE_FILE, "../../../../../../../../tmp/berth-escaped", "x")],
+        ),
         (
             "by a link of its own",
-            vec![(SYMLINK, "l", target.as_str()), (FILE, "l/escaped", "x")],
+            vec![
+                (TAR_TYPE_SYMLINK, "l", target.as_str()),
+                (TAR_TYPE_FILE, "l/escaped", "x"),
+            ],
         ),
-        ("by a hard link", vec![(HARD_LINK, "h", "/etc/shadow")]),
+        ("by a hard link", vec![(TAR_TYPE_HARD_LINK, "h", "/etc/shadow")]),
     ] {
         let response = upload_archive(&bench, "box", "/tmp", &build_tar_archive(&entries));
         if !bench
@@ -223,7 +233,12 @@ fn malicious_archives_and_symlinks_cannot_escape_container() {
     }
     assert!(!Path::new("/tmp/berth-escaped").exists());
     // The container's symlinks resolve within its root filesystem.
-    let response = upload_archive(&bench, "box", "/out", &build_tar_archive(&[(FILE, "inside", "x")]));
+    let response = upload_archive(
+        &bench,
+        "box",
+        "/out",
+        &build_tar_archive(&[(TAR_TYPE_FILE, "inside", "x")]),
+    );
     assert!(response.ends_with(" 200"), "{response}");
     if !bench
         .engine

@@ -10,7 +10,7 @@ use crate::{TestBench, berth, skip_on_reference};
 
 /// Builds a `berth` command that targets the test engine.
 fn berth_command(bench: &TestBench, args: &[&str]) -> Command {
-    let mut command = berth().command(&["--host", &bench.engine.host()]);
+    let mut command = berth().command(&["--host", &bench.engine.socket_url()]);
     command.args(args).stdin(Stdio::null());
     command
 }

@@ -8,7 +8,7 @@ use std::fs;
 use berth_harness::{CommandOutput, run};
 use serde_json::Value;
 
-use crate::kills::Api;
+use crate::kills::RawApiClient;
 use crate::terminal::TIMEOUT;
 use crate::{TestBench, berth, skip_on_reference};
 
@@ -38,7 +38,7 @@ fn strip_defaults(value: Value) -> Value {
 
 /// Returns a container's normalized inspect JSON with its ID masked, and removes the container.
 fn inspect_and_remove(bench: &TestBench, id: &str) -> String {
-    let api = Api::new(bench);
+    let api = RawApiClient::new(bench);
     let mut found = api
         .expect_status("GET", &format!("/containers/{id}/json"), "", 200)
         .json();
@@ -51,10 +51,10 @@ fn inspect_and_remove(bench: &TestBench, id: &str) -> String {
     text.replace(id, "ID").replace(&id[..12], "ID")
 }
 
-fn create(bench: &TestBench, use_berth: bool, args: &[&str]) -> CommandOutput {
+fn create_container(bench: &TestBench, use_berth: bool, args: &[&str]) -> CommandOutput {
     let args = [&["create", "--name", "one"], args, &["app", "true"]].concat();
     if use_berth {
-        let mut command = berth().command(&["--host", &bench.engine.host()]);
+        let mut command = berth().command(&["--host", &bench.engine.socket_url()]);
         run(command.args(args), TIMEOUT)
     } else {
         bench.docker.run(&args)
@@ -95,7 +95,7 @@ fn berth_and_docker_create_identical_containers() {
         let args: Vec<String> = flags.split_whitespace().map(fill).collect();
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let results = [false, true].map(|use_berth| {
-            let finished = create(&bench, use_berth, &args);
+            let finished = create_container(&bench, use_berth, &args);
             match finished.code {
                 0 => inspect_and_remove(&bench, finished.stdout.trim()),
                 _ => format!("refused: {}", finished.stderr),

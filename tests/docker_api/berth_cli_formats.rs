@@ -63,7 +63,7 @@ fn format_templates_match_docker() {
         ],
         &["stats", "--no-stream", "--format", "{{.Name}} {{.PIDs}}", "web"],
     ] {
-        let mut berth_cli = berth().command(&["--host", &bench.engine.host()]);
+        let mut berth_cli = berth().command(&["--host", &bench.engine.socket_url()]);
         let berth_cli = run(berth_cli.args(args).stdin(Stdio::null()), TIMEOUT);
         assert_eq!(berth_cli.ok(), docker.ok(args), "{args:?}");
     }
@@ -88,8 +88,8 @@ fn bash_completes_container_names_and_commands() {
         let mut bash = Command::new("bash");
         let path = berth().program().parent().unwrap().display().to_string();
         bash.args(["-c", &script]).env("PATH", format!("{path}:/usr/bin:/bin"));
-        bash.env("BERTH_HOST", bench.engine.host())
-            .env("DOCKER_HOST", bench.engine.host());
+        bash.env("BERTH_HOST", bench.engine.socket_url())
+            .env("DOCKER_HOST", bench.engine.socket_url());
         run(&mut bash, TIMEOUT).ok().to_owned()
     };
     assert_eq!(complete("berth start web-f"), "web-front");

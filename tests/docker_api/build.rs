@@ -13,7 +13,7 @@ use crate::{TestBench, berth, skip_on_reference};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates a build context directory with these files. Names may include subdirectories.
-fn context_dir(bench: &TestBench, name: &str, files: &[(&str, &str)]) -> PathBuf {
+fn create_build_context(bench: &TestBench, name: &str, files: &[(&str, &str)]) -> PathBuf {
     let dir = bench.scratch.join(name);
     for (path, text) in files {
         let path = dir.join(path);
@@ -49,7 +49,7 @@ CMD ["cat greeting; stat -c '%u %n' a; cat /opt/one.txt /opt/more/inside"]
 "#;
 
 /// Creates a build context with a typical Dockerfile.
-fn typical_context(bench: &TestBench) -> PathBuf {
+fn create_typical_context(bench: &TestBench) -> PathBuf {
     let files = [
         ("Dockerfile", TYPICAL_DOCKERFILE),
         (".dockerignore", "*.log\r\nsecret\r\n"),
@@ -60,7 +60,7 @@ fn typical_context(bench: &TestBench) -> PathBuf {
         ("secret", "not to be sent"),
         ("inside", "unpacked\n"),
     ];
-    let dir = context_dir(bench, "usual", &files);
+    let dir = create_build_context(bench, "usual", &files);
     let mut tar = Command::new("tar");
     tar.arg("-C")
         .arg(&dir)
@@ -73,7 +73,7 @@ fn typical_context(bench: &TestBench) -> PathBuf {
 fn builds_a_typical_dockerfile() {
     let bench = TestBench::new();
     let docker = &bench.docker;
-    let dir = path_string(&typical_context(&bench));
+    let dir = path_string(&create_typical_context(&bench));
     let output = docker.ok(&["build", "-t", "shop:1", &dir]);
     for message in [
         "Step 1/16 : ARG BASE=app",
@@ -114,7 +114,7 @@ fn multi_stage_build_copies_between_stages() {
     let dockerfile = "FROM app AS tools\nRUN echo tool > /tool\nFROM app AS unused\nRUN exit 9\nFROM app AS maker\n\
                       COPY --from=tools /tool /t\nRUN cat /t /t > /made\nFROM scratch\nCOPY --from=maker /bin /bin\n\
                       COPY --from=2 /made /\nCOPY --from=app /etc/passwd /etc/\nONBUILD RUN cp /made /later\nCMD [\"cat\", \"/made\"]\n";
-    let dir = context_dir(&bench, "stages", &[("build/Dockerfile", dockerfile)]);
+    let dir = create_build_context(&bench, "stages", &[("build/Dockerfile", dockerfile)]);
     let file = path_string(&dir.join("build/Dockerfile"));
     if !skip_on_reference("only Berth skips unused stages") {
         docker.ok(&["build", "-t", "made", "-f", &file, &path_string(&dir)]);
@@ -161,7 +161,7 @@ fn failed_build_reports_error_and_cleans_up() {
         ("FROM app\nRUN [\"/no/such/program\"]", 1, "/no/such/program"),
         ("FROM app\nCOPY ../../../etc/shadow /x", 1, "etc/shadow"),
     ] {
-        let dir = context_dir(&bench, "fails", &[("Dockerfile", dockerfile)]);
+        let dir = create_build_context(&bench, "fails", &[("Dockerfile", dockerfile)]);
         let failed = docker.run(&["build", "-t", "failed", &path_string(&dir)]);
         let output = format!("{}{}", failed.stdout, failed.stderr);
         assert!(output.contains(message), "{dockerfile}: {output}");
@@ -186,11 +186,11 @@ fn invalid_dockerignore_is_rejected_by_all_builders() {
         (".dockerignore", "# keys\n[secret.txt\n"),
         ("secret.txt", "not to be sent"),
     ];
-    let dir = path_string(&context_dir(&bench, "secret", &files));
+    let dir = path_string(&create_build_context(&bench, "secret", &files));
     assert_ne!(bench.docker.run(&["build", "-t", "leaky", &dir]).code, 0);
     if !skip_on_reference("needs the `berth` CLI and Berth's error messages") {
         let message = r#".dockerignore: line 2: "[secret.txt" is not a valid pattern: unclosed ["#;
-        let host = bench.engine.host();
+        let host = bench.engine.socket_url();
         let mut own = berth().command(&["--host", &host, "build", "-t", "leaky", &dir]);
         run(&mut own, TIMEOUT).assert_fails(message);
         // If the client uploads the unfiltered context, the engine parses `.dockerignore`.
@@ -214,7 +214,7 @@ fn build_is_cleaned_up_after_engine_is_killed() {
     }
     let mut bench = TestBench::new();
     let dockerfile = "FROM app\nRUN echo one > /one\nRUN echo begun && sleep 1000";
-    let dir = context_dir(&bench, "killed", &[("Dockerfile", dockerfile)]);
+    let dir = create_build_context(&bench, "killed", &[("Dockerfile", dockerfile)]);
     let mut build = bench.docker.command(&["build", "-t", "killed", &path_string(&dir)]);
     let mut build = Process::start(&mut build, &bench.scratch.join("build.log"));
     until("the last command to run", TIMEOUT, || {
@@ -242,7 +242,7 @@ fn bind_mount_contents_are_part_of_cache_key() {
                       RUN --mount=type=bind,from=tools,target=/tools cat /tools/tool > /two\n";
     let build = |list: &str, tool: &str| {
         let files = [("Dockerfile", dockerfile), ("list", list), ("tool", tool)];
-        let dir = context_dir(&bench, "seen", &files);
+        let dir = create_build_context(&bench, "seen", &files);
         let output = bench.docker.ok(&["build", "-t", "seen", &path_string(&dir)]);
         let seen = bench.docker.ok(&["run", "--rm", "seen", "cat", "/one", "/two"]);
         (output.matches("Running in").count(), seen)
@@ -284,7 +284,7 @@ fn supports_heredocs_and_run_mounts() {
         return;
     }
     let bench = TestBench::new();
-    let dir = context_dir(
+    let dir = create_build_context(
         &bench,
         "newer",
         &[("Dockerfile", BUILDKIT_DOCKERFILE), ("tool", "#!/bin/sh\n")],

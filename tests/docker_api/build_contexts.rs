@@ -18,7 +18,7 @@ const COPY_DOCKERFILE: &str = "FROM app\nCOPY seen /\n";
 
 /// A build command for either berth or the Docker CLI.
 fn build_command(bench: &TestBench, use_berth: bool, arguments: &[&str]) -> Command {
-    let host = bench.engine.host();
+    let host = bench.engine.socket_url();
     let mut command = if use_berth {
         berth().command(&["-H", &host, "build", "-t", "built"])
     } else {

@@ -89,7 +89,7 @@ fn cgroup_paths(list: &str) -> Vec<String> {
     }
 }
 
-fn inspect(bench: &TestBench, format: &str) -> String {
+fn inspect_container(bench: &TestBench, format: &str) -> String {
     bench.docker.ok(&["inspect", "--format", format, "box"])
 }
 
@@ -98,10 +98,10 @@ fn start_container_under_parent(bench: &TestBench, parent: &ParentCgroup) {
     bench
         .docker
         .ok(&["run", "-d", "--name", "box", &parent.flag(), "app", "sleep", "1000"]);
-    assert_eq!(inspect(bench, "{{.HostConfig.CgroupParent}}"), parent.path());
-    let pid = inspect(bench, "{{.State.Pid}}");
+    assert_eq!(inspect_container(bench, "{{.HostConfig.CgroupParent}}"), parent.path());
+    let pid = inspect_container(bench, "{{.State.Pid}}");
     let list = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-    let expected = format!("{}/{}", parent.path(), inspect(bench, "{{.Id}}"));
+    let expected = format!("{}/{}", parent.path(), inspect_container(bench, "{{.Id}}"));
     let found = cgroup_paths(&list);
     assert!(
         !found.is_empty() && found.iter().all(|group| *group == expected),
@@ -128,7 +128,7 @@ fn assert_cgroup_operations_work(bench: &TestBench, parent: &ParentCgroup, memor
         .collect();
     assert_eq!(limits, [format!("{memory}\n")]);
     docker.ok(&["pause", "box"]);
-    assert_eq!(inspect(bench, "{{.State.Status}}"), "paused");
+    assert_eq!(inspect_container(bench, "{{.State.Status}}"), "paused");
     let refused = docker.run(&["exec", "box", "true"]);
     assert!(refused.stderr.contains("is paused"), "{refused:?}");
     docker.ok(&["unpause", "box"]);
@@ -186,7 +186,7 @@ fn restarted_engine_finds_container_under_cgroup_parent() {
     bench.docker.ok(&["pause", "box"]);
     bench.engine.kill();
     bench.engine.restart();
-    assert_eq!(inspect(&bench, "{{.State.Status}}"), "paused");
+    assert_eq!(inspect_container(&bench, "{{.State.Status}}"), "paused");
     bench.docker.ok(&["unpause", "box"]);
     assert_cgroup_operations_work(&bench, &parent, "67108864");
     bench.docker.ok(&["rm", "-f", "box"]);

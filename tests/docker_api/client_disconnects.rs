@@ -16,7 +16,7 @@ use crate::{TestBench, skip_on_reference};
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Number of clients per endpoint.
-const CLIENTS: usize = 20;
+const CLIENTS_PER_ENDPOINT: usize = 20;
 
 /// Sends a request with a long-lived response and reads only its status line.
 fn open_stream(bench: &TestBench, request: &str) -> UnixStream {
@@ -51,7 +51,7 @@ fn disconnected_clients_leak_no_sockets() {
         let before = engine_open_sockets(&bench);
         let new = || engine_open_sockets(&bench).difference(&before).count();
         let mut clients = Vec::new();
-        for _ in 0..CLIENTS {
+        for _ in 0..CLIENTS_PER_ENDPOINT {
             clients.push(open_stream(&bench, "POST /containers/quiet/wait"));
             clients.push(open_stream(&bench, "GET /events"));
             clients.push(open_stream(&bench, "GET /containers/quiet/logs?stdout=1&follow=1"));

@@ -24,10 +24,10 @@ const WALL_CLOCK_OFFSETS_SECS: [i64; 6] = [10 * HOUR, -3 * DAY, 0, 400 * DAY, -4
 const JUMP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Timing tolerance: more than any delay on a busy machine, less than any clock jump.
-const TOLERANCE: Duration = Duration::from_secs(180);
+const TIMER_TOLERANCE: Duration = Duration::from_secs(180);
 
 /// Shifts the clocks seen by an engine and its keeper (container shim).
-struct Clocks {
+struct FakeClocks {
     wall: File,
     scratch: Scratch,
 }
@@ -41,7 +41,7 @@ impl Drop for StopGuard<'_> {
     }
 }
 
-impl Clocks {
+impl FakeClocks {
     fn new() -> Self {
         let scratch = Scratch::new();
         let path = scratch.join("offset");
@@ -53,13 +53,13 @@ impl Clocks {
             .open(&path)
             .unwrap();
         let clocks = Self { wall, scratch };
-        clocks.jump(0);
+        clocks.set_wall_clock_offset(0);
         clocks.set_monotonic_offset(0);
         clocks
     }
 
     /// Sets the wall clock offset, in seconds.
-    fn jump(&self, seconds: i64) {
+    fn set_wall_clock_offset(&self, seconds: i64) {
         self.wall.write_all_at(&seconds.to_ne_bytes(), 0).unwrap();
     }
 
@@ -71,7 +71,7 @@ impl Clocks {
     /// Wraps the `berth` binary so that it loads the clock-shifting library through `/etc/ld.so.preload` in a
     /// private mount namespace. Unlike `LD_PRELOAD`, this also affects the keeper (container shim), which
     /// inherits no environment.
-    fn berth(&self) -> Berth {
+    fn wrap_berth_binary(&self) -> Berth {
         let dir = self.scratch.path().display();
         let library = self.scratch.join("shifted_clock.so");
         let mut compiler = Command::new("cc");
@@ -109,7 +109,7 @@ impl Clocks {
     fn start_test_bench(&self, extra: &[&str]) -> TestBench {
         need_root();
         let scratch = Scratch::new();
-        let engine = Daemon::Berth(Engine::start(&self.berth(), &scratch, extra));
+        let engine = Daemon::Berth(Engine::start(&self.wrap_berth_binary(), &scratch, extra));
         TestBench::with_engine(scratch, engine, |clients| clients.into_iter().next().unwrap())
     }
 
@@ -119,17 +119,17 @@ impl Clocks {
         let mut iteration = 0;
         until("the clock jumps to stop", 4 * TIMEOUT, || {
             if Instant::now() >= next {
-                self.jump(WALL_CLOCK_OFFSETS_SECS[iteration % WALL_CLOCK_OFFSETS_SECS.len()]);
+                self.set_wall_clock_offset(WALL_CLOCK_OFFSETS_SECS[iteration % WALL_CLOCK_OFFSETS_SECS.len()]);
                 iteration += 1;
                 next = Instant::now() + JUMP_INTERVAL;
             }
             done.load(Ordering::Acquire).then_some(())
         });
-        self.jump(0);
+        self.set_wall_clock_offset(0);
     }
 }
 
-fn inspect(bench: &TestBench, name: &str, format: &str) -> String {
+fn inspect_field(bench: &TestBench, name: &str, format: &str) -> String {
     bench
         .docker
         .ok(&["inspect", "--format", &format!("{{{{{format}}}}}"), name])
@@ -160,7 +160,7 @@ fn cpu_ticks(processes: &[u32]) -> u64 {
 /// Sleeps, for tests that have no condition to poll.
 fn sleep_for(time: Duration) {
     let end = Instant::now() + time;
-    until("time to pass", time + TOLERANCE, || {
+    until("time to pass", time + TIMER_TOLERANCE, || {
         (Instant::now() >= end).then_some(())
     });
 }
@@ -189,7 +189,7 @@ const FAILING_HEALTHCHECK_FLAGS: [&str; 6] = [
 /// Asserts that a duration is at least `seconds` and exceeds it by less than the tolerance.
 fn assert_duration(time: Duration, seconds: u64, what: &str) {
     let min = Duration::from_secs(seconds);
-    assert!(time >= min && time < min + TOLERANCE, "{what} took {time:?}");
+    assert!(time >= min && time < min + TIMER_TOLERANCE, "{what} took {time:?}");
 }
 
 /// Starts two containers with failing health checks: one with a start period of `seconds`, one with a long
@@ -226,7 +226,7 @@ fn start_containers(bench: &TestBench) -> StartTimes {
 }
 
 /// Checks that all timers fire on time while the clock keeps jumping.
-fn check_timers_during_jumps(clocks: &Clocks, store: &Store, bench: &TestBench, start_times: &StartTimes) {
+fn check_timers_during_jumps(clocks: &FakeClocks, store: &Store, bench: &TestBench, start_times: &StartTimes) {
     let docker = &bench.docker;
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -245,7 +245,7 @@ fn check_timers_during_jumps(clocks: &Clocks, store: &Store, bench: &TestBench, 
         });
         let waiting = scope.spawn(|| (docker.ok(&["wait", "short"]), start_times.short.elapsed()));
         until("the end of the start period", TIMEOUT, || {
-            (inspect(bench, "young", HEALTH_STATUS_FIELD) == "unhealthy").then_some(())
+            (inspect_field(bench, "young", HEALTH_STATUS_FIELD) == "unhealthy").then_some(())
         });
         assert_duration(start_times.failing.elapsed(), 3, "the start period of 4 s");
         assert_duration(stopping.join().unwrap(), 3, "the stop");
@@ -261,14 +261,14 @@ fn check_timers_during_jumps(clocks: &Clocks, store: &Store, bench: &TestBench, 
 /// Checks that clock jumps do not change the frequency of restarts and health checks.
 fn check_periodic_timers(bench: &TestBench, start_times: &StartTimes) {
     // Each run takes 0.3 s and the restart backoff doubles from 0.1 s; the last backoff may still be pending.
-    let restarts: u32 = inspect(bench, "again", ".RestartCount").parse().unwrap();
+    let restarts: u32 = inspect_field(bench, "again", ".RestartCount").parse().unwrap();
     let elapsed = start_times.restarting.elapsed();
     let waits = 0.1 * (f64::from(restarts - 1).exp2() - 1.0);
     assert!(
         restarts >= 2 && 0.3 * f64::from(restarts) + waits < elapsed.as_secs_f64(),
         "{restarts} restarts in {elapsed:?}"
     );
-    assert_eq!(inspect(bench, "grown", HEALTH_STATUS_FIELD), "starting");
+    assert_eq!(inspect_field(bench, "grown", HEALTH_STATUS_FIELD), "starting");
     let probes = bench.docker.ok(&["exec", "probed", "sh", "-c", "wc -l < /probes"]);
     let probes: u128 = probes.trim().parse().unwrap();
     let max_probes = start_times.failing.elapsed().as_millis() / 500 + 4;
@@ -283,7 +283,7 @@ fn wall_clock_jumps_do_not_affect_timers() {
     if skip_on_reference("needs control of the engine's clock") {
         return;
     }
-    let clocks = Clocks::new();
+    let clocks = FakeClocks::new();
     let store = Store::start(&berth(), &clocks.scratch);
     let bench = clocks.start_test_bench(&["--store", &store.url(), "--ttl", "3"]);
     let docker = &bench.docker;
@@ -317,7 +317,7 @@ fn wall_clock_jumps_do_not_affect_timers() {
 }
 
 /// Checks that timestamps and the `--since` and `--until` filters follow the wall clock.
-fn check_timestamps_follow_wall_clock(clocks: &Clocks, bench: &TestBench) {
+fn check_timestamps_follow_wall_clock(clocks: &FakeClocks, bench: &TestBench) {
     let docker = &bench.docker;
     let clock = || docker.ok(&["info", "--format", "{{.SystemTime}}"]);
     let right = clock();
@@ -330,7 +330,7 @@ fn check_timestamps_follow_wall_clock(clocks: &Clocks, bench: &TestBench) {
     until("the first line", TIMEOUT, || {
         (docker.ok(&["logs", "both"]) == "before").then_some(())
     });
-    clocks.jump(400 * DAY);
+    clocks.set_wall_clock_offset(400 * DAY);
     let ahead = clock();
     assert!(
         ahead[..4] > right[..4],
@@ -345,7 +345,7 @@ fn check_timestamps_follow_wall_clock(clocks: &Clocks, bench: &TestBench) {
     docker.ok(&["run", "--name", "future", "app", "true"]);
     let year = &ahead[..4];
     assert!(
-        inspect(bench, "future", STARTED_AT_FIELD).starts_with(year),
+        inspect_field(bench, "future", STARTED_AT_FIELD).starts_with(year),
         "the keeper's clock does not jump"
     );
     let seen = docker.ok(&[
@@ -364,30 +364,30 @@ fn check_timestamps_follow_wall_clock(clocks: &Clocks, bench: &TestBench) {
     assert_eq!(seen, ["future"]);
     let up = docker.ok(&["ps", "--filter", "name=both", "--format", "{{.Status}}"]);
     assert_eq!(up, "Up 13 months");
-    clocks.jump(-400 * DAY);
+    clocks.set_wall_clock_offset(-400 * DAY);
     // By the wall clock, the container finishes before it started.
     docker.ok(&["stop", "-t", "0", "both"]);
-    assert!(inspect(bench, "both", FINISHED_AT_FIELD) < inspect(bench, "both", STARTED_AT_FIELD));
+    assert!(inspect_field(bench, "both", FINISHED_AT_FIELD) < inspect_field(bench, "both", STARTED_AT_FIELD));
     let row = docker.ok(&["ps", "-a", "--filter", "name=both", "--format", "{{.Status}}"]);
     assert!(row.starts_with("Exited (137) "), "{row}");
     let row = docker.ok(&["ps", "--filter", "name=web", "--format", "{{.Status}}"]);
     assert!(row.starts_with("Up "), "{row}");
     docker.ok(&["rm", "both", "future"]);
-    clocks.jump(0);
+    clocks.set_wall_clock_offset(0);
 }
 
 /// Checks that the engine and the keeper (container shim) do not spin the CPU after a clock jump in either direction.
-fn assert_no_busy_loop(clocks: &Clocks, bench: &TestBench) {
+fn assert_no_busy_loop(clocks: &FakeClocks, bench: &TestBench) {
     let keeper = crate::kills::keeper_pid(bench, "web");
     let processes = [bench.engine.id(), keeper.as_raw().unsigned_abs()];
     for jump in [10 * HOUR, -3 * DAY] {
-        clocks.jump(jump);
+        clocks.set_wall_clock_offset(jump);
         let before = cpu_ticks(&processes);
         sleep_for(Duration::from_secs(1));
         let used = cpu_ticks(&processes) - before;
         assert!(used < 30, "{used} hundredths of a second after a jump of {jump} s");
     }
-    clocks.jump(0);
+    clocks.set_wall_clock_offset(0);
 }
 
 #[test]
@@ -395,7 +395,7 @@ fn engine_restarts_correctly_with_different_clocks() {
     if skip_on_reference("needs control of the engine's clock") {
         return;
     }
-    let clocks = Clocks::new();
+    let clocks = FakeClocks::new();
     let store = Store::start(&berth(), &clocks.scratch);
     clocks.set_monotonic_offset(5_000_000);
     let mut bench = clocks.start_test_bench(&["--store", &store.url(), "--ttl", "3"]);
@@ -409,29 +409,29 @@ fn engine_restarts_correctly_with_different_clocks() {
     run_detached(&bench, "again", &["--restart", "always"], "sleep 0.2; exit 3");
     run_detached(&bench, "deaf", &[], IGNORE_SIGTERM_SCRIPT);
     run_detached(&bench, "ends", &[], "while ! test -e /go; do sleep 0.05; done; exit 6");
-    let pid = inspect(&bench, "web", ".State.Pid");
+    let pid = inspect_field(&bench, "web", ".State.Pid");
     for (monotonic, wall) in [(0, 400 * DAY), (90_000_000, -400 * DAY), (1_000, 0)] {
         clocks.set_monotonic_offset(monotonic);
         bench.engine.kill();
-        clocks.jump(wall);
+        clocks.set_wall_clock_offset(wall);
         bench.engine.restart();
-        assert_eq!(inspect(&bench, "web", ".State.Pid"), pid);
+        assert_eq!(inspect_field(&bench, "web", ".State.Pid"), pid);
         until("the key", TIMEOUT, || is_web_registered(&store).then_some(()));
         assert_eq!(
-            inspect(&bench, "grown", HEALTH_STATUS_FIELD),
+            inspect_field(&bench, "grown", HEALTH_STATUS_FIELD),
             "starting",
             "{monotonic} {wall}"
         );
         if started.elapsed() < Duration::from_secs(5) {
             assert_eq!(
-                inspect(&bench, "young", HEALTH_STATUS_FIELD),
+                inspect_field(&bench, "young", HEALTH_STATUS_FIELD),
                 "starting",
                 "{monotonic} {wall}"
             );
         }
     }
     until("the end of the start period", TIMEOUT, || {
-        (inspect(&bench, "young", HEALTH_STATUS_FIELD) == "unhealthy").then_some(())
+        (inspect_field(&bench, "young", HEALTH_STATUS_FIELD) == "unhealthy").then_some(())
     });
     assert_duration(started.elapsed(), 5, "the start period of 6 s");
     let stop_requested = Instant::now();
@@ -439,11 +439,11 @@ fn engine_restarts_correctly_with_different_clocks() {
     assert_duration(stop_requested.elapsed(), 2, "the stop");
     bench.docker.ok(&["exec", "-d", "ends", "touch", "/go"]);
     assert_eq!(bench.docker.ok(&["wait", "ends"]), "6");
-    let restarts: u32 = inspect(&bench, "again", ".RestartCount").parse().unwrap();
+    let restarts: u32 = inspect_field(&bench, "again", ".RestartCount").parse().unwrap();
     assert!(restarts < 40, "{restarts}");
     until("another restart", TIMEOUT, || {
-        let now: u32 = inspect(&bench, "again", ".RestartCount").parse().unwrap();
-        (now > restarts || inspect(&bench, "again", ".State.Status") == "running").then_some(())
+        let now: u32 = inspect_field(&bench, "again", ".RestartCount").parse().unwrap();
+        (now > restarts || inspect_field(&bench, "again", ".State.Status") == "running").then_some(())
     });
     let all = ["rm", "-f", "again", "web", "young", "grown", "deaf", "ends"];
     bench.docker.ok(&all);

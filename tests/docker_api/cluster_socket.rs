@@ -9,7 +9,7 @@ use berth_harness::{is_full_run, need_root, run};
 use crate::skip_on_reference;
 
 /// Suites that need only the API socket. The others access containers, registries or files on the client's host.
-const SUITES: &str = "archive:: build_contexts:: commit:: exec:: health:: logs:: namespace_modes:: networks:: old_api:: pause:: restart:: \
+const TEST_MODULES_TO_RERUN: &str = "archive:: build_contexts:: commit:: exec:: health:: logs:: namespace_modes:: networks:: old_api:: pause:: restart:: \
     stats:: transcript:: volumes:: websocket::";
 
 /// Tests that run even without `BERTH_TEST_FULL`.
@@ -45,7 +45,7 @@ fn cluster_socket_behaves_like_a_host_socket() {
     tests.env("REFERENCE", "cluster").args(["--test-threads", "2"]);
     tests.args(QUICK_RUN_TESTS.split_whitespace());
     if is_full_run() {
-        tests.args(SUITES.split_whitespace());
+        tests.args(TEST_MODULES_TO_RERUN.split_whitespace());
     }
     tests.args(EXCLUDED_TESTS.iter().flat_map(|name| ["--skip", name]));
     let finished = run(&mut tests, Duration::from_secs(1_800));

@@ -42,12 +42,12 @@ const VALID_HEADER: &str =
 
 /// Simulates an attacker who controls the front process, the unprivileged process that forwards API requests
 /// to the engine.
-struct Intruder {
+struct CompromisedApiListener {
     control: OwnedFd,
     stderr: OwnedFd,
 }
 
-impl Intruder {
+impl CompromisedApiListener {
     fn take_over_front(bench: &TestBench) -> Self {
         let process = front_pid(bench);
         let inodes = seqpacket_sockets();
@@ -85,7 +85,7 @@ impl Intruder {
     }
 
     /// Opens a request stream. Returns the local end and a copy of the end that was passed to the engine.
-    fn request(&self) -> (UnixStream, UnixStream) {
+    fn open_request_stream(&self) -> (UnixStream, UnixStream) {
         let (local, remote) = stream_pair();
         until("space in the control socket", REJECT_TIMEOUT, || {
             self.send(b"request", &[remote.as_fd()]).ok()
@@ -165,9 +165,9 @@ fn malformed_requests_from_front_are_rejected() {
         return;
     }
     let bench = start_with_first_client(&[PRIVILEGE_SPLIT_FLAG]);
-    let intruder = Intruder::take_over_front(&bench);
+    let intruder = CompromisedApiListener::take_over_front(&bench);
     // A valid request, as the real front process would send it.
-    let (local, remote) = intruder.request();
+    let (local, remote) = intruder.open_request_stream();
     drop(remote);
     (&local)
         .write_all(&[header_frame(VALID_HEADER), encode_frame(b'E', b"")].concat())
@@ -207,7 +207,7 @@ fn malformed_requests_from_front_are_rejected() {
         ("negative length", with("\"length\":0", "\"length\":-1")),
         ("oversized path", with("/_ping", &format!("/{}", "a".repeat(100_000)))),
     ] {
-        let (local, remote) = intruder.request();
+        let (local, remote) = intruder.open_request_stream();
         drop(remote);
         // The engine may close the socket before the write completes.
         drop((&local).write_all(&bytes));
@@ -224,7 +224,7 @@ fn malformed_bodies_from_front_create_no_container() {
         return;
     }
     let bench = start_with_first_client(&[PRIVILEGE_SPLIT_FLAG]);
-    let intruder = Intruder::take_over_front(&bench);
+    let intruder = CompromisedApiListener::take_over_front(&bench);
     let create = VALID_HEADER
         .replacen("Get", "Post", 1)
         .replacen("/_ping", "/containers/create?name=made", 1)
@@ -239,7 +239,7 @@ fn malformed_bodies_from_front_create_no_container() {
         ("an end frame with a payload", encode_frame(b'E', b"x")),
         ("EOF in the middle of a chunk", frame_with_length(b'D', 100, b"abc")),
     ] {
-        let (local, remote) = intruder.request();
+        let (local, remote) = intruder.open_request_stream();
         drop(remote);
         (&local)
             .write_all(&[header_frame(&create), body.clone()].concat())
@@ -261,7 +261,7 @@ fn engine_accepts_only_stream_sockets_from_front() {
         return;
     }
     let bench = start_with_first_client(&[PRIVILEGE_SPLIT_FLAG]);
-    let intruder = Intruder::take_over_front(&bench);
+    let intruder = CompromisedApiListener::take_over_front(&bench);
     let before = engine_fd_count(&bench);
     let (local, remote) = stream_pair();
     let listener = UnixListener::bind(bench.scratch.join("listener")).unwrap();
@@ -314,11 +314,11 @@ fn half_open_requests_are_limited_and_time_out() {
         return;
     }
     let bench = start_with_first_client(&[PRIVILEGE_SPLIT_FLAG]);
-    let intruder = Intruder::take_over_front(&bench);
+    let intruder = CompromisedApiListener::take_over_front(&bench);
     let before = engine_fd_count(&bench);
     let mut open: Vec<UnixStream> = Vec::new();
     for _ in 0..MAX_REQUESTS + 50 {
-        let (local, remote) = intruder.request();
+        let (local, remote) = intruder.open_request_stream();
         drop(remote);
         // Start a header frame and never finish it.
         drop((&local).write_all(b"H"));
@@ -346,12 +346,12 @@ fn front_process_cannot_block_the_engine() {
     }
     let bench = start_with_first_client(&[PRIVILEGE_SPLIT_FLAG]);
     bench.docker.ok(&["create", "--name", "large", "app", "true"]);
-    let intruder = Intruder::take_over_front(&bench);
+    let intruder = CompromisedApiListener::take_over_front(&bench);
     let threads = std::thread::available_parallelism().unwrap().get();
     let export = VALID_HEADER.replacen("/_ping", "/containers/large/export", 1);
     let mut kept = Vec::new();
     for _ in 0..2 * threads {
-        let (local, remote) = intruder.request();
+        let (local, remote) = intruder.open_request_stream();
         (&local)
             .write_all(&[header_frame(&export), encode_frame(b'E', b"")].concat())
             .unwrap();
@@ -365,7 +365,7 @@ fn front_process_cannot_block_the_engine() {
     }
     // Make the socket readable with one byte, then never send the rest.
     for _ in 0..2 * threads {
-        let (local, remote) = intruder.request();
+        let (local, remote) = intruder.open_request_stream();
         remote.set_nonblocking(false).unwrap();
         (&local).write_all(b"H").unwrap();
         remote.set_nonblocking(false).unwrap();
@@ -385,7 +385,7 @@ fn front_stderr_cannot_flood_the_log() {
         return;
     }
     let bench = start_with_first_client(&[PRIVILEGE_SPLIT_FLAG]);
-    let intruder = Intruder::take_over_front(&bench);
+    let intruder = CompromisedApiListener::take_over_front(&bench);
     let mut stderr = fs::File::from(intruder.stderr.try_clone().unwrap());
     let started = std::time::Instant::now();
     let line = [&[b'x'; 1000][..], b"\x1b[2J\n"].concat();

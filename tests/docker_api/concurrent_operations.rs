@@ -9,21 +9,21 @@ use berth_harness::{request_unix_within, short_or_full, until};
 use serde_json::Value;
 
 use crate::TestBench;
-use crate::kills::Api;
+use crate::kills::RawApiClient;
 use crate::stress::HostResources;
 
 /// Number of concurrent clients.
-const CLIENTS: u64 = 8;
+const CLIENT_COUNT: u64 = 8;
 
 /// Total operations across all clients, unless `BERTH_STORM_OPERATIONS` is set.
-const OPERATIONS: u64 = 64;
-const FULL_RUN_OPERATIONS: u64 = 200;
+const TOTAL_OPERATIONS: u64 = 64;
+const FULL_RUN_TOTAL_OPERATIONS: u64 = 200;
 
 /// Timeout for one response on a busy machine; no operation takes longer than a few container runs.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The actions a client may request, each with its valid status codes.
-const ACTIONS: [(&str, &[u16]); 8] = [
+const ACTIONS_WITH_VALID_STATUSES: [(&str, &[u16]); 8] = [
     ("start", &[204, 304, 409]),
     ("start", &[204, 304, 409]),
     ("stop?t=0", &[204, 304]),
@@ -36,12 +36,12 @@ const ACTIONS: [(&str, &[u16]); 8] = [
 
 fn operation_count() -> u64 {
     let text = std::env::var("BERTH_STORM_OPERATIONS");
-    text.map_or(short_or_full(OPERATIONS, FULL_RUN_OPERATIONS), |text| {
+    text.map_or(short_or_full(TOTAL_OPERATIONS, FULL_RUN_TOTAL_OPERATIONS), |text| {
         text.parse().expect("BERTH_STORM_OPERATIONS is a number")
     })
 }
 
-fn container_state(api: &Api, name: &str) -> Value {
+fn container_state(api: &RawApiClient, name: &str) -> Value {
     let document = api.expect_status("GET", &format!("/containers/{name}/json"), "", 200);
     document.json()["State"].clone()
 }
@@ -51,7 +51,7 @@ fn run_random_client(bench: &TestBench, seed: u64, count: u64) -> BTreeMap<(&'st
     let mut random = fastrand::Rng::with_seed(seed);
     let mut counts = BTreeMap::new();
     for _ in 0..count {
-        let (action, valid_statuses) = ACTIONS[random.usize(..ACTIONS.len())];
+        let (action, valid_statuses) = ACTIONS_WITH_VALID_STATUSES[random.usize(..ACTIONS_WITH_VALID_STATUSES.len())];
         let mut send = |action: &'static str, valid_statuses: &[u16]| {
             let target = format!("/containers/box/{action}");
             let response = request_unix_within(&bench.engine.socket(), "POST", &target, &[], b"", TIMEOUT)
@@ -74,7 +74,7 @@ fn run_random_client(bench: &TestBench, seed: u64, count: u64) -> BTreeMap<(&'st
 
 /// Asserts that inspect matches reality: the process exists in the container's cgroup exactly when it is
 /// reported as running.
-fn assert_state_matches_host(api: &Api, cgroup: &str) {
+fn assert_state_matches_host(api: &RawApiClient, cgroup: &str) {
     let found = container_state(api, "box");
     let running = found["Running"] == true;
     let pid = found["Pid"].as_u64().unwrap();
@@ -85,7 +85,7 @@ fn assert_state_matches_host(api: &Api, cgroup: &str) {
 
 fn run_concurrent_operations(flags: &[&str]) {
     let bench = TestBench::new();
-    let api = Api::new(&bench);
+    let api = RawApiClient::new(&bench);
     bench.docker.ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
     let before = until("the first container to be gone", TIMEOUT, || {
         let host = HostResources::capture(&bench);
@@ -98,9 +98,9 @@ fn run_concurrent_operations(flags: &[&str]) {
         &["app", "sh", "-c", script],
     ];
     let id = bench.docker.ok(&create.concat());
-    let count = operation_count() / CLIENTS;
+    let count = operation_count() / CLIENT_COUNT;
     let counts = std::thread::scope(|scope| {
-        let clients: Vec<_> = (0..CLIENTS)
+        let clients: Vec<_> = (0..CLIENT_COUNT)
             .map(|seed| {
                 let bench = &bench;
                 scope.spawn(move || run_random_client(bench, seed, count))

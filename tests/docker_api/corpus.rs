@@ -13,21 +13,21 @@ use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use berth_harness::{SavedImage, SavedImages, enter_new_netns, is_full_run, run, tools_rootfs};
+use berth_harness::{SavedImage, SavedImages, enter_new_netns, is_full_run, run, write_stub_tools_rootfs};
 use serde_json::{Value, json};
 
 use crate::TestBench;
-use cases::{Builder, Case, MISSING_REASON_PLACEHOLDER, case_file_path, parse, render, write_context};
+use cases::{Builder, Case, MISSING_REASON_PLACEHOLDER, case_file_path, format_case_file, parse, write_context};
 use server::Server;
 
 /// Timeout per build.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Number of parallel builds.
-const CONCURRENCY: usize = 4;
+const PARALLEL_BUILDS: usize = 4;
 
 /// Without `BERTH_TEST_FULL`, only every Nth case is built.
-const SAMPLE_STEP: usize = 3;
+const QUICK_RUN_CASE_STRIDE: usize = 3;
 
 /// The case files in `cases/builds/`.
 const CASE_FILES: [&str; 16] = [
@@ -51,7 +51,7 @@ const CASE_FILES: [&str; 16] = [
 
 /// A stub script that stands in for compilers and package managers, and the names it is installed under.
 const TOOL_STUB_SCRIPT: &str = include_str!("corpus/tools.sh");
-const TOOL_NAMES: [&str; 40] = [
+const STUBBED_TOOL_NAMES: [&str; 40] = [
     "addgroup",
     "adduser",
     "apk",
@@ -125,7 +125,7 @@ fn write_base_images(bench: &TestBench) -> PathBuf {
     let dir = bench.scratch.join("bases");
     std::fs::create_dir(&dir).unwrap();
     std::fs::rename(
-        tools_rootfs(bench.scratch.path(), TOOL_STUB_SCRIPT, &TOOL_NAMES),
+        write_stub_tools_rootfs(bench.scratch.path(), TOOL_STUB_SCRIPT, &STUBBED_TOOL_NAMES),
         dir.join("layer.tar"),
     )
     .unwrap();
@@ -141,7 +141,7 @@ fn write_base_images(bench: &TestBench) -> PathBuf {
         let names: Vec<&str> = names.split(' ').collect();
         let config: Value = serde_json::from_str(config).unwrap();
         let document = json!({
-            "architecture": architecture(),
+            "architecture": host_oci_architecture(),
             "os": "linux",
             "created": "2024-01-01T00:00:00Z",
             "config": config,
@@ -161,7 +161,7 @@ fn write_base_images(bench: &TestBench) -> PathBuf {
 }
 
 /// This machine's architecture, by its OCI name.
-fn architecture() -> &'static str {
+fn host_oci_architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -214,7 +214,7 @@ fn build_all(bench: &TestBench, server: &Server, cases: &[Case]) -> Vec<String> 
         failures
     };
     let failures: BTreeMap<String, String> = std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..CONCURRENCY).map(|_| scope.spawn(work)).collect();
+        let workers: Vec<_> = (0..PARALLEL_BUILDS).map(|_| scope.spawn(work)).collect();
         workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
     });
     let is_built = |case: &&Case| !failures.contains_key(&case.name());
@@ -324,7 +324,7 @@ fn compare_with_recordings(files: &mut BTreeMap<&str, Vec<Case>>, builder: Build
     if record {
         for (name, cases) in files.iter_mut() {
             cases.iter_mut().for_each(Case::remove_redundant_results);
-            std::fs::write(case_file_path(name), render(cases)).unwrap();
+            std::fs::write(case_file_path(name), format_case_file(cases)).unwrap();
         }
     }
     for case in files.values().flatten() {
@@ -352,7 +352,7 @@ fn dockerfile_corpus_matches_recorded_images() {
         cases.retain(|case| case.title.contains(&only));
         files = BTreeMap::from([("one", cases.clone())]);
     } else if !is_full_run() && std::env::var_os("RECORD").is_none() {
-        cases = cases.into_iter().step_by(SAMPLE_STEP).collect();
+        cases = cases.into_iter().step_by(QUICK_RUN_CASE_STRIDE).collect();
         files = BTreeMap::from([("some", cases.clone())]);
     }
     let results = build_all(&bench, &server, &cases);
@@ -371,7 +371,7 @@ fn build_case_files_round_trip() {
     for name in CASE_FILES {
         let text = std::fs::read_to_string(case_file_path(name)).unwrap();
         let cases = parse(&text);
-        assert_eq!(render(&cases), text, "{name}");
+        assert_eq!(format_case_file(&cases), text, "{name}");
         for case in &cases {
             assert!(case.error_has_line_number(), "{}: the message needs a line", case.title);
         }

@@ -86,7 +86,7 @@ fn parse(text: &str) -> Vec<Case> {
     cases
 }
 
-fn render(cases: &[Case]) -> String {
+fn format_case_file(cases: &[Case]) -> String {
     let mut text = String::new();
     for case in cases {
         write!(text, "{}$ {}\n{}", case.comments, case.line, case.transcript).unwrap();
@@ -114,7 +114,7 @@ fn run_case(bench: &TestBench, line: &str) -> String {
         writeln!(text, "= {}", finished.code).unwrap();
     }
     for (mark, output) in [('>', &finished.stdout), ('!', &finished.stderr)] {
-        for line in normalize(&output.replace(&scratch, "SCRATCH")).lines() {
+        for line in mask_run_specific_output(&output.replace(&scratch, "SCRATCH")).lines() {
             writeln!(text, "{mark} {line}").unwrap();
         }
     }
@@ -122,7 +122,7 @@ fn run_case(bench: &TestBench, line: &str) -> String {
 }
 
 /// Normalizes output that varies between runs: IDs, timestamps, ages, addresses, ports and repeated spaces.
-fn normalize(text: &str) -> String {
+fn mask_run_specific_output(text: &str) -> String {
     let mut out = String::new();
     for line in text.lines() {
         let mut rest = line;
@@ -200,10 +200,10 @@ fn match_run_specific_value(text: &str) -> Option<(usize, &'static str)> {
 
 /// Matches a timestamp, including fractional seconds and time zone.
 fn match_timestamp(text: &str) -> Option<(usize, &'static str)> {
-    const SHAPE: &[u8; 19] = b"dddd-dd-dd dd:dd:dd";
+    const TIMESTAMP_PATTERN: &[u8; 19] = b"dddd-dd-dd dd:dd:dd";
     let bytes = text.as_bytes();
-    let fits = bytes.len() >= SHAPE.len()
-        && bytes.iter().zip(SHAPE).all(|(byte, shape)| match shape {
+    let fits = bytes.len() >= TIMESTAMP_PATTERN.len()
+        && bytes.iter().zip(TIMESTAMP_PATTERN).all(|(byte, shape)| match shape {
             b'd' => byte.is_ascii_digit(),
             b' ' => matches!(byte, b' ' | b'T'),
             _ => byte == shape,
@@ -212,7 +212,7 @@ fn match_timestamp(text: &str) -> Option<(usize, &'static str)> {
     if !fits || text.starts_with("0001-") {
         return None;
     }
-    let mut length = SHAPE.len();
+    let mut length = TIMESTAMP_PATTERN.len();
     length += text[length..]
         .bytes()
         .take_while(|byte| byte.is_ascii_digit() || *byte == b'.')
@@ -313,7 +313,7 @@ fn check_case_file(name: &str) {
                 .take()
                 .filter(|(_, transcript)| *transcript != case.transcript);
         }
-        std::fs::write(&path, render(&cases)).unwrap();
+        std::fs::write(&path, format_case_file(&cases)).unwrap();
     }
     for case in cases.iter().filter(|case| !case.may_be_unsupported()) {
         if let Some((why, transcript)) = &case.deviation {
@@ -330,57 +330,57 @@ fn check_case_file(name: &str) {
 }
 
 #[test]
-fn create_and_run_errors() {
+fn create_and_run_errors_match_dockerd() {
     check_case_file("create");
 }
 
 #[test]
-fn container_lifecycle_and_listing() {
+fn container_lifecycle_and_listing_match_dockerd() {
     check_case_file("state");
 }
 
 #[test]
-fn container_inspect_output() {
+fn container_inspect_output_matches_dockerd() {
     check_case_file("inspect");
 }
 
 #[test]
-fn images_and_their_names() {
+fn image_commands_match_dockerd() {
     check_case_file("images");
 }
 
 #[test]
-fn volumes_and_networks() {
+fn volume_and_network_commands_match_dockerd() {
     check_case_file("volumes");
 }
 
 #[test]
-fn exec_logs_files_and_events() {
+fn exec_logs_files_and_events_match_dockerd() {
     check_case_file("exec");
 }
 
 #[test]
-fn lists_with_each_filter_and_format() {
+fn list_filters_and_formats_match_dockerd() {
     check_case_file("lists");
 }
 
 #[test]
-fn fields_that_scripts_read() {
+fn fields_used_by_scripts_match_dockerd() {
     check_case_file("fields");
 }
 
 #[test]
-fn logs_waits_and_exit_codes() {
+fn logs_waits_and_exit_codes_match_dockerd() {
     check_case_file("streams");
 }
 
 #[test]
-fn changes_prunes_and_events() {
+fn changes_prunes_and_events_match_dockerd() {
     check_case_file("changes");
 }
 
 #[test]
-fn invalid_flags() {
+fn invalid_flag_errors_match_dockerd() {
     check_case_file("flags");
 }
 
@@ -390,7 +390,7 @@ fn case_files_round_trip() {
         "create", "state", "inspect", "images", "volumes", "exec", "lists", "fields", "streams", "changes", "flags",
     ] {
         let text = std::fs::read_to_string(case_file_path(name)).unwrap();
-        assert_eq!(render(&parse(&text)), text, "{name}");
+        assert_eq!(format_case_file(&parse(&text)), text, "{name}");
     }
     let id = "0123456789ab".repeat(6)[..64].to_owned();
     let line = format!(
@@ -398,7 +398,7 @@ fn case_files_round_trip() {
         &id[..12]
     );
     assert_eq!(
-        normalize(&line),
+        mask_run_specific_output(&line),
         "sha256:ID64  ID12 TIME  up AGE ADDRESS/16 a12 1.2.3.4\n"
     );
 }

@@ -15,7 +15,7 @@ use crate::{TestBench, skip_on_reference};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Address of the embedded DNS resolver inside a container.
-const RESOLVER: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 0, 0, 11), 53);
+const EMBEDDED_DNS_ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 0, 0, 11), 53);
 
 /// Maximum number of TCP connections the resolver holds per container.
 const MAX_TCP_CONNECTIONS: usize = 16;
@@ -40,7 +40,7 @@ fn build_dns_query(name: &str, udp_size: Option<u16>) -> Vec<u8> {
 }
 
 /// Summarizes a DNS response as `cut` (TC bit set) or `whole`, plus its record count.
-fn summarize(response: &[u8]) -> String {
+fn summarize_dns_response(response: &[u8]) -> String {
     let kind = if response[2] & 2 == 0 { "whole" } else { "cut" };
     format!("{kind} {}", u16::from_be_bytes([response[6], response[7]]))
 }
@@ -108,7 +108,7 @@ fn in_container_netns<T: Send>(bench: &TestBench, name: &str, work: impl FnOnce(
 fn query_udp(query: &[u8]) -> Vec<u8> {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    socket.send_to(query, RESOLVER).unwrap();
+    socket.send_to(query, EMBEDDED_DNS_ADDRESS).unwrap();
     let mut buffer = vec![0; 65_535];
     let (length, _) = socket.recv_from(&mut buffer).unwrap();
     buffer.truncate(length);
@@ -116,7 +116,7 @@ fn query_udp(query: &[u8]) -> Vec<u8> {
 }
 
 fn connect() -> TcpStream {
-    let stream = TcpStream::connect_timeout(&SocketAddr::from(RESOLVER), TIMEOUT).unwrap();
+    let stream = TcpStream::connect_timeout(&SocketAddr::from(EMBEDDED_DNS_ADDRESS), TIMEOUT).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream
 }
@@ -159,7 +159,7 @@ fn large_dns_responses_need_tcp_or_edns() {
     in_container_netns(&bench, "user", || {
         for (udp_size, expected) in [(None, "cut 0"), (Some(600), "cut 35"), (Some(4096), "whole 100")] {
             let response = query_udp(&build_dns_query("long.example", udp_size));
-            assert_eq!(summarize(&response), expected, "{udp_size:?}");
+            assert_eq!(summarize_dns_response(&response), expected, "{udp_size:?}");
             assert!(response.len() <= usize::from(udp_size.unwrap_or(512)), "{udp_size:?}");
         }
         // Several queries on one TCP connection, for both local and external names.
@@ -170,7 +170,7 @@ fn large_dns_responses_need_tcp_or_edns() {
             ("user.net", "whole 1"),
         ] {
             assert_eq!(
-                summarize(&query_tcp(&mut stream, &build_dns_query(name, None))),
+                summarize_dns_response(&query_tcp(&mut stream, &build_dns_query(name, None))),
                 expected,
                 "{name}"
             );
@@ -201,7 +201,7 @@ fn idle_and_malformed_connections_do_not_starve_the_resolver() {
         let mut idle: Vec<TcpStream> = (0..MAX_TCP_CONNECTIONS).map(|_| connect()).collect();
         // With the resolver at its TCP connection limit, a new connection is served as soon as the idle ones time out.
         let response = query_tcp(&mut connect(), &query);
-        assert_eq!(summarize(&response), "whole 1");
+        assert_eq!(summarize_dns_response(&response), "whole 1");
         let ended = idle[0].read(&mut [0]);
         assert!(matches!(ended, Ok(0)), "{ended:?}");
     });
@@ -209,7 +209,7 @@ fn idle_and_malformed_connections_do_not_starve_the_resolver() {
         let response = in_container_netns(&bench, "web", || {
             query_tcp(&mut connect(), &build_dns_query("user", None))
         });
-        (summarize(&response) == "whole 1").then_some(())
+        (summarize_dns_response(&response) == "whole 1").then_some(())
     });
     bench.finish();
 }

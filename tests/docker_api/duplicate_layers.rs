@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::TestBench;
 use crate::kills::TIMEOUT;
 
-fn tar(args: &[&str], dir: &Path) {
+fn run_tar(args: &[&str], dir: &Path) {
     run(Command::new("tar").arg("-C").arg(dir).args(args), TIMEOUT).ok();
 }
 
@@ -21,7 +21,7 @@ fn duplicate_layer_archive(bench: &TestBench) -> String {
     fs::create_dir(&dir).unwrap();
     let file = bench.scratch.join("app.tar").to_string_lossy().into_owned();
     bench.docker.ok(&["save", "-o", &file, "app"]);
-    tar(&["-xf", &file], &dir);
+    run_tar(&["-xf", &file], &dir);
     let read = |name: &str| -> Value { serde_json::from_slice(&fs::read(dir.join(name)).unwrap()).unwrap() };
     let saved = read("manifest.json");
     let layer = saved[0]["Layers"][0].as_str().unwrap().to_owned();
@@ -34,7 +34,7 @@ fn duplicate_layer_archive(bench: &TestBench) -> String {
     fs::write(dir.join("config.json"), config.to_string()).unwrap();
     fs::write(dir.join("manifest.json"), manifest.to_string()).unwrap();
     let archive_path = bench.scratch.join("twice.tar").to_string_lossy().into_owned();
-    tar(&["-cf", &archive_path, "config.json", "manifest.json", &layer], &dir);
+    run_tar(&["-cf", &archive_path, "config.json", "manifest.json", &layer], &dir);
     archive_path
 }
 

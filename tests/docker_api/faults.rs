@@ -209,7 +209,7 @@ fn socket_is_restricted_to_root_and_its_group() {
         std::process::Command::new("setpriv")
             .args(["--reuid=65534", "--regid=65534", "--clear-groups"])
             .arg(berth().program())
-            .args(["--host", &bench.engine.host(), "ps"]),
+            .args(["--host", &bench.engine.socket_url(), "ps"]),
         Duration::from_secs(20),
     );
     assert_ne!(denied.code, 0);
@@ -316,8 +316,8 @@ fn unknown_data_directory_version_is_rejected() {
 /// sending everything gets the response.
 #[test]
 fn early_response_reaches_client_that_is_still_sending() {
-    const LENGTH: usize = 4 * 1024 * 1024;
-    const PATHS: [(&str, &str); 3] = [
+    const REQUEST_BODY_BYTES: usize = 4 * 1024 * 1024;
+    const EARLY_RESPONSE_REQUESTS: [(&str, &str); 3] = [
         ("POST", "/images/load"),
         ("POST", "/no/such/page"),
         ("PUT", "/containers/ghost/archive?path=/"),
@@ -327,12 +327,12 @@ fn early_response_reaches_client_that_is_still_sending() {
     }
     for options in [&[][..], &["--privilege-split"]] {
         let bench = TestBench::start(options, |clients| clients.into_iter().next().unwrap());
-        for (method, path) in PATHS {
+        for (method, path) in EARLY_RESPONSE_REQUESTS {
             let mut stream = UnixStream::connect(bench.engine.socket()).unwrap();
-            let headers = format!("{method} {path} HTTP/1.1\r\nHost: d\r\nContent-Length: {LENGTH}\r\n");
+            let headers = format!("{method} {path} HTTP/1.1\r\nHost: d\r\nContent-Length: {REQUEST_BODY_BYTES}\r\n");
             stream.write_all(headers.as_bytes()).unwrap();
             stream.write_all(b"Connection: close\r\n\r\n").unwrap();
-            for _ in 0..LENGTH / 4096 {
+            for _ in 0..REQUEST_BODY_BYTES / 4096 {
                 stream.write_all(&[0; 4096]).unwrap();
             }
             let mut response = String::new();

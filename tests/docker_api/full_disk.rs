@@ -8,8 +8,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use berth_harness::{
-    Disk, DockerCli, Engine, ProxyRules, Registry, RegistryProxy, Scratch, busybox_rootfs, clients, need_root, run,
-    until,
+    Disk, DockerCli, Engine, ProxyRules, Registry, RegistryProxy, Scratch, installed_docker_clis, need_root, run,
+    until, write_busybox_rootfs,
 };
 
 use crate::berth;
@@ -45,8 +45,8 @@ impl SmallDiskEngine {
         let scratch = Scratch::new();
         let disk = Disk::new(scratch.join("disk.img"), scratch.join("engine"), mebibytes);
         let engine = Engine::start(&berth(), &scratch, &[]);
-        let docker = clients(&engine.socket(), &scratch.join("docker-config")).remove(0);
-        let rootfs = busybox_rootfs(scratch.path());
+        let docker = installed_docker_clis(&engine.socket(), &scratch.join("docker-config")).remove(0);
+        let rootfs = write_busybox_rootfs(scratch.path());
         docker.ok(&["import", &rootfs.to_string_lossy(), "app"]);
         Self {
             engine,
@@ -158,10 +158,10 @@ fn downloaded_layer_is_kept_when_disk_is_too_full_to_unpack() {
     docker.ok(&["import", &archive.to_string_lossy(), &name]);
     docker.ok(&["push", &name]);
     docker.ok(&["rmi", &name]);
-    drop(gate.requests());
+    drop(gate.take_request_log());
     // Counts blob requests without a `Range` header: the config on every pull, the layer only once.
     let full_downloads = || {
-        let requests = gate.requests().into_iter();
+        let requests = gate.take_request_log().into_iter();
         let blobs = requests.filter(|line| line.starts_with("GET ") && line.contains("/blobs/"));
         blobs.filter(|line| !line.contains(" bytes=")).count()
     };

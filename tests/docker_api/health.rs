@@ -10,7 +10,7 @@ use crate::{TestBench, skip_on_reference, with_each_client};
 /// Timeout for reaching an expected health status.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn health(bench: &TestBench, name: &str) -> Value {
+fn inspect_health(bench: &TestBench, name: &str) -> Value {
     let text = bench
         .docker
         .ok(&["inspect", "--format", "{{json .State.Health}}", name]);
@@ -19,7 +19,7 @@ fn health(bench: &TestBench, name: &str) -> Value {
 
 fn wait_for_health(bench: &TestBench, name: &str, expected: &str) {
     until(&format!("{name} to be {expected}"), TIMEOUT, || {
-        (health(bench, name)["Status"] == expected).then_some(())
+        (inspect_health(bench, name)["Status"] == expected).then_some(())
     });
 }
 
@@ -48,7 +48,7 @@ fn probe_results_determine_health_status() {
             "{row}"
         );
         wait_for_health(bench, "box", "unhealthy");
-        let failed = health(bench, "box");
+        let failed = inspect_health(bench, "box");
         assert!(failed["FailingStreak"].as_u64().unwrap() >= 2, "{failed}");
         let last = failed["Log"].as_array().unwrap().last().unwrap().clone();
         assert_eq!(
@@ -65,7 +65,7 @@ fn probe_results_determine_health_status() {
         );
         assert_eq!(docker.ok(&["ps", "-q", "--filter", "health=unhealthy"]), "");
         until("five successful results in the health log", TIMEOUT, || {
-            let log = health(bench, "box")["Log"].as_array().unwrap().clone();
+            let log = inspect_health(bench, "box")["Log"].as_array().unwrap().clone();
             let good = |entry: &Value| entry["ExitCode"] == 0;
             (log.len() == 5 && log.iter().all(good)).then_some(())
         });
@@ -116,7 +116,12 @@ fn a_probe_that_hangs_is_killed() {
             &["--health-timeout", "1s", "--health-retries", "1"],
         );
         wait_for_health(bench, "box", "unhealthy");
-        let last = health(bench, "box")["Log"].as_array().unwrap().last().unwrap().clone();
+        let last = inspect_health(bench, "box")["Log"]
+            .as_array()
+            .unwrap()
+            .last()
+            .unwrap()
+            .clone();
         assert_eq!(last["ExitCode"], -1);
         let output = last["Output"].as_str().unwrap();
         assert!(
@@ -157,10 +162,10 @@ fn image_health_check_is_inherited_and_survives_engine_restart() {
         .docker
         .ok(&["run", "-d", "--name", "unchecked", "--no-healthcheck", "checked"]);
     wait_for_health(&bench, "box", "unhealthy");
-    assert_eq!(health(&bench, "unchecked"), Value::Null);
+    assert_eq!(inspect_health(&bench, "unchecked"), Value::Null);
     bench.engine.kill();
     bench.engine.restart();
-    assert_eq!(health(&bench, "box")["Status"], "unhealthy");
+    assert_eq!(inspect_health(&bench, "box")["Status"], "unhealthy");
     bench.docker.ok(&["exec", "box", "touch", "/well"]);
     wait_for_health(&bench, "box", "healthy");
     // Probes stop while the container is paused and resume afterwards.
@@ -169,7 +174,7 @@ fn image_health_check_is_inherited_and_survives_engine_restart() {
     bench.docker.ok(&["exec", "box", "busybox", "rm", "/well"]);
     wait_for_health(&bench, "box", "unhealthy");
     bench.docker.ok(&["stop", "-t", "0", "box"]);
-    assert_eq!(health(&bench, "box")["Status"], "unhealthy");
+    assert_eq!(inspect_health(&bench, "box")["Status"], "unhealthy");
     bench.docker.ok(&["start", "box"]);
     wait_for_health(&bench, "box", "unhealthy");
     let refused = bench.docker.run(&[

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use nix::sched::{CloneFlags, unshare};
 
 use crate::TestBench;
-use crate::volumes::{assert_fails, mount};
+use crate::volumes::{assert_fails, run_mount};
 
 #[test]
 fn host_dev_sys_and_proc_can_be_bind_mounted() {
@@ -42,8 +42,8 @@ fn host_dev_sys_and_proc_can_be_bind_mounted() {
 /// but not to the host.
 fn unshare_mount_namespace() {
     unshare(CloneFlags::CLONE_NEWNS).unwrap();
-    mount(&["--make-rslave", "/"]);
-    mount(&["--make-rshared", "/"]);
+    run_mount(&["--make-rslave", "/"]);
+    run_mount(&["--make-rshared", "/"]);
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn later_host_mounts_propagate_into_bind_mount_of_root() {
     let disk = bench.scratch.join("disk");
     let disk_path = disk.to_string_lossy().into_owned();
     fs::create_dir(&disk).unwrap();
-    mount(&["-t", "tmpfs", "disk", &disk_path]);
+    run_mount(&["-t", "tmpfs", "disk", &disk_path]);
     fs::write(disk.join("film"), "").unwrap();
     let output = bench.docker.ok(&["exec", "files", "ls", &format!("/host{disk_path}")]);
     nix::mount::umount(&disk).unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_harness::{Process, until};
 use nix::sys::signal::{Signal, kill};
 
-use crate::kills::{Api, TIMEOUT, keeper_pid};
+use crate::kills::{RawApiClient, TIMEOUT, keeper_pid};
 use crate::stress::{HostResources, wait_for_baseline};
 use crate::{TestBench, skip_on_reference};
 
@@ -130,7 +130,7 @@ fn acknowledged_start_survives_engine_and_keeper_crash() {
         return;
     }
     let mut bench = TestBench::new();
-    let api = Api::new(&bench);
+    let api = RawApiClient::new(&bench);
     for round in 0..3 {
         let names = ["always", "once"].map(|name| format!("{name}{round}"));
         for (name, policy) in names.iter().zip(["always", "no"]) {

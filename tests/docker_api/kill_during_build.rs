@@ -16,7 +16,7 @@ const DOCKERFILE: &str = "FROM app AS first\nCOPY files /files\nRUN mkdir /d && 
                           RUN rm -r /www && tail -n 1 /d/numbers > /last\nENV DONE=yes\nRUN echo $DONE > /done\n";
 
 /// Number of steps in `DOCKERFILE`.
-const STEPS: usize = 11;
+const DOCKERFILE_STEP_COUNT: usize = 11;
 
 #[test]
 fn build_recovers_from_engine_kill_at_every_step() {
@@ -29,16 +29,16 @@ fn build_recovers_from_engine_kill_at_every_step() {
     fs::write(dir.join("Dockerfile"), DOCKERFILE).unwrap();
     fs::copy(bench.scratch.join("rootfs.tar"), dir.join("more.tar")).unwrap();
     let path = dir.to_string_lossy().into_owned();
-    for round in 0..short_or_full(4, 5 * STEPS) {
+    for round in 0..short_or_full(4, 5 * DOCKERFILE_STEP_COUNT) {
         // Change a file in the context to invalidate the build cache.
         fs::write(dir.join("files/round"), round.to_string()).unwrap();
         // Choose the build step at which to kill the engine: every step in turn with `BERTH_TEST_FULL`,
         // otherwise every third.
-        let step = 1 + (round * short_or_full(3, 1) + 1) % STEPS;
+        let step = 1 + (round * short_or_full(3, 1) + 1) % DOCKERFILE_STEP_COUNT;
         let log = bench.scratch.join(&format!("build-{round}.log"));
         let mut build = bench.docker.command(&["build", "-t", "killed", &path]);
         let mut build = Process::start(build.env("DOCKER_BUILDKIT", "0"), &log);
-        let mark = format!("Step {step}/{STEPS} ");
+        let mark = format!("Step {step}/{DOCKERFILE_STEP_COUNT} ");
         until("a step to begin", TIMEOUT, || {
             build.output().contains(&mark).then_some(())
         });

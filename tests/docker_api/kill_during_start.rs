@@ -12,18 +12,18 @@ use std::time::{Duration, Instant, SystemTime};
 use berth_harness::{short_or_full, until};
 use nix::unistd::Pid;
 
-use crate::kills::{Api, TIMEOUT, keeper_pid, wait_for_cgroup_removal};
+use crate::kills::{RawApiClient, TIMEOUT, keeper_pid, wait_for_cgroup_removal};
 use crate::stress::{HostResources, wait_for_baseline};
 use crate::{TestBench, skip_on_reference};
 
 /// How many times the engine is killed at each step of a container start, by default and with
 /// `BERTH_TEST_FULL` (over 200 kills in total).
-const ROUNDS: usize = 1;
-const FULL_RUN_ROUNDS: usize = 19;
+const KILLS_PER_STEP: usize = 1;
+const FULL_RUN_KILLS_PER_STEP: usize = 19;
 
 /// Maximum extra attempts to kill the engine during a container start step that all earlier kills missed. A
 /// step can be shorter than the polling interval.
-const MAX_EXTRA_ROUNDS: usize = 150;
+const MAX_EXTRA_KILL_ATTEMPTS: usize = 150;
 
 /// Maximum delay between observing a container start step and killing the engine, in nanoseconds. It is
 /// shorter than the following step takes.
@@ -88,7 +88,7 @@ struct StartObserver {
 }
 
 /// Returns the journal's latest modification time.
-fn last_modified(journal: &Path) -> SystemTime {
+fn latest_journal_mtime(journal: &Path) -> SystemTime {
     let times = ["a", "b"].map(|name| fs::metadata(journal.join(name)).unwrap().modified().unwrap());
     times[0].max(times[1])
 }
@@ -111,7 +111,7 @@ impl StartObserver {
         let children = PathBuf::from(format!("/proc/{keeper}/task/{keeper}/children"));
         Self {
             directory: data.join("containers").join(id),
-            journal_mtime: last_modified(&journal),
+            journal_mtime: latest_journal_mtime(&journal),
             journal,
             cgroups,
             interfaces: count_entries(&bridge),
@@ -125,11 +125,11 @@ impl StartObserver {
     }
 
     /// Whether `step` has completed, assuming that all earlier steps have.
-    fn is_done(&mut self, step: StartStep, acknowledged: bool) -> bool {
+    fn is_step_complete(&mut self, step: StartStep, acknowledged: bool) -> bool {
         match step {
             StartStep::Requested => true,
             StartStep::RootMounted => self.directory.join("work/work").exists(),
-            StartStep::PlanRecorded => last_modified(&self.journal) != self.journal_mtime,
+            StartStep::PlanRecorded => latest_journal_mtime(&self.journal) != self.journal_mtime,
             StartStep::FilesWritten => self.directory.join("hosts").exists(),
             StartStep::CgroupCreated => self.cgroups.iter().any(|group| group.exists()),
             StartStep::NetworkCreated => count_entries(&self.bridge) > self.interfaces,
@@ -160,7 +160,7 @@ impl StartObserver {
     fn poll(&mut self, acknowledged: &AtomicBool) -> StartStep {
         let acknowledged = acknowledged.load(Ordering::Acquire);
         while let Some(next) = StartStep::ALL.get(self.reached + 1)
-            && self.is_done(*next, acknowledged)
+            && self.is_step_complete(*next, acknowledged)
         {
             self.reached += 1;
         }
@@ -174,7 +174,7 @@ impl StartObserver {
 /// Starts a container, kills the engine `delay` after `step`, and returns the step that the start reached.
 fn kill_engine_at_step(
     bench: &mut TestBench,
-    api: &Api,
+    api: &RawApiClient,
     keeper: Pid,
     round: usize,
     step: StartStep,
@@ -221,7 +221,7 @@ fn kill_engine_at_step(
 }
 
 /// Asserts that the container is either running or can be started cleanly.
-fn check_recovered_state(bench: &TestBench, api: &Api, name: &str, id: &str, reached: StartStep) {
+fn check_recovered_state(bench: &TestBench, api: &RawApiClient, name: &str, id: &str, reached: StartStep) {
     let state = || {
         api.expect_status("GET", &format!("/containers/{id}/json"), "", 200)
             .json()["State"]
@@ -251,7 +251,7 @@ fn start_is_atomic_when_engine_is_killed_at_any_step() {
         return;
     }
     let mut bench = TestBench::new();
-    let api = Api::new(&bench);
+    let api = RawApiClient::new(&bench);
     bench
         .docker
         .ok(&["run", "-d", "--name", "beside", "app", "sleep", "2000"]);
@@ -265,10 +265,10 @@ fn start_is_atomic_when_engine_is_killed_at_any_step() {
     });
     let mut reached: BTreeMap<StartStep, usize> = BTreeMap::new();
     let (started, mut round) = (Instant::now(), 0);
-    let rounds = short_or_full(ROUNDS, FULL_RUN_ROUNDS);
-    fastrand::seed(berth_harness::seed(1));
+    let rounds = short_or_full(KILLS_PER_STEP, FULL_RUN_KILLS_PER_STEP);
+    fastrand::seed(berth_harness::choose_random_seed(1));
     for (index, step) in StartStep::ALL.into_iter().enumerate() {
-        for attempt in 0..rounds + MAX_EXTRA_ROUNDS {
+        for attempt in 0..rounds + MAX_EXTRA_KILL_ATTEMPTS {
             if attempt >= rounds && reached.contains_key(&step) {
                 break;
             }

@@ -13,13 +13,13 @@ use serde_json::Value;
 use crate::{TestBench, skip_on_reference};
 
 /// Number of engine kills, by default and with `BERTH_TEST_FULL`. `BERTH_KILL_ROUNDS` overrides both.
-const ROUNDS: u64 = 5;
-const FULL_RUN_ROUNDS: u64 = 200;
+const ENGINE_KILL_COUNT: u64 = 5;
+const FULL_RUN_ENGINE_KILL_COUNT: u64 = 200;
 
 /// Timeout for reaching an expected state.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-const JSON: [(&str, &str); 1] = [("Content-Type", "application/json")];
+const JSON_HEADERS: [(&str, &str); 1] = [("Content-Type", "application/json")];
 
 /// Script that prints ten lines 20 ms apart and exits. The caller appends the exit code.
 const SHORT_LIVED_SCRIPT: &str = "for i in 1 2 3 4 5 6 7 8 9 10; do echo line $i; sleep 0.02; done; exit ";
@@ -37,11 +37,11 @@ enum LifecycleStep {
 
 /// Raw API client for an engine that may be killed at any time.
 #[derive(Debug, Clone)]
-pub(crate) struct Api {
+pub(crate) struct RawApiClient {
     socket: PathBuf,
 }
 
-impl Api {
+impl RawApiClient {
     pub(crate) fn new(bench: &TestBench) -> Self {
         Self {
             socket: bench.engine.socket(),
@@ -49,7 +49,7 @@ impl Api {
     }
 
     pub(crate) fn request(&self, method: &str, target: &str, body: &str) -> std::io::Result<Response> {
-        request_unix(&self.socket, method, target, &JSON, body.as_bytes())
+        request_unix(&self.socket, method, target, &JSON_HEADERS, body.as_bytes())
     }
 
     /// Sends a request and asserts the response status.
@@ -91,7 +91,7 @@ impl Api {
 }
 
 fn kill_round_count() -> u64 {
-    let default_rounds = berth_harness::short_or_full(ROUNDS, FULL_RUN_ROUNDS);
+    let default_rounds = berth_harness::short_or_full(ENGINE_KILL_COUNT, FULL_RUN_ENGINE_KILL_COUNT);
     std::env::var("BERTH_KILL_ROUNDS").map_or(default_rounds, |text| {
         text.parse().expect("BERTH_KILL_ROUNDS is a number")
     })
@@ -107,7 +107,7 @@ impl LifecycleStep {
     ];
 
     /// Performs the operation. Returns `None` if the engine died.
-    fn perform(self, api: &Api, name: &str) -> Option<()> {
+    fn perform(self, api: &RawApiClient, name: &str) -> Option<()> {
         let container = format!("/containers/{name}");
         match self {
             Self::Nothing => Some(()),
@@ -131,7 +131,7 @@ impl LifecycleStep {
 
 /// Takes a container through its lifecycle until the engine dies, calling `on_step` before each step. Returns
 /// the last acknowledged step.
-fn run_lifecycle(api: &Api, name: &str, on_step: impl Fn(LifecycleStep)) -> LifecycleStep {
+fn run_lifecycle(api: &RawApiClient, name: &str, on_step: impl Fn(LifecycleStep)) -> LifecycleStep {
     let mut reached = LifecycleStep::Nothing;
     for step in LifecycleStep::ALL {
         on_step(step);
@@ -144,7 +144,7 @@ fn run_lifecycle(api: &Api, name: &str, on_step: impl Fn(LifecycleStep)) -> Life
 }
 
 /// Measures each step's duration without a kill, in the order of [`LifecycleStep::ALL`].
-fn measure_step_durations(api: &Api) -> Vec<Duration> {
+fn measure_step_durations(api: &RawApiClient) -> Vec<Duration> {
     let time = |step: LifecycleStep| {
         let started = Instant::now();
         step.perform(api, "rehearsal").expect("the engine is running");
@@ -154,7 +154,7 @@ fn measure_step_durations(api: &Api) -> Vec<Duration> {
 }
 
 /// Checks the container's state after the engine has restarted.
-fn check_recovered_state(bench: &TestBench, api: &Api, name: &str, reached: LifecycleStep) {
+fn check_recovered_state(bench: &TestBench, api: &RawApiClient, name: &str, reached: LifecycleStep) {
     // An interrupted removal resumes automatically.
     let found = until("the removal to finish", TIMEOUT, || {
         let found = api.inspect(name);
@@ -261,12 +261,12 @@ fn lifecycle_operations_are_atomic_across_engine_kills() {
         return;
     }
     let mut bench = TestBench::new();
-    let api = Api::new(&bench);
+    let api = RawApiClient::new(&bench);
     let counting = "i=0; trap 'exit 9' TERM; while true; do i=$((i+1)); echo $i; sleep 0.01; done";
     let line = ["run", "-d", "--name", "counter", "app", "sh", "-c", counting];
     bench.docker.ok(&line);
     let times = measure_step_durations(&api);
-    fastrand::seed(berth_harness::seed(1));
+    fastrand::seed(berth_harness::choose_random_seed(1));
     let mut kills_by_step = std::collections::BTreeMap::new();
     for round in 0..kill_round_count() {
         // Each round kills the engine in a different container lifecycle step, at a random time during the
@@ -323,7 +323,7 @@ fn failing_start_is_rolled_back_after_engine_kill() {
         return;
     }
     let mut bench = TestBench::new();
-    let api = Api::new(&bench);
+    let api = RawApiClient::new(&bench);
     // With a missing executable the start fails in its last step, when the engine may already be dead.
     for round in (0..10_u64).step_by(berth_harness::short_or_full(3, 1)) {
         let name = format!("none{round}");

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::TestBench;
 use crate::kills::TIMEOUT;
 
-fn tar(args: &[&str], dir: &Path) {
+fn run_tar(args: &[&str], dir: &Path) {
     run(
         Command::new("tar")
             .arg("-C")
@@ -56,19 +56,19 @@ fn upper_layer_directory_replaces_lower_symlink() {
     fs::create_dir_all(files.join("usr/real")).unwrap();
     fs::write(files.join("usr/real/old"), "old\n").unwrap();
     symlink("usr/real", files.join("link")).unwrap();
-    tar(&["-cf", &layer(&ids[1]), "usr/real/old", "link"], &files);
+    run_tar(&["-cf", &layer(&ids[1]), "usr/real/old", "link"], &files);
     fs::remove_file(files.join("link")).unwrap();
     fs::create_dir(files.join("link")).unwrap();
     fs::write(files.join("link/new"), "new\n").unwrap();
     // Omit the entry for the parent directory, as many archives do.
-    tar(&["-cf", &layer(&ids[2]), "link/new"], &files);
+    run_tar(&["-cf", &layer(&ids[2]), "link/new"], &files);
     for (number, id) in ids.iter().enumerate() {
         write_layer_metadata(&dir, id, number.checked_sub(1).map(|parent| ids[parent].as_str()));
     }
     let names = json!({ "over/link": { "1": ids[2] } });
     fs::write(dir.join("repositories"), names.to_string()).unwrap();
     let archive = bench.scratch.join("first.tar").to_string_lossy().into_owned();
-    tar(&["-cf", &archive, "."], &dir);
+    run_tar(&["-cf", &archive, "."], &dir);
     bench.docker.ok(&["load", "-i", &archive]);
     let output = bench.docker.ok(&["run", "--rm", "over/link:1"]);
     assert_eq!(output, "/link:\nnew\n\n/usr/real:\nold");

@@ -46,14 +46,14 @@ fn link_adds_hosts_entry_and_environment_variables() {
             "sleep",
             "1000",
         ]);
-        let address = bench.address("db");
+        let address = bench.container_address("db");
         let hosts = docker.ok(&["exec", "web", "cat", "/etc/hosts"]);
         assert!(
             hosts.lines().any(|line| line == format!("{address}\tmy-db data db")),
             "{hosts}"
         );
         assert_link_variables(bench, &address);
-        assert!(fetch(docker, "my-db").stdout.contains("hello"));
+        assert!(fetch_via_link(docker, "my-db").stdout.contains("hello"));
         assert_eq!(
             docker.ok(&["inspect", "-f", "{{.HostConfig.Links}}", "web"]),
             "[/db:/web/my-db]"
@@ -64,7 +64,7 @@ fn link_adds_hosts_entry_and_environment_variables() {
     });
 }
 
-fn fetch(docker: &DockerCli, name: &str) -> CommandOutput {
+fn fetch_via_link(docker: &DockerCli, name: &str) -> CommandOutput {
     let address = format!("http://{name}:5432/index.html");
     let args = ["exec", "web", "busybox", "timeout", "5", "wget", "-q", "-O", "-"];
     docker.run(&[&args[..], &[&address]].concat())
@@ -102,7 +102,7 @@ fn assert_link_follows_restart(bench: &TestBench, address: &str) {
     let docker = &bench.docker;
     // A restart assigns a new IP address, and `/etc/hosts` is updated.
     docker.ok(&["restart", "-t", "0", "db"]);
-    let second = bench.address("db");
+    let second = bench.container_address("db");
     if bench
         .engine
         .skip_if_reference_differs("dockerd may give the same address again")
@@ -114,7 +114,7 @@ fn assert_link_follows_restart(bench: &TestBench, address: &str) {
         let hosts = docker.ok(&["exec", "web", "cat", "/etc/hosts"]);
         (hosts.contains(&format!("{second}\tmy-db")) && !hosts.contains(&format!("{address}\t"))).then_some(())
     });
-    assert!(fetch(docker, "db").stdout.contains("hello"));
+    assert!(fetch_via_link(docker, "db").stdout.contains("hello"));
     docker.ok(&["rm", "--link", "/web/my-db"]);
     assert_eq!(docker.ok(&["inspect", "-f", "{{.HostConfig.Links}}", "web"]), "[]");
     assert_eq!(docker.ok(&["ps", "-q"]).lines().count(), 2, "both are still there");

@@ -58,7 +58,7 @@ impl ThreeHostFixture {
         until("the service in the store", TIMEOUT, || {
             let found = self
                 .lan
-                .on_bridge(|| berth().run(&["--endpoints", &url, "lookup", "redis"]));
+                .run_in_bridge_netns(|| berth().run(&["--endpoints", &url, "lookup", "redis"]));
             ((found.code == 0) == registered).then_some(())
         });
     }
@@ -130,7 +130,10 @@ fn a_linked_service_is_reached_wherever_it_runs() {
     ]);
     assert_eq!(fetch_via_link(app, "near").ok(), "here");
     let hosts = app.docker.ok(&["exec", "near", "cat", "/etc/hosts"]);
-    assert!(hosts.contains(&format!("{}\tdb", app.address("redis"))), "{hosts}");
+    assert!(
+        hosts.contains(&format!("{}\tdb", app.container_address("redis"))),
+        "{hosts}"
+    );
     fixture.finish();
 }
 

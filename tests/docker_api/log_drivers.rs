@@ -97,10 +97,10 @@ fn syslog_receives_every_line_across_an_outage() {
 #[test]
 fn log_burst_reaches_syslog_across_engine_crash() {
     /// More lines than fit in the buffer of an unread socket.
-    const LINES: usize = 3000;
+    const LOG_LINE_COUNT: usize = 3000;
     let mut bench = TestBench::new();
     let (socket, address) = bind_fake_syslog(&bench);
-    let script = format!("seq {LINES} > /all; cat /all; sleep 1000");
+    let script = format!("seq {LOG_LINE_COUNT} > /all; cat /all; sleep 1000");
     let flags = [
         "run",
         "-d",
@@ -124,10 +124,10 @@ fn log_burst_reaches_syslog_across_engine_crash() {
     let mut received: std::collections::BTreeSet<usize> = (0..100).map(|_| number()).collect();
     bench.engine.kill();
     bench.engine.restart();
-    while received.last() != Some(&LINES) {
+    while received.last() != Some(&LOG_LINE_COUNT) {
         received.insert(number());
     }
-    assert_eq!(received.len(), LINES, "each line is delivered at least once");
+    assert_eq!(received.len(), LOG_LINE_COUNT, "each line is delivered at least once");
     bench.docker.ok(&["rm", "-f", "web"]);
     bench.finish();
 }

@@ -133,9 +133,9 @@ fn follow_continues_across_log_rotation() {
 #[test]
 fn a_reader_that_pauses_gets_every_line() {
     /// Far more lines than can be buffered for a client that is not reading.
-    const LINES: usize = 40_000;
+    const LOG_LINE_COUNT: usize = 40_000;
     /// Less than one log file. The engine must open each file before the second rotation deletes it.
-    const BATCH: usize = 2_000;
+    const LINES_PER_BATCH: usize = 2_000;
     let bench = TestBench::new();
     let docker = &bench.docker;
     let script = "until test -e /done; do sleep 0.1; done";
@@ -152,11 +152,11 @@ fn a_reader_that_pauses_gets_every_line() {
     docker.ok(&[&flags[..], &["app", "sh", "-c", script]].concat());
     let mut follower = docker.command(&["logs", "-f", "box"]);
     let mut follower = follower.stdout(Stdio::piped()).spawn().unwrap();
-    for start in (0..LINES).step_by(BATCH) {
+    for start in (0..LOG_LINE_COUNT).step_by(LINES_PER_BATCH) {
         until("a reader of the current file", TIMEOUT, || {
             has_log_open(&bench).then_some(())
         });
-        let count = format!("BEGIN {{ for (n = 1; n <= {BATCH}; n++) printf \"%0100d\\n\", {start} + n }}");
+        let count = format!("BEGIN {{ for (n = 1; n <= {LINES_PER_BATCH}; n++) printf \"%0100d\\n\", {start} + n }}");
         docker.ok(&[
             "exec",
             "box",
@@ -177,7 +177,7 @@ fn a_reader_that_pauses_gets_every_line() {
         .engine
         .skip_if_reference_differs("dockerd 20.10 may drop followed lines on rotation")
     {
-        assert_eq!((received.len(), gap), (LINES, None));
+        assert_eq!((received.len(), gap), (LOG_LINE_COUNT, None));
     }
     assert!(follower.wait().unwrap().success());
     docker.ok(&["rm", "box"]);

@@ -9,7 +9,7 @@ use berth_harness::{Registry, run};
 use crate::kills::TIMEOUT;
 use crate::{TestBench, skip_on_reference};
 
-fn copy(from: &Path, to: &Path) {
+fn copy_recursively(from: &Path, to: &Path) {
     let mut command = Command::new("cp");
     run(command.arg("-a").arg(from).arg(to), TIMEOUT).ok();
 }
@@ -68,7 +68,7 @@ fn container_with_missing_layer_cannot_start_but_can_be_removed() {
     let layers = bench.scratch.join("engine").join("images").join("layers");
     let layer = layers.join(&digest["sha256:".len()..]);
     let backup = bench.scratch.join("aside");
-    copy(&layer, &backup);
+    copy_recursively(&layer, &backup);
     std::fs::remove_dir_all(&layer).unwrap();
     assert_missing_layer_errors(&bench, &digest);
     docker.ok(&["rm", "unwanted"]);
@@ -88,7 +88,7 @@ fn container_with_missing_layer_cannot_start_but_can_be_removed() {
     assert_eq!(state(), "exited 137");
     docker.ok(&["rm", "stays"]);
     // Restoring the layer directory makes the containers usable again.
-    copy(&backup, &layer);
+    copy_recursively(&backup, &layer);
     docker.ok(&["start", "-a", "ended"]);
     assert_eq!(docker.ok(&["logs", "ended"]), "written\nwritten");
     docker.ok(&["start", "-a", "made"]);

@@ -91,7 +91,7 @@ mod websocket;
 
 use std::path::Path;
 
-use berth_harness::{Berth, DockerCli, Scratch, clients, import_app_image, is_full_run, need_root};
+use berth_harness::{Berth, DockerCli, Scratch, import_app_image, installed_docker_clis, is_full_run, need_root};
 
 use reference::{Daemon, skip_on_reference};
 
@@ -118,7 +118,7 @@ impl TestBench {
 
     /// Like `start`, but for an engine that is already running.
     fn with_engine(scratch: Scratch, engine: Daemon, pick: impl Fn(Vec<DockerCli>) -> DockerCli) -> Self {
-        let docker = pick(clients(&engine.socket(), &scratch.join("docker-config")));
+        let docker = pick(installed_docker_clis(&engine.socket(), &scratch.join("docker-config")));
         import_app_image(scratch.path(), &engine.socket());
         Self {
             engine,
@@ -133,7 +133,7 @@ impl TestBench {
     }
 
     /// The address of a running container.
-    fn address(&self, name: &str) -> String {
+    fn container_address(&self, name: &str) -> String {
         self.docker.inspect(name, "/NetworkSettings/IPAddress")
     }
 
@@ -161,7 +161,7 @@ impl TestBench {
 /// deterministically from the test's name.
 fn with_each_client(extra: &[&str], test: impl Fn(&mut TestBench)) {
     need_root();
-    let count = clients(Path::new("/nowhere"), Path::new("/nowhere")).len();
+    let count = installed_docker_clis(Path::new("/nowhere"), Path::new("/nowhere")).len();
     let name = std::thread::current().name().unwrap_or_default().to_owned();
     let selected = name.bytes().map(usize::from).sum::<usize>() % count;
     for number in (0..count).filter(|number| is_full_run() || *number == selected) {

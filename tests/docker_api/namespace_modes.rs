@@ -140,7 +140,7 @@ fn another_containers_namespaces_can_be_joined() {
             &["--network", "container:one"],
             "hostname; cat /etc/hostname; ip addr show eth0",
         );
-        let address = bench.address("one");
+        let address = bench.container_address("one");
         assert!(
             network.starts_with("first\nfirst\n") && network.contains(&address),
             "{network}"
@@ -166,7 +166,7 @@ fn another_containers_namespaces_can_be_joined() {
 }
 
 /// Flags that join the network and PID namespaces of the container `one`, and with them its user namespace.
-const JOIN_FLAGS: [&str; 4] = ["--network", "container:one", "--pid", "container:one"];
+const JOIN_NAMESPACES_FLAGS: [&str; 4] = ["--network", "container:one", "--pid", "container:one"];
 
 /// Starts an engine with user namespaces enabled, and runs the container `one`.
 fn start_with_userns() -> TestBench {
@@ -191,35 +191,35 @@ fn pid_namespace_can_be_joined_with_userns() {
     };
     for kind in ["user", "pid", "net"] {
         assert_eq!(
-            container_namespace_id(&bench, &JOIN_FLAGS, kind),
+            container_namespace_id(&bench, &JOIN_NAMESPACES_FLAGS, kind),
             inside(kind),
             "{kind}"
         );
     }
     for kind in ["mnt", "uts", "ipc", "cgroup"] {
         assert_ne!(
-            container_namespace_id(&bench, &JOIN_FLAGS, kind),
+            container_namespace_id(&bench, &JOIN_NAMESPACES_FLAGS, kind),
             inside(kind),
             "{kind}"
         );
         assert_ne!(
-            container_namespace_id(&bench, &JOIN_FLAGS, kind),
+            container_namespace_id(&bench, &JOIN_NAMESPACES_FLAGS, kind),
             host_namespace(kind),
             "{kind}"
         );
     }
     assert_eq!(
-        run_shell_script(&bench, &JOIN_FLAGS, "cat /proc/1/cmdline"),
+        run_shell_script(&bench, &JOIN_NAMESPACES_FLAGS, "cat /proc/1/cmdline"),
         SLEEP_CMDLINE
     );
     let shown = run_shell_script(
         &bench,
-        &[&JOIN_FLAGS[..], &["-t", "-u", "app"]].concat(),
+        &[&JOIN_NAMESPACES_FLAGS[..], &["-t", "-u", "app"]].concat(),
         "id -u; busybox tty; ls -ln /dev/pts/0 | busybox awk '{print $3}'; echo x > /dev/tty",
     );
     assert_eq!(shown.replace('\r', ""), "1000\n/dev/pts/0\n1000\nx");
     let line = ["run", "-d", "--name", "two"];
-    docker.ok(&[&line[..], &JOIN_FLAGS, &["app", "sleep", "77"]].concat());
+    docker.ok(&[&line[..], &JOIN_NAMESPACES_FLAGS, &["app", "sleep", "77"]].concat());
     let output = docker.ok(&["exec", "two", "ps"]);
     assert!(output.contains("sleep 1234") && output.contains("sleep 77"), "{output}");
     let pid = docker.inspect("two", "/State/Pid");
@@ -252,7 +252,7 @@ fn limits_apply_in_new_and_joined_user_namespaces() {
     ];
     let command = "pwd; exec cat /proc/self/limits /proc/self/oom_score_adj /proc/sys/kernel/shmmax";
     // Even `nproc=1` must work, although entering the namespaces takes two processes.
-    for join_flags in [&[][..], &JOIN_FLAGS] {
+    for join_flags in [&[][..], &JOIN_NAMESPACES_FLAGS] {
         let output = run_shell_script(&bench, &[join_flags, &limits].concat(), command);
         assert!(
             output.starts_with("/made\n") && output.ends_with("\n321\n10000"),

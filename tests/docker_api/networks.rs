@@ -45,12 +45,12 @@ pub(crate) fn run_web_server(docker: &DockerCli, name: &str, args: &[&str]) {
 }
 
 /// Runs a container that only sleeps.
-pub(crate) fn run_idle(docker: &DockerCli, name: &str, args: &[&str]) {
+pub(crate) fn run_idle_container(docker: &DockerCli, name: &str, args: &[&str]) {
     let run = [&["run", "-d", "--name", name][..], args, &["app", "sleep", "1000"]];
     docker.ok(&run.concat());
 }
 
-pub(crate) fn fetch(docker: &DockerCli, from: &str, host: &str) -> String {
+pub(crate) fn fetch_from_container(docker: &DockerCli, from: &str, host: &str) -> String {
     let url = format!("http://{host}/index.html");
     docker
         .run(&["exec", from, "busybox", "timeout", "2", "wget", "-q", "-O", "-", &url])
@@ -59,7 +59,7 @@ pub(crate) fn fetch(docker: &DockerCli, from: &str, host: &str) -> String {
 
 pub(crate) fn wait_until_reachable(docker: &DockerCli, from: &str, host: &str) {
     until(&format!("{host} to respond to {from}"), TIMEOUT, || {
-        fetch(docker, from, host).contains("hello").then_some(())
+        fetch_from_container(docker, from, host).contains("hello").then_some(())
     });
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn nslookup_from_container(docker: &DockerCli, from: &str, name: &str
     docker.run(&["exec", from, "busybox", "nslookup", name]).stdout
 }
 
-pub(crate) fn inspect(docker: &DockerCli, kind: &str, name: &str) -> Value {
+pub(crate) fn inspect_object(docker: &DockerCli, kind: &str, name: &str) -> Value {
     serde_json::from_str::<Value>(&docker.ok(&[kind, "inspect", name])).unwrap()[0].clone()
 }
 
@@ -84,9 +84,9 @@ fn running_container_can_connect_to_and_disconnect_from_networks() {
         let two = create_network(bench, "two", 2, &[]);
         let docker = &bench.docker;
         run_web_server(docker, "web", &["--network", "one"]);
-        run_idle(docker, "user", &["--network", "two"]);
-        run_idle(docker, "old", &[]);
-        assert_eq!(fetch(docker, "user", "web"), "");
+        run_idle_container(docker, "user", &["--network", "two"]);
+        run_idle_container(docker, "old", &[]);
+        assert_eq!(fetch_from_container(docker, "user", "web"), "");
         let static_ip = subnet_address(&two, 77);
         docker.ok(&[
             "network", "connect", "--ip", &static_ip, "--alias", "shop", "two", "web",
@@ -113,7 +113,7 @@ fn running_container_can_connect_to_and_disconnect_from_networks() {
         until("the alias to stop resolving", TIMEOUT, || {
             (!nslookup_from_container(docker, "user", "shop").contains(&static_ip)).then_some(())
         });
-        assert_eq!(fetch(docker, "user", &static_ip), "");
+        assert_eq!(fetch_from_container(docker, "user", &static_ip), "");
         // After a disconnect, the default route moves to a remaining network.
         docker.ok(&["network", "connect", "two", "web"]);
         docker.ok(&["network", "disconnect", "one", "web"]);
@@ -132,7 +132,7 @@ fn running_container_can_connect_to_and_disconnect_from_networks() {
         // Both network attachments survive a container restart.
         docker.ok(&["restart", "-t", "0", "old"]);
         wait_until_reachable(docker, "old", "web");
-        let networks = inspect(docker, "container", "old")["NetworkSettings"]["Networks"].clone();
+        let networks = inspect_object(docker, "container", "old")["NetworkSettings"]["Networks"].clone();
         assert_eq!(
             networks.as_object().unwrap().keys().collect::<Vec<_>>(),
             ["bridge", "two"]
@@ -235,7 +235,7 @@ fn invalid_connects_involving_builtin_networks_are_rejected() {
     ] {
         assert_fails(docker, &["network", "connect", flag, value, "bridge", "mover"], message);
     }
-    run_idle(docker, "cc", &["--network", "none"]);
+    run_idle_container(docker, "cc", &["--network", "none"]);
     assert_fails(docker, &["network", "connect", "front", "cc"], "cannot be connected to");
     bench.finish();
 }
@@ -258,7 +258,7 @@ fn ipam_options_and_static_addresses_are_honoured() {
         &format!("printer={}", subnet_address(&subnet, 17)),
         "net",
     ]);
-    let config = inspect(docker, "network", "net")["IPAM"]["Config"][0].clone();
+    let config = inspect_object(docker, "network", "net")["IPAM"]["Config"][0].clone();
     assert_eq!(
         config["IPRange"].as_str().unwrap(),
         format!("{}/30", subnet_address(&subnet, 16))
@@ -298,7 +298,7 @@ fn unused_networks_are_pruned() {
     create_network(&bench, "used", 1, &[]);
     create_network(&bench, "kept", 2, &["--label", "keep=1"]);
     create_network(&bench, "gone", 3, &[]);
-    run_idle(docker, "cc", &["--network", "used"]);
+    run_idle_container(docker, "cc", &["--network", "used"]);
     let pruned = docker.ok(&["network", "prune", "-f", "--filter", "label!=keep"]);
     assert_eq!(pruned.lines().collect::<Vec<_>>(), ["Deleted Networks:", "gone"]);
     let listed = |filter: &str| docker.ok(&["network", "ls", "--filter", filter, "--format", "{{.Name}}"]);
@@ -326,10 +326,11 @@ fn automatically_allocated_subnets_are_distinct() {
     for name in ["one", "two"] {
         docker.ok(&["network", "create", name]);
         run_web_server(docker, &format!("web-{name}"), &["--network", name]);
-        run_idle(docker, &format!("user-{name}"), &["--network", name]);
+        run_idle_container(docker, &format!("user-{name}"), &["--network", name]);
         wait_until_reachable(docker, &format!("user-{name}"), &format!("web-{name}"));
     }
-    let subnets = ["one", "two"].map(|name| inspect(docker, "network", name)["IPAM"]["Config"][0]["Subnet"].clone());
+    let subnets =
+        ["one", "two"].map(|name| inspect_object(docker, "network", name)["IPAM"]["Config"][0]["Subnet"].clone());
     assert_ne!(subnets[0], subnets[1]);
     bench.finish();
 }
@@ -361,7 +362,7 @@ fn network_has_ipv6_only_when_enabled() {
     }
     assert_eq!(created.code, 0, "{}", created.stderr);
     run_web_server(docker, "web", &["--network", "six"]);
-    run_idle(docker, "user", &["--network", "six"]);
+    run_idle_container(docker, "user", &["--network", "six"]);
     let address = docker.ok(&[
         "inspect",
         "-f",

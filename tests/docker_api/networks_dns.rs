@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use berth_harness::until;
 
 use crate::networks::{
-    assert_fails, create_network, fetch, inspect, nslookup_from_container, run_idle, run_web_server, subnet_address,
-    wait_until_reachable,
+    assert_fails, create_network, fetch_from_container, inspect_object, nslookup_from_container, run_idle_container,
+    run_web_server, subnet_address, wait_until_reachable,
 };
 use crate::{TestBench, skip_on_reference, with_each_client};
 
@@ -21,7 +21,7 @@ fn container_names_resolve_only_within_their_network() {
         run_web_server(docker, "web", &["--network", "front", "--network-alias", "www"]);
         run_web_server(docker, "db", &["--network", "back"]);
         run_web_server(docker, "lone", &[]);
-        run_idle(docker, "user", &["--network", "front"]);
+        run_idle_container(docker, "user", &["--network", "front"]);
         let short = docker.ok(&["ps", "-q", "--filter", "name=web"]);
         for name in ["web", "WEB", "www", "web.front", &short] {
             wait_until_reachable(docker, "user", name);
@@ -33,13 +33,21 @@ fn container_names_resolve_only_within_their_network() {
         );
         assert!(nslookup_from_container(docker, "user", &address).contains("web.front"));
         for name in ["db", "lone"] {
-            assert_eq!(fetch(docker, "user", name), "", "{name} is in another network");
+            assert_eq!(
+                fetch_from_container(docker, "user", name),
+                "",
+                "{name} is in another network"
+            );
         }
         // Containers on other networks are not reachable by IP address either.
         for other in ["db", "lone"] {
             let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
             let address = docker.ok(&["inspect", "-f", format, other]);
-            assert_eq!(fetch(docker, "user", &address), "", "{address} is in another network");
+            assert_eq!(
+                fetch_from_container(docker, "user", &address),
+                "",
+                "{address} is in another network"
+            );
         }
         let resolver = docker.ok(&["exec", "user", "cat", "/etc/resolv.conf"]);
         assert!(
@@ -50,9 +58,9 @@ fn container_names_resolve_only_within_their_network() {
             docker.ok(&["inspect", "-f", "{{.NetworkSettings.IPAddress}}", "web"]),
             ""
         );
-        let endpoint = &inspect(docker, "container", "web")["NetworkSettings"]["Networks"]["front"];
+        let endpoint = &inspect_object(docker, "container", "web")["NetworkSettings"]["Networks"]["front"];
         assert_eq!(endpoint["Aliases"], serde_json::json!(["www", short]));
-        let network = inspect(docker, "network", "front");
+        let network = inspect_object(docker, "network", "front");
         assert_eq!(network["Labels"]["a"], "b");
         assert_eq!(network["Containers"].as_object().unwrap().len(), 2);
         if !bench
@@ -78,15 +86,15 @@ fn networks_and_dns_survive_engine_restart() {
     create_network(&bench, "front", 1, &["--label", "keep"]);
     let docker = bench.docker.clone();
     run_web_server(&docker, "web", &["--network", "front", "-p", "127.0.0.1::80"]);
-    run_idle(&docker, "user", &["--network", "front"]);
+    run_idle_container(&docker, "user", &["--network", "front"]);
     wait_until_reachable(&docker, "user", "web");
-    let before = inspect(&docker, "network", "front");
+    let before = inspect_object(&docker, "network", "front");
     bench.engine.kill();
     bench.engine.restart();
-    assert_eq!(inspect(&docker, "network", "front"), before);
+    assert_eq!(inspect_object(&docker, "network", "front"), before);
     wait_until_reachable(&docker, "user", "web");
     // The restarted engine does not reassign a running container's IP address.
-    run_idle(&docker, "third", &["--network", "front"]);
+    run_idle_container(&docker, "third", &["--network", "front"]);
     let format = "{{.NetworkSettings.Networks.front.IPAddress}}";
     let addresses = ["web", "user", "third"].map(|name| docker.ok(&["inspect", "-f", format, name]));
     let different: std::collections::BTreeSet<_> = addresses.iter().collect();
@@ -132,7 +140,7 @@ fn external_names_are_forwarded_to_container_dns_servers() {
     let docker = &bench.docker;
     let server = subnet_address(&front, 53).replacen("10.", "127.", 1);
     start_dns_server(server.clone());
-    run_idle(docker, "user", &["--network", "front", "--dns", &server]);
+    run_idle_container(docker, "user", &["--network", "front", "--dns", &server]);
     if !bench
         .engine
         .skip_if_reference_differs("dockerd queries a server on loopback from within the container")
@@ -140,7 +148,7 @@ fn external_names_are_forwarded_to_container_dns_servers() {
         assert!(nslookup_from_container(docker, "user", "else.where").contains("203.0.113.9"));
     }
     // An internal network forwards no DNS queries and has no route out.
-    run_idle(docker, "closed", &["--network", "inner", "--dns", &server]);
+    run_idle_container(docker, "closed", &["--network", "inner", "--dns", &server]);
     assert!(!nslookup_from_container(docker, "closed", "else.where").contains("203.0.113.9"));
     run_web_server(docker, "web", &["--network", "inner"]);
     wait_until_reachable(docker, "closed", "web");
@@ -165,7 +173,7 @@ fn shared_alias_resolves_round_robin() {
     // An upstream DNS server that never replies.
     let silent = subnet_address(&front, 54).replacen("10.", "127.", 1);
     let _silent = UdpSocket::bind((silent.as_str(), 53)).unwrap();
-    run_idle(docker, "user", &["--network", "front", "--dns", &silent]);
+    run_idle_container(docker, "user", &["--network", "front", "--dns", &silent]);
     let addresses = ["one", "two"].map(|name| inspect_address(docker, name));
     until("each address to be listed first", Duration::from_secs(30), || {
         let firsts = [(); 4].map(|()| {
@@ -247,11 +255,11 @@ fn link_can_be_declared_before_its_target_exists() {
     let bench = TestBench::new();
     let docker = &bench.docker;
     create_network(&bench, "front", 1, &[]);
-    run_idle(docker, "user", &["--network", "front", "--link", "db:base"]);
+    run_idle_container(docker, "user", &["--network", "front", "--link", "db:base"]);
     docker
         .run(&["exec", "user", "ping", "-c1", "base"])
         .assert_fails("bad address");
-    run_idle(docker, "db", &["--network", "front"]);
+    run_idle_container(docker, "db", &["--network", "front"]);
     assert!(nslookup_from_container(docker, "user", "base").contains(&inspect_address(docker, "db")));
     create_network(&bench, "more", 2, &[]);
     docker.ok(&[

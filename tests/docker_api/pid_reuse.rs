@@ -17,8 +17,8 @@ use crate::reference::Daemon;
 use crate::{TestBench, berth, skip_on_reference};
 
 /// How many times to race an exit event against a request.
-const ROUNDS: u32 = 3;
-const FULL_RUN_ROUNDS: u32 = 10;
+const RACE_ATTEMPTS: u32 = 3;
+const FULL_RUN_RACE_ATTEMPTS: u32 = 10;
 
 /// Attempts to obtain a specific PID, since another new process may take it first.
 const MAX_PID_ATTEMPTS: u32 = 200;
@@ -54,7 +54,7 @@ fn with_pid_namespace(test: impl FnOnce(&PidNamespace) + Send) {
 
 impl PidNamespace {
     /// A wrapper for the `berth` binary that mounts this namespace's `/proc` first.
-    fn berth(&self) -> Berth {
+    fn wrap_berth_binary(&self) -> Berth {
         let path = self.scratch.join("numbered");
         let inner = format!(
             "mount -t proc proc /proc && exec {} \"$@\"",
@@ -68,7 +68,7 @@ impl PidNamespace {
 
     fn start_test_bench(&self) -> TestBench {
         let scratch = Scratch::new();
-        let engine = Daemon::Berth(Engine::start(&self.berth(), &scratch, &[]));
+        let engine = Daemon::Berth(Engine::start(&self.wrap_berth_binary(), &scratch, &[]));
         TestBench::with_engine(scratch, engine, |clients| clients.into_iter().next().unwrap())
     }
 
@@ -111,7 +111,7 @@ impl PidNamespace {
         };
         // The process may not have called exec yet.
         until("the bystander to exec sleep", TIMEOUT, || {
-            bystander.initial_snapshot = bystander.snapshot();
+            bystander.initial_snapshot = bystander.capture_process_state();
             bystander.initial_snapshot.starts_with("sleep 4321").then_some(())
         });
         bystander
@@ -132,7 +132,7 @@ struct Bystander<'a> {
 
 impl Bystander<'_> {
     /// Captures the process's command line, state, pending signals, namespaces, cgroups, root and working directory.
-    fn snapshot(&self) -> String {
+    fn capture_process_state(&self) -> String {
         let proc = format!("/proc/{}", self.pid);
         let text = format!(
             "tr '\\0' ' ' < {proc}/cmdline; sed -n '/^State\\|^SigPnd\\|^ShdPnd/p' {proc}/status; \
@@ -143,14 +143,14 @@ impl Bystander<'_> {
 
     fn assert_untouched(&self) {
         assert_eq!(
-            self.snapshot(),
+            self.capture_process_state(),
             self.initial_snapshot,
             "the bystander process was affected"
         );
     }
 }
 
-fn pid_of(bench: &TestBench, name: &str) -> u32 {
+fn container_pid(bench: &TestBench, name: &str) -> u32 {
     let pid = bench.docker.inspect(name, "/State/Pid");
     pid.parse().unwrap()
 }
@@ -212,7 +212,7 @@ fn start_container(bench: &TestBench, name: &str) -> u32 {
     until("the container to have written its mark", TIMEOUT, || {
         (bench.docker.run(&["exec", name, "cat", "/mark"]).stdout == format!("{name}\n")).then_some(())
     });
-    pid_of(bench, name)
+    container_pid(bench, name)
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn process_reusing_dead_container_pid_is_untouched() {
         let third = namespace.spawn_bystander(command);
         bench.engine.restart();
         assert_exited(&bench, "second", "137", &other);
-        assert_eq!(pid_of(&bench, "beside"), beside);
+        assert_eq!(container_pid(&bench, "beside"), beside);
         let processes = docker.ok(&["top", "beside", "-o", "pid"]);
         assert_eq!(
             processes.split_whitespace().collect::<Vec<_>>(),
@@ -258,7 +258,7 @@ fn process_reusing_dead_container_pid_is_untouched() {
         // A restarted container gets a new PID, and removing it affects no other process.
         for name in ["first", "second"] {
             docker.ok(&["start", name]);
-            assert!(![first, second, command].contains(&pid_of(&bench, name)));
+            assert!(![first, second, command].contains(&container_pid(&bench, name)));
             docker.ok(&["rm", "-f", name]);
         }
         for bystander in [bystander, other, third] {
@@ -292,7 +292,7 @@ fn process_reusing_dead_keeper_pid_is_untouched() {
         bystanders[1].assert_untouched();
         docker.ok(&["rm", "second"]);
         docker.ok(&["start", "first"]);
-        let now = pid_of(&bench, "first");
+        let now = container_pid(&bench, "first");
         assert!(now != first && namespace.parent_pid(now) != keeper);
         assert_eq!(docker.ok(&["exec", "first", "cat", "/mark"]), "first");
         docker.ok(&["rm", "-f", "first"]);
@@ -317,11 +317,11 @@ fn archive_request_racing_exit_event_does_not_read_from_reused_pid() {
         let command = format!("unshare -m chroot {} sleep 4321", root.display());
         let engine = Pid::from_raw(bench.engine.id().cast_signed());
         start_container(&bench, "box");
-        for round in 0..short_or_full(ROUNDS, FULL_RUN_ROUNDS) {
+        for round in 0..short_or_full(RACE_ATTEMPTS, FULL_RUN_RACE_ATTEMPTS) {
             if round > 0 {
                 bench.docker.ok(&["start", "box"]);
             }
-            let pid = pid_of(&bench, "box");
+            let pid = container_pid(&bench, "box");
             kill(engine, Signal::SIGSTOP).unwrap();
             namespace.kill(pid);
             let bystander = namespace.spawn_bystander_with(pid, &command);

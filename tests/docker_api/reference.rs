@@ -6,7 +6,7 @@
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 
-use berth_harness::{Dockerd, Engine, Hosts, Scratch, skip};
+use berth_harness::{Dockerd, Engine, Hosts, Scratch, report_skip};
 
 use crate::berth;
 
@@ -19,7 +19,7 @@ fn reference_from_env() -> Option<String> {
 pub(crate) fn skip_on_reference(reason: &str) -> bool {
     let is_reference = reference_from_env().is_some();
     if is_reference {
-        skip(&format!("on the reference: {reason}"));
+        report_skip(&format!("on the reference: {reason}"));
     }
     is_reference
 }
@@ -38,10 +38,10 @@ pub(crate) enum Daemon {
 fn start_two_host_cluster() -> Hosts {
     let hosts = Hosts::start(&berth(), 2);
     for host in 0..2 {
-        hosts.berth(host, &["rmi", "app"]).ok();
+        hosts.run_berth(host, &["rmi", "app"]).ok();
     }
     hosts.join_all();
-    hosts.cluster(0)[0].ok(&["node", "update", "--availability", "pause", "host0"]);
+    hosts.cluster_docker_clis(0)[0].ok(&["node", "update", "--availability", "pause", "host0"]);
     hosts
 }
 
@@ -86,7 +86,7 @@ impl Daemon {
         }
     }
 
-    pub(crate) fn host(&self) -> String {
+    pub(crate) fn socket_url(&self) -> String {
         format!("unix://{}", self.socket().display())
     }
 
@@ -98,7 +98,7 @@ impl Daemon {
                 engine.teardown();
                 engine.leftovers().expect_none();
             }
-            Self::Reference(dockerd) => dockerd.clear(),
+            Self::Reference(dockerd) => dockerd.remove_all_objects(),
             Self::Cluster(_) => {}
         }
     }

@@ -10,9 +10,9 @@ use serde_json::Value;
 use crate::{TestBench, berth, skip_on_reference};
 
 /// TTL of registration keys in these tests, in seconds.
-const TTL: &str = "3";
+const REGISTRATION_TTL_SECS: &str = "3";
 
-pub(crate) fn lookup(store: &Store, path: &str) -> Option<Value> {
+pub(crate) fn get_keys_recursively(store: &Store, path: &str) -> Option<Value> {
     let response = request(
         store.address(),
         "GET",
@@ -26,7 +26,7 @@ pub(crate) fn lookup(store: &Store, path: &str) -> Option<Value> {
 
 /// Returns the key, value and TTL of a service's only registration.
 fn single_registration(store: &Store, name: &str) -> Option<(String, String, i64)> {
-    let found = lookup(store, &format!("/services/{name}"))?;
+    let found = get_keys_recursively(store, &format!("/services/{name}"))?;
     let nodes = found["node"]["nodes"].as_array()?.clone();
     let [node] = nodes.as_slice() else {
         panic!("one key expected: {found}")
@@ -48,12 +48,12 @@ fn wait_for_value(store: &Store, value: &str) {
 
 fn wait_for_deregistration(store: &Store, timeout: Duration) {
     until("the key to be removed", timeout, || {
-        web_registration(store).is_none().then_some(())
+        get_web_service_keys(store).is_none().then_some(())
     });
 }
 
-fn web_registration(store: &Store) -> Option<Value> {
-    let found = lookup(store, "/services/web")?;
+fn get_web_service_keys(store: &Store) -> Option<Value> {
+    let found = get_keys_recursively(store, "/services/web")?;
     found["node"]["nodes"]
         .as_array()
         .filter(|nodes| !nodes.is_empty())
@@ -69,13 +69,13 @@ pub(crate) fn start_store_and_engine(scratch: &Scratch) -> (Store, TestBench) {
 /// Starts another engine that registers its containers in the store.
 pub(crate) fn start_registering_engine(store: &Store, extra: &[&str]) -> TestBench {
     let url = store.url();
-    let flags = [&["--store", &url, "--ttl", TTL], extra].concat();
+    let flags = [&["--store", &url, "--ttl", REGISTRATION_TTL_SECS], extra].concat();
     TestBench::start(&flags, |clients| clients.into_iter().next().unwrap())
 }
 
 /// Returns all keys under `/services/web/`, without that prefix, and their values.
 fn registered_web_instances(store: &Store) -> Vec<(String, String)> {
-    let found = lookup(store, "/services/web").unwrap_or_default();
+    let found = get_keys_recursively(store, "/services/web").unwrap_or_default();
     let nodes = found["node"]["nodes"].as_array().cloned().unwrap_or_default();
     let text = |node: &Value, name: &str| node[name].as_str().unwrap_or_default().to_owned();
     nodes
@@ -84,7 +84,7 @@ fn registered_web_instances(store: &Store) -> Vec<(String, String)> {
         .collect()
 }
 
-fn wait_instances(store: &Store, expected: &[(&str, &str)]) {
+fn wait_for_web_instances(store: &Store, expected: &[(&str, &str)]) {
     let mut actual = Vec::new();
     until(&format!("{expected:?}"), Duration::from_secs(20), || {
         actual = registered_web_instances(store);
@@ -122,13 +122,13 @@ fn registration_follows_container_lifecycle() {
     docker.ok(&[
         "run", "-d", "--name", "web", "-p", "80", "app", "httpd", "-f", "-p", "80",
     ]);
-    let first = format!("{}:80", bench.address("web"));
+    let first = format!("{}:80", bench.container_address("web"));
     wait_for_value(&store, &first);
     let (key, _, ttl) = single_registration(&store, "web").unwrap();
     assert_eq!(key, "/services/web/80-tcp");
     assert!((1..=3).contains(&ttl), "ttl {ttl}");
     docker.ok(&["restart", "-t", "1", "web"]);
-    let second = format!("{}:80", bench.address("web"));
+    let second = format!("{}:80", bench.container_address("web"));
     assert_ne!(first, second);
     wait_for_value(&store, &second);
     docker.ok(&["stop", "-t", "1", "web"]);
@@ -146,13 +146,13 @@ fn running_engine_refreshes_registration_ttl() {
     bench
         .docker
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
-    let value = format!("{}:80", bench.address("web"));
+    let value = format!("{}:80", bench.container_address("web"));
     wait_for_value(&store, &value);
     // Use a key with twice the TTL as a timer: when it expires, the refreshed registration must still exist.
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     request(store.address(), "PUT", "/v2/keys/clock", &form, b"ttl=7").unwrap();
     until("the timer key to expire", Duration::from_secs(12), || {
-        lookup(&store, "/clock").is_none().then_some(())
+        get_keys_recursively(&store, "/clock").is_none().then_some(())
     });
     assert_eq!(single_registration(&store, "web").unwrap().1, value);
     bench.finish();
@@ -168,7 +168,7 @@ fn registrations_expire_after_engine_kill_and_return_on_restart() {
     bench.docker.ok(&[
         "run", "-d", "--name", "web", "-p", "80", "app", "httpd", "-f", "-p", "80",
     ]);
-    let value = format!("{}:80", bench.address("web"));
+    let value = format!("{}:80", bench.container_address("web"));
     wait_for_value(&store, &value);
     bench.engine.kill();
     wait_for_deregistration(&store, Duration::from_secs(6));
@@ -190,9 +190,9 @@ fn registration_is_retried_until_store_is_available() {
         .docker
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
     store.restart();
-    let value = format!("{}:80", bench.address("web"));
+    let value = format!("{}:80", bench.container_address("web"));
     until("the key after the store came back", Duration::from_secs(15), || {
-        web_registration(&store)
+        get_web_service_keys(&store)
             .filter(|found| found.to_string().contains(&value))
             .map(|_| ())
     });
@@ -218,7 +218,7 @@ fn engine_removes_only_its_own_stale_keys() {
     bench
         .docker
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
-    wait_for_value(&store, &format!("{}:80", bench.address("web")));
+    wait_for_value(&store, &format!("{}:80", bench.container_address("web")));
     request(
         store.address(),
         "PUT",
@@ -231,14 +231,17 @@ fn engine_removes_only_its_own_stale_keys() {
     bench.engine.restart();
     bench.docker.ok(&["rm", "-f", "web"]);
     until("the removal of its own key", Duration::from_secs(5), || {
-        let found = lookup(&store, "/services/web")?.to_string();
+        let found = get_keys_recursively(&store, "/services/web")?.to_string();
         (!found.contains("80-tcp")).then_some(())
     });
     assert!(
-        lookup(&store, "/services/web/99-tcp").is_some(),
+        get_keys_recursively(&store, "/services/web/99-tcp").is_some(),
         "a foreign key under the same service"
     );
-    assert!(lookup(&store, "/services/other/80-tcp").is_some(), "a foreign service");
+    assert!(
+        get_keys_recursively(&store, "/services/other/80-tcp").is_some(),
+        "a foreign service"
+    );
     bench.finish();
 }
 
@@ -252,11 +255,11 @@ fn graceful_engine_restart_keeps_container_and_reregisters_it() {
     bench
         .docker
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
-    wait_for_value(&store, &format!("{}:80", bench.address("web")));
+    wait_for_value(&store, &format!("{}:80", bench.container_address("web")));
     bench.engine.stop();
     bench.engine.restart();
     assert_eq!(bench.docker.ok(&["ps", "--format", "{{.Names}}"]), "web");
-    wait_for_value(&store, &format!("{}:80", bench.address("web")));
+    wait_for_value(&store, &format!("{}:80", bench.container_address("web")));
     let _: &Engine = &bench.engine;
     bench.finish();
 }
@@ -282,9 +285,9 @@ fn container_restart_updates_key_without_deleting_it() {
         "sleep",
         "1000",
     ]);
-    wait_for_value(&store, &format!("{}:80", bench.address("web")));
+    wait_for_value(&store, &format!("{}:80", bench.container_address("web")));
     for by_policy in [false, true] {
-        let (before, address) = (store_index(&store), bench.address("web"));
+        let (before, address) = (store_index(&store), bench.container_address("web"));
         if by_policy {
             // Kill the process directly rather than through the API, so that the restart policy applies.
             let pid = docker.inspect("web", "/State/Pid");
@@ -293,7 +296,7 @@ fn container_restart_updates_key_without_deleting_it() {
             docker.ok(&["restart", "-t", "0", "web"]);
         }
         let after = until("the next address", Duration::from_secs(20), || {
-            let now = bench.address("web");
+            let now = bench.container_address("web");
             (!now.is_empty() && now != address).then(|| format!("{now}:80"))
         });
         wait_for_value(&store, &after);
@@ -316,24 +319,27 @@ fn instances_on_two_hosts_share_a_name() {
         let id = bench
             .docker
             .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
-        (format!("80-tcp.{}", &id[..12]), format!("{}:80", bench.address("web")))
+        (
+            format!("80-tcp.{}", &id[..12]),
+            format!("{}:80", bench.container_address("web")),
+        )
     };
     let (suffixed_key_one, first) = run(&one);
     wait_for_value(&store, &first);
     let (suffixed_key_two, second) = run(&two);
-    wait_instances(&store, &[("80-tcp", &first), (&suffixed_key_two, &second)]);
+    wait_for_web_instances(&store, &[("80-tcp", &first), (&suffixed_key_two, &second)]);
     let before = store_index(&store);
     one.docker.ok(&["stop", "-t", "0", "web"]);
-    wait_instances(&store, &[("80-tcp", &second)]);
+    wait_for_web_instances(&store, &[("80-tcp", &second)]);
     assert_eq!(watched_values_since(&store, before, &second), [Some(second.clone())]);
     one.docker.ok(&["start", "web"]);
-    let first = format!("{}:80", one.address("web"));
-    wait_instances(&store, &[("80-tcp", &second), (&suffixed_key_one, &first)]);
+    let first = format!("{}:80", one.container_address("web"));
+    wait_for_web_instances(&store, &[("80-tcp", &second), (&suffixed_key_one, &first)]);
     // Simulate the loss of the second host.
     two.engine.kill();
-    wait_instances(&store, &[("80-tcp", &first)]);
+    wait_for_web_instances(&store, &[("80-tcp", &first)]);
     two.engine.restart();
-    wait_instances(&store, &[("80-tcp", &first), (&suffixed_key_two, &second)]);
+    wait_for_web_instances(&store, &[("80-tcp", &first), (&suffixed_key_two, &second)]);
     one.finish();
     two.finish();
 }
@@ -363,7 +369,7 @@ fn unhealthy_or_paused_container_is_deregistered() {
         "sleep",
         "1000",
     ]);
-    let value = format!("{}:80", bench.address("web"));
+    let value = format!("{}:80", bench.container_address("web"));
     wait_for_value(&store, &value);
     docker.ok(&["exec", "web", "touch", "/ill"]);
     wait_for_deregistration(&store, Duration::from_secs(10));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_harness::{Scratch, Store, until};
 
-use crate::registration::{lookup, start_store_and_engine};
+use crate::registration::{get_keys_recursively, start_store_and_engine};
 use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -18,7 +18,7 @@ struct HealthCheckCase {
     make_unhealthy: &'static str,
 }
 
-const CASES: [HealthCheckCase; 6] = [
+const HEALTH_CHECK_CASES: [HealthCheckCase; 6] = [
     HealthCheckCase {
         name: "tcp",
         flags: &["-l", "berth.check.tcp=80"],
@@ -67,7 +67,7 @@ const CASES: [HealthCheckCase; 6] = [
 
 fn wait_for_registration(bench: &TestBench, store: &Store, name: &str, expected: bool) {
     until(&format!("{name} registered: {expected}"), TIMEOUT, || {
-        let found = lookup(store, &format!("/services/{name}/80-tcp")).is_some();
+        let found = get_keys_recursively(store, &format!("/services/{name}/80-tcp")).is_some();
         (found == expected).then_some(())
     });
     let status = if expected { "(healthy)" } else { "(unhealthy)" };
@@ -85,18 +85,22 @@ fn only_healthy_containers_are_registered() {
     let (store, bench) = start_store_and_engine(&scratch);
     let docker = &bench.docker;
     let fast_check_flags = ["-l", "berth.check.interval=200ms", "-l", "berth.check.retries=1"];
-    for case in &CASES {
+    for case in &HEALTH_CHECK_CASES {
         let name = case.name;
         let line = ["run", "-d", "--name", name, "--expose", "80"];
         docker.ok(&[&line, &fast_check_flags[..], case.flags, &["app", "sleep", "1000"]].concat());
     }
     // Every container fails its first health probe, so none may be registered yet.
-    for name in CASES.iter().map(|case| case.name) {
+    for name in HEALTH_CHECK_CASES.iter().map(|case| case.name) {
         let log = ["inspect", "-f", "{{len .State.Health.Log}}", name];
         until("the first probe", TIMEOUT, || (docker.ok(&log) != "0").then_some(()));
-        assert_eq!(lookup(&store, &format!("/services/{name}")), None, "{name}");
+        assert_eq!(
+            get_keys_recursively(&store, &format!("/services/{name}")),
+            None,
+            "{name}"
+        );
     }
-    for case in &CASES {
+    for case in &HEALTH_CHECK_CASES {
         let (name, make_healthy, make_unhealthy) = (case.name, case.make_healthy, case.make_unhealthy);
         docker.ok(&["exec", name, "sh", "-c", make_healthy]);
         wait_for_registration(&bench, &store, name, true);

@@ -12,7 +12,7 @@ use crate::{TestBench, berth, skip_on_reference};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Fetches `http://NAME/who` from a new container.
-fn fetch(bench: &TestBench, flags: &[&str], name: &str) -> CommandOutput {
+fn fetch_from_new_container(bench: &TestBench, flags: &[&str], name: &str) -> CommandOutput {
     let url = format!("http://{name}/who");
     let args = [&["run", "--rm"], flags, &["app", "wget", "-q", "-O", "-", &url]];
     bench.docker.run(&args.concat())
@@ -42,7 +42,7 @@ impl TwoHostFixture {
             lan.on_host(host, || {
                 let host_scratch = Scratch::new();
                 let flags = ["--store", &store.url(), "--ttl", "3"];
-                let engine = Engine::start_on(&berth(), &host_scratch, &subnet, &flags);
+                let engine = Engine::start_with_subnet(&berth(), &host_scratch, &subnet, &flags);
                 TestBench::with_engine(host_scratch, Daemon::Berth(engine), |clients| {
                     clients.into_iter().next().unwrap()
                 })
@@ -92,8 +92,8 @@ fn bridge_address_is_resolved_only_on_its_own_host() {
     };
     run_http_server(local, "other", &[], "stranger");
     run_http_server(remote, "db", &["--expose", "80"], "there");
-    let address = local.address("other");
-    assert_eq!(address, remote.address("db"));
+    let address = local.container_address("other");
+    assert_eq!(address, remote.container_address("db"));
     let output = until("berth why to explain the service", TIMEOUT, || {
         let output = fixture.query_service(0, "why");
         output.stdout.contains("publish the port there").then_some(output)
@@ -105,17 +105,17 @@ fn bridge_address_is_resolved_only_on_its_own_host() {
     assert_eq!(fixture.query_service(1, "lookup").ok(), format!("{address}:80"));
     // The containers' DNS resolver learns about the service asynchronously.
     until("the unreachable service to be logged", TIMEOUT, || {
-        assert_eq!(fetch(local, &[], "db.berth").stdout, "");
+        assert_eq!(fetch_from_new_container(local, &[], "db.berth").stdout, "");
         local.engine.log().contains("this host cannot reach").then_some(())
     });
-    assert_eq!(fetch(local, &["--link", "db:db"], "db").stdout, "");
-    assert_eq!(fetch(remote, &[], "db.berth").ok(), "there");
+    assert_eq!(fetch_from_new_container(local, &["--link", "db:db"], "db").stdout, "");
+    assert_eq!(fetch_from_new_container(remote, &[], "db.berth").ok(), "there");
     // The service name resolves to the instance on this host, even when other hosts have unreachable instances.
     run_http_server(local, "db", &["--expose", "80"], "here");
-    assert_eq!(fetch(local, &[], "db.berth").ok(), "here");
+    assert_eq!(fetch_from_new_container(local, &[], "db.berth").ok(), "here");
     assert_eq!(
         fixture.query_service(0, "lookup").ok(),
-        format!("{}:80", local.address("db"))
+        format!("{}:80", local.container_address("db"))
     );
     fixture.finish();
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use berth_harness::{Scratch, Store, until};
 use serde_json::{Value, json};
 
-use crate::registration::{lookup, start_registering_engine};
+use crate::registration::{get_keys_recursively, start_registering_engine};
 use crate::registration_services::collect_key_values;
 use crate::{berth, skip_on_reference};
 
@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the store's keys under a v2 directory, with their values parsed as JSON where possible.
 fn read_directory_entries(store: &Store, directory: &str) -> Vec<(String, Value)> {
-    let found = lookup(store, directory).unwrap_or_default();
+    let found = get_keys_recursively(store, directory).unwrap_or_default();
     let value = |text: String| serde_json::from_str(&text).unwrap_or(Value::String(text));
     let keys = collect_key_values(&found["node"]).into_iter();
     keys.map(|(key, text)| (key, value(text))).collect()
@@ -81,13 +81,13 @@ fn each_registry_layout_writes_its_keys() {
     ]);
     let id = &id[..12];
     let expected = |address: &str| expected_entries(id, address, &long);
-    for (directory, keys) in expected(&bench.address("one")) {
+    for (directory, keys) in expected(&bench.container_address("one")) {
         wait_for_entries(&store, directory, &keys);
     }
     bench.docker.ok(&["restart", "-t", "0", "one"]);
     bench.engine.stop();
     bench.engine.restart();
-    for (directory, keys) in expected(&bench.address("one")) {
+    for (directory, keys) in expected(&bench.container_address("one")) {
         wait_for_entries(&store, directory, &keys);
     }
     bench.docker.ok(&["stop", "-t", "0", "one"]);

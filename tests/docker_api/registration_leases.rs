@@ -7,7 +7,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::registration::{lookup, start_registering_engine, start_store_and_engine};
+use crate::registration::{get_keys_recursively, start_registering_engine, start_store_and_engine};
 use crate::registration_services::collect_key_values;
 use crate::{TestBench, skip_on_reference};
 
@@ -17,7 +17,7 @@ fn run_service_container(bench: &TestBench, name: &str) -> (String, String) {
     let id = bench
         .docker
         .ok(&["run", "-d", "--name", name, "--expose", "80", "app", "sleep", "1000"]);
-    (id[..12].to_owned(), format!("{}:80", bench.address(name)))
+    (id[..12].to_owned(), format!("{}:80", bench.container_address(name)))
 }
 
 /// Waits until the service `web` has exactly these keys.
@@ -27,7 +27,7 @@ fn wait_for_web_keys(store: &Store, expected: &[(String, &str)]) {
         .map(|(key, value)| (format!("/services/web/{key}"), (*value).to_owned()))
         .collect();
     until(&format!("{expected:?}"), TIMEOUT, || {
-        let found = lookup(store, "/services/web").unwrap_or_default();
+        let found = get_keys_recursively(store, "/services/web").unwrap_or_default();
         (collect_key_values(&found["node"]) == expected).then_some(())
     });
 }
@@ -90,7 +90,7 @@ fn registration_in_etcd_uses_per_key_ttls() {
     bench.engine.kill();
     bench.engine.restart();
     bench.docker.ok(&["restart", "-t", "0", "web"]);
-    wait(Some(&format!("{}:80", bench.address("web"))));
+    wait(Some(&format!("{}:80", bench.container_address("web"))));
     bench.docker.ok(&["stop", "-t", "0", "web"]);
     wait(None);
     bench.finish();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use berth_harness::{Scratch, Store, until};
 use serde_json::Value;
 
-use crate::registration::{lookup, start_store_and_engine};
+use crate::registration::{get_keys_recursively, start_store_and_engine};
 use crate::{TestBench, berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,11 +23,11 @@ pub(crate) fn collect_key_values(node: &Value) -> Vec<(String, String)> {
 }
 
 /// Waits until `/services` contains exactly these keys.
-fn wait_keys(store: &Store, expected: &[(String, String)]) {
+fn wait_for_service_keys(store: &Store, expected: &[(String, String)]) {
     let mut expected = expected.to_vec();
     expected.sort();
     until(&format!("{expected:?}"), TIMEOUT, || {
-        let found = lookup(store, "/services").unwrap_or_default();
+        let found = get_keys_recursively(store, "/services").unwrap_or_default();
         (collect_key_values(&found["node"]) == expected).then_some(())
     });
 }
@@ -40,11 +40,11 @@ fn run_service_container(bench: &TestBench, name: &str, flags: &[&str]) -> (Stri
         &["app", "sleep", "1000"],
     ];
     let id = bench.docker.ok(&args.concat());
-    (id[..12].to_owned(), format!("{}:80", bench.address(name)))
+    (id[..12].to_owned(), format!("{}:80", bench.container_address(name)))
 }
 
 /// Waits until `berth lookup` prints these addresses.
-fn wait_lookup(store: &Store, name: &str, addresses: &[&str]) {
+fn wait_for_lookup_result(store: &Store, name: &str, addresses: &[&str]) {
     let expected = addresses.join("\n");
     until(&format!("{name} at {expected}"), TIMEOUT, || {
         let found = berth().run(&["--endpoints", &store.url(), "lookup", name]);
@@ -64,12 +64,12 @@ fn containers_are_registered_under_their_service_name() {
     let scratch = Scratch::new();
     let (store, bench) = start_store_and_engine(&scratch);
     let (_, one) = run_service_container(&bench, "one", &["-e", "SERVICE_NAME=api"]);
-    wait_keys(
+    wait_for_service_keys(
         &store,
         &[service_entry("api/80-tcp", &one), service_entry("one/80-tcp", &one)],
     );
     let (id, two) = run_service_container(&bench, "two", &["-l", "com.docker.compose.service=api"]);
-    wait_keys(
+    wait_for_service_keys(
         &store,
         &[
             service_entry("api/80-tcp", &one),
@@ -78,18 +78,18 @@ fn containers_are_registered_under_their_service_name() {
             service_entry("two/80-tcp", &two),
         ],
     );
-    wait_lookup(&store, "api", &[&one, &two]);
+    wait_for_lookup_result(&store, "api", &[&one, &two]);
     bench.docker.ok(&["stop", "-t", "0", "one"]);
-    wait_keys(
+    wait_for_service_keys(
         &store,
         &[service_entry("api/80-tcp", &two), service_entry("two/80-tcp", &two)],
     );
     // A service name equal to the container name yields a single key.
     bench.docker.ok(&["rm", "-f", "two"]);
     let (_, same) = run_service_container(&bench, "api", &["-l", "berth.service=api"]);
-    wait_keys(&store, &[service_entry("api/80-tcp", &same)]);
+    wait_for_service_keys(&store, &[service_entry("api/80-tcp", &same)]);
     bench.docker.ok(&["rm", "-f", "api"]);
-    wait_keys(&store, &[]);
+    wait_for_service_keys(&store, &[]);
     bench.finish();
 }
 
@@ -106,7 +106,7 @@ fn compose_project_tag_distinguishes_same_named_services() {
         run_service_container(&bench, &format!("{project}-db-1"), &flags).1
     };
     let (shop, blog) = (run_in_project("shop"), run_in_project("blog"));
-    wait_lookup(&store, "db", &[&shop, &blog]);
+    wait_for_lookup_result(&store, "db", &[&shop, &blog]);
     for (project, address) in [("shop", &shop), ("blog", &blog)] {
         let args = ["--endpoints", &store.url(), "lookup", "db", "--tag", project];
         assert_eq!(berth().run(&args).ok(), address);
@@ -137,7 +137,7 @@ fn service_names_cannot_escape_their_key_prefix() {
     );
     let (_, two) = run_service_container(&bench, "two", &["-l", "berth.service=a?dir=true&b#%2F "]);
     run_service_container(&bench, "three", &["-e", "SERVICE_IGNORE=1"]);
-    wait_keys(
+    wait_for_service_keys(
         &store,
         &[
             service_entry("a?dir=true&b#%2F /80-tcp", &two),
@@ -150,8 +150,8 @@ fn service_names_cannot_escape_their_key_prefix() {
         (warning_count() > 0).then_some(())
     });
     bench.docker.ok(&["restart", "-t", "0", "one"]);
-    let one = format!("{}:80", bench.address("one"));
-    wait_keys(
+    let one = format!("{}:80", bench.container_address("one"));
+    wait_for_service_keys(
         &store,
         &[
             service_entry("a?dir=true&b#%2F /80-tcp", &two),
@@ -159,7 +159,7 @@ fn service_names_cannot_escape_their_key_prefix() {
             service_entry("two/80-tcp", &two),
         ],
     );
-    wait_lookup(&store, "a?dir=true&b#%2F ", &[&two]);
+    wait_for_lookup_result(&store, "a?dir=true&b#%2F ", &[&two]);
     assert_eq!(warning_count(), 1);
     bench.finish();
 }

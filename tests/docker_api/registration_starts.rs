@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use berth_harness::{Scratch, busybox_rootfs, until};
+use berth_harness::{Scratch, until, write_busybox_rootfs};
 
-use crate::registration::{lookup, start_store_and_engine};
+use crate::registration::{get_keys_recursively, start_store_and_engine};
 use crate::{TestBench, berth, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,8 +30,8 @@ fn container_is_registered_when_start_returns() {
         request();
         let time = started.elapsed();
         let key = format!("/services/{name}/80-tcp");
-        let value = lookup(&store, &key).map(|found| found["node"]["value"].clone());
-        let expected = format!("{}:80", bench.address(name));
+        let value = get_keys_recursively(&store, &key).map(|found| found["node"]["value"].clone());
+        let expected = format!("{}:80", bench.container_address(name));
         let is_registered = value.is_some_and(|value| value == expected.as_str());
         assert!(is_registered || time >= REGISTRATION_TIMEOUT, "{name} after {time:?}");
     };
@@ -62,7 +62,7 @@ fn crash_looping_container_is_not_registered() {
     let (store, bench) = start_store_and_engine(&scratch);
     run_service_container(&bench, "web", &["--restart", "always", "app", "sleep", "0.1"]);
     let why = || {
-        let host = bench.engine.host();
+        let host = bench.engine.socket_url();
         let args = ["--endpoints", &store.url(), "--host", &host, "why", "web"];
         berth().run(&args).stdout
     };
@@ -71,7 +71,7 @@ fn crash_looping_container_is_not_registered() {
     });
     // Further restarts must not cause any more writes to the store.
     let modified_index = || {
-        let found = lookup(&store, "/services/_instances/web");
+        let found = get_keys_recursively(&store, "/services/_instances/web");
         found.and_then(|found| found["node"]["nodes"][0]["modifiedIndex"].as_u64())
     };
     let restart_count = || -> u64 {
@@ -82,7 +82,7 @@ fn crash_looping_container_is_not_registered() {
     assert!(before.is_some());
     until("another start", TIMEOUT, || (restart_count() > count).then_some(()));
     assert_eq!(modified_index(), before);
-    assert!(lookup(&store, "/services/web").is_none());
+    assert!(get_keys_recursively(&store, "/services/web").is_none());
     bench.remove_all_containers();
     bench.finish();
 }
@@ -95,7 +95,7 @@ fn container_sharing_a_network_namespace_is_registered() {
     let scratch = Scratch::new();
     let (store, bench) = start_store_and_engine(&scratch);
     let docker = &bench.docker;
-    let rootfs = busybox_rootfs(scratch.path());
+    let rootfs = write_busybox_rootfs(scratch.path());
     docker.ok(&["import", "-c", "EXPOSE 9100", &rootfs.to_string_lossy(), "exporter"]);
     run_service_container(&bench, "web", &["app", "sleep", "1000"]);
     let joined = [
@@ -111,7 +111,7 @@ fn container_sharing_a_network_namespace_is_registered() {
     docker.ok(&[&joined[..], &["exporter", "httpd", "-f", "-p", "9100"]].concat());
     let found = || {
         Some(
-            lookup(&store, "/services/metrics/9100-tcp")?["node"]["value"]
+            get_keys_recursively(&store, "/services/metrics/9100-tcp")?["node"]["value"]
                 .as_str()?
                 .to_owned(),
         )
@@ -121,15 +121,15 @@ fn container_sharing_a_network_namespace_is_registered() {
             (found() == expected).then_some(())
         });
     };
-    wait(Some(format!("{}:9100", bench.address("web"))));
+    wait(Some(format!("{}:9100", bench.container_address("web"))));
     // Restarting `web` gives it a new network namespace, which `metrics` does not share.
     docker.ok(&["restart", "-t", "0", "web"]);
     wait(None);
     docker.ok(&["restart", "-t", "0", "metrics"]);
-    wait(Some(format!("{}:9100", bench.address("web"))));
+    wait(Some(format!("{}:9100", bench.container_address("web"))));
     docker.ok(&["stop", "-t", "0", "web"]);
     wait(None);
-    let host = bench.engine.host();
+    let host = bench.engine.socket_url();
     let why = berth().run(&["--endpoints", &store.url(), "--host", &host, "why", "metrics"]);
     assert!(why.stdout.contains("whose network it has has ended"), "{}", why.stdout);
     bench.remove_all_containers();

@@ -9,7 +9,7 @@ use berth_harness::{Scratch, Store, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::registration::{lookup, start_store_and_engine};
+use crate::registration::{get_keys_recursively, start_store_and_engine};
 use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,7 +29,7 @@ fn run_http_server(bench: &TestBench, store: &Store, flags: &[&str]) {
 }
 
 fn is_registered(store: &Store) -> bool {
-    lookup(store, "/services/web/80-tcp").is_some()
+    get_keys_recursively(store, "/services/web/80-tcp").is_some()
 }
 
 fn spawn_docker(bench: &TestBench, args: &[&str]) -> Child {
@@ -50,7 +50,7 @@ fn open_connections_drain_before_the_stop_signal() {
     let scratch = Scratch::new();
     let (store, bench) = start_store_and_engine(&scratch);
     run_http_server(&bench, &store, &["-l", "berth.drain=10m"]);
-    let address = format!("{}:80", bench.address("web"));
+    let address = format!("{}:80", bench.container_address("web"));
     let mut connection = until("a connection", TIMEOUT, || TcpStream::connect(&address).ok());
     connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     for stop in ["stop", "restart"] {
@@ -77,7 +77,7 @@ fn open_connections_drain_before_the_stop_signal() {
             bench.docker.ok(&["start", "web"]);
         }
         until("the key again", TIMEOUT, || is_registered(&store).then_some(()));
-        let address = format!("{}:80", bench.address("web"));
+        let address = format!("{}:80", bench.container_address("web"));
         connection = until("a connection", TIMEOUT, || TcpStream::connect(&address).ok());
         connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     }

@@ -19,7 +19,7 @@ use crate::{TestBench, berth, skip_on_reference};
 const TIMEOUT: Duration = Duration::from_secs(30);
 const TRAEFIK_RULE: &str = "Host(`web.example`)";
 
-fn post(store: &Store, path: &str, body: &Value) -> Value {
+fn post_json(store: &Store, path: &str, body: &Value) -> Value {
     let kind = [("Content-Type", "application/json")];
     let response = request(store.address(), "POST", path, &kind, body.to_string().as_bytes()).unwrap();
     assert_eq!(response.status, 200, "{}", response.text());
@@ -27,9 +27,9 @@ fn post(store: &Store, path: &str, body: &Value) -> Value {
 }
 
 /// Returns the v3 keys under a prefix, each with its value and lease.
-fn range_prefix(store: &Store, directory: &str) -> Vec<(String, String, Value)> {
+fn get_keys_with_prefix(store: &Store, directory: &str) -> Vec<(String, String, Value)> {
     let [key, end] = ['/', '0'].map(|last| STANDARD.encode(format!("{directory}{last}")));
-    let response = post(store, "/v3/kv/range", &json!({"key": key, "range_end": end}));
+    let response = post_json(store, "/v3/kv/range", &json!({"key": key, "range_end": end}));
     let text = |field: &Value| String::from_utf8(STANDARD.decode(field.as_str().unwrap()).unwrap()).unwrap();
     let kvs = response["kvs"].as_array().into_iter().flatten();
     kvs.map(|kv| (text(&kv["key"]), text(&kv["value"]), kv["lease"].clone()))
@@ -40,10 +40,10 @@ fn range_prefix(store: &Store, directory: &str) -> Vec<(String, String, Value)> 
 /// record's lease TTL.
 fn coredns_lookup(store: &Store, name: &str) -> Vec<Value> {
     let labels: Vec<&str> = name.split('.').rev().collect();
-    let found = range_prefix(store, &format!("/skydns/{}", labels.join("/")));
+    let found = get_keys_with_prefix(store, &format!("/skydns/{}", labels.join("/")));
     let record = |(_, value, lease): (_, String, Value)| {
         assert!(lease.is_string(), "{value} has no lease");
-        post(store, "/v3/lease/timetolive", &json!({"ID": lease}));
+        post_json(store, "/v3/lease/timetolive", &json!({"ID": lease}));
         serde_json::from_str(&value).unwrap()
     };
     found.into_iter().map(record).collect()
@@ -63,7 +63,7 @@ fn run_web_instance(bench: &TestBench, name: &str) -> String {
 /// Returns a command for the program whose path is in the environment variable, or records a skip.
 fn command_from_env(variable: &str) -> Option<Command> {
     let Some(program) = std::env::var_os(variable) else {
-        berth_harness::skip(&format!("the part with the real program, since {variable} is not set"));
+        berth_harness::report_skip(&format!("the part with the real program, since {variable} is not set"));
         return None;
     };
     let mut command = Command::new(program);
@@ -166,10 +166,10 @@ fn coredns_and_traefik_discover_containers_while_engine_runs() {
         found
     };
     let id = run_web_instance(&bench, "one");
-    let address = bench.address("one");
+    let address = bench.container_address("one");
     assert_eq!(records(1), [json!({"host": address, "port": 80})]);
     let keys = until("the keys for traefik", TIMEOUT, || {
-        Some(range_prefix(&store, "traefik")).filter(|keys| !keys.is_empty())
+        Some(get_keys_with_prefix(&store, "traefik")).filter(|keys| !keys.is_empty())
     });
     let keys: Vec<String> = keys.iter().map(|(key, value, _)| format!("{key} {value}")).collect();
     let expected = [
@@ -185,12 +185,12 @@ fn coredns_and_traefik_discover_containers_while_engine_runs() {
     records(2);
     traefik.expect_responses(&["one", "two"]);
     bench.docker.ok(&["stop", "-t", "0", "one"]);
-    assert_eq!(records(1)[0]["host"], bench.address("two"));
+    assert_eq!(records(1)[0]["host"], bench.container_address("two"));
     traefik.expect_responses(&["two"]);
 
     bench.engine.kill();
     records(0);
-    assert_eq!(range_prefix(&store, "traefik"), []);
+    assert_eq!(get_keys_with_prefix(&store, "traefik"), []);
     traefik.expect_responses(&["404 page not found"]);
     bench.engine.restart();
     records(1);

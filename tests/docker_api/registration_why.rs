@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 fn wait_for_why_output(store: &Store, bench: &TestBench, name: &str, expected: &str) {
     let mut output = String::new();
     until(&format!("{expected:?} about {name}"), TIMEOUT, || {
-        let host = bench.engine.host();
+        let host = bench.engine.socket_url();
         output = berth()
             .run(&["--endpoints", &store.url(), "--host", &host, "why", name])
             .stdout;
@@ -39,7 +39,7 @@ fn why_explains_each_registration_state() {
     run("bare", &[]);
     let check = ["--health-cmd", "echo refused; exit 1", "--health-interval", "100ms"];
     run("ill", &[&port[..], &check, &["--health-retries", "1"]].concat());
-    let found = format!("found at {}:80", bench.address("web"));
+    let found = format!("found at {}:80", bench.container_address("web"));
     for (name, text) in [
         ("web", found.as_str()),
         ("web", ": healthy"),

@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) fn run_berth(bench: &TestBench, arguments: &[&str]) -> CommandOutput {
     let mut command = berth().command(arguments);
     let home = bench.scratch.join("home");
-    let command = command.env("HOME", home).env("BERTH_HOST", bench.engine.host());
+    let command = command.env("HOME", home).env("BERTH_HOST", bench.engine.socket_url());
     run(command.stdin(Stdio::null()), TIMEOUT)
 }
 
@@ -156,7 +156,7 @@ fn push_requests_one_token_per_scope() {
     let host = gate.address().to_string();
     let push_and_count_tokens = |name: &str| {
         bench.docker.ok(&["push", &tag_for_registry(&bench, &host, name)]);
-        let requests = gate.requests().into_iter();
+        let requests = gate.take_request_log().into_iter();
         requests.filter(|line| line.contains(" /token")).count()
     };
     assert_eq!(push_and_count_tokens("one/app:1"), 1);
@@ -188,7 +188,7 @@ fn token_authenticated_registry_requires_login() {
         let file = bench.scratch.join("password");
         std::fs::write(&file, format!("{password}\n")).unwrap();
         let home = bench.scratch.join("home");
-        command.env("HOME", home).env("BERTH_HOST", bench.engine.host());
+        command.env("HOME", home).env("BERTH_HOST", bench.engine.socket_url());
         command.stdin(std::fs::File::open(file).unwrap());
         run(&mut command, TIMEOUT)
     };
@@ -198,7 +198,7 @@ fn token_authenticated_registry_requires_login() {
     remove_image(&bench.docker, &name);
     run_berth(&bench, &["pull", &name]).ok();
     // Both uploads and downloads followed redirects, without leaking the registry credentials to the target.
-    let requests = gate.requests();
+    let requests = gate.take_request_log();
     for elsewhere in ["PUT /elsewhere/", "GET /elsewhere/"] {
         assert!(requests.iter().any(|line| line.starts_with(elsewhere)), "{requests:?}");
     }
@@ -377,12 +377,12 @@ impl LargeImage {
             truncate_blobs: Some((bytes, times)),
             ..ProxyRules::default()
         });
-        drop(self.gate.requests());
+        drop(self.gate.take_request_log());
     }
 
     /// Counts the blob requests that resumed with a `Range` header.
     fn resumed_requests(&self) -> usize {
-        let requests = self.gate.requests().into_iter();
+        let requests = self.gate.take_request_log().into_iter();
         requests.filter(|line| line.contains(" bytes=")).count()
     }
 
@@ -470,7 +470,7 @@ fn basic_auth_works_through_http_proxy() {
     let registry = Registry::start_with(&scratch, "", &auth);
     let proxy = RegistryProxy::open(registry.address(), ProxyRules::default());
     // Only the proxy can resolve the registry's host name.
-    let program = with_environment(
+    let program = berth_with_env_vars(
         &scratch,
         &format!("http_proxy=http://{0} https_proxy=http://{0}", proxy.address()),
     );
@@ -490,7 +490,7 @@ fn basic_auth_works_through_http_proxy() {
     bench.docker.ok(&["push", &name]);
     remove_image(&bench.docker, &name);
     bench.docker.ok(&["pull", &name]);
-    let requests = proxy.requests();
+    let requests = proxy.take_request_log();
     assert!(
         requests
             .iter()
@@ -503,7 +503,7 @@ fn basic_auth_works_through_http_proxy() {
 }
 
 /// Wraps `berth` with extra environment variables.
-fn with_environment(scratch: &Scratch, variables: &str) -> Berth {
+fn berth_with_env_vars(scratch: &Scratch, variables: &str) -> Berth {
     use std::os::unix::fs::PermissionsExt as _;
     let program = scratch.join("berth-with-environment");
     let script = format!(

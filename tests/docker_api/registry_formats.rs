@@ -127,24 +127,30 @@ impl OciLayout {
         let path = bench.scratch.join(name);
         run_tool("umoci", &["init", "--layout", &path_string(&path)]);
         let layout = Self(path);
-        run_tool("umoci", &["new", "--image", &layout.image()]);
+        run_tool("umoci", &["new", "--image", &layout.image_reference()]);
         layout
     }
 
-    fn image(&self) -> String {
+    fn image_reference(&self) -> String {
         format!("{}:one", self.0.display())
     }
 
     pub(crate) fn add_layer(&self, archive: &Path) {
         run_tool(
             "umoci",
-            &["raw", "add-layer", "--image", &self.image(), &path_string(archive)],
+            &[
+                "raw",
+                "add-layer",
+                "--image",
+                &self.image_reference(),
+                &path_string(archive),
+            ],
         );
     }
 
     /// Pushes the image to a registry without validating its contents.
     pub(crate) fn push(&self, name: &str) {
-        let (from, to) = (format!("oci:{}", self.image()), format!("docker://{name}"));
+        let (from, to) = (format!("oci:{}", self.image_reference()), format!("docker://{name}"));
         run_tool(
             "skopeo",
             &["copy", "--insecure-policy", "--dest-tls-verify=false", &from, &to],

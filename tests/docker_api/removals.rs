@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use berth_harness::{run, until};
 
-use crate::kills::Api;
+use crate::kills::RawApiClient;
 use crate::{TestBench, skip_on_reference};
 
 /// Timeout for waits, long enough for a busy machine.
@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Enough files that deleting them takes much longer than creating a container.
 const FILE_COUNT: u32 = 60_000;
 
-fn ip(args: &[&str]) -> String {
+fn run_ip(args: &[&str]) -> String {
     run(Command::new("ip").args(args), TIMEOUT).ok().to_owned()
 }
 
@@ -33,7 +33,7 @@ fn pruning_large_volume_does_not_block_container_creation() {
         return;
     }
     let bench = TestBench::new();
-    let api = Api::new(&bench);
+    let api = RawApiClient::new(&bench);
     let names = || bench.docker.ok(&["volume", "ls", "-q"]);
     bench.docker.ok(&["volume", "create", "full"]);
     let data = bench.data_dir().join("volumes/full/_data");
@@ -79,7 +79,7 @@ fn interrupted_removal_deletes_anonymous_volumes_after_restart() {
     // A mount on the container's directory keeps the removal retrying.
     let busy = bench.data_dir().join("containers").join(id);
     mount_over(&busy);
-    let api = Api::new(&bench);
+    let api = RawApiClient::new(&bench);
     let target = "/containers/box?v=1".to_owned();
     let removal = std::thread::spawn(move || api.request("DELETE", &target, ""));
     let state = || bench.docker.run(&["inspect", "-f", "{{.State.Status}}", "box"]).stdout;
@@ -154,7 +154,7 @@ fn preexisting_bridge_survives_network_removal() {
     let mut bench = TestBench::new();
     let bridge = Bridge(format!("op{}", bench.scratch.name().trim_start_matches('b')));
     let name = &bridge.0;
-    ip(&["link", "add", name, "type", "bridge"]);
+    run_ip(&["link", "add", name, "type", "bridge"]);
     let option = format!("com.docker.network.bridge.name={name}");
     let subnet = crate::networks::unique_subnet(&bench, 1);
     let create = ["network", "create", "--subnet", &subnet, "-o", &option, "lent"];
@@ -165,12 +165,12 @@ fn preexisting_bridge_survives_network_removal() {
     bench.engine.kill();
     bench.engine.restart();
     bench.docker.ok(&["network", "rm", "lent"]);
-    let left = ip(&["-4", "-o", "addr", "show", "dev", name]);
+    let left = run_ip(&["-4", "-o", "addr", "show", "dev", name]);
     assert_eq!(left, "", "the bridge remains, without the network's address");
     // The bridge also survives engine teardown.
     bench.docker.ok(&create);
     bench.engine.teardown();
-    ip(&["link", "show", "dev", name]);
+    run_ip(&["link", "show", "dev", name]);
     drop(bridge);
     bench.engine.leftovers().expect_none();
 }

@@ -12,7 +12,7 @@ const SEARCH_RESULTS: &str = r#"{"num_results": 3, "results": [
 ]}"#;
 
 /// Starts a registry proxy that returns canned search results.
-fn search_proxy(registry: &Registry) -> RegistryProxy {
+fn start_search_proxy(registry: &Registry) -> RegistryProxy {
     let rules = ProxyRules {
         search_response: Some(SEARCH_RESULTS.to_owned()),
         ..ProxyRules::default()
@@ -24,7 +24,7 @@ fn search_proxy(registry: &Registry) -> RegistryProxy {
 fn docker_search_queries_the_registry_in_the_search_term() {
     with_each_client(&[], |bench| {
         let registry = Registry::start(&bench.scratch);
-        let gate = search_proxy(&registry);
+        let gate = start_search_proxy(&registry);
         let docker = &bench.docker;
         let names = |flags: &[&str], term: &str| {
             let term = format!("{}/{term}", gate.address());
@@ -32,7 +32,7 @@ fn docker_search_queries_the_registry_in_the_search_term() {
             docker.ok(&all).replace('\n', " ")
         };
         assert_eq!(names(&[], "team/app"), "team/app app other/app");
-        let requests = gate.requests();
+        let requests = gate.take_request_log();
         assert!(
             requests.iter().any(|line| line == "GET /v1/search?q=team%2Fapp&n=25"),
             "{requests:?}"
@@ -40,7 +40,7 @@ fn docker_search_queries_the_registry_in_the_search_term() {
         assert_eq!(names(&["--filter", "stars=7"], "app"), "team/app app");
         assert_eq!(names(&["--filter", "is-official=true"], "app"), "app");
         names(&["--limit", "3"], "app");
-        assert!(gate.requests().iter().any(|line| line.ends_with("?q=app&n=3")));
+        assert!(gate.take_request_log().iter().any(|line| line.ends_with("?q=app&n=3")));
         let term = format!("{}/app", gate.address());
         docker
             .run(&["search", "--limit", "101", &term])
@@ -62,7 +62,7 @@ fn berth_search_lists_results() {
     }
     let bench = TestBench::new();
     let registry = Registry::start(&bench.scratch);
-    let gate = search_proxy(&registry);
+    let gate = start_search_proxy(&registry);
     let term = format!("{}/app", gate.address());
     let found = run_berth(&bench, &["search", "-f", "stars=1", &term]);
     let lines: Vec<Vec<&str>> = found

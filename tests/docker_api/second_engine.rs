@@ -26,7 +26,7 @@ impl SecondEngine {
     }
 
     /// Expects the engine to fail at startup and returns its stderr.
-    fn start_error(&self, extra: &[(&str, &str)]) -> String {
+    fn expect_startup_error(&self, extra: &[(&str, &str)]) -> String {
         let args = self.args(extra);
         let finished = berth().run(&args.iter().map(String::as_str).collect::<Vec<_>>());
         assert_ne!(finished.code, 0, "{}", finished.stderr);
@@ -34,9 +34,9 @@ impl SecondEngine {
     }
 }
 
-type Flag<'a> = (&'static str, &'a str);
+type FlagAndValue<'a> = (&'static str, &'a str);
 
-fn resource_flags<'a>(bridge: &'a str, table: &'a str, cgroup: &'a str) -> [Flag<'a>; 3] {
+fn resource_flags<'a>(bridge: &'a str, table: &'a str, cgroup: &'a str) -> [FlagAndValue<'a>; 3] {
     [("--bridge", bridge), ("--table", table), ("--cgroup-parent", cgroup)]
 }
 
@@ -67,7 +67,7 @@ fn second_engine_cannot_use_resources_of_the_first() {
     ];
     let assert_all_rejected = |second: &SecondEngine, holder: &str| {
         for (names, resource) in &cases {
-            let stderr = second.start_error(names);
+            let stderr = second.expect_startup_error(names);
             for expected in [
                 &format!("{resource} \"{first}\" belongs to the engine with the data directory {data_dir}{holder}"),
                 "--data-dir, --run-dir, --socket, --bridge, --table and --cgroup-parent",
@@ -83,7 +83,7 @@ fn second_engine_cannot_use_resources_of_the_first() {
         &[("--subnet", subnet.as_str())],
     ]
     .concat();
-    let stderr = second.start_error(&flags);
+    let stderr = second.expect_startup_error(&flags);
     assert!(
         stderr.contains(&subnet) && stderr.contains("--subnet") && stderr.contains(&data_dir),
         "{stderr}"

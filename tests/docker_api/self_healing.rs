@@ -16,19 +16,19 @@ fn run_ok(program: &str, args: &[&str]) {
     run(Command::new(program).args(args), TIMEOUT).ok();
 }
 
-fn pid(bench: &TestBench, name: &str) -> String {
+fn container_pid(bench: &TestBench, name: &str) -> String {
     bench.docker.inspect(name, "/State/Pid")
 }
 
 /// The engine's default bridge and the bridges of its other networks.
-fn bridges(bench: &TestBench) -> Vec<String> {
+fn engine_bridge_names(bench: &TestBench) -> Vec<String> {
     let interfaces = std::fs::read_dir("/sys/class/net").unwrap();
     let names = interfaces.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.filter(|name| name.starts_with(&bench.scratch.name())).collect()
 }
 
 fn delete_bridges(bench: &TestBench) {
-    let bridges = bridges(bench);
+    let bridges = engine_bridge_names(bench);
     assert_eq!(bridges.len(), 2, "{bridges:?}");
     for bridge in bridges {
         run_ok("ip", &["link", "delete", &bridge]);
@@ -54,7 +54,7 @@ fn deleted_bridges_and_rules_are_restored_for_running_containers() {
         docker.ok(&[&flags[..], &[&format!("{address}:80")], &HTTP_SERVER_ARGS].concat());
         wait_for_http(address);
     }
-    let before = pid(&bench, "web");
+    let before = container_pid(&bench, "web");
     let table = ["delete", "table", "inet", &bench.scratch.name()];
     // The engine restores the table and bridges automatically within seconds.
     run_ok("nft", &table);
@@ -91,7 +91,7 @@ fn deleted_bridges_and_rules_are_restored_for_running_containers() {
         "http://shop/index.html",
     ];
     assert!(docker.ok(&wget).contains("hello"), "names are resolved");
-    assert_eq!(pid(&bench, "web"), before);
+    assert_eq!(container_pid(&bench, "web"), before);
     docker.ok(&["rm", "-f", "web", "shop"]);
     docker.ok(&["network", "rm", "lan"]);
     bench.finish();
@@ -103,14 +103,14 @@ fn start_and_delete_run_dir(flags: &[&str]) -> (TestBench, String) {
     let bench = TestBench::start(flags, |clients| clients.into_iter().next().unwrap());
     let docker = bench.docker.clone();
     docker.ok(&["run", "-d", "--name", "db", "app", "sleep", "1000"]);
-    let before = pid(&bench, "db");
+    let before = container_pid(&bench, "db");
     let run_dir = bench.scratch.join("run");
     std::fs::remove_dir_all(&run_dir).unwrap();
     std::fs::remove_file(bench.engine.socket()).unwrap();
     until("the socket to be back", TIMEOUT, || {
         (docker.run(&["version"]).code == 0).then_some(())
     });
-    assert_eq!(pid(&bench, "db"), before);
+    assert_eq!(container_pid(&bench, "db"), before);
     assert_eq!(docker.ok(&["exec", "db", "echo", "works"]), "works");
     until("the run directory to be back", TIMEOUT, || {
         run_dir.join("keeper").join("lock").exists().then_some(())
@@ -126,12 +126,12 @@ fn engine_recreates_deleted_run_directory_and_keeps_containers() {
     let (mut bench, before) = start_and_delete_run_dir(&[]);
     bench.engine.stop();
     bench.engine.restart();
-    assert_eq!(pid(&bench, "db"), before, "the container keeps running");
+    assert_eq!(container_pid(&bench, "db"), before, "the container keeps running");
     // Containers also survive if the run directory is deleted while the engine is down.
     bench.engine.kill();
     std::fs::remove_dir_all(bench.scratch.join("run")).unwrap();
     bench.engine.restart();
-    assert_eq!(pid(&bench, "db"), before, "the container keeps running");
+    assert_eq!(container_pid(&bench, "db"), before, "the container keeps running");
     bench.docker.ok(&["rm", "-f", "db"]);
     bench.finish();
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use berth_harness::{request_unix, until};
 
 use crate::TestBench;
-use crate::kills::Api;
+use crate::kills::RawApiClient;
 
 /// Number of stalled transfers of each kind; together they exceed the blocking thread pool.
 const STALLED_TRANSFERS: usize = 300;
@@ -117,7 +117,7 @@ fn start_waits_for_upload_into_the_container() {
     until("the first file to be there", TIMEOUT, || {
         upper.join("first").exists().then_some(())
     });
-    let api = Api::new(&bench);
+    let api = RawApiClient::new(&bench);
     std::thread::scope(|scope| {
         let start = scope.spawn(|| api.expect_status("POST", "/containers/box/start", "", 204));
         // Run three other containers to let time pass: the pending start would finish meanwhile if it were

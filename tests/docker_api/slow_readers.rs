@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{is_full_run, until};
 
-use crate::kills::Api;
+use crate::kills::RawApiClient;
 use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -165,7 +165,7 @@ fn slow_events_reader_loses_no_events() {
     let bench = start_with_container();
     let events = ["events", "--filter", "container=box", "--format", "{{.Action}}"];
     let mut events = SlowClient::start(&bench, &events);
-    let api = Api::new(&bench);
+    let api = RawApiClient::new(&bench);
     let resize = || api.expect_status("POST", "/containers/box/resize?h=1&w=1", "", 200);
     until("the client to listen", TIMEOUT, || {
         (api.expect_status("GET", "/info", "", 200).json()["NEventsListener"] == 1).then_some(())

@@ -32,7 +32,7 @@ fn engine_registers_containers_with_store_credentials() {
     bench
         .docker
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
-    let value = format!("{}:80", bench.address("web"));
+    let value = format!("{}:80", bench.container_address("web"));
     until("the key of the container", Duration::from_secs(30), || {
         let response = request(store.address(), "GET", "/v2/keys/services/web/80-tcp", &[], b"").ok()?;
         (response.status == 200 && response.json()["node"]["value"] == *value).then_some(())

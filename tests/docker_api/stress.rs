@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use berth_harness::{request, run, short_or_full, until};
 
 use crate::TestBench;
-use crate::kills::Api;
+use crate::kills::RawApiClient;
 
 /// Number of concurrent containers, unless `BERTH_STRESS_CONTAINERS` is set.
-const CONTAINERS: usize = 40;
-const FULL_RUN_CONTAINERS: usize = 200;
+const CONTAINER_COUNT: usize = 40;
+const FULL_RUN_CONTAINER_COUNT: usize = 200;
 
 /// Timeout for all containers to reach a state.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -23,13 +23,13 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_INTERFACE_NAME_LEN: usize = 15;
 
 /// Number of files in the large test layer, 100 per directory.
-fn file_count() -> usize {
+fn large_layer_file_count() -> usize {
     short_or_full(1_000, 10_000)
 }
 
 fn container_count() -> usize {
     let text = std::env::var("BERTH_STRESS_CONTAINERS");
-    text.map_or(short_or_full(CONTAINERS, FULL_RUN_CONTAINERS), |text| {
+    text.map_or(short_or_full(CONTAINER_COUNT, FULL_RUN_CONTAINER_COUNT), |text| {
         text.parse().expect("BERTH_STRESS_CONTAINERS is a number")
     })
 }
@@ -140,7 +140,7 @@ fn run_concurrently(names: &[String], action: impl Fn(&str) + Sync) -> Duration 
 }
 
 /// Returns each container's published host port and IP address.
-fn container_endpoints(api: &Api, names: &[String]) -> Vec<(u16, String)> {
+fn container_endpoints(api: &RawApiClient, names: &[String]) -> Vec<(u16, String)> {
     let endpoint = |name: &String| {
         let found = api
             .expect_status("GET", &format!("/containers/{name}/json"), "", 200)
@@ -158,7 +158,7 @@ fn container_endpoints(api: &Api, names: &[String]) -> Vec<(u16, String)> {
 }
 
 /// Returns the namespace IDs of these containers.
-fn container_namespace_ids(api: &Api, names: &[String]) -> BTreeSet<String> {
+fn container_namespace_ids(api: &RawApiClient, names: &[String]) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for name in names {
         let document = api
@@ -205,7 +205,7 @@ fn uptime() -> f64 {
 }
 
 /// Creates the containers, half on the default network and half on a user-defined one.
-fn create_containers(api: &Api, names: &[String]) -> Duration {
+fn create_containers(api: &RawApiClient, names: &[String]) -> Duration {
     run_concurrently(names, |name| {
         let even = name.ends_with(['0', '2', '4', '6', '8']);
         let network = if even { "bridge" } else { "many" };
@@ -219,7 +219,7 @@ fn create_containers(api: &Api, names: &[String]) -> Duration {
 }
 
 /// Asserts that each container has a unique IP address and serves HTTP on its published port.
-fn assert_all_serving(api: &Api, names: &[String]) {
+fn assert_all_serving(api: &RawApiClient, names: &[String]) {
     let endpoints = container_endpoints(api, names);
     let distinct: BTreeSet<_> = endpoints.iter().map(|(_, address)| address).collect();
     assert_eq!(
@@ -253,7 +253,7 @@ fn many_concurrent_containers_leak_nothing() {
         return;
     }
     let bench = TestBench::new();
-    let api = Api::new(&bench);
+    let api = RawApiClient::new(&bench);
     bench.docker.ok(&["network", "create", "many"]);
     // Warm up before recording the baseline: the first container starts the keeper (container shim) and
     // allocates database pages.
@@ -437,7 +437,7 @@ fn layer_with_many_files_is_imported_intact() {
         TIMEOUT,
     );
     assert!(imported.ok().starts_with("sha256:"), "{}", imported.stdout);
-    let (count, last) = (file_count(), file_count() / 100 - 1);
+    let (count, last) = (large_layer_file_count(), large_layer_file_count() / 100 - 1);
     let script = format!("ls /crowd/* | grep -c '^f'; cat /crowd/{last}/f99; echo new > /crowd/5/f5; cat /crowd/5/f5");
     let output = docker.ok(&["run", "--name", "one", "crowd", "sh", "-c", &script]);
     assert_eq!(output, format!("{count}\nfile {}\nnew", count - 1));
@@ -470,7 +470,7 @@ fn many_files_rootfs(bench: &TestBench) -> std::fs::File {
         assert_eq!(done.code, 0, "tar: {}", done.stderr);
     };
     tar("-xf", &bench.scratch.join("rootfs.tar"), &[]);
-    for number in 0..file_count() {
+    for number in 0..large_layer_file_count() {
         let dir = root.join("crowd").join((number / 100).to_string());
         if number % 100 == 0 {
             std::fs::create_dir_all(&dir).unwrap();

@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 
 use crate::TestBench;
 
-const JSON: [(&str, &str); 1] = [("Content-Type", "application/json")];
+const JSON_HEADERS: [(&str, &str); 1] = [("Content-Type", "application/json")];
 
-fn post(bench: &TestBench, target: &str, body: &Value) -> Response {
+fn post_json(bench: &TestBench, target: &str, body: &Value) -> Response {
     let body = body.to_string();
-    request_unix(&bench.engine.socket(), "POST", target, &JSON, body.as_bytes()).unwrap()
+    request_unix(&bench.engine.socket(), "POST", target, &JSON_HEADERS, body.as_bytes()).unwrap()
 }
 
 /// Ansible, Molecule and the Ruby client send `{}` as the body of the start request.
@@ -18,9 +18,9 @@ fn check_start_accepts_empty_object(bench: &TestBench) {
         .docker
         .ok(&["create", "--name", "started", "app", "sleep", "1000"]);
     let target = "/v1.41/containers/started/start";
-    let refused = post(bench, target, &json!({"Privileged": true}));
+    let refused = post_json(bench, target, &json!({"Privileged": true}));
     assert_eq!(refused.status, 400, "{}", refused.text());
-    let started = post(bench, target, &json!({}));
+    let started = post_json(bench, target, &json!({}));
     assert_eq!(started.status, 204, "{}", started.text());
     bench.docker.ok(&["rm", "-f", "started"]);
 }
@@ -82,7 +82,7 @@ fn check_commit_merges_config(bench: &TestBench) {
         .ok(&[&create[..], &["--expose", "5", "app", "-c", "x"]].concat());
     let config = json!({"Env": ["A=b"], "Cmd": ["echo", "hi"], "Entrypoint": [], "Labels": {"z": "1"},
         "ExposedPorts": {"6/tcp": {}}});
-    let created = post(bench, "/commit?container=source&repo=made", &config);
+    let created = post_json(bench, "/commit?container=source&repo=made", &config);
     assert_eq!(created.status, 201, "{}", created.text());
     let format = "{{json .Config.Env}} {{json .Config.Cmd}} {{len .Config.Labels}} {{len .Config.ExposedPorts}}";
     let shown = bench

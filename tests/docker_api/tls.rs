@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use berth_harness::{CommandOutput, Engine, Scratch, busybox_rootfs, clients, need_root, request_unix, run, until};
+use berth_harness::{
+    CommandOutput, Engine, Scratch, installed_docker_clis, need_root, request_unix, run, until, write_busybox_rootfs,
+};
 
 use crate::terminal::{PtyClient, TIMEOUT};
 use crate::{berth, skip_on_reference};
@@ -67,8 +69,8 @@ impl TlsFixture {
             .unwrap_or_else(|| panic!("no TCP port:\n{log}"));
         let address = log_tail.split_whitespace().next().unwrap().trim_matches('"');
         let address = address.parse().unwrap();
-        let rootfs = busybox_rootfs(scratch.path());
-        let local = clients(&engine.socket(), &scratch.join("docker-config")).remove(0);
+        let rootfs = write_busybox_rootfs(scratch.path());
+        let local = installed_docker_clis(&engine.socket(), &scratch.join("docker-config")).remove(0);
         local.ok(&["import", &rootfs.to_string_lossy(), "app"]);
         Self {
             scratch,
@@ -78,7 +80,7 @@ impl TlsFixture {
         }
     }
 
-    fn host(&self) -> String {
+    fn docker_host_url(&self) -> String {
         format!("tcp://{}", self.address)
     }
 
@@ -89,7 +91,7 @@ impl TlsFixture {
             command.env_remove(name);
         }
         command
-            .arg(format!("--host={}", self.host()))
+            .arg(format!("--host={}", self.docker_host_url()))
             .args(flags)
             .args(args)
             .env("DOCKER_CONFIG", self.scratch.join("docker-config"))
@@ -105,7 +107,7 @@ impl TlsFixture {
 
 /// Every docker client on this machine.
 fn docker_binaries(fixture: &TlsFixture) -> Vec<PathBuf> {
-    let found = clients(&fixture.engine.socket(), &fixture.scratch.join("docker-config"));
+    let found = installed_docker_clis(&fixture.engine.socket(), &fixture.scratch.join("docker-config"));
     found
         .iter()
         .map(|client| PathBuf::from(client.command(&[]).get_program()))
@@ -161,7 +163,7 @@ fn a_browser_with_a_certificate_reads_a_log_as_text() {
         return;
     }
     let fixture = TlsFixture::new();
-    let docker = clients(&fixture.engine.socket(), &fixture.scratch.join("docker-config")).remove(0);
+    let docker = installed_docker_clis(&fixture.engine.socket(), &fixture.scratch.join("docker-config")).remove(0);
     let script = "echo '<script>out</script>'; echo err >&2";
     docker.ok(&["run", "--name", "web", "app", "sh", "-c", script]);
     let certificates = &fixture.certificates;
@@ -213,7 +215,7 @@ fn berth_cli_works_over_mutual_tls() {
         return;
     }
     let fixture = TlsFixture::new();
-    let host = fixture.host();
+    let host = fixture.docker_host_url();
     let flags = fixture.certificates.flags("client");
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     let run_berth = |args: &[&str]| berth().run(&[&["--host", &host][..], &flags, args].concat());
@@ -288,7 +290,7 @@ fn check_tls_from_environment(fixture: &TlsFixture, program: &Path) {
     command
         .args(["version", "--format", "{{.Server.Os}}"])
         .env("DOCKER_CONFIG", fixture.scratch.join("docker-config"))
-        .env("DOCKER_HOST", fixture.host())
+        .env("DOCKER_HOST", fixture.docker_host_url())
         .env("DOCKER_TLS_VERIFY", "1")
         .env("DOCKER_CERT_PATH", &cert_dir)
         .stdin(Stdio::null());

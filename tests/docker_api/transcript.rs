@@ -76,7 +76,7 @@ fn check_web_server_lifecycle(bench: &TestBench) {
         fetch_page(&published).filter(|text| !text.is_empty())
     });
     assert_eq!(text, "hello from the container\n");
-    let first = bench.address("web");
+    let first = bench.container_address("web");
     assert_eq!(
         fetch_page(&format!("{first}:80")).as_deref(),
         Some("hello from the container\n")
@@ -86,7 +86,7 @@ fn check_web_server_lifecycle(bench: &TestBench) {
         format!("{}{}", logs.stdout, logs.stderr).contains("200").then_some(())
     });
     assert_eq!(docker.ok(&["restart", "-t", "1", "web"]), "web");
-    let second = bench.address("web");
+    let second = bench.container_address("web");
     if !bench
         .engine
         .skip_if_reference_differs("dockerd may give the same address again")

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{Scratch, clients, run};
+use berth_harness::{Scratch, installed_docker_clis, run};
 
 use crate::reference::Daemon;
 use crate::skip_on_reference;
@@ -22,7 +22,7 @@ fn data_directory_of_older_engine_loads_intact() {
     tar.args(["--xattrs", "--xattrs-include=*", "--numeric-owner", "-xzpf"]);
     run(tar.arg(archive).arg("-C").arg(scratch.path()), TIMEOUT).ok();
     let mut engine = Daemon::start(&scratch, &[]);
-    let docker = clients(&engine.socket(), &scratch.join("docker-config")).remove(0);
+    let docker = installed_docker_clis(&engine.socket(), &scratch.join("docker-config")).remove(0);
     let format = "{{.Names}} {{.Image}} {{.Status}} {{.Labels}}";
     let listed = docker.ok(&["ps", "-a", "--format", format]);
     assert!(

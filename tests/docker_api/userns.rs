@@ -14,7 +14,7 @@ use nix::unistd::Pid;
 use crate::ports::wait_for_http;
 use crate::{TestBench, skip_on_reference};
 
-pub(crate) const FIRST_HOST_ID: u32 = 1_000_000;
+pub(crate) const FIRST_REMAPPED_ID: u32 = 1_000_000;
 const ID_RANGE: &str = "1000000+65536";
 
 /// Subdirectory of the data directory that holds the images, containers and volumes for this ID range.
@@ -33,7 +33,7 @@ pub(crate) fn start_with_userns() -> TestBench {
 
 /// Runs `docker` with space-separated arguments and returns its output. Appends `sh -c script` unless
 /// `script` is empty.
-pub(crate) fn docker(bench: &TestBench, args: &str, script: &str) -> String {
+pub(crate) fn run_docker(bench: &TestBench, args: &str, script: &str) -> String {
     let mut args: Vec<&str> = args.split_whitespace().collect();
     if !script.is_empty() {
         args.extend(["sh", "-c", script]);
@@ -52,13 +52,13 @@ fn assert_run_fails(bench: &TestBench, flags: &str, expected: &str) {
     );
 }
 
-pub(crate) fn owner(path: &Path) -> (u32, u32) {
+pub(crate) fn file_uid_and_gid(path: &Path) -> (u32, u32) {
     let metadata = fs::symlink_metadata(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     (metadata.uid(), metadata.gid())
 }
 
-fn pid(bench: &TestBench, name: &str) -> String {
-    docker(bench, &format!("inspect -f {{{{.State.Pid}}}} {name}"), "")
+fn container_pid(bench: &TestBench, name: &str) -> String {
+    run_docker(bench, &format!("inspect -f {{{{.State.Pid}}}} {name}"), "")
 }
 
 /// Host path of the container's overlay upper directory.
@@ -82,7 +82,7 @@ fn assert_ids_mapped(pid: &str) {
     }
 }
 
-fn namespace(pid: &str, kind: &str) -> PathBuf {
+fn process_namespace_id(pid: &str, kind: &str) -> PathBuf {
     fs::read_link(format!("/proc/{pid}/ns/{kind}")).unwrap()
 }
 
@@ -115,8 +115,8 @@ fn container_root_maps_to_unprivileged_host_user() {
     let (mut before, mut after) = (BTreeMap::new(), BTreeMap::new());
     collect_owners(&data_dir.join("images"), &mut before);
     assert!(before.keys().any(|path| path.ends_with("bin/busybox")), "{before:?}");
-    let id = docker(&bench, "run -d --name box app", "echo x > /written; sleep 1000");
-    let process = pid(&bench, "box");
+    let id = run_docker(&bench, "run -d --name box app", "echo x > /written; sleep 1000");
+    let process = container_pid(&bench, "box");
     assert_ids_mapped(&process);
     for field in ["Uid:", "Gid:"] {
         assert_eq!(status_field(&process, field), "1000000\t1000000\t1000000\t1000000");
@@ -126,32 +126,42 @@ fn container_root_maps_to_unprivileged_host_user() {
     let setgroups = fs::read_to_string(format!("/proc/{process}/setgroups")).unwrap();
     assert_eq!(setgroups.trim(), "allow");
     for kind in ["user", "mnt", "pid", "net", "ipc", "uts", "cgroup"] {
-        assert_ne!(namespace(&process, kind), namespace("self", kind), "{kind}");
+        assert_ne!(
+            process_namespace_id(&process, kind),
+            process_namespace_id("self", kind),
+            "{kind}"
+        );
     }
     assert_eq!(
-        owner(&wait_for_file(&bench, "box", "written")),
-        (FIRST_HOST_ID, FIRST_HOST_ID)
+        file_uid_and_gid(&wait_for_file(&bench, "box", "written")),
+        (FIRST_REMAPPED_ID, FIRST_REMAPPED_ID)
     );
-    assert_eq!(owner(&upper_dir(&bench, "box")), (FIRST_HOST_ID, FIRST_HOST_ID));
+    assert_eq!(
+        file_uid_and_gid(&upper_dir(&bench, "box")),
+        (FIRST_REMAPPED_ID, FIRST_REMAPPED_ID)
+    );
     // Inside the container, the files still appear to be owned by root.
     let script = "ls -ln /written /bin/busybox /etc/hosts | busybox awk '{print $3\":\"$4}'";
-    assert_eq!(docker(&bench, "exec box", script), "0:0\n0:0\n0:0");
+    assert_eq!(run_docker(&bench, "exec box", script), "0:0\n0:0\n0:0");
     let container_dir = data_dir.join("containers").join(&id);
     for name in ["hosts", "hostname", "resolv.conf"] {
         assert_eq!(
-            owner(&container_dir.join(name)),
-            (FIRST_HOST_ID, FIRST_HOST_ID),
+            file_uid_and_gid(&container_dir.join(name)),
+            (FIRST_REMAPPED_ID, FIRST_REMAPPED_ID),
             "{name}"
         );
     }
-    assert_eq!(owner(&container_dir.join(format!("{id}-json.log"))), (0, 0));
+    assert_eq!(file_uid_and_gid(&container_dir.join(format!("{id}-json.log"))), (0, 0));
     // A second container gets the same ID mapping in a separate user namespace.
-    docker(&bench, "run -d --name next app sleep 1000", "");
-    assert_ne!(namespace(&process, "user"), namespace(&pid(&bench, "next"), "user"));
-    docker(&bench, "rm -f box next", "");
+    run_docker(&bench, "run -d --name next app sleep 1000", "");
+    assert_ne!(
+        process_namespace_id(&process, "user"),
+        process_namespace_id(&container_pid(&bench, "next"), "user")
+    );
+    run_docker(&bench, "rm -f box next", "");
     collect_owners(&data_dir.join("images"), &mut after);
     assert_eq!(before, after, "layers stay as they are");
-    let security_options = docker(&bench, "info -f {{.SecurityOptions}}", "");
+    let security_options = run_docker(&bench, "info -f {{.SecurityOptions}}", "");
     assert!(security_options.contains("name=userns"), "{security_options}");
     bench.finish();
 }
@@ -195,15 +205,18 @@ fn container_capabilities_do_not_apply_to_the_host() {
     let panic = fs::read_to_string("/proc/sys/kernel/panic").unwrap();
     let bind = format!("run --rm -v {}:/host", host.display());
     let all = format!("{bind} --cap-add ALL --security-opt seccomp=unconfined app");
-    assert_eq!(docker(&bench, &all, PRIVILEGED_OPERATIONS_SCRIPT), "of allmade");
+    assert_eq!(run_docker(&bench, &all, PRIVILEGED_OPERATIONS_SCRIPT), "of allmade");
     assert_eq!(fs::read_to_string("/proc/sys/kernel/panic").unwrap(), panic);
     assert_eq!(fs::read_to_string(host.join("secret")).unwrap(), "of root");
-    assert_eq!(owner(&host.join("open")), (0, 0));
-    assert_eq!(owner(&host), (0, 0), "a bind mount keeps its host owner");
-    assert_eq!(owner(&host.join("shared/file")), (FIRST_HOST_ID, FIRST_HOST_ID));
+    assert_eq!(file_uid_and_gid(&host.join("open")), (0, 0));
+    assert_eq!(file_uid_and_gid(&host), (0, 0), "a bind mount keeps its host owner");
+    assert_eq!(
+        file_uid_and_gid(&host.join("shared/file")),
+        (FIRST_REMAPPED_ID, FIRST_REMAPPED_ID)
+    );
     // Control: with `--userns host`, two of these operations succeed, so the test is meaningful.
     let script = "cat /host/secret && mknod /tmp/null c 1 3 && echo ' made'";
-    let output = docker(&bench, &format!("{bind} --userns host app"), script);
+    let output = run_docker(&bench, &format!("{bind} --userns host app"), script);
     assert_eq!(output, "of root made");
     bench.finish();
 }
@@ -215,27 +228,30 @@ fn exec_joins_the_user_namespace() {
     }
     let bench = start_with_userns();
     let limits = "--ulimit nofile=1234:2345 --oom-score-adj 321";
-    docker(&bench, &format!("run -d --name box {limits} app sleep 1000"), "");
+    run_docker(&bench, &format!("run -d --name box {limits} app sleep 1000"), "");
     let script = "id -u; cat /proc/self/uid_map; ulimit -n; cat /proc/self/oom_score_adj; echo out > /dev/stdout; \
         users() { busybox readlink /proc/$1/ns/user; }; [ $(users self) = $(users 1) ] && echo same";
-    let output = docker(&bench, "exec box", script);
+    let output = run_docker(&bench, "exec box", script);
     let fields: Vec<&str> = output.split_whitespace().collect();
     assert_eq!(fields, ["0", "0", "1000000", "65536", "1234", "321", "out", "same"]);
     let script = "id; echo out > /dev/stdout; touch /tmp/file";
     assert_eq!(
-        docker(&bench, "exec -u app box", script),
+        run_docker(&bench, "exec -u app box", script),
         "uid=1000(app) gid=1000(app) groups=1000(app),2000(extra)\nout"
     );
     let file = upper_dir(&bench, "box").join("tmp/file");
-    assert_eq!(owner(&file), (FIRST_HOST_ID + 1000, FIRST_HOST_ID + 1000));
+    assert_eq!(
+        file_uid_and_gid(&file),
+        (FIRST_REMAPPED_ID + 1000, FIRST_REMAPPED_ID + 1000)
+    );
     let script = "mknod /tmp/n c 1 3 2>/dev/null; ls /tmp";
-    assert_eq!(docker(&bench, "exec --privileged box", script), "file");
+    assert_eq!(run_docker(&bench, "exec --privileged box", script), "file");
     // Check TTY ownership for both `run` and `exec`.
     for user in ["0", "1000"] {
         let script = "busybox tty; ls -ln /dev/pts/0 | busybox awk '{print $3\":\"$4}'; echo x > /dev/tty";
         let expected = format!("/dev/pts/0\n{user}:5\nx");
         for args in ["run --rm -t -u USER app", "exec -t -u USER box"] {
-            let output = docker(&bench, &args.replace("USER", user), script);
+            let output = run_docker(&bench, &args.replace("USER", user), script);
             assert_eq!(output.replace('\r', ""), expected, "{args}");
         }
     }
@@ -249,7 +265,7 @@ fn exec_joins_the_user_namespace() {
     std::io::Write::write_all(&mut child.stdin.take().unwrap(), b"in").unwrap();
     let done = child.wait_with_output().unwrap();
     assert_eq!((done.status.code(), done.stdout.as_slice()), (Some(7), &b"in"[..]));
-    docker(&bench, "rm -f box", "");
+    run_docker(&bench, "rm -f box", "");
     bench.finish();
 }
 
@@ -259,26 +275,29 @@ fn userns_host_disables_remapping() {
         return;
     }
     let bench = start_with_userns();
-    docker(
+    run_docker(
         &bench,
         "run -d --name host --userns host app",
         "echo x > /written; sleep 1000",
     );
-    assert_eq!(namespace(&pid(&bench, "host"), "user"), namespace("self", "user"));
-    assert_eq!(owner(&wait_for_file(&bench, "host", "written")), (0, 0));
-    let mode = docker(&bench, "inspect -f {{.HostConfig.UsernsMode}} host", "");
+    assert_eq!(
+        process_namespace_id(&container_pid(&bench, "host"), "user"),
+        process_namespace_id("self", "user")
+    );
+    assert_eq!(file_uid_and_gid(&wait_for_file(&bench, "host", "written")), (0, 0));
+    let mode = run_docker(&bench, "inspect -f {{.HostConfig.UsernsMode}} host", "");
     assert_eq!(mode, "host");
     let script = "busybox awk '{print $2, $3}' /proc/self/uid_map";
-    assert_eq!(docker(&bench, "exec host", script), "0 4294967295");
+    assert_eq!(run_docker(&bench, "exec host", script), "0 4294967295");
     for flags in ["--privileged", "--network host", "--pid host", "--ipc host"] {
         assert_run_fails(&bench, flags, "user namespaces");
         let with = format!("run --rm --userns host {flags} app id -u");
-        assert_eq!(docker(&bench, &with, ""), "0", "{flags:?}");
+        assert_eq!(run_docker(&bench, &with, ""), "0", "{flags:?}");
     }
     assert_run_fails(&bench, "--network container:host", "in the host's user namespace");
-    docker(&bench, "run -d --name own app sleep 1000", "");
+    run_docker(&bench, "run -d --name own app sleep 1000", "");
     assert_run_fails(&bench, "--pid container:own", "without its network");
-    docker(&bench, "rm -f host own", "");
+    run_docker(&bench, "rm -f host own", "");
     bench.finish();
 }
 
@@ -313,35 +332,35 @@ fn containers_survive_restart_and_id_range_change_is_rejected() {
     let port = free_port();
     let address = format!("127.0.0.1:{port}");
     let server = format!("run -d --name web -p {address}:80 app httpd -f -p 80 -h /www");
-    docker(&bench, &server, "");
+    run_docker(&bench, &server, "");
     let script = "echo x >> /times; sleep 1000";
-    docker(&bench, "run -d --name again --restart always app", script);
-    let process = pid(&bench, "web");
+    run_docker(&bench, "run -d --name again --restart always app", script);
+    let process = container_pid(&bench, "web");
     bench.engine.kill();
     assert_other_id_ranges_rejected(&bench);
     bench.engine.restart();
-    assert_eq!(pid(&bench, "web"), process);
+    assert_eq!(container_pid(&bench, "web"), process);
     wait_for_http(&address);
     let script = "id -u; busybox awk '{print $2}' /proc/self/uid_map";
-    assert_eq!(docker(&bench, "exec web", script), "0\n1000000");
-    docker(&bench, "restart -t 0 web again", "");
+    assert_eq!(run_docker(&bench, "exec web", script), "0\n1000000");
+    run_docker(&bench, "restart -t 0 web again", "");
     wait_for_http(&address);
-    assert_ids_mapped(&pid(&bench, "web"));
+    assert_ids_mapped(&container_pid(&bench, "web"));
     until("the second line", TIMEOUT, || {
-        (docker(&bench, "exec again cat /times", "") == "x\nx").then_some(())
+        (run_docker(&bench, "exec again cat /times", "") == "x\nx").then_some(())
     });
     assert_eq!(
-        owner(&upper_dir(&bench, "again").join("times")),
-        (FIRST_HOST_ID, FIRST_HOST_ID)
+        file_uid_and_gid(&upper_dir(&bench, "again").join("times")),
+        (FIRST_REMAPPED_ID, FIRST_REMAPPED_ID)
     );
     // Kill the container's PID 1; the restart policy restarts it.
-    let before = pid(&bench, "again");
+    let before = container_pid(&bench, "again");
     kill(Pid::from_raw(before.parse().unwrap()), Signal::SIGKILL).unwrap();
     until("another process", TIMEOUT, || {
-        let now = pid(&bench, "again");
+        let now = container_pid(&bench, "again");
         (now != before && now != "0").then_some(())
     });
-    docker(&bench, "rm -f web again", "");
+    run_docker(&bench, "rm -f web again", "");
     bench.finish();
 }
 

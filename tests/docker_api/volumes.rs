@@ -6,13 +6,13 @@ use std::process::Command;
 
 use crate::{TestBench, with_each_client};
 
-fn volumes(bench: &TestBench) -> Vec<String> {
+fn list_volume_names(bench: &TestBench) -> Vec<String> {
     let list = bench.docker.ok(&["volume", "ls", "-q"]);
     list.lines().map(ToOwned::to_owned).collect()
 }
 
 /// Runs a script in a new container and returns its output.
-fn sh(bench: &TestBench, flags: &[&str], script: &str) -> String {
+fn run_shell_script(bench: &TestBench, flags: &[&str], script: &str) -> String {
     bench
         .docker
         .ok(&[&["run", "--rm"], flags, &["app", "sh", "-c", script]].concat())
@@ -37,7 +37,7 @@ fn volumes_are_created_listed_and_removed() {
         docker.ok(&["volume", "create", "other"]);
         let anonymous = docker.ok(&["volume", "create"]);
         assert_eq!(anonymous.len(), 64, "{anonymous}");
-        assert_eq!(volumes(bench).len(), 3);
+        assert_eq!(list_volume_names(bench).len(), 3);
         for (filter, expected) in [("label=tier", "data"), ("label=tier=db", "data"), ("name=oth", "other")] {
             assert_eq!(
                 docker.ok(&["volume", "ls", "-q", "--filter", filter]),
@@ -63,12 +63,15 @@ fn volumes_are_created_listed_and_removed() {
         assert_fails(bench, &["volume", "rm", "data"], "volume is in use - [");
         assert_eq!(docker.ok(&["volume", "ls", "-q", "--filter", "dangling=false"]), "data");
         docker.ok(&["volume", "prune", "-f"]);
-        assert!(!volumes(bench).contains(&anonymous));
+        assert!(!list_volume_names(bench).contains(&anonymous));
         docker.ok(&["rm", "-v", "user"]);
-        assert!(volumes(bench).contains(&"data".to_owned()), "a named volume stays");
+        assert!(
+            list_volume_names(bench).contains(&"data".to_owned()),
+            "a named volume stays"
+        );
         docker.ok(&["volume", "rm", "data"]);
         docker.ok(&["volume", "rm", "-f", "other"]);
-        assert_eq!(volumes(bench), [""; 0]);
+        assert_eq!(list_volume_names(bench), [""; 0]);
     });
 }
 
@@ -76,19 +79,25 @@ fn volumes_are_created_listed_and_removed() {
 fn volume_is_populated_from_image_and_outlives_container() {
     let bench = TestBench::new();
     let docker = &bench.docker;
-    let copied = sh(
+    let copied = run_shell_script(
         &bench,
         &["-v", "web:/www"],
         "cat /www/index.html; echo more > /www/more",
     );
     assert_eq!(copied, "hello from the container");
-    assert_eq!(sh(&bench, &["-v", "web:/srv"], "ls /srv"), "index.html\nmore");
-    // Existing volume contents are not overwritten, and `nocopy` disables the copy from the image.
-    sh(&bench, &["-v", "own:/x"], "echo own > /x/index.html");
-    assert_eq!(sh(&bench, &["-v", "own:/www"], "cat /www/index.html"), "own");
-    assert_eq!(sh(&bench, &["-v", "bare:/www:nocopy"], "ls /www"), "");
     assert_eq!(
-        sh(
+        run_shell_script(&bench, &["-v", "web:/srv"], "ls /srv"),
+        "index.html\nmore"
+    );
+    // Existing volume contents are not overwritten, and `nocopy` disables the copy from the image.
+    run_shell_script(&bench, &["-v", "own:/x"], "echo own > /x/index.html");
+    assert_eq!(
+        run_shell_script(&bench, &["-v", "own:/www"], "cat /www/index.html"),
+        "own"
+    );
+    assert_eq!(run_shell_script(&bench, &["-v", "bare:/www:nocopy"], "ls /www"), "");
+    assert_eq!(
+        run_shell_script(
             &bench,
             &["-v", "web:/www:ro"],
             "touch /www/x 2>/dev/null || echo refused"
@@ -97,7 +106,7 @@ fn volume_is_populated_from_image_and_outlives_container() {
     );
     // The volume inherits the owner and mode of the image's directory.
     assert_eq!(
-        sh(&bench, &["-v", "tmp:/tmp"], "ls -ld /tmp | head -c 10"),
+        run_shell_script(&bench, &["-v", "tmp:/tmp"], "ls -ld /tmp | head -c 10"),
         "drwxrwxrwt"
     );
     for name in ["web", "own", "bare", "tmp"] {
@@ -110,22 +119,22 @@ fn volume_is_populated_from_image_and_outlives_container() {
 fn anonymous_volumes_are_removed_with_container_only_on_request() {
     let bench = TestBench::new();
     let docker = &bench.docker;
-    sh(&bench, &["-v", "/data"], "touch /data/x");
-    assert_eq!(volumes(&bench), [""; 0], "--rm removes anonymous volumes");
+    run_shell_script(&bench, &["-v", "/data"], "touch /data/x");
+    assert_eq!(list_volume_names(&bench), [""; 0], "--rm removes anonymous volumes");
     docker.ok(&["run", "--name", "keeps", "-v", "/data", "app", "touch", "/data/x"]);
-    assert_eq!(volumes(&bench).len(), 1);
+    assert_eq!(list_volume_names(&bench).len(), 1);
     // Restarting the container reuses its anonymous volume.
     docker.ok(&["start", "-a", "keeps"]);
     let format = "{{range .Mounts}}{{.Type}} {{.Name}} {{.Destination}} {{.RW}}{{end}}";
     let shown = docker.ok(&["inspect", "--format", format, "keeps"]);
-    assert_eq!(shown, format!("volume {} /data true", volumes(&bench)[0]));
+    assert_eq!(shown, format!("volume {} /data true", list_volume_names(&bench)[0]));
     docker.ok(&["rm", "keeps"]);
-    assert_eq!(volumes(&bench).len(), 1, "a plain removal leaves them");
+    assert_eq!(list_volume_names(&bench).len(), 1, "a plain removal leaves them");
     docker.ok(&["volume", "prune", "-f"]);
-    assert_eq!(volumes(&bench), [""; 0]);
+    assert_eq!(list_volume_names(&bench), [""; 0]);
     docker.ok(&["create", "--name", "gone", "-v", "/data", "app", "true"]);
     docker.ok(&["rm", "-v", "gone"]);
-    assert_eq!(volumes(&bench), [""; 0]);
+    assert_eq!(list_volume_names(&bench), [""; 0]);
     bench.finish();
 }
 
@@ -146,11 +155,14 @@ fn image_volumes_and_volumes_from_are_mounted() {
         "-c",
         "echo 1 > /www/one; echo 2 > /shared/two",
     ]);
-    assert_eq!(volumes(&bench).len(), 2);
+    assert_eq!(list_volume_names(&bench).len(), 2);
     let script = "cat /www/one /shared/two; touch /shared/x 2>/dev/null || echo refused";
-    assert_eq!(sh(&bench, &["--volumes-from", "one:ro"], script), "1\n2\nrefused");
     assert_eq!(
-        sh(
+        run_shell_script(&bench, &["--volumes-from", "one:ro"], script),
+        "1\n2\nrefused"
+    );
+    assert_eq!(
+        run_shell_script(
             &bench,
             &["--volumes-from", "one", "-v", "mine:/shared"],
             "ls /shared; cat /www/one"
@@ -169,7 +181,7 @@ fn image_volumes_and_volumes_from_are_mounted() {
     );
     docker.ok(&["rm", "-v", "one"]);
     docker.ok(&["volume", "rm", "shared", "mine"]);
-    assert_eq!(volumes(&bench), [""; 0]);
+    assert_eq!(list_volume_names(&bench), [""; 0]);
     bench.finish();
 }
 
@@ -189,20 +201,20 @@ fn bind_volume_and_tmpfs_mount_options_work() {
         ],
         "bind source path does not exist",
     );
-    sh(&bench, &["-v", &format!("{missing}:/a:z")], "touch /a/made");
+    run_shell_script(&bench, &["-v", &format!("{missing}:/a:z")], "touch /a/made");
     assert!(Path::new(&*missing).join("made").exists());
     let mount = |text: &str| format!("{text},dst=/a");
     assert_eq!(
-        sh(
+        run_shell_script(
             &bench,
             &["--mount", &mount(&format!("type=bind,src={missing},readonly"))],
             "touch /a/x 2>/dev/null || ls /a"
         ),
         "made"
     );
-    sh(&bench, &["--mount", &mount("type=volume,src=vol1")], "touch /a/x");
-    assert_eq!(sh(&bench, &["-v", "vol1:/b"], "ls /b"), "x");
-    let memory = sh(
+    run_shell_script(&bench, &["--mount", &mount("type=volume,src=vol1")], "touch /a/x");
+    assert_eq!(run_shell_script(&bench, &["-v", "vol1:/b"], "ls /b"), "x");
+    let memory = run_shell_script(
         &bench,
         &["--mount", &mount("type=tmpfs,tmpfs-size=1m,tmpfs-mode=700")],
         "grep ' /a ' /proc/mounts; ls -ld /a",
@@ -211,7 +223,7 @@ fn bind_volume_and_tmpfs_mount_options_work() {
         memory.contains("size=1024k") && memory.contains("drwx------"),
         "{memory}"
     );
-    let memory = sh(&bench, &["--tmpfs", "/t:size=2m,exec"], "grep ' /t ' /proc/mounts");
+    let memory = run_shell_script(&bench, &["--tmpfs", "/t:size=2m,exec"], "grep ' /t ' /proc/mounts");
     assert!(
         memory.contains("nosuid,nodev,relatime") && memory.contains("size=2048k"),
         "{memory}"
@@ -245,9 +257,9 @@ struct SharedMount<'a>(&'a Path);
 impl<'a> SharedMount<'a> {
     fn new(path: &'a Path) -> Self {
         fs::create_dir_all(path).unwrap();
-        mount(&["-t", "tmpfs", "shared", &path.to_string_lossy()]);
+        run_mount(&["-t", "tmpfs", "shared", &path.to_string_lossy()]);
         let shared = Self(path);
-        mount(&["--make-shared", &path.to_string_lossy()]);
+        run_mount(&["--make-shared", &path.to_string_lossy()]);
         shared
     }
 }
@@ -259,7 +271,7 @@ impl Drop for SharedMount<'_> {
     }
 }
 
-pub(crate) fn mount(arguments: &[&str]) {
+pub(crate) fn run_mount(arguments: &[&str]) {
     assert!(
         Command::new("mount").args(arguments).status().unwrap().success(),
         "{arguments:?}"
@@ -282,7 +294,7 @@ fn mount_propagation_follows_the_requested_mode() {
     let line = [&["run", "-d", "--name", "shared"][..], &mount_flags, &shares].concat();
     bench.docker.ok(&line);
     fs::create_dir(path.join("sub")).unwrap();
-    mount(&["-t", "tmpfs", "late", &path.join("sub").to_string_lossy()]);
+    run_mount(&["-t", "tmpfs", "late", &path.join("sub").to_string_lossy()]);
     fs::write(path.join("sub/file"), "").unwrap();
     let list_submount = |name: &str| bench.docker.ok(&["exec", name, "ls", "/a/sub"]);
     assert_eq!(
@@ -304,9 +316,9 @@ fn mount_propagation_follows_the_requested_mode() {
     drop(shared);
     let alone = bench.scratch.join("alone");
     fs::create_dir(&alone).unwrap();
-    mount(&["-t", "tmpfs", "alone", &alone.to_string_lossy()]);
+    run_mount(&["-t", "tmpfs", "alone", &alone.to_string_lossy()]);
     let alone = UnmountGuard(alone);
-    mount(&["--make-private", &alone.0.to_string_lossy()]);
+    run_mount(&["--make-private", &alone.0.to_string_lossy()]);
     assert_fails(
         &bench,
         &[
@@ -359,6 +371,6 @@ fn ps_filters_by_volume_and_missing_volumes_can_be_removed() {
         fs::remove_dir_all(if remove_parent { data.parent().unwrap() } else { data }).unwrap();
         docker.ok(&["volume", "rm", "-f", name]);
     }
-    assert_eq!(volumes(&bench), [""; 0]);
+    assert_eq!(list_volume_names(&bench), [""; 0]);
     bench.finish();
 }

@@ -35,12 +35,12 @@ fn open_websocket(bench: &TestBench, origin: &str) -> (UnixStream, String) {
 
 /// Reads short WebSocket frames until their text contains `expected`.
 fn read_until(stream: &mut UnixStream, expected: &str) {
-    const BINARY: u8 = 0x82;
+    const FINAL_BINARY_FRAME: u8 = 0x82;
     let mut text = String::new();
     while !text.contains(expected) {
         let mut header = [0; 2];
         stream.read_exact(&mut header).unwrap();
-        assert_eq!(header[0], BINARY);
+        assert_eq!(header[0], FINAL_BINARY_FRAME);
         let mut bytes = vec![0; usize::from(header[1])];
         stream.read_exact(&mut bytes).unwrap();
         text += &String::from_utf8_lossy(&bytes);

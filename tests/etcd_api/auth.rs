@@ -5,9 +5,11 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_harness::{Berth, Cluster, Response, Scratch, Store, Stream, request, request_within, short_or_full, until};
+use berth_harness::{
+    Berth, Cluster, Response, Scratch, Store, StreamingResponse, request, request_within, short_or_full, until,
+};
 
-use crate::{Member, on_berth, reference_only};
+use crate::{Member, is_etcd_only_run, run_against_berth};
 
 /// Basic auth header for `root:pw`.
 const ROOT_AUTH: (&str, &str) = ("Authorization", "Basic cm9vdDpwdw==");
@@ -20,7 +22,7 @@ const FORM_CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/x-www-form
 /// Request timeout; long enough for a request queued behind all pending password hashes on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
-fn send(address: SocketAddr, method: &str, target: &str, credentials: &[(&str, &str)], body: &str) -> Response {
+fn send_request(address: SocketAddr, method: &str, target: &str, credentials: &[(&str, &str)], body: &str) -> Response {
     let headers = [&[FORM_CONTENT_TYPE], credentials].concat();
     request_within(address, method, target, &headers, body.as_bytes(), TIMEOUT)
         .unwrap_or_else(|error| panic!("{method} {target}: {error}"))
@@ -39,13 +41,19 @@ fn assert_success(response: &Response) {
 /// removes the guest role.
 pub(crate) fn enable_auth(address: SocketAddr, pattern: &str) {
     let role = format!(r#"{{"role":"r","permissions":{{"kv":{{"read":["{pattern}"],"write":["{pattern}"]}}}}}}"#);
-    assert_success(&send(address, "PUT", "/v2/auth/roles/r", &[], &role));
+    assert_success(&send_request(address, "PUT", "/v2/auth/roles/r", &[], &role));
     let alice = r#"{"user":"alice","password":"pw","roles":["r"]}"#;
-    assert_success(&send(address, "PUT", "/v2/auth/users/alice", &[], alice));
+    assert_success(&send_request(address, "PUT", "/v2/auth/users/alice", &[], alice));
     let root = r#"{"user":"root","password":"pw"}"#;
-    assert_success(&send(address, "PUT", "/v2/auth/users/root", &[], root));
-    assert_success(&send(address, "PUT", "/v2/auth/enable", &[], ""));
-    assert_success(&send(address, "DELETE", "/v2/auth/roles/guest", &[ROOT_AUTH], ""));
+    assert_success(&send_request(address, "PUT", "/v2/auth/users/root", &[], root));
+    assert_success(&send_request(address, "PUT", "/v2/auth/enable", &[], ""));
+    assert_success(&send_request(
+        address,
+        "DELETE",
+        "/v2/auth/roles/guest",
+        &[ROOT_AUTH],
+        "",
+    ));
 }
 
 /// Asserts that the store enforces the permissions set by [`enable_auth`] with `/a/*`.
@@ -57,16 +65,16 @@ fn assert_auth_enforced(address: SocketAddr) {
         ("/v2/keys/b", &[ALICE_AUTH], 401),
         ("/v2/keys/a/k", &[WRONG_AUTH], 401),
     ] {
-        let response = send(address, "GET", target, credentials, "");
+        let response = send_request(address, "GET", target, credentials, "");
         assert_eq!(response.status, status, "{target} {credentials:?}: {}", response.text());
     }
-    let users = send(address, "GET", "/v2/auth/users", &[ROOT_AUTH], "").text();
+    let users = send_request(address, "GET", "/v2/auth/users", &[ROOT_AUTH], "").text();
     assert!(users.contains(r#"{"user":"alice","roles":[{"role":"r""#), "{users}");
 }
 
 #[test]
 fn users_and_roles_survive_restart() {
-    if reference_only() {
+    if is_etcd_only_run() {
         return;
     }
     let scratch = Scratch::new();
@@ -74,19 +82,31 @@ fn users_and_roles_survive_restart() {
     let flags = ["--snapshot-count", "20"];
     let mut store = Store::start_in(&berth, &scratch.join("data"), &flags);
     enable_auth(store.address(), "/a/*");
-    assert_success(&send(store.address(), "PUT", "/v2/keys/a/k", &[ALICE_AUTH], "value=1"));
+    assert_success(&send_request(
+        store.address(),
+        "PUT",
+        "/v2/keys/a/k",
+        &[ALICE_AUTH],
+        "value=1",
+    ));
     store.kill();
     store.restart();
     assert_auth_enforced(store.address());
     // Write enough to trigger a snapshot, so that the next start must restore the auth data from it.
     for _ in 0..200 {
-        assert_success(&send(store.address(), "PUT", "/v2/keys/a/k", &[ALICE_AUTH], "value=1"));
+        assert_success(&send_request(
+            store.address(),
+            "PUT",
+            "/v2/keys/a/k",
+            &[ALICE_AUTH],
+            "value=1",
+        ));
     }
     store.stop();
     store.restart();
     assert_auth_enforced(store.address());
     let password = r#"{"user":"alice","password":"other"}"#;
-    assert_success(&send(
+    assert_success(&send_request(
         store.address(),
         "PUT",
         "/v2/auth/users/alice",
@@ -94,18 +114,18 @@ fn users_and_roles_survive_restart() {
         password,
     ));
     assert_eq!(
-        send(store.address(), "GET", "/v2/keys/a/k", &[ALICE_AUTH], "").status,
+        send_request(store.address(), "GET", "/v2/keys/a/k", &[ALICE_AUTH], "").status,
         401
     );
 }
 
 /// Number of Raft entries that the lagging member misses: more than the log retains, so that it needs a snapshot.
 const MISSED_ENTRIES: usize = 6_400;
-const WRITERS: usize = 16;
+const WRITER_THREADS: usize = 16;
 
 #[test]
 fn lagging_member_gets_users_and_roles_from_snapshot() {
-    if reference_only() {
+    if is_etcd_only_run() {
         return;
     }
     let scratch = Scratch::new();
@@ -118,10 +138,10 @@ fn lagging_member_gets_users_and_roles_from_snapshot() {
     let address = cluster.client(leader);
     enable_auth(address, "/a/*");
     std::thread::scope(|scope| {
-        for _ in 0..WRITERS {
+        for _ in 0..WRITER_THREADS {
             scope.spawn(|| {
-                for _ in 0..MISSED_ENTRIES / WRITERS {
-                    assert_success(&send(address, "PUT", "/v2/keys/a/k", &[ALICE_AUTH], "value=1"));
+                for _ in 0..MISSED_ENTRIES / WRITER_THREADS {
+                    assert_success(&send_request(address, "PUT", "/v2/keys/a/k", &[ALICE_AUTH], "value=1"));
                 }
             });
         }
@@ -135,7 +155,7 @@ fn lagging_member_gets_users_and_roles_from_snapshot() {
     }
     // A follower forwards auth changes to the leader and applies them itself.
     let change = r#"{"role":"r","grant":{"kv":{"read":["/b"]}}}"#;
-    assert_success(&send(
+    assert_success(&send_request(
         cluster.client(lagging),
         "PUT",
         "/v2/auth/roles/r",
@@ -143,7 +163,7 @@ fn lagging_member_gets_users_and_roles_from_snapshot() {
         change,
     ));
     assert_eq!(
-        send(cluster.client(lagging), "GET", "/v2/keys/b", &[ALICE_AUTH], "").status,
+        send_request(cluster.client(lagging), "GET", "/v2/keys/b", &[ALICE_AUTH], "").status,
         404
     );
 }
@@ -151,10 +171,10 @@ fn lagging_member_gets_users_and_roles_from_snapshot() {
 #[test]
 fn wrong_password_flood_does_not_delay_valid_clients() {
     let flood_size = short_or_full(60, 200);
-    on_berth(|member| {
+    run_against_berth(|member| {
         let address = member.address();
         enable_auth(address, "/a/*");
-        assert_success(&send(address, "PUT", "/v2/keys/a/k", &[ALICE_AUTH], "value=1"));
+        assert_success(&send_request(address, "PUT", "/v2/keys/a/k", &[ALICE_AUTH], "value=1"));
         // The passwords of `root` and `alice` are cached once verified, so they need no further hashing.
         assert_auth_enforced(address);
         let (rejected, finished) = (AtomicUsize::new(0), AtomicBool::new(false));
@@ -164,7 +184,7 @@ fn wrong_password_flood_does_not_delay_valid_clients() {
             let flood: Vec<_> = (0..flood_size)
                 .map(|_| {
                     scope.spawn(|| {
-                        let response = send(address, "GET", "/v2/keys/a/k", &[WRONG_AUTH], "");
+                        let response = send_request(address, "GET", "/v2/keys/a/k", &[WRONG_AUTH], "");
                         assert!(matches!(response.status, 401 | 503), "{}", response.text());
                         rejected.fetch_add(1, Ordering::Relaxed);
                     })
@@ -176,7 +196,7 @@ fn wrong_password_flood_does_not_delay_valid_clients() {
             while !finished.load(Ordering::Relaxed) {
                 for (method, body) in [("GET", ""), ("PUT", "value=2")] {
                     let request_start = Instant::now();
-                    assert_success(&send(address, method, "/v2/keys/a/k", &[ALICE_AUTH], body));
+                    assert_success(&send_request(address, method, "/v2/keys/a/k", &[ALICE_AUTH], body));
                     latencies.push(request_start.elapsed());
                 }
                 finished.store(flood.iter().all(|each| each.is_finished()), Ordering::Relaxed);
@@ -197,27 +217,45 @@ fn wrong_password_flood_does_not_delay_valid_clients() {
 
 #[test]
 fn watch_closes_when_permission_is_revoked() {
-    on_berth(|member| {
+    run_against_berth(|member| {
         let address = member.address();
         let target = "/v2/keys/w?wait=true&stream=true&recursive=true";
         // Open the watch before auth is enabled.
-        let mut stream = Stream::open(address, target);
-        assert_success(&send(address, "PUT", "/v2/keys/w", &[], "value=1"));
-        assert!(stream.chunk().unwrap().contains("\"value\":\"1\""));
+        let mut stream = StreamingResponse::open(address, target);
+        assert_success(&send_request(address, "PUT", "/v2/keys/w", &[], "value=1"));
+        assert!(stream.next_chunk().unwrap().contains("\"value\":\"1\""));
         enable_auth(address, "/w*");
-        assert_success(&send(address, "PUT", "/v2/keys/w", &[ALICE_AUTH], "value=secret"));
+        assert_success(&send_request(
+            address,
+            "PUT",
+            "/v2/keys/w",
+            &[ALICE_AUTH],
+            "value=secret",
+        ));
         assert_eq!(
-            stream.chunk(),
+            stream.next_chunk(),
             None,
             "the guest role was removed, so the watch must close"
         );
         // Now watch as `alice`, using a hand-written request with her credentials.
         let mut socket = watch_as_alice(address, target);
-        assert_success(&send(address, "PUT", "/v2/keys/w", &[ALICE_AUTH], "value=2"));
+        assert_success(&send_request(address, "PUT", "/v2/keys/w", &[ALICE_AUTH], "value=2"));
         assert!(read_once(&mut socket).contains("\"value\":\"2\""));
         let password = r#"{"user":"alice","password":"other"}"#;
-        assert_success(&send(address, "PUT", "/v2/auth/users/alice", &[ROOT_AUTH], password));
-        assert_success(&send(address, "PUT", "/v2/keys/w", &[ROOT_AUTH], "value=secret"));
+        assert_success(&send_request(
+            address,
+            "PUT",
+            "/v2/auth/users/alice",
+            &[ROOT_AUTH],
+            password,
+        ));
+        assert_success(&send_request(
+            address,
+            "PUT",
+            "/v2/keys/w",
+            &[ROOT_AUTH],
+            "value=secret",
+        ));
         let rest = read_to_last_chunk(&mut socket);
         assert!(!rest.contains("secret"), "{rest}");
     });
@@ -253,7 +291,7 @@ fn read_to_last_chunk(socket: &mut std::net::TcpStream) -> String {
 
 #[test]
 fn locks_require_permission_on_their_keys() {
-    on_berth(|member| {
+    run_against_berth(|member| {
         let address = member.address();
         enable_auth(address, "/_etcd/mod/lock/mine");
         for (name, credentials, status) in [
@@ -264,7 +302,7 @@ fn locks_require_permission_on_their_keys() {
             ("other", &[ALICE_AUTH], 401),
         ] {
             let target = format!("/mod/v2/lock/{name}?ttl=60&value=v");
-            let response = send(address, "POST", &target, credentials, "");
+            let response = send_request(address, "POST", &target, credentials, "");
             assert_eq!(response.status, status, "{name} {credentials:?}: {}", response.text());
             assert!(
                 status == 200 || response.text().contains("\"errorCode\":110"),
@@ -272,11 +310,14 @@ fn locks_require_permission_on_their_keys() {
                 response.text()
             );
         }
-        assert_eq!(send(address, "GET", "/mod/v2/lock/mine", &[ALICE_AUTH], "").text(), "v");
-        assert_eq!(send(address, "GET", "/mod/v2/lock/mine", &[], "").status, 401);
-        assert_eq!(send(address, "GET", "/mod/v2/leader/mine", &[], "").status, 401);
         assert_eq!(
-            send(address, "PUT", "/mod/v2/leader/other?name=x&ttl=60", &[ALICE_AUTH], "").status,
+            send_request(address, "GET", "/mod/v2/lock/mine", &[ALICE_AUTH], "").text(),
+            "v"
+        );
+        assert_eq!(send_request(address, "GET", "/mod/v2/lock/mine", &[], "").status, 401);
+        assert_eq!(send_request(address, "GET", "/mod/v2/leader/mine", &[], "").status, 401);
+        assert_eq!(
+            send_request(address, "PUT", "/mod/v2/leader/other?name=x&ttl=60", &[ALICE_AUTH], "").status,
             401
         );
     });
@@ -284,11 +325,11 @@ fn locks_require_permission_on_their_keys() {
 
 #[test]
 fn berth_backup_endpoint_requires_root() {
-    on_berth(|member| {
+    run_against_berth(|member| {
         let address = member.address();
         enable_auth(address, "/a/*");
         for (credentials, refused) in [(&[][..], true), (&[ALICE_AUTH], true), (&[ROOT_AUTH], false)] {
-            let response = send(address, "GET", "/berth/backup", credentials, "");
+            let response = send_request(address, "GET", "/berth/backup", credentials, "");
             assert_eq!(response.status == 401, refused, "{credentials:?}: {}", response.status);
         }
     });
@@ -297,7 +338,7 @@ fn berth_backup_endpoint_requires_root() {
 /// Sends mutated user and role JSON to the store.
 #[test]
 fn malformed_auth_json_is_handled_safely() {
-    on_berth(|member| {
+    run_against_berth(|member| {
         let documents = [
             r#"{"user":"x","password":"pw","roles":["a"],"grant":[],"revoke":null}"#,
             r#"{"role":"x","permissions":{"kv":{"read":["/a*"],"write":[]}},"grant":{"kv":{"read":["/b"]}}}"#,
@@ -334,7 +375,7 @@ fn assert_safe_response(member: &Member, target: &str, document: &str) {
 
 #[test]
 fn role_and_password_sizes_are_limited() {
-    on_berth(|member| {
+    run_against_berth(|member| {
         let patterns = |count: usize| {
             let patterns: Vec<String> = (0..count)
                 .map(|index| format!("\"/some/long/pattern/{index:08}\""))
@@ -344,12 +385,12 @@ fn role_and_password_sizes_are_limited() {
                 patterns.join(",")
             )
         };
-        let large = send(member.address(), "PUT", "/v2/auth/roles/x", &[], &patterns(20_000));
+        let large = send_request(member.address(), "PUT", "/v2/auth/roles/x", &[], &patterns(20_000));
         assert_eq!(large.status, 413, "{}", large.text());
-        let fits = send(member.address(), "PUT", "/v2/auth/roles/x", &[], &patterns(5_000));
+        let fits = send_request(member.address(), "PUT", "/v2/auth/roles/x", &[], &patterns(5_000));
         assert_eq!(fits.status, 201, "{}", fits.text());
         let long = format!(r#"{{"user":"x","password":"{}"}}"#, "p".repeat(73));
-        let long = send(member.address(), "PUT", "/v2/auth/users/x", &[], &long);
+        let long = send_request(member.address(), "PUT", "/v2/auth/users/x", &[], &long);
         assert_eq!(
             (long.status, long.text()),
             (

@@ -10,7 +10,7 @@ use berth_harness::{Response, request_within};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
 
-use crate::{Member, on_berth, print_summary};
+use crate::{Member, print_summary, run_against_berth};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const FORM_CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
@@ -35,7 +35,7 @@ const CREDENTIAL_KINDS: [&str; 5] = [
     "a wrong password that is too long",
 ];
 
-fn send(address: SocketAddr, method: &str, target: &str, credentials: &[(&str, &str)], body: &str) -> Response {
+fn send_request(address: SocketAddr, method: &str, target: &str, credentials: &[(&str, &str)], body: &str) -> Response {
     let headers = [&[FORM_CONTENT_TYPE], credentials].concat();
     request_within(address, method, target, &headers, body.as_bytes(), TIMEOUT)
         .unwrap_or_else(|error| panic!("{method} {target}: {error}"))
@@ -66,8 +66,8 @@ fn assert_success(response: &Response) {
 /// Creates `root` and enables authentication.
 fn enable_auth(address: SocketAddr) {
     let root = r#"{"user":"root","password":"pw"}"#;
-    assert_success(&send(address, "PUT", "/v2/auth/users/root", &[], root));
-    assert_success(&send(address, "PUT", "/v2/auth/enable", &[], ""));
+    assert_success(&send_request(address, "PUT", "/v2/auth/users/root", &[], root));
+    assert_success(&send_request(address, "PUT", "/v2/auth/enable", &[], ""));
 }
 
 /// Adds a new user, whose password is not in the verification cache yet.
@@ -75,7 +75,7 @@ fn add_user(address: SocketAddr, number: usize) {
     let user = format!(r#"{{"user":"u{number}","password":"pw{number}","roles":["root"]}}"#);
     let root = basic_auth("root", "pw");
     let credentials = [("Authorization", root.as_str())];
-    assert_success(&send(
+    assert_success(&send_request(
         address,
         "PUT",
         &format!("/v2/auth/users/u{number}"),
@@ -95,7 +95,7 @@ fn cpu_time(process: u32) -> Duration {
 fn request_cpu_time(member: &Member, authorization: Option<&str>, status: u16) -> Duration {
     let credentials = authorization.map(|value| ("Authorization", value));
     let before = cpu_time(member.pid());
-    let response = send(member.address(), "GET", "/v2/keys/", credentials.as_slice(), "");
+    let response = send_request(member.address(), "GET", "/v2/keys/", credentials.as_slice(), "");
     let took = cpu_time(member.pid()) - before;
     assert_eq!(response.status, status, "{}", response.text());
     took
@@ -143,5 +143,5 @@ fn assert_uniform_auth_timing(member: &Member) {
 
 #[test]
 fn auth_timing_does_not_reveal_whether_user_exists() {
-    on_berth(assert_uniform_auth_timing);
+    run_against_berth(assert_uniform_auth_timing);
 }

@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use berth_harness::{Response, Stream, request};
+use berth_harness::{Response, StreamingResponse, request};
 
 use crate::wire::RawConnection;
-use crate::{Member, print_summary, reference_only};
+use crate::{Member, is_etcd_only_run, print_summary};
 
 /// Minimum number of cases, so that the suite fails if case files go missing.
 const MIN_CASES: usize = 800;
@@ -132,7 +132,7 @@ fn parse_header(expected: &str) -> Option<(&str, &str)> {
 }
 
 /// Returns the mismatches between the expected lines and the response.
-fn differences(expected: &[String], response: &Response) -> Vec<String> {
+fn response_mismatches(expected: &[String], response: &Response) -> Vec<String> {
     let whole = format!("{} {}", response.status, response.text().trim_end_matches('\n'));
     let mut mismatches = Vec::new();
     for expected in expected {
@@ -166,7 +166,7 @@ enum ConnectionMode {
 struct CaseClient<'a> {
     member: &'a Member,
     connection: Option<RawConnection>,
-    watches: BTreeMap<String, Stream>,
+    watches: BTreeMap<String, StreamingResponse>,
 }
 
 impl CaseClient<'_> {
@@ -219,15 +219,15 @@ fn request_with_retry(member: &Member, method: &str, target: &str, headers: &[(&
 
 fn run_step(step: &Step, client: &mut CaseClient<'_>) -> Vec<String> {
     match &step.action {
-        CaseAction::Send { request, headers } => differences(&step.expected, &client.send(request, headers)),
+        CaseAction::Send { request, headers } => response_mismatches(&step.expected, &client.send(request, headers)),
         CaseAction::Watch { name, target } => {
-            let stream = Stream::open(client.member.address(), target);
-            let mismatches = differences(&step.expected, &stream.head);
+            let stream = StreamingResponse::open(client.member.address(), target);
+            let mismatches = response_mismatches(&step.expected, &stream.head);
             client.watches.insert(name.clone(), stream);
             mismatches
         }
         CaseAction::Event { name, pattern } => {
-            let actual = client.watches.get_mut(name).unwrap().chunk();
+            let actual = client.watches.get_mut(name).unwrap().next_chunk();
             let actual = actual.map_or("(end)".to_owned(), |event| event.trim_end().to_owned());
             match matches_pattern(pattern, &actual) {
                 true => Vec::new(),
@@ -280,7 +280,7 @@ fn case_files() -> Vec<PathBuf> {
     files
 }
 
-fn run_all(mode: ConnectionMode, fresh: impl Fn() -> Member) {
+fn run_all_case_files(mode: ConnectionMode, fresh: impl Fn() -> Member) {
     let files = case_files();
     let mut count = 0;
     let mut program = "";
@@ -309,26 +309,26 @@ fn run_all(mode: ConnectionMode, fresh: impl Fn() -> Member) {
 
 #[test]
 fn berth_passes_every_case() {
-    if !reference_only() {
-        run_all(ConnectionMode::PerRequest, Member::berth);
+    if !is_etcd_only_run() {
+        run_all_case_files(ConnectionMode::PerRequest, Member::start_berth);
     }
 }
 
 #[test]
 fn berth_passes_every_case_with_keep_alive() {
-    if !reference_only() {
-        run_all(ConnectionMode::KeepAlive, Member::berth);
+    if !is_etcd_only_run() {
+        run_all_case_files(ConnectionMode::KeepAlive, Member::start_berth);
     }
 }
 
 #[test]
 fn etcd_passes_every_case() {
-    run_all(ConnectionMode::PerRequest, Member::etcd);
+    run_all_case_files(ConnectionMode::PerRequest, Member::start_etcd);
 }
 
 #[test]
 fn etcd_passes_every_case_with_keep_alive() {
-    run_all(ConnectionMode::KeepAlive, Member::etcd);
+    run_all_case_files(ConnectionMode::KeepAlive, Member::start_etcd);
 }
 
 #[test]
@@ -351,7 +351,7 @@ fn response_comparison_detects_mismatches() {
     };
     let count_mismatches = |lines: &[&str]| {
         let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
-        differences(&lines, &response).len()
+        response_mismatches(&lines, &response).len()
     };
     assert_eq!(count_mismatches(&["200 {}", "X-Etcd-Index: 4", "Allow: (missing)"]), 0);
     assert_eq!(

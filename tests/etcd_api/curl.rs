@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_harness::run;
 
-use crate::on_etcd_and_berth;
+use crate::run_against_etcd_and_berth;
 
 fn curl(arguments: &[&str]) -> String {
     let mut command = Command::new("curl");
@@ -17,7 +17,7 @@ fn curl(arguments: &[&str]) -> String {
 
 #[test]
 fn documented_curl_examples_work() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         let message = format!("http://{}/v2/keys/message", member.address());
         let first = curl(&["-L", "-X", "PUT", &message, "-d", "value=Hello"]);
         assert_eq!(
@@ -49,7 +49,7 @@ fn documented_curl_examples_work() {
 
 #[test]
 fn successful_responses_have_raft_headers() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         let url = format!("http://{}/v2/keys/k", member.address());
         let headers = curl(&["-i", "-X", "PUT", &url, "-d", "value=1"]).to_lowercase();
         for name in [
@@ -66,7 +66,7 @@ fn successful_responses_have_raft_headers() {
 
 #[test]
 fn version_and_health_endpoints_respond() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         let version = curl(&[&format!("http://{}/version", member.address())]);
         assert!(
             version.contains("etcdserver") && version.contains("etcdcluster"),
@@ -82,7 +82,7 @@ fn version_and_health_endpoints_respond() {
 /// Users type keys without percent-encoding, and curl sends them unchanged.
 #[test]
 fn keys_with_special_characters_need_no_percent_encoding() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         let url = format!("http://{}/v2/keys/a\"b<c>{{d}}", member.address());
         let created = curl(&["-g", "-X", "PUT", &url, "-d", "value=1"]);
         assert!(

@@ -4,14 +4,14 @@
 use berth_harness::{Response, short_or_full};
 
 use crate::wire::RawConnection;
-use crate::{Member, print_summary, reference_only};
+use crate::{Member, is_etcd_only_run, print_summary};
 
 /// Requests per run. Only a few key names are used, so that most requests hit an existing key.
-const REQUESTS: usize = 4_000;
+const REQUESTS_PER_RUN: usize = 4_000;
 /// How far back the event history is compared at the end; etcd keeps 1000 events.
 const HISTORY_DEPTH: usize = 900;
 
-fn pick(random: &mut fastrand::Rng, from: &[&'static str]) -> &'static str {
+fn pick_random(random: &mut fastrand::Rng, from: &[&'static str]) -> &'static str {
     from[random.usize(..from.len())]
 }
 
@@ -24,16 +24,16 @@ struct KeysRequest {
 /// Generates a random request. Avoids TTLs that would expire during the run, and the deviations listed in
 /// docs/COMPATIBILITY.md.
 fn random_request(random: &mut fastrand::Rng, index: u64) -> KeysRequest {
-    const NAMES: &[&str] = &["a", "b", "_h", "%C3%A9", "x%2Fy", "%ff", "c+d", "%20"];
+    const KEY_PATH_SEGMENTS: &[&str] = &["a", "b", "_h", "%C3%A9", "x%2Fy", "%ff", "c+d", "%20"];
     let mut target = "/v2/keys".to_owned();
     for _ in 0..random.usize(..4) {
         target.push('/');
-        target.push_str(pick(random, NAMES));
+        target.push_str(pick_random(random, KEY_PATH_SEGMENTS));
     }
     if random.usize(..8) == 0 {
         target.push('/');
     }
-    let method = pick(
+    let method = pick_random(
         random,
         &[
             "PUT", "PUT", "PUT", "PUT", "PUT", "GET", "GET", "POST", "DELETE", "DELETE", "HEAD",
@@ -42,8 +42,8 @@ fn random_request(random: &mut fastrand::Rng, index: u64) -> KeysRequest {
     let mut fields = Vec::new();
     for _ in 0..random.usize(..4) {
         let number = (index + 2).saturating_sub(random.usize(..8) as u64).to_string();
-        let flag = pick(random, &["true", "true", "true", "false", "1", "F", "T", "maybe", ""]);
-        let text = pick(random, &["", "1", "2", "%ff", "%3C%26", "a+b", "%zz", "%E2%98"]);
+        let flag = pick_random(random, &["true", "true", "true", "false", "1", "F", "T", "maybe", ""]);
+        let text = pick_random(random, &["", "1", "2", "%ff", "%3C%26", "a+b", "%zz", "%E2%98"]);
         fields.push(match random.usize(..12) {
             0..=2 => format!("value={text}"),
             3 => format!("prevValue={text}"),
@@ -51,7 +51,7 @@ fn random_request(random: &mut fastrand::Rng, index: u64) -> KeysRequest {
             5 => format!("prevExist={flag}"),
             6 => format!("dir={flag}"),
             7 => format!("recursive={flag}"),
-            8 => format!("ttl={}", pick(random, &["5000", "6000", "", "-1", "007000"])),
+            8 => format!("ttl={}", pick_random(random, &["5000", "6000", "", "-1", "007000"])),
             9 => format!("refresh={flag}"),
             10 => format!("noValueOnSuccess={flag}"),
             _ => format!("quorum={flag}"),
@@ -73,7 +73,7 @@ fn random_request(random: &mut fastrand::Rng, index: u64) -> KeysRequest {
     KeysRequest { method, target, form }
 }
 
-fn send(wire: &mut RawConnection, request: &KeysRequest) -> Response {
+fn send_keys_request(wire: &mut RawConnection, request: &KeysRequest) -> Response {
     let KeysRequest { method, target, form } = request;
     let length = form.len();
     wire.send(format!(
@@ -96,7 +96,7 @@ fn strip_between(text: &str, start: &str, ends: &[char]) -> String {
 }
 
 /// Returns the parts of a response that must match: status, index, content type, and the body without times.
-fn normalize(response: &Response) -> String {
+fn normalize_response(response: &Response) -> String {
     let text = strip_between(&response.text(), "\"expiration\":\"", &['"']);
     let text = strip_between(&text, "\"ttl\":", &[',', '}']);
     let index = response.header("x-etcd-index");
@@ -122,13 +122,13 @@ fn compare_random_requests(seed: u64, etcd: &mut RawConnection, berth: &mut RawC
     let mut random = fastrand::Rng::with_seed(seed);
     let mut index = 3;
     let mut events = Vec::new();
-    for number in 0..REQUESTS {
+    for number in 0..REQUESTS_PER_RUN {
         let request = random_request(&mut random, index);
-        let (expected, actual) = (send(etcd, &request), send(berth, &request));
+        let (expected, actual) = (send_keys_request(etcd, &request), send_keys_request(berth, &request));
         let KeysRequest { method, target, form } = &request;
         assert_eq!(
-            normalize(&actual),
-            normalize(&expected),
+            normalize_response(&actual),
+            normalize_response(&expected),
             "seed {seed}, request {number}: {method} {target} {form}"
         );
         let now = expected
@@ -149,11 +149,11 @@ fn compare_random_requests(seed: u64, etcd: &mut RawConnection, berth: &mut RawC
 
 #[test]
 fn random_requests_get_identical_responses() {
-    if reference_only() {
+    if is_etcd_only_run() {
         return;
     }
     for seed in [0x9E37_79B9, 0x1234_5678_9ABC].into_iter().take(short_or_full(1, 2)) {
-        let (one, other) = (Member::etcd(), Member::berth());
+        let (one, other) = (Member::start_etcd(), Member::start_berth());
         let (mut etcd, mut berth) = (RawConnection::open(&one), RawConnection::open(&other));
         let events = compare_random_requests(seed, &mut etcd, &mut berth);
         assert!(events.len() > 100, "only {} events", events.len());
@@ -163,16 +163,19 @@ fn random_requests_get_identical_responses() {
                 target: format!("/v2/keys{key}?wait=true&waitIndex={index}"),
                 form: String::new(),
             };
-            let (expected, actual) = (send(&mut etcd, &request), send(&mut berth, &request));
+            let (expected, actual) = (
+                send_keys_request(&mut etcd, &request),
+                send_keys_request(&mut berth, &request),
+            );
             assert_eq!(
-                normalize(&actual),
-                normalize(&expected),
+                normalize_response(&actual),
+                normalize_response(&expected),
                 "seed {seed}: {}",
                 request.target
             );
         }
         print_summary(&format!(
-            "{REQUESTS} random requests and {} historical events, seed {seed:#x}, all identical",
+            "{REQUESTS_PER_RUN} random requests and {} historical events, seed {seed:#x}, all identical",
             events.len()
         ));
     }

@@ -37,7 +37,7 @@ enum ServerProcess {
 }
 
 impl Member {
-    fn berth() -> Self {
+    fn start_berth() -> Self {
         let scratch = Scratch::new();
         let store = Store::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), &scratch);
         Self {
@@ -46,7 +46,7 @@ impl Member {
         }
     }
 
-    fn etcd() -> Self {
+    fn start_etcd() -> Self {
         let scratch = Scratch::new();
         Self {
             program: ServerProcess::Etcd(Etcd::start(&scratch)),
@@ -95,19 +95,19 @@ fn print_summary(text: &str) {
 }
 
 /// Whether `REFERENCE` is set, so that only etcd is tested.
-fn reference_only() -> bool {
+fn is_etcd_only_run() -> bool {
     std::env::var_os("REFERENCE").is_some()
 }
 
 /// Runs a test against etcd and Berth, or only etcd if `REFERENCE` is set.
-fn on_etcd_and_berth(test: impl Fn(&Member)) {
-    test(&Member::etcd());
-    on_berth(test);
+fn run_against_etcd_and_berth(test: impl Fn(&Member)) {
+    test(&Member::start_etcd());
+    run_against_berth(test);
 }
 
 /// Runs a test of Berth-specific behaviour.
-fn on_berth(test: impl Fn(&Member)) {
-    if !reference_only() {
-        test(&Member::berth());
+fn run_against_berth(test: impl Fn(&Member)) {
+    if !is_etcd_only_run() {
+        test(&Member::start_berth());
     }
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use berth_harness::{Stream, until};
+use berth_harness::{StreamingResponse, until};
 use serde_json::Value;
 
-use crate::{Member, on_berth, on_etcd_and_berth};
+use crate::{Member, run_against_berth, run_against_etcd_and_berth};
 
-fn counters(member: &Member) -> Value {
+fn fetch_store_stats(member: &Member) -> Value {
     member.request("GET", "/v2/stats/store", "").json()
 }
 
@@ -34,11 +34,11 @@ fn each_write_increments_exactly_one_counter() {
         ("deleteSuccess", "DELETE", "/v2/keys/q?recursive=true", ""),
         ("deleteFail", "DELETE", "/v2/keys/q", ""),
     ];
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         for (name, method, target, form) in steps {
-            let before = counters(member);
+            let before = fetch_store_stats(member);
             member.request(method, target, form);
-            let after = counters(member);
+            let after = fetch_store_stats(member);
             for (other, value) in after.as_object().unwrap() {
                 // etcd also counts its internal reads.
                 if other.starts_with("gets") {
@@ -48,9 +48,9 @@ fn each_write_increments_exactly_one_counter() {
                 assert_eq!(value, expected, "{other} after {method} {target} on {}", member.name());
             }
         }
-        let before = counters(member);
+        let before = fetch_store_stats(member);
         member.request("PUT", "/v2/keys/k?ttl=bad", "value=1");
-        let after = counters(member);
+        let after = fetch_store_stats(member);
         assert_eq!(
             counter_value(&after, "setsFail"),
             counter_value(&before, "setsFail"),
@@ -61,14 +61,14 @@ fn each_write_increments_exactly_one_counter() {
 
 #[test]
 fn reads_increment_get_counters() {
-    on_berth(|member| {
+    run_against_berth(|member| {
         for _ in 0..3 {
             member.request("GET", "/v2/keys/", "");
         }
         member.request("GET", "/v2/keys/none", "");
         member.request("GET", "/v2/keys/?quorum=true", "");
         member.request("GET", "/v2/keys/?recursive=bad", "");
-        let stats = counters(member);
+        let stats = fetch_store_stats(member);
         assert_eq!(
             (counter_value(&stats, "getsSuccess"), counter_value(&stats, "getsFail")),
             (4, 1)
@@ -78,13 +78,13 @@ fn reads_increment_get_counters() {
 
 #[test]
 fn expiries_are_counted() {
-    on_etcd_and_berth(|member| {
-        let before = counter_value(&counters(member), "expireCount");
+    run_against_etcd_and_berth(|member| {
+        let before = counter_value(&fetch_store_stats(member), "expireCount");
         member.request("PUT", "/v2/keys/d", "dir=true&ttl=1");
         member.request("PUT", "/v2/keys/d/k", "value=1&ttl=100");
         member.request("PUT", "/v2/keys/k", "value=1&ttl=1");
         until("two expiries", Duration::from_secs(6), || {
-            (counter_value(&counters(member), "expireCount") == before + 2).then_some(())
+            (counter_value(&fetch_store_stats(member), "expireCount") == before + 2).then_some(())
         });
         assert_eq!(
             member.request("GET", "/v2/keys/", "").text().trim_end(),
@@ -95,11 +95,11 @@ fn expiries_are_counted() {
 
 #[test]
 fn watcher_count_drops_when_client_disconnects() {
-    on_etcd_and_berth(|member| {
-        let watchers = || counter_value(&counters(member), "watchers");
+    run_against_etcd_and_berth(|member| {
+        let watchers = || counter_value(&fetch_store_stats(member), "watchers");
         assert_eq!(watchers(), 0);
-        let long_poll = Stream::open(member.address(), "/v2/keys/k?wait=true");
-        let stream = Stream::open(member.address(), "/v2/keys/?wait=true&stream=true&recursive=true");
+        let long_poll = StreamingResponse::open(member.address(), "/v2/keys/k?wait=true");
+        let stream = StreamingResponse::open(member.address(), "/v2/keys/?wait=true&stream=true&recursive=true");
         assert_eq!(watchers(), 2);
         drop(long_poll);
         until("the long poll to be removed", Duration::from_secs(5), || {
@@ -116,8 +116,8 @@ fn watcher_count_drops_when_client_disconnects() {
 }
 
 #[test]
-fn members_machines_and_leader_name_the_same_member() {
-    on_etcd_and_berth(|member| {
+fn members_machines_and_leader_endpoints_report_the_same_member() {
+    run_against_etcd_and_berth(|member| {
         let members = member.request("GET", "/v2/members", "").json();
         let [entry] = &members["members"].as_array().unwrap()[..] else {
             panic!("{members}");
@@ -146,7 +146,7 @@ fn members_machines_and_leader_name_the_same_member() {
 
 #[test]
 fn cluster_id_is_the_same_in_all_responses() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         let ids: Vec<String> = [
             "/v2/keys",
             "/v2/keys/none",
@@ -167,7 +167,7 @@ fn cluster_id_is_the_same_in_all_responses() {
 
 #[test]
 fn raft_index_is_never_below_etcd_index() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         let mut last = 0;
         for number in 0..20 {
             let response = member.request("PUT", "/v2/keys/k", &format!("value={number}"));

@@ -9,18 +9,25 @@ use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::transaction::{Condition, SetWrite, Transaction, Write};
 use serde_json::{Value, json};
 
-use crate::{Member, on_berth, on_etcd_and_berth};
+use crate::{Member, run_against_berth, run_against_etcd_and_berth};
 
-const JSON: (&str, &str) = ("Content-Type", "application/json");
+const JSON_CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/json");
 
-fn transact(address: SocketAddr, document: &Value) -> Response {
+fn send_transaction(address: SocketAddr, document: &Value) -> Response {
     let body = document.to_string();
-    request(address, "POST", "/berth/transaction", &[JSON], body.as_bytes()).unwrap()
+    request(
+        address,
+        "POST",
+        "/berth/transaction",
+        &[JSON_CONTENT_TYPE],
+        body.as_bytes(),
+    )
+    .unwrap()
 }
 
 /// Sends a transaction that should fail. Returns the HTTP status, error code and cause.
 fn transaction_error(member: &Member, document: &Value) -> (u16, u64, String) {
-    let response = transact(member.address(), document);
+    let response = send_transaction(member.address(), document);
     let body = response.json();
     let cause = body["cause"].as_str().unwrap_or_default().to_owned();
     (response.status, body["errorCode"].as_u64().unwrap_or(0), cause)
@@ -28,7 +35,7 @@ fn transaction_error(member: &Member, document: &Value) -> (u16, u64, String) {
 
 #[test]
 fn transaction_sent_with_curl_is_atomic() {
-    on_berth(|member| {
+    run_against_berth(|member| {
         let url = format!("http://{}/berth/transaction", member.address());
         let body = r#"{"conditions":[{"key":"/app/leader","prevExist":false}],
             "writes":[{"action":"set","key":"/app/leader","value":"a"},{"action":"set","key":"/app/epoch","value":"1"}]}"#;
@@ -66,7 +73,7 @@ fn transaction_sent_with_curl_is_atomic() {
 
 #[test]
 fn invalid_transactions_are_rejected_with_a_specific_cause() {
-    on_berth(|member| {
+    run_against_berth(|member| {
         member.request("PUT", "/v2/keys/free", "value=1");
         member.request("PUT", "/v2/keys/lease", "value=1&ttl=100");
         let set = |overrides: Value| {
@@ -80,7 +87,7 @@ fn invalid_transactions_are_rejected_with_a_specific_cause() {
         let many: Vec<Value> = (0..101)
             .map(|index| json!({"action": "delete", "key": format!("/{index}")}))
             .collect();
-        let leased = transact(member.address(), &set(json!({"key": "/hanging", "lease": "/lease"})));
+        let leased = send_transaction(member.address(), &set(json!({"key": "/hanging", "lease": "/lease"})));
         assert_eq!(leased.status, 200, "{}", leased.text());
         for (document, status, code, expected_cause) in [
             (set(json!({"valve": 1})), 400, 210, "valve"),
@@ -117,20 +124,20 @@ fn invalid_transactions_are_rejected_with_a_specific_cause() {
         assert_eq!(form.status, 415, "{}", form.text());
         assert_eq!(member.request("GET", "/berth/transaction", "").status, 405);
         let large = json!({"writes": [{"action": "set", "key": "/k", "value": "x".repeat(2 << 20)}]});
-        assert_eq!(transact(member.address(), &large).status, 413);
+        assert_eq!(send_transaction(member.address(), &large).status, 413);
     });
 }
 
 #[test]
 fn keys_live_as_long_as_their_lease() {
-    on_berth(|member| {
+    run_against_berth(|member| {
         let started = Instant::now();
         let writes = json!({"writes": [
             {"action": "set", "key": "/lease", "value": "me", "ttl": 2},
             {"action": "set", "key": "/a", "value": "1", "lease": "/lease"},
             {"action": "set", "key": "/b", "value": "2", "lease": "/lease"},
         ]});
-        let response = transact(member.address(), &writes).json();
+        let response = send_transaction(member.address(), &writes).json();
         assert_eq!(response["events"][2]["node"]["ttl"], 2, "{response}");
         let renewed = member.request("PUT", "/v2/keys/lease", "refresh=true&ttl=3&prevExist=true");
         assert_eq!(renewed.status, 200, "{}", renewed.text());
@@ -148,7 +155,7 @@ fn keys_live_as_long_as_their_lease() {
             {"action": "set", "key": "/lease", "ttl": 1000},
             {"action": "set", "key": "/a", "lease": "/lease"},
         ]});
-        assert_eq!(transact(member.address(), &writes).status, 200);
+        assert_eq!(send_transaction(member.address(), &writes).status, 200);
         member.request("DELETE", "/v2/keys/lease", "");
         until("the key to be deleted", Duration::from_secs(20), || {
             (member.request("GET", "/v2/keys/a", "").status == 404).then_some(())
@@ -158,12 +165,12 @@ fn keys_live_as_long_as_their_lease() {
 
 #[test]
 fn transaction_checks_permissions_on_every_key() {
-    on_berth(|member| {
+    run_against_berth(|member| {
         let address = member.address();
         crate::auth::enable_auth(address, "/a/*");
         let alice = ("Authorization", "Basic YWxpY2U6cHc=");
         let send = |document: Value, credentials: &[(&str, &str)]| {
-            let headers = [&[JSON], credentials].concat();
+            let headers = [&[JSON_CONTENT_TYPE], credentials].concat();
             let body = document.to_string();
             let response = request(address, "POST", "/berth/transaction", &headers, body.as_bytes());
             response.unwrap().status
@@ -182,7 +189,7 @@ fn transaction_checks_permissions_on_every_key() {
 #[test]
 fn sdk_commits_transactions_and_detects_unsupported_servers() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         let client = EtcdClient::from_list(&member.address().to_string()).unwrap();
         let leased = SetWrite {
             key: "/k".to_owned(),

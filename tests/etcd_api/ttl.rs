@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use berth_harness::until;
 
-use crate::on_etcd_and_berth;
+use crate::run_against_etcd_and_berth;
 
 #[test]
 fn key_expires_after_its_ttl_and_not_before() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         let started = Instant::now();
         let response = member.request("PUT", "/v2/keys/short", "value=x&ttl=2").json();
         assert_eq!(response["node"]["ttl"], 2);
@@ -27,7 +27,7 @@ fn key_expires_after_its_ttl_and_not_before() {
 
 #[test]
 fn expiry_is_an_event_with_an_index_of_its_own() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         member.request("PUT", "/v2/keys/d", "dir=true&ttl=1");
         member.request("PUT", "/v2/keys/d/child", "value=1");
         let response = member
@@ -43,7 +43,7 @@ fn expiry_is_an_event_with_an_index_of_its_own() {
 
 #[test]
 fn an_update_without_ttl_makes_the_key_permanent() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         member.request("PUT", "/v2/keys/k", "value=x&ttl=1");
         let response = member.request("PUT", "/v2/keys/k", "value=y&prevExist=true").json();
         assert_eq!(response["prevNode"]["ttl"], 1);
@@ -58,7 +58,7 @@ fn an_update_without_ttl_makes_the_key_permanent() {
 
 #[test]
 fn refresh_keeps_the_value_and_wakes_no_watcher() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         member.request("PUT", "/v2/keys/k", "value=kept&ttl=100");
         let response = member
             .request("PUT", "/v2/keys/k", "refresh=true&ttl=50&prevExist=true")

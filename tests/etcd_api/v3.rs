@@ -9,21 +9,21 @@ use berth_harness::{
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-const DENIED: &str = "etcdserver: permission denied";
+const PERMISSION_DENIED_ERROR: &str = "etcdserver: permission denied";
 
-fn start(scratch: &Scratch, flags: &[&str]) -> (Store, V3JsonClient) {
+fn start_store_and_client(scratch: &Scratch, flags: &[&str]) -> (Store, V3JsonClient) {
     let store = Store::start_in(&Berth::new(env!("CARGO_BIN_EXE_berth")), &scratch.join("data"), flags);
     let client = V3JsonClient::new(store.address());
     (store, client)
 }
 
-fn watch(client: &V3JsonClient, create: &Value) -> V3Stream {
+fn open_watch(client: &V3JsonClient, create: &Value) -> V3Stream {
     let mut responses = client.stream("watch", &[json!({"create_request": create})]).unwrap();
     assert_eq!(responses.next().unwrap()["created"], true);
     responses
 }
 
-fn status_of(store: &Store, method: &str, target: &str) -> u16 {
+fn request_status_code(store: &Store, method: &str, target: &str) -> u16 {
     request(store.address(), method, target, &[], b"").unwrap().status
 }
 
@@ -39,7 +39,7 @@ fn log_in(client: &V3JsonClient, name: &str) -> V3JsonClient {
 #[test]
 fn keys_history_and_leases_survive_kill_and_are_separate_from_v2() {
     let scratch = Scratch::new();
-    let (mut store, client) = start(&scratch, &["--snapshot-count", "10"]);
+    let (mut store, client) = start_store_and_client(&scratch, &["--snapshot-count", "10"]);
     client.ok("lease/grant", &json!({"ID": 7, "TTL": 60}));
     client.ok("kv/put", &json!({"key": base64("/leased"), "lease": 7}));
     for number in 0..30 {
@@ -48,8 +48,8 @@ fn keys_history_and_leases_survive_kill_and_are_separate_from_v2() {
             client.ok("kv/compaction", &json!({"revision": 10}));
         }
     }
-    assert_eq!(status_of(&store, "GET", "/v2/keys/k"), 404);
-    assert_eq!(status_of(&store, "PUT", "/v2/keys/old?value=1"), 201);
+    assert_eq!(request_status_code(&store, "GET", "/v2/keys/k"), 404);
+    assert_eq!(request_status_code(&store, "PUT", "/v2/keys/old?value=1"), 201);
     store.kill();
     store.restart();
     let client = V3JsonClient::new(store.address());
@@ -57,7 +57,7 @@ fn keys_history_and_leases_survive_kill_and_are_separate_from_v2() {
     let get_at = |revision: i64| client.call("kv/range", &json!({"key": base64("/k"), "revision": revision}));
     assert_eq!(decode_text(&get_at(10).unwrap()["kvs"][0]["value"]), "7");
     assert!(get_at(9).unwrap_err().ends_with("has been compacted"));
-    let canceled = watch(&client, &json!({"key": base64("/k"), "start_revision": 9}))
+    let canceled = open_watch(&client, &json!({"key": base64("/k"), "start_revision": 9}))
         .next()
         .unwrap();
     assert_eq!(
@@ -75,7 +75,7 @@ fn keys_history_and_leases_survive_kill_and_are_separate_from_v2() {
 #[test]
 fn store_over_quota_allows_delete_and_compaction_and_clears_its_alarm() {
     let scratch = Scratch::new();
-    let (store, client) = start(
+    let (store, client) = start_store_and_client(
         &scratch,
         &["--quota-backend-bytes", "100000", "--auto-compaction-retention", "0"],
     );
@@ -87,9 +87,9 @@ fn store_over_quota_allows_delete_and_compaction_and_clears_its_alarm() {
         client.ok("maintenance/alarm", &json!({}))["alarms"][0]["alarm"],
         "NOSPACE"
     );
-    assert_eq!(status_of(&store, "GET", "/health"), 503);
+    assert_eq!(request_status_code(&store, "GET", "/health"), 503);
     assert_eq!(
-        status_of(&store, "PUT", "/v2/keys/k?value=1"),
+        request_status_code(&store, "PUT", "/v2/keys/k?value=1"),
         201,
         "the quota applies only to v3"
     );
@@ -114,8 +114,8 @@ fn history_is_auto_compacted_and_idle_watch_gets_progress_notifications() {
         "--auto-compaction-retention=300ms",
         "--watch-progress-notify-interval=100ms",
     ];
-    let (_store, client) = start(&scratch, &flags);
-    let mut idle_watch = watch(&client, &json!({"key": base64("quiet"), "progress_notify": true}));
+    let (_store, client) = start_store_and_client(&scratch, &flags);
+    let mut idle_watch = open_watch(&client, &json!({"key": base64("quiet"), "progress_notify": true}));
     let (first, last) = (client.put("k", "1").unwrap(), client.put("k", "2").unwrap());
     until("a compaction", TIMEOUT, || {
         client
@@ -138,7 +138,7 @@ fn history_is_auto_compacted_and_idle_watch_gets_progress_notifications() {
 #[test]
 fn permissions_apply_to_nested_txns_open_watches_and_both_apis() {
     let scratch = Scratch::new();
-    let (store, client) = start(&scratch, &[]);
+    let (store, client) = start_store_and_client(&scratch, &[]);
     for (name, role) in [("root", "root"), ("ann", "app")] {
         client.ok("auth/user/add", &json!({"name": name, "password": "pw"}));
         client.ok("auth/role/add", &json!({"name": role}));
@@ -150,7 +150,7 @@ fn permissions_apply_to_nested_txns_open_watches_and_both_apis() {
     );
     client.ok("auth/enable", &json!({}));
     assert_eq!(
-        status_of(&store, "GET", "/v2/auth/users"),
+        request_status_code(&store, "GET", "/v2/auth/users"),
         401,
         "enabling auth in v3 also enables it in v2"
     );
@@ -169,31 +169,39 @@ fn permissions_apply_to_nested_txns_open_watches_and_both_apis() {
         ("lock/lock", json!({"name": base64("secret"), "lease": 7})),
         ("kv/compaction", json!({"revision": 2})),
     ] {
-        assert_eq!(ann.call(path, &request).unwrap_err(), DENIED, "{path} {request}");
+        assert_eq!(
+            ann.call(path, &request).unwrap_err(),
+            PERMISSION_DENIED_ERROR,
+            "{path} {request}"
+        );
     }
     let by_password = V3JsonClient {
         token: format!("Basic {}", base64("ann:pw")),
         ..client.clone()
     };
     by_password.put("own", "1").unwrap();
-    let mut own_watch = watch(&ann, &json!({"key": base64("own")}));
+    let mut own_watch = open_watch(&ann, &json!({"key": base64("own")}));
     root.ok("auth/user/revoke", &json!({"name": "ann", "role": "app"}));
     root.put("own", "2").unwrap();
     let canceled = own_watch.next().unwrap();
     assert!(
-        canceled["events"].is_null() && canceled["cancel_reason"].as_str().unwrap().ends_with(DENIED),
+        canceled["events"].is_null()
+            && canceled["cancel_reason"]
+                .as_str()
+                .unwrap()
+                .ends_with(PERMISSION_DENIED_ERROR),
         "{canceled}"
     );
     root.ok("auth/user/changepw", &json!({"name": "ann", "password": "new"}));
     assert_eq!(ann.get("own").unwrap_err(), "etcdserver: invalid auth token");
     root.ok("auth/role/delete", &json!({"role": "guest"}));
-    assert_eq!(status_of(&store, "GET", "/v2/keys/"), 401);
+    assert_eq!(request_status_code(&store, "GET", "/v2/keys/"), 401);
 }
 
 #[test]
 fn auth_enabled_through_v2_requires_a_token_in_v3() {
     let scratch = Scratch::new();
-    let (store, client) = start(&scratch, &[]);
+    let (store, client) = start_store_and_client(&scratch, &[]);
     let user = br#"{"user":"root","password":"pw"}"#;
     assert_eq!(
         request(store.address(), "PUT", "/v2/auth/users/root", &[], user)
@@ -201,7 +209,7 @@ fn auth_enabled_through_v2_requires_a_token_in_v3() {
             .status,
         201
     );
-    assert_eq!(status_of(&store, "PUT", "/v2/auth/enable"), 200);
+    assert_eq!(request_status_code(&store, "PUT", "/v2/auth/enable"), 200);
     assert_eq!(client.get("k").unwrap_err(), "etcdserver: user name is empty");
     log_in(&client, "root").put("k", "1").unwrap();
 }
@@ -209,7 +217,8 @@ fn auth_enabled_through_v2_requires_a_token_in_v3() {
 #[test]
 fn lock_passes_to_next_waiter_only_after_lease_expires() {
     let scratch = Scratch::new();
-    let (_store, client) = start(&scratch, &["--heartbeat-interval", "50", "--election-timeout", "500"]);
+    let (_store, client) =
+        start_store_and_client(&scratch, &["--heartbeat-interval", "50", "--election-timeout", "500"]);
     let lock =
         |client: &V3JsonClient, lease: i64| client.call("lock/lock", &json!({"name": base64("l"), "lease": lease}));
     for (id, ttl) in [(2, 60), (3, 60), (1, 1)] {
@@ -240,7 +249,7 @@ fn lock_passes_to_next_waiter_only_after_lease_expires() {
 #[test]
 fn election_observer_sees_every_value_and_leader() {
     let scratch = Scratch::new();
-    let (_store, client) = start(&scratch, &[]);
+    let (_store, client) = start_store_and_client(&scratch, &[]);
     let name = json!({"name": base64("e")});
     assert_eq!(
         client.call("election/leader", &name).unwrap_err(),
@@ -270,7 +279,7 @@ fn election_observer_sees_every_value_and_leader() {
 #[test]
 fn large_responses_arrive_complete_and_watches_report_shutdown() {
     let scratch = Scratch::new();
-    let (mut store, client) = start(&scratch, &["--max-request-bytes", "200000"]);
+    let (mut store, client) = start_store_and_client(&scratch, &["--max-request-bytes", "200000"]);
     for round in 0..12 {
         let put = |index| json!({"request_put": {"key": base64(format!("k{round:02}{index:03}")), "value": base64([7; 500])}});
         client.ok("kv/txn", &json!({"success": (0..100).map(put).collect::<Vec<_>>()}));
@@ -295,7 +304,7 @@ fn large_responses_arrive_complete_and_watches_report_shutdown() {
     let before_progress = responses.take_while(|response| response["watch_id"] != "-1");
     assert_eq!(before_progress.map(|response| count(&response)).sum::<usize>(), 1_200);
 
-    let mut responses = watch(&client, &all);
+    let mut responses = open_watch(&client, &all);
     client.ok("kv/deleterange", &all);
     let fragments: Vec<Value> = responses.by_ref().take(4).collect();
     assert_eq!(fragments.iter().map(count).sum::<usize>(), 1_200);
@@ -313,7 +322,7 @@ fn large_responses_arrive_complete_and_watches_report_shutdown() {
 #[test]
 fn invalid_and_cross_origin_requests_are_rejected() {
     let scratch = Scratch::new();
-    let (store, client) = start(&scratch, &["--host-whitelist", "test"]);
+    let (store, client) = start_store_and_client(&scratch, &["--host-whitelist", "test"]);
     let post = |target, headers: &[(&str, &str)], body: &[u8]| {
         request(store.address(), "POST", target, headers, body).unwrap()
     };
@@ -321,7 +330,7 @@ fn invalid_and_cross_origin_requests_are_rejected() {
     assert_eq!(post("/v3/kv/put", &[("Origin", "http://other.test")], put).status, 403);
     assert_eq!(post("/v3/kv/put", &[("Host", "other.test")], put).status, 421);
     assert_eq!(post("/v3/kv/nothing", &[], put).status, 404);
-    assert_eq!(status_of(&store, "GET", "/v3/kv/range"), 405);
+    assert_eq!(request_status_code(&store, "GET", "/v3/kv/range"), 405);
     let deep = format!("{}{}", r#"{"success":[{"request_txn":"#.repeat(500), "}]}".repeat(500));
     let long = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "A".repeat(4 << 20));
     for (body, expected) in [

@@ -19,11 +19,11 @@ fn normalize_response(mut response: Value) -> Value {
 
 impl EtcdAndBerth {
     fn new() -> EtcdAndBerth {
-        let members = [Member::etcd(), Member::berth()];
+        let members = [Member::start_etcd(), Member::start_berth()];
         EtcdAndBerth([0, 1].map(|index| V3JsonClient::new(members[index].address())), members)
     }
 
-    fn call(&self, path: &str, request: &Value) -> Result<Value, String> {
+    fn call_both_and_compare(&self, path: &str, request: &Value) -> Result<Value, String> {
         let [theirs, ours] = [0, 1].map(|index| self.0[index].call(path, request).map(normalize_response));
         assert_eq!(
             ours,
@@ -135,7 +135,7 @@ fn random_requests_produce_same_responses_and_events_as_etcd() {
             18..28 => ("kv/txn", random_txn(rng, revision, 0)),
             _ => ("kv/range", random_range_request(rng, revision)),
         };
-        if let Ok(response) = both.call(path, &request) {
+        if let Ok(response) = both.call_both_and_compare(path, &request) {
             revision = decode_int64(&response["header"]["revision"]);
             compacted = request["physical"]
                 .as_bool()
@@ -143,7 +143,8 @@ fn random_requests_produce_same_responses_and_events_as_etcd() {
                 .unwrap_or(compacted);
         }
     }
-    both.call("kv/put", &json!({"key": base64("end")})).unwrap();
+    both.call_both_and_compare("kv/put", &json!({"key": base64("end")}))
+        .unwrap();
     let all = json!({"key": "AA==", "range_end": "AA==", "prev_kv": true, "start_revision": compacted + 1});
     let [theirs, ours] = [0, 1].map(|index| {
         let responses = both.0[index]
@@ -181,7 +182,11 @@ fn request_limits_and_their_errors_match_etcd() {
         ("lease/grant", json!({"ID": 2, "TTL": 9_000_000_001_i64}), false),
         ("lease/timetolive", json!({"ID": 3}), true),
     ] {
-        assert_eq!(both.call(path, &request).is_ok(), is_accepted, "{path}");
+        assert_eq!(
+            both.call_both_and_compare(path, &request).is_ok(),
+            is_accepted,
+            "{path}"
+        );
     }
 }
 
@@ -213,7 +218,11 @@ fn users_and_permissions_match_etcd() {
         ("kv/put", json!({"key": base64("b")}), false),
         ("auth/authenticate", json!({"name": "ann", "password": "wrong"}), false),
     ] {
-        assert_eq!(both.call(path, &request).is_ok(), is_accepted, "{path} {request}");
+        assert_eq!(
+            both.call_both_and_compare(path, &request).is_ok(),
+            is_accepted,
+            "{path} {request}"
+        );
     }
     both.log_in("ann");
     let span = |key: &str, end: &str| json!({"key": base64(key), "range_end": base64(end)});
@@ -232,10 +241,19 @@ fn users_and_permissions_match_etcd() {
         ("auth/user/list", json!({}), false),
         ("auth/disable", json!({}), false),
     ] {
-        assert_eq!(both.call(path, &request).is_ok(), is_accepted, "{path} {request}");
+        assert_eq!(
+            both.call_both_and_compare(path, &request).is_ok(),
+            is_accepted,
+            "{path} {request}"
+        );
     }
     both.log_in("root");
-    assert!(both.call("auth/user/delete", &json!({"name": "root"})).is_err());
-    both.call("auth/role/delete", &json!({"role": "app"})).unwrap();
-    both.call("auth/user/get", &json!({"name": "ann"})).unwrap();
+    assert!(
+        both.call_both_and_compare("auth/user/delete", &json!({"name": "root"}))
+            .is_err()
+    );
+    both.call_both_and_compare("auth/role/delete", &json!({"role": "app"}))
+        .unwrap();
+    both.call_both_and_compare("auth/user/get", &json!({"name": "ann"}))
+        .unwrap();
 }

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use berth_harness::Stream;
+use berth_harness::StreamingResponse;
 use serde_json::Value;
 
-use crate::{on_berth, on_etcd_and_berth};
+use crate::{run_against_berth, run_against_etcd_and_berth};
 
 fn parse_json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("not JSON ({error}): {text}"))
@@ -13,9 +13,9 @@ fn parse_json(text: &str) -> Value {
 
 #[test]
 fn long_poll_sends_headers_immediately_then_one_event() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         member.request("PUT", "/v2/keys/before", "value=1");
-        let mut stream = Stream::open(member.address(), "/v2/keys/w?wait=true");
+        let mut stream = StreamingResponse::open(member.address(), "/v2/keys/w?wait=true");
         assert_eq!(stream.head.status, 200);
         assert_eq!(
             stream.head.header("x-etcd-index"),
@@ -24,39 +24,39 @@ fn long_poll_sends_headers_immediately_then_one_event() {
         );
         member.request("PUT", "/v2/keys/other", "value=1");
         member.request("PUT", "/v2/keys/w", "value=seen");
-        let event = parse_json(&stream.chunk().unwrap());
+        let event = parse_json(&stream.next_chunk().unwrap());
         assert_eq!(event["node"]["value"], "seen");
         assert_eq!(event["node"]["modifiedIndex"], 6);
-        assert_eq!(stream.chunk(), None, "a long poll ends after one event");
+        assert_eq!(stream.next_chunk(), None, "a long poll ends after one event");
     });
 }
 
 #[test]
 fn wait_index_replays_past_events_and_waits_for_future_ones() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         for number in 1..=3 {
             member.request("PUT", "/v2/keys/k", &format!("value={number}"));
         }
         let past = member.request("GET", "/v2/keys/k?wait=true&waitIndex=5", "").json();
         assert_eq!(past["node"]["value"], "2");
-        let mut future = Stream::open(member.address(), "/v2/keys/k?wait=true&waitIndex=8");
+        let mut future = StreamingResponse::open(member.address(), "/v2/keys/k?wait=true&waitIndex=8");
         member.request("PUT", "/v2/keys/k", "value=4");
         member.request("PUT", "/v2/keys/k", "value=5");
-        assert_eq!(parse_json(&future.chunk().unwrap())["node"]["value"], "5");
+        assert_eq!(parse_json(&future.next_chunk().unwrap())["node"]["value"], "5");
     });
 }
 
 #[test]
 fn recursive_watch_sees_descendants_but_not_hidden_keys() {
-    on_etcd_and_berth(|member| {
-        let mut stream = Stream::open(member.address(), "/v2/keys/a?wait=true&recursive=true&stream=true");
+    run_against_etcd_and_berth(|member| {
+        let mut stream = StreamingResponse::open(member.address(), "/v2/keys/a?wait=true&recursive=true&stream=true");
         member.request("PUT", "/v2/keys/ab", "value=not-below");
         member.request("PUT", "/v2/keys/a/_hidden", "value=hidden");
         member.request("PUT", "/v2/keys/a/b/c", "value=1");
         member.request("DELETE", "/v2/keys/a?recursive=true", "");
-        let first = parse_json(&stream.chunk().unwrap());
+        let first = parse_json(&stream.next_chunk().unwrap());
         assert_eq!(first["node"]["key"], "/a/b/c");
-        let second = parse_json(&stream.chunk().unwrap());
+        let second = parse_json(&stream.next_chunk().unwrap());
         assert_eq!(
             (second["action"].as_str(), second["node"]["key"].as_str()),
             (Some("delete"), Some("/a"))
@@ -66,7 +66,7 @@ fn recursive_watch_sees_descendants_but_not_hidden_keys() {
 
 #[test]
 fn history_keeps_1000_events_and_older_indexes_get_error_401() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         for number in 0..1_010 {
             member.request("PUT", "/v2/keys/many", &format!("value={number}"));
         }
@@ -86,14 +86,14 @@ fn history_keeps_1000_events_and_older_indexes_get_error_401() {
 /// An etcd bug that Berth does not have: etcd's stream stalls after the first replayed event.
 #[test]
 fn stream_replays_history_then_continues_with_live_events() {
-    on_berth(|member| {
+    run_against_berth(|member| {
         for number in 1..=3 {
             member.request("PUT", "/v2/keys/k", &format!("value={number}"));
         }
-        let mut stream = Stream::open(member.address(), "/v2/keys/k?wait=true&stream=true&waitIndex=5");
+        let mut stream = StreamingResponse::open(member.address(), "/v2/keys/k?wait=true&stream=true&waitIndex=5");
         member.request("PUT", "/v2/keys/k", "value=4");
         let values: Vec<Value> = (0..3)
-            .map(|_| parse_json(&stream.chunk().unwrap())["node"]["value"].clone())
+            .map(|_| parse_json(&stream.next_chunk().unwrap())["node"]["value"].clone())
             .collect();
         assert_eq!(values, ["2", "3", "4"]);
     });
@@ -103,25 +103,25 @@ fn stream_replays_history_then_continues_with_live_events() {
 /// event sees no added latency.
 #[test]
 fn single_watcher_gets_events_without_batching_delay() {
-    const ROUNDS: usize = 101;
-    on_etcd_and_berth(|member| {
+    const LATENCY_SAMPLES: usize = 101;
+    run_against_etcd_and_berth(|member| {
         member.request("PUT", "/v2/keys/k", "value=0");
-        let mut stream = Stream::open(member.address(), "/v2/keys/k?wait=true&stream=true");
+        let mut stream = StreamingResponse::open(member.address(), "/v2/keys/k?wait=true&stream=true");
         let mut write_only = Vec::new();
         let mut with_event = Vec::new();
-        for _ in 0..ROUNDS {
+        for _ in 0..LATENCY_SAMPLES {
             let started = Instant::now();
             member.request("PUT", "/v2/keys/other", "value=1");
             write_only.push(started.elapsed());
             let started = Instant::now();
             member.request("PUT", "/v2/keys/k", "value=1");
-            stream.chunk().unwrap();
+            stream.next_chunk().unwrap();
             with_event.push(started.elapsed());
         }
         for times in [&mut write_only, &mut with_event] {
             times.sort();
         }
-        let (write_only, with_event) = (write_only[ROUNDS / 2], with_event[ROUNDS / 2]);
+        let (write_only, with_event) = (write_only[LATENCY_SAMPLES / 2], with_event[LATENCY_SAMPLES / 2]);
         assert!(
             with_event < write_only + Duration::from_millis(5),
             "a write and its event take {with_event:?}, a write {write_only:?}"
@@ -131,7 +131,7 @@ fn single_watcher_gets_events_without_batching_delay() {
 
 #[test]
 fn concurrent_compare_and_swaps_have_one_winner_per_index() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         member.request("PUT", "/v2/keys/counter", "value=0");
         for round in 4..8 {
             let statuses: Vec<u16> = std::thread::scope(|scope| {
@@ -159,7 +159,7 @@ fn concurrent_compare_and_swaps_have_one_winner_per_index() {
 
 #[test]
 fn concurrent_posts_get_unique_sorted_keys() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         let mut keys: Vec<String> = std::thread::scope(|scope| {
             let threads: Vec<_> = (0..32)
                 .map(|number| {

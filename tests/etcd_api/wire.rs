@@ -7,11 +7,11 @@ use std::time::Duration;
 use berth_harness::Response;
 
 use crate::cases::matches_pattern;
-use crate::{Member, on_berth, on_etcd_and_berth, print_summary};
+use crate::{Member, print_summary, run_against_berth, run_against_etcd_and_berth};
 
 /// Socket read timeout.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
-pub(crate) const FORM: &str = "Content-Type: application/x-www-form-urlencoded\r\n";
+pub(crate) const FORM_CONTENT_TYPE_LINE: &str = "Content-Type: application/x-www-form-urlencoded\r\n";
 
 /// A raw HTTP connection. etcd sniffs the first bytes to detect the protocol, so `open` sends an ordinary
 /// request first.
@@ -96,19 +96,19 @@ impl RawConnection {
 
 /// A test case: bytes to send on one connection, the expected responses in order as (request method,
 /// `STATUS BODY`), and whether the server must then close the connection.
-pub(crate) struct Exchange {
+pub(crate) struct RawHttpCase {
     description: &'static str,
     raw_request: String,
     expected_responses: Vec<(&'static str, &'static str)>,
     expects_close: bool,
 }
 
-pub(crate) fn exchange(
+pub(crate) fn keep_alive_case(
     description: &'static str,
     raw_request: impl Into<String>,
     responses: &[(&'static str, &'static str)],
-) -> Exchange {
-    Exchange {
+) -> RawHttpCase {
+    RawHttpCase {
         description,
         raw_request: raw_request.into(),
         expected_responses: responses.to_vec(),
@@ -116,14 +116,14 @@ pub(crate) fn exchange(
     }
 }
 
-pub(crate) fn expecting_close(exchange: Exchange) -> Exchange {
-    Exchange {
+pub(crate) fn expect_connection_close(exchange: RawHttpCase) -> RawHttpCase {
+    RawHttpCase {
         expects_close: true,
         ..exchange
     }
 }
 
-fn check_exchange(member: &Member, exchange: &Exchange) -> Vec<String> {
+fn check_raw_http_case(member: &Member, exchange: &RawHttpCase) -> Vec<String> {
     let mut connection = RawConnection::open(member);
     connection.send(&exchange.raw_request);
     let mut mismatches = Vec::new();
@@ -157,11 +157,11 @@ fn check_exchange(member: &Member, exchange: &Exchange) -> Vec<String> {
     mismatches
 }
 
-pub(crate) fn check_exchanges(exchanges: &[Exchange]) {
-    on_etcd_and_berth(|member| {
+pub(crate) fn check_raw_http_cases(exchanges: &[RawHttpCase]) {
+    run_against_etcd_and_berth(|member| {
         let mismatches: Vec<String> = exchanges
             .iter()
-            .flat_map(|exchange| check_exchange(member, exchange))
+            .flat_map(|exchange| check_raw_http_case(member, exchange))
             .collect();
         let count = exchanges.len();
         print_summary(&format!(
@@ -173,45 +173,50 @@ pub(crate) fn check_exchanges(exchanges: &[Exchange]) {
     });
 }
 
-pub(crate) fn put(key: &str, form: &str) -> String {
+pub(crate) fn raw_put_request(key: &str, form: &str) -> String {
     let length = form.len();
-    format!("PUT /v2/keys/{key} HTTP/1.1\r\nHost: a\r\n{FORM}Content-Length: {length}\r\n\r\n{form}")
+    format!("PUT /v2/keys/{key} HTTP/1.1\r\nHost: a\r\n{FORM_CONTENT_TYPE_LINE}Content-Length: {length}\r\n\r\n{form}")
 }
 
-pub(crate) fn get(target: &str) -> String {
+pub(crate) fn raw_get_request(target: &str) -> String {
     format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n")
 }
 
 #[test]
 fn keep_alive_and_pipelining_work() {
-    check_exchanges(&[
-        exchange(
+    check_raw_http_cases(&[
+        keep_alive_case(
             "a write on a keep-alive connection",
-            put("a", "value=1"),
+            raw_put_request("a", "value=1"),
             &[("PUT", "201 …\"value\":\"1\"…")],
         ),
-        exchange(
+        keep_alive_case(
             "three pipelined requests, responses in order",
-            [put("p", "value=1"), put("p", "value=2"), get("/v2/keys/p")].concat(),
+            [
+                raw_put_request("p", "value=1"),
+                raw_put_request("p", "value=2"),
+                raw_get_request("/v2/keys/p"),
+            ]
+            .concat(),
             &[
                 ("PUT", "201 …\"value\":\"1\"…"),
                 ("PUT", "200 …\"value\":\"2\"…prevNode…"),
                 ("GET", "200 …\"value\":\"2\"…"),
             ],
         ),
-        exchange(
+        keep_alive_case(
             "a hundred requests at once",
-            get("/v2/keys/p").repeat(100),
+            raw_get_request("/v2/keys/p").repeat(100),
             &[("GET", "200 …\"value\":\"2\"…"); 100],
         ),
-        exchange(
+        keep_alive_case(
             "errors do not close the connection",
             [
-                get("/v2/keys/none"),
-                get("/nothing"),
-                get("/v2/keys/a?recursive=bad"),
-                put("", "value=1"),
-                get("/v2/keys//a"),
+                raw_get_request("/v2/keys/none"),
+                raw_get_request("/nothing"),
+                raw_get_request("/v2/keys/a?recursive=bad"),
+                raw_put_request("", "value=1"),
+                raw_get_request("/v2/keys//a"),
             ]
             .concat(),
             &[
@@ -222,7 +227,7 @@ fn keep_alive_and_pipelining_work() {
                 ("GET", "301 …"),
             ],
         ),
-        expecting_close(exchange(
+        expect_connection_close(keep_alive_case(
             "the client requests a close",
             "GET /v2/keys/a HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n",
             &[("GET", "200 …")],
@@ -232,23 +237,23 @@ fn keep_alive_and_pipelining_work() {
 
 #[test]
 fn http_1_0_is_supported() {
-    check_exchanges(&[
-        expecting_close(exchange(
+    check_raw_http_cases(&[
+        expect_connection_close(keep_alive_case(
             "closed after the response",
             "GET /v2/keys HTTP/1.0\r\n\r\n",
             &[("GET", "200 {\"action\":\"get\"…")],
         )),
-        exchange(
+        keep_alive_case(
             "kept open with keep-alive",
             "GET /v2/keys HTTP/1.0\r\nConnection: keep-alive\r\n\r\n",
             &[("GET", "200 {\"action\":\"get\"…")],
         ),
-        expecting_close(exchange(
+        expect_connection_close(keep_alive_case(
             "a write",
-            format!("PUT /v2/keys/old HTTP/1.0\r\n{FORM}Content-Length: 7\r\n\r\nvalue=1"),
+            format!("PUT /v2/keys/old HTTP/1.0\r\n{FORM_CONTENT_TYPE_LINE}Content-Length: 7\r\n\r\nvalue=1"),
             &[("PUT", "201 {\"action\":\"set\"…")],
         )),
-        expecting_close(exchange(
+        expect_connection_close(keep_alive_case(
             "a watch with a close-delimited body",
             "GET /v2/keys/old?wait=true&waitIndex=4 HTTP/1.0\r\n\r\n",
             &[("GET", "200 {\"action\":\"set\"…")],
@@ -258,30 +263,30 @@ fn http_1_0_is_supported() {
 
 #[test]
 fn unusual_request_targets_and_methods_are_handled() {
-    check_exchanges(&[
-        exchange(
+    check_raw_http_cases(&[
+        keep_alive_case(
             "an absolute target",
             "GET http://elsewhere.example:99/v2/keys?recursive=false HTTP/1.1\r\nHost: a\r\n\r\n",
             &[("GET", "200 {\"action\":\"get\"…")],
         ),
-        exchange(
+        keep_alive_case(
             "a custom method",
             "FOO /v2/keys/old HTTP/1.1\r\nHost: a\r\n\r\n",
             &[("FOO", "405 Method Not Allowed")],
         ),
-        exchange(
+        keep_alive_case(
             "a key of four KiB",
             format!("PUT /v2/keys/{} HTTP/1.1\r\nHost: a\r\n\r\n", "k".repeat(4096)),
             &[("PUT", "201 …")],
         ),
-        exchange(
+        keep_alive_case(
             "an asterisk",
             "OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n",
             &[("OPTIONS", "200")],
         ),
-        expecting_close(exchange(
+        expect_connection_close(keep_alive_case(
             "a bad escape closes the connection",
-            get("/v2/keys/%zz"),
+            raw_get_request("/v2/keys/%zz"),
             &[("GET", "400 400 Bad Request")],
         )),
     ]);
@@ -291,33 +296,37 @@ fn unusual_request_targets_and_methods_are_handled() {
 fn malformed_request_closes_the_connection() {
     let with_headers = |headers: &str| format!("GET /v2/keys HTTP/1.1\r\n{headers}\r\n");
     let bad_request = &[("GET", "400…")];
-    check_exchanges(&[
-        expecting_close(exchange(
+    check_raw_http_cases(&[
+        expect_connection_close(keep_alive_case(
             "no host",
             with_headers(""),
             &[("GET", "400 400 Bad Request: missing required Host header")],
         )),
-        expecting_close(exchange(
+        expect_connection_close(keep_alive_case(
             "two hosts",
             with_headers("Host: a\r\nHost: a\r\n"),
             &[("GET", "400 400 Bad Request")],
         )),
-        exchange("an empty host", with_headers("Host:\r\n"), &[("GET", "200 …")]),
-        expecting_close(exchange("not a request line", "hello\r\n\r\n", bad_request)),
-        expecting_close(exchange(
+        keep_alive_case("an empty host", with_headers("Host:\r\n"), &[("GET", "200 …")]),
+        expect_connection_close(keep_alive_case("not a request line", "hello\r\n\r\n", bad_request)),
+        expect_connection_close(keep_alive_case(
             "a header without a colon",
             with_headers("Host: a\r\nnonsense\r\n"),
             bad_request,
         )),
-        expecting_close(exchange(
+        expect_connection_close(keep_alive_case(
             "a space before a colon",
             with_headers("Host: a\r\nX : x\r\n"),
             bad_request,
         )),
-        expecting_close(exchange("a space in the target", get("/v2/keys/a b"), bad_request)),
-        expecting_close(exchange(
+        expect_connection_close(keep_alive_case(
+            "a space in the target",
+            raw_get_request("/v2/keys/a b"),
+            bad_request,
+        )),
+        expect_connection_close(keep_alive_case(
             "a control character in the target",
-            get("/v2/keys/a\u{1}b"),
+            raw_get_request("/v2/keys/a\u{1}b"),
             bad_request,
         )),
     ]);
@@ -330,36 +339,36 @@ fn connection_is_reusable_after_a_watch() {
         ("GET", "200 {\"action\":\"set\"…\"value\":\"seen\"…"),
         ("GET", "200 {\"action\":\"get\"…\"value\":\"seen\"…"),
     ];
-    check_exchanges(&[
-        exchange("a first write", put("w", "value=seen"), &[("PUT", "201 …")]),
-        exchange(
+    check_raw_http_cases(&[
+        keep_alive_case("a first write", raw_put_request("w", "value=seen"), &[("PUT", "201 …")]),
+        keep_alive_case(
             "a watch served from history, then a read",
-            get(wait) + &get("/v2/keys/w"),
+            raw_get_request(wait) + &raw_get_request("/v2/keys/w"),
             &responses,
         ),
-        exchange(
+        keep_alive_case(
             "a watch with a body",
             format!(
                 "GET {wait} HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\na=b{}",
-                get("/v2/keys/w")
+                raw_get_request("/v2/keys/w")
             ),
             &responses,
         ),
-        exchange(
+        keep_alive_case(
             "a watch with a chunked body",
             format!(
                 "GET {wait} HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\na=b\r\n0\r\n\r\n{}",
-                get("/v2/keys/w")
+                raw_get_request("/v2/keys/w")
             ),
             &responses,
         ),
-        exchange("three watches", get(wait).repeat(3), &[responses[0]; 3]),
+        keep_alive_case("three watches", raw_get_request(wait).repeat(3), &[responses[0]; 3]),
     ]);
 }
 
 #[test]
 fn header_names_use_go_canonical_case() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         let mut connection = RawConnection::open(member);
         let mut assert_headers = |request: &str, names: &[&str]| {
             connection.send(request);
@@ -385,7 +394,7 @@ fn header_names_use_go_canonical_case() {
             &[&names[..], &["Content-Length"]].concat(),
         );
         assert_headers(
-            &get("/v2/keys/k?wait=true"),
+            &raw_get_request("/v2/keys/k?wait=true"),
             &[&names[..], &["Transfer-Encoding"]].concat(),
         );
     });
@@ -394,11 +403,11 @@ fn header_names_use_go_canonical_case() {
 /// etcd resets a connection whose first request line is longer than 4 KiB.
 #[test]
 fn a_long_first_line_is_served() {
-    on_berth(|member| {
+    run_against_berth(|member| {
         let mut connection = RawConnection::open_without_warm_up(member);
         connection.send(format!("PUT /v2/keys/{} HTTP/1.1\r\nHost: a\r\n\r\n", "k".repeat(6000)));
         assert_eq!(connection.read_response("PUT").unwrap().status, 201);
-        connection.send(get(&format!("/v2/keys/{}", "k".repeat(9000))));
+        connection.send(raw_get_request(&format!("/v2/keys/{}", "k".repeat(9000))));
         assert_eq!(connection.read_response("GET").unwrap().status, 414);
     });
 }

@@ -4,54 +4,59 @@ use std::net::Shutdown;
 
 use berth_harness::request;
 
-use crate::wire::{FORM, RawConnection, check_exchanges, exchange, expecting_close, get};
-use crate::{ServerProcess, on_etcd_and_berth};
+use crate::wire::{
+    FORM_CONTENT_TYPE_LINE, RawConnection, check_raw_http_cases, expect_connection_close, keep_alive_case,
+    raw_get_request,
+};
+use crate::{ServerProcess, run_against_etcd_and_berth};
 
 #[test]
 fn unused_request_bodies_are_drained() {
-    let next_request = get("/v2/keys/none");
+    let next_request = raw_get_request("/v2/keys/none");
     let with_body = |line: &str, body: &str| {
         let length = body.len();
-        format!("{line} HTTP/1.1\r\nHost: a\r\n{FORM}Content-Length: {length}\r\n\r\n{body}{next_request}")
+        format!(
+            "{line} HTTP/1.1\r\nHost: a\r\n{FORM_CONTENT_TYPE_LINE}Content-Length: {length}\r\n\r\n{body}{next_request}"
+        )
     };
     let not_found = ("GET", "404 {\"errorCode\":100…");
-    check_exchanges(&[
-        exchange(
+    check_raw_http_cases(&[
+        keep_alive_case(
             "of GET",
             with_body("GET /v2/keys", "recursive=bad"),
             &[("GET", "200 …"), not_found],
         ),
-        exchange(
+        keep_alive_case(
             "of DELETE",
             with_body("DELETE /v2/keys/x", "recursive=bad"),
             &[("DELETE", "404 …"), not_found],
         ),
-        exchange(
+        keep_alive_case(
             "of HEAD",
             with_body("HEAD /v2/keys", "recursive=bad"),
             &[("HEAD", "200"), not_found],
         ),
-        exchange(
+        keep_alive_case(
             "of a redirect",
             with_body("PUT /v2/keys//x", "value=1"),
             &[("PUT", "301"), not_found],
         ),
-        exchange(
+        keep_alive_case(
             "of an unsupported method",
             with_body("PATCH /v2/keys/x", "value=1"),
             &[("PATCH", "405 …"), not_found],
         ),
-        exchange(
+        keep_alive_case(
             "of an unknown route",
             with_body("PUT /nothing", "value=1"),
             &[("PUT", "404 …"), not_found],
         ),
-        exchange(
+        keep_alive_case(
             "of OPTIONS",
             with_body("OPTIONS /v2/keys/x", "value=1"),
             &[("OPTIONS", "200"), not_found],
         ),
-        exchange(
+        keep_alive_case(
             "of an invalid form",
             with_body("PUT /v2/keys/x?ttl=bad", "value=%zz"),
             &[("PUT", "400 …"), not_found],
@@ -59,41 +64,43 @@ fn unused_request_bodies_are_drained() {
     ]);
 }
 
-fn chunked(headers: &str, body: &str) -> String {
-    format!("PUT /v2/keys/c HTTP/1.1\r\nHost: a\r\n{FORM}Transfer-Encoding: chunked\r\n{headers}\r\n{body}")
+fn chunked_put_request(headers: &str, body: &str) -> String {
+    format!(
+        "PUT /v2/keys/c HTTP/1.1\r\nHost: a\r\n{FORM_CONTENT_TYPE_LINE}Transfer-Encoding: chunked\r\n{headers}\r\n{body}"
+    )
 }
 
 #[test]
 fn chunked_bodies_are_decoded() {
-    check_exchanges(&[
-        exchange(
+    check_raw_http_cases(&[
+        keep_alive_case(
             "one chunk",
-            chunked("", "7\r\nvalue=1\r\n0\r\n\r\n"),
+            chunked_put_request("", "7\r\nvalue=1\r\n0\r\n\r\n"),
             &[("PUT", "201 …\"value\":\"1\"…")],
         ),
-        exchange(
+        keep_alive_case(
             "many chunks",
-            chunked("", "1\r\nv\r\n2\r\nal\r\n3\r\nue=\r\n00A\r\n0123456789\r\n0\r\n\r\n"),
+            chunked_put_request("", "1\r\nv\r\n2\r\nal\r\n3\r\nue=\r\n00A\r\n0123456789\r\n0\r\n\r\n"),
             &[("PUT", "200 …\"value\":\"0123456789\"…")],
         ),
-        exchange(
+        keep_alive_case(
             "with extensions and trailers",
-            chunked("Trailer: X-Sum\r\n", "7;name=text\r\nvalue=3\r\n0\r\nX-Sum: 1\r\n\r\n"),
+            chunked_put_request("Trailer: X-Sum\r\n", "7;name=text\r\nvalue=3\r\n0\r\nX-Sum: 1\r\n\r\n"),
             &[("PUT", "200 …\"value\":\"3\"…")],
         ),
-        exchange(
+        keep_alive_case(
             "no chunks",
-            chunked("", "0\r\n\r\n"),
+            chunked_put_request("", "0\r\n\r\n"),
             &[("PUT", "200 …\"value\":\"\"…")],
         ),
-        exchange(
+        keep_alive_case(
             "followed by a pipelined request",
-            chunked("", "7\r\nvalue=4\r\n0\r\n\r\n") + &get("/v2/keys/c"),
+            chunked_put_request("", "7\r\nvalue=4\r\n0\r\n\r\n") + &raw_get_request("/v2/keys/c"),
             &[("PUT", "200 …"), ("GET", "200 …\"value\":\"4\"…")],
         ),
-        expecting_close(exchange(
+        expect_connection_close(keep_alive_case(
             "invalid chunk size",
-            chunked("", "zz\r\nvalue=1\r\n0\r\n\r\n"),
+            chunked_put_request("", "zz\r\nvalue=1\r\n0\r\n\r\n"),
             &[("PUT", "400 …")],
         )),
     ]);
@@ -101,50 +108,52 @@ fn chunked_bodies_are_decoded() {
 
 #[test]
 fn content_length_is_validated() {
-    let put_with = |length: &str, body: &str| format!("PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM}{length}\r\n{body}");
-    check_exchanges(&[
-        exchange(
+    let put_with = |length: &str, body: &str| {
+        format!("PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM_CONTENT_TYPE_LINE}{length}\r\n{body}")
+    };
+    check_raw_http_cases(&[
+        keep_alive_case(
             "with 100 Continue",
             put_with("Content-Length: 7\r\nExpect: 100-continue\r\n", "value=5"),
             &[("PUT", "100"), ("PUT", "201 …\"value\":\"5\"…")],
         ),
-        exchange(
+        keep_alive_case(
             "no body and no length",
             "PUT /v2/keys/none HTTP/1.1\r\nHost: a\r\n\r\n",
             &[("PUT", "201 …\"value\":\"\"…")],
         ),
-        exchange(
+        keep_alive_case(
             "form content type without a body",
             put_with("", ""),
             &[("PUT", "200 …\"value\":\"\"…")],
         ),
-        exchange(
+        keep_alive_case(
             "lower-case names and unusual whitespace",
             "PUT /v2/keys/t HTTP/1.1\r\nhost:a\r\ncontent-type:   application/x-www-form-urlencoded   \r\n\
              content-length: 7\r\n\r\nvalue=1",
             &[("PUT", "201 …\"value\":\"1\"…")],
         ),
-        exchange(
+        keep_alive_case(
             "leading zeros",
             put_with("Content-Length: 0000000000007\r\n", "value=6"),
             &[("PUT", "200 …\"6\"…")],
         ),
-        expecting_close(exchange(
+        expect_connection_close(keep_alive_case(
             "not a number",
             put_with("Content-Length: seven\r\n", "value=1"),
             &[("PUT", "400…")],
         )),
-        expecting_close(exchange(
+        expect_connection_close(keep_alive_case(
             "negative",
             put_with("Content-Length: -7\r\n", "value=1"),
             &[("PUT", "400…")],
         )),
-        expecting_close(exchange(
+        expect_connection_close(keep_alive_case(
             "with a sign",
             put_with("Content-Length: +7\r\n", "value=1"),
             &[("PUT", "400…")],
         )),
-        expecting_close(exchange(
+        expect_connection_close(keep_alive_case(
             "conflicting lengths",
             put_with("Content-Length: 7\r\nContent-Length: 8\r\n", "value=1x"),
             &[("PUT", "400…")],
@@ -154,10 +163,10 @@ fn content_length_is_validated() {
 
 #[test]
 fn sends_100_continue_before_reading_the_body() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         let mut connection = RawConnection::open(member);
         connection.send(format!(
-            "PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM}Content-Length: 7\r\nExpect: 100-continue\r\n\r\n"
+            "PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM_CONTENT_TYPE_LINE}Content-Length: 7\r\nExpect: 100-continue\r\n\r\n"
         ));
         assert_eq!(connection.read_response("PUT").unwrap().status, 100);
         connection.send("value=1");
@@ -167,10 +176,10 @@ fn sends_100_continue_before_reading_the_body() {
 
 #[test]
 fn truncated_body_is_rejected() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         let mut connection = RawConnection::open(member);
         connection.send(format!(
-            "PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM}Content-Length: 100\r\n\r\nvalue=1"
+            "PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM_CONTENT_TYPE_LINE}Content-Length: 100\r\n\r\nvalue=1"
         ));
         connection.0.get_mut().shutdown(Shutdown::Write).unwrap();
         // The server may or may not respond, but it must not write the key.
@@ -189,7 +198,7 @@ fn truncated_body_is_rejected() {
 /// etcd accepts forms of up to 10 MiB. Berth accepts 1.5 MiB and returns 413 above that.
 #[test]
 fn form_size_limit_is_exact() {
-    on_etcd_and_berth(|member| {
+    run_against_etcd_and_berth(|member| {
         let (limit, status) = match member.program {
             ServerProcess::Etcd(_) => (10 << 20, 400),
             ServerProcess::Berth(_) => (3 << 19, 413),

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Scratch, Store, request, until};
 
-use crate::raw::{FORM, wrapper_script};
+use crate::raw::{FORM_CONTENT_TYPE, wrapper_script};
 
 /// Monotonic clock offsets in seconds, one per start: far ahead, back to zero, further ahead, and back to almost zero.
 const CLOCK_OFFSETS: [u64; 4] = [5_000_000, 0, 90_000_000, 1_000];
 /// How long the store runs with each clock offset.
-const RUN_DURATION: Duration = Duration::from_secs(3);
+const RUN_TIME_PER_CLOCK_OFFSET: Duration = Duration::from_secs(3);
 /// TTLs in seconds, one per key; the last outlives the test.
-const TTLS: [u64; 6] = [2, 4, 7, 10, 14, 600];
+const KEY_TTLS_SECS: [u64; 6] = [2, 4, 7, 10, 14, 600];
 /// How late a key may expire beyond its TTL plus downtime. The store needs half a second; the rest allows for
 /// a busy machine.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(4);
@@ -32,7 +32,13 @@ struct LeaseTracker {
 impl LeaseTracker {
     fn write_heartbeat(&mut self) {
         let sent_at = Instant::now();
-        let response = request(self.store.address(), "PUT", "/v2/keys/beat", &[FORM], b"value=1");
+        let response = request(
+            self.store.address(),
+            "PUT",
+            "/v2/keys/beat",
+            &[FORM_CONTENT_TYPE],
+            b"value=1",
+        );
         assert!(response.unwrap().status < 300);
         self.last_heartbeat = sent_at;
     }
@@ -79,11 +85,11 @@ fn clock_jump_across_restart_neither_shortens_nor_extends_leases() {
         "the store has no time namespace offset: {clock}"
     );
     let mut due = BTreeMap::new();
-    for ttl in TTLS {
+    for ttl in KEY_TTLS_SECS {
         let sent = Instant::now();
         let form = format!("value=1&ttl={ttl}");
         let target = format!("/v2/keys/k{ttl}");
-        let response = request(store.address(), "PUT", &target, &[FORM], form.as_bytes()).unwrap();
+        let response = request(store.address(), "PUT", &target, &[FORM_CONTENT_TYPE], form.as_bytes()).unwrap();
         assert_eq!(response.status, 201);
         due.insert(ttl, sent + Duration::from_secs(ttl));
     }
@@ -97,11 +103,11 @@ fn clock_jump_across_restart_neither_shortens_nor_extends_leases() {
         let started = Instant::now();
         until(
             "the run duration to elapse",
-            10 * RUN_DURATION + EXPIRY_TOLERANCE,
+            10 * RUN_TIME_PER_CLOCK_OFFSET + EXPIRY_TOLERANCE,
             || {
                 leases.write_heartbeat();
                 leases.check_expiry();
-                (started.elapsed() > RUN_DURATION).then_some(())
+                (started.elapsed() > RUN_TIME_PER_CLOCK_OFFSET).then_some(())
             },
         );
         leases.write_heartbeat();

@@ -16,7 +16,7 @@ const SPACE_RECLAIM_TIMEOUT: Duration = Duration::from_secs(90);
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    fn tmpfs(dir: &Path, megabytes: u32) -> Self {
+    fn mount_tmpfs(dir: &Path, megabytes: u32) -> Self {
         let size = format!("size={megabytes}m");
         Self::mount(
             dir,
@@ -46,7 +46,7 @@ impl SmallDisk {
     }
 
     /// Mounts a btrfs file system, where copy-on-write means that overwrites usually need free space too.
-    fn btrfs(dir: &Path, megabytes: u64) -> Self {
+    fn mount_btrfs(dir: &Path, megabytes: u64) -> Self {
         let image = dir.with_extension("image");
         let file = std::fs::File::create(&image).unwrap();
         file.set_len(megabytes << 20).unwrap();
@@ -71,13 +71,17 @@ impl Drop for SmallDisk {
     }
 }
 
-fn health(store: &Store) -> u16 {
+fn health_status_code(store: &Store) -> u16 {
     let response = request(store.address(), "GET", "/health", &[], b"");
     response.unwrap().status
 }
 
 fn assert_reports_full_disk(store: &Store) {
-    assert_eq!(health(store), 503, "a member that rejects writes is not healthy");
+    assert_eq!(
+        health_status_code(store),
+        503,
+        "a member that rejects writes is not healthy"
+    );
     let metrics = request(store.address(), "GET", "/metrics", &[], b"").unwrap().text();
     assert!(metrics.contains("berth_disk_has_room 0\n"), "{metrics}");
     assert!(
@@ -90,14 +94,14 @@ fn assert_reports_full_disk(store: &Store) {
 fn full_disk_rejects_writes_and_serves_reads() {
     need_root();
     let scratch = Scratch::new();
-    check_full_disk_and_recovery(&SmallDisk::tmpfs(&scratch.join("disk"), 96));
+    check_full_disk_and_recovery(&SmallDisk::mount_tmpfs(&scratch.join("disk"), 96));
 }
 
 #[test]
 fn full_btrfs_disk_rejects_writes_and_serves_reads() {
     need_root();
     let scratch = Scratch::new();
-    check_full_disk_and_recovery(&SmallDisk::btrfs(&scratch.join("disk"), 256));
+    check_full_disk_and_recovery(&SmallDisk::mount_btrfs(&scratch.join("disk"), 256));
 }
 
 fn check_full_disk_and_recovery(disk: &SmallDisk) {
@@ -130,7 +134,7 @@ fn check_full_disk_and_recovery(disk: &SmallDisk) {
         matches!(response.status, 200 | 201).then_some(())
     });
     until("a healthy member", Duration::from_secs(20), || {
-        (health(&store) == 200).then_some(())
+        (health_status_code(&store) == 200).then_some(())
     });
     store.kill();
     store.restart();
@@ -145,9 +149,9 @@ fn check_full_disk_and_recovery(disk: &SmallDisk) {
 }
 
 /// A client of a store whose disk is full.
-struct Client<'a>(&'a Store);
+struct FullDiskStoreClient<'a>(&'a Store);
 
-impl Client<'_> {
+impl FullDiskStoreClient<'_> {
     fn put(&self, key: &str, form: &str) -> u16 {
         let headers = [("Content-Type", "application/x-www-form-urlencoded")];
         let target = format!("/v2/keys{key}");
@@ -155,7 +159,7 @@ impl Client<'_> {
         response.unwrap().status
     }
 
-    fn has(&self, key: &str) -> bool {
+    fn has_key(&self, key: &str) -> bool {
         let target = format!("/v2/keys{key}");
         let response = request(self.0.address(), "GET", &target, &[], b"");
         response.unwrap().status == 200
@@ -183,9 +187,9 @@ impl Client<'_> {
 fn refreshed_keys_survive_a_full_disk() {
     need_root();
     let scratch = Scratch::new();
-    let disk = SmallDisk::tmpfs(&scratch.join("disk"), 96);
+    let disk = SmallDisk::mount_tmpfs(&scratch.join("disk"), 96);
     let store = Store::start_in(&berth(), &disk.0.join("store"), &[]);
-    let client = Client(&store);
+    let client = FullDiskStoreClient(&store);
     for key in ["/kept", "/left"] {
         assert_eq!(client.put(key, "value=1&ttl=2"), 201);
     }
@@ -198,7 +202,7 @@ fn refreshed_keys_survive_a_full_disk() {
     // Even with a full disk, keys whose TTL is refreshed stay and the others expire.
     until("an unrefreshed key to expire", Duration::from_secs(20), || {
         assert_eq!(client.put("/kept", "refresh=true&ttl=2&prevExist=true"), 200);
-        (!client.has("/left")).then_some(())
+        (!client.has_key("/left")).then_some(())
     });
     // Once the disk has no space even for TTL renewals, the store stops expiring keys. Filling the Raft log
     // is slow, so only full test runs check this.
@@ -206,7 +210,7 @@ fn refreshed_keys_survive_a_full_disk() {
         client.exhaust_renewal_space("/renewed-by-all", "/kept");
         let started = std::time::Instant::now();
         until("the key's TTL to elapse", Duration::from_secs(20), || {
-            assert!(client.has("/kept"), "{}", store.log());
+            assert!(client.has_key("/kept"), "{}", store.log());
             (started.elapsed() > Duration::from_secs(4)).then_some(())
         });
         assert_eq!(client.put("/kept", "refresh=true&ttl=2&prevExist=true"), 503);
@@ -216,7 +220,7 @@ fn refreshed_keys_survive_a_full_disk() {
         (client.put("/kept", "refresh=true&ttl=2&prevExist=true") == 200).then_some(())
     });
     until("an unrefreshed key to expire", Duration::from_secs(20), || {
-        (!client.has("/kept")).then_some(())
+        (!client.has_key("/kept")).then_some(())
     });
 }
 

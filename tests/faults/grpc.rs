@@ -8,7 +8,7 @@ use berth_etcd3::watch::{WatchCreateRequest, WatchRequest};
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
 
-pub(crate) fn put(key: &str, bytes: usize) -> PutRequest {
+pub(crate) fn put_request(key: &str, bytes: usize) -> PutRequest {
     PutRequest {
         key: key.to_owned().into(),
         value: vec![b'v'; bytes].into(),
@@ -16,7 +16,7 @@ pub(crate) fn put(key: &str, bytes: usize) -> PutRequest {
     }
 }
 
-pub(crate) fn range(key: &'static str, end: &'static str) -> RangeRequest {
+pub(crate) fn range_request(key: &'static str, end: &'static str) -> RangeRequest {
     RangeRequest {
         key: key.into(),
         range_end: end.into(),
@@ -24,7 +24,7 @@ pub(crate) fn range(key: &'static str, end: &'static str) -> RangeRequest {
     }
 }
 
-pub(crate) fn watch(key: impl Into<Bytes>) -> WatchRequest {
+pub(crate) fn watch_request(key: impl Into<Bytes>) -> WatchRequest {
     let create = WatchCreateRequest {
         key: key.into(),
         ..WatchCreateRequest::default()
@@ -88,7 +88,7 @@ impl GrpcConnection {
         let call = |_| {
             let (client, request) = (self.clone(), request.clone());
             async move {
-                read(
+                read_response_bytes(
                     client
                         .start_call(method, request, true)
                         .await
@@ -104,7 +104,7 @@ impl GrpcConnection {
 }
 
 /// Reads a response to its end, or until `min_bytes` have arrived, and returns the byte count.
-pub(crate) async fn read(response: ResponseFuture, min_bytes: usize) -> Result<usize, String> {
+pub(crate) async fn read_response_bytes(response: ResponseFuture, min_bytes: usize) -> Result<usize, String> {
     let (parts, mut body) = response.await.map_err(|error| error.to_string())?.into_parts();
     if let Some(message) = parts.headers.get("grpc-message") {
         return Err(message.to_str().unwrap().to_owned());

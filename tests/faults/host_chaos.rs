@@ -20,9 +20,9 @@ const WEB_CONTAINERS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A fault's description and the function that injects it. The fault is over when the function returns.
-type Incident = (&'static str, fn(&mut SingleHost));
+type HostFault = (&'static str, fn(&mut SingleHost));
 
-const INCIDENTS: [Incident; 8] = [
+const HOST_FAULTS: [HostFault; 8] = [
     ("the power fails", SingleHost::power_cycle),
     ("the disk is full", inject_full_disk),
     ("the engine is killed", kill_and_restart_engine),
@@ -98,15 +98,15 @@ fn run_ok(line: &str) -> String {
 }
 
 #[test]
-fn single_host_recovers_from_random_incidents() {
-    let seed = berth_harness::seed(1);
+fn single_host_recovers_from_random_faults() {
+    let seed = berth_harness::choose_random_seed(1);
     let mut host = SingleHost::start(seed);
     for _ in 0..WEB_CONTAINERS {
         host.start_web_container();
     }
     host.wait_for_expected_state();
     for _ in 0..short_or_full(ROUNDS, FULL_RUN_ROUNDS) {
-        let mut incidents = INCIDENTS;
+        let mut incidents = HOST_FAULTS;
         host.random.shuffle(&mut incidents);
         for (description, inject) in incidents {
             for _ in 0..host.random.u8(1..4) {
@@ -125,7 +125,7 @@ fn single_host_recovers_from_random_incidents() {
 /// The power is cut immediately after the last response.
 #[test]
 fn acknowledged_operations_survive_a_power_cut() {
-    let mut host = SingleHost::start(berth_harness::seed(1));
+    let mut host = SingleHost::start(berth_harness::choose_random_seed(1));
     host.start_web_container();
     for _ in 0..short_or_full(1, 30) {
         for _ in 0..4 {

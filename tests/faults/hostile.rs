@@ -10,15 +10,15 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::berth;
 use crate::raw::{
-    FORM, connection_count, expect_low_latency, is_closed, open_connections, read_headers, read_response, resident_kib,
-    wait_for_no_connections, wrapper_script,
+    FORM_CONTENT_TYPE, connection_count, expect_low_latency, is_closed, open_connections, read_headers, read_response,
+    resident_kib, wait_for_no_connections, wrapper_script,
 };
 
 /// File descriptors reserved for other tests in this process.
 const RESERVED_FDS: u64 = 600;
 
 /// Raises `RLIMIT_NOFILE` and returns how many of the `wanted` connections it allows.
-fn available_connections(wanted: usize) -> usize {
+fn raise_connection_limit(wanted: usize) -> usize {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
     let available = usize::try_from(hard.saturating_sub(RESERVED_FDS)).unwrap().min(wanted);
@@ -40,7 +40,7 @@ fn slow_headers_and_idle_connections_do_not_block_other_clients() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let address = store.address();
-    let slow = available_connections(2_000);
+    let slow = raise_connection_limit(2_000);
     let started = Instant::now();
     let mut slow = open_connections(address, slow, b"GET /v2/keys HTTP/1.1\r\nHost: t\r\nX-Slow: ");
     let closed = std::thread::scope(|scope| {
@@ -72,7 +72,7 @@ fn slow_headers_and_idle_connections_do_not_block_other_clients() {
 fn check_idle_connections(store: &Store) {
     let address = store.address();
     let before = resident_kib(store);
-    let count = available_connections(10_000);
+    let count = raise_connection_limit(10_000);
     let mut idle = open_connections(address, count, b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n");
     for socket in &mut idle {
         assert!(read_response(socket).starts_with("HTTP/1.1 200 "));
@@ -92,7 +92,7 @@ fn check_idle_connections(store: &Store) {
 fn connection_bursts_do_not_leak_memory() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
-    let count = available_connections(2_000);
+    let count = raise_connection_limit(2_000);
     let mut peaks = Vec::new();
     for _ in 0..5 {
         let mut sockets = open_connections(store.address(), count, b"GET /v2/keys HTTP/1.1\r\nHost: t\r\n\r\n");
@@ -118,7 +118,7 @@ fn ten_thousand_idle_watchers_are_cheap_and_one_event_reaches_a_thousand() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let address = store.address();
-    let total = available_connections(10_000);
+    let total = raise_connection_limit(10_000);
     let mut idle = open_connections(
         address,
         total - total / 10,
@@ -136,7 +136,7 @@ fn ten_thousand_idle_watchers_are_cheap_and_one_event_reaches_a_thousand() {
     println!("{total} watchers, {memory} KiB in all");
     assert!(memory < 100 * 1024, "{total} watchers take {memory} KiB");
     let started = Instant::now();
-    request(address, "PUT", "/v2/keys/loud", &[FORM], b"value=now").unwrap();
+    request(address, "PUT", "/v2/keys/loud", &[FORM_CONTENT_TYPE], b"value=now").unwrap();
     for socket in &mut notified {
         let mut size = [0; 4];
         socket.read_exact(&mut size).unwrap();
@@ -161,7 +161,7 @@ fn stalled_readers_are_disconnected() {
     // The total size stays below the limit on bytes buffered for slow readers.
     for number in 0..16 {
         let target = format!("/v2/keys/large/{number}");
-        let response = request(address, "PUT", &target, &[FORM], value.as_bytes()).unwrap();
+        let response = request(address, "PUT", &target, &[FORM_CONTENT_TYPE], value.as_bytes()).unwrap();
         assert_eq!(response.status, 201);
     }
     let text = "GET /v2/keys/large HTTP/1.1\r\nHost: t\r\n\r\n";

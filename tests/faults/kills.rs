@@ -9,10 +9,10 @@ use berth_harness::{Scratch, Store, request, short_or_full, until};
 use crate::berth;
 
 /// Number of kills, by default and with `BERTH_TEST_FULL`.
-const ROUNDS: u64 = 20;
-const FULL_RUN_ROUNDS: u64 = 200;
+const KILL_COUNT: u64 = 20;
+const FULL_RUN_KILL_COUNT: u64 = 200;
 /// Number of concurrent writers.
-const WRITERS: u64 = 4;
+const WRITER_COUNT: u64 = 4;
 
 /// Writes 1, 2, 3 … to `/w/<writer>` until `stop` is set or the store is down. Returns the last acknowledged value.
 fn write_until_stopped(address: SocketAddr, writer: u64, from: u64, stop: &AtomicBool) -> u64 {
@@ -45,12 +45,12 @@ fn stored_value(address: SocketAddr, writer: u64) -> u64 {
 
 #[test]
 fn kills_lose_no_acknowledged_write() {
-    let rounds = short_or_full(ROUNDS, FULL_RUN_ROUNDS);
+    let rounds = short_or_full(KILL_COUNT, FULL_RUN_KILL_COUNT);
     let scratch = Scratch::new();
     // Snapshot often, so that some kills land during snapshots and log compaction.
     let mut store = Store::start_in(&berth(), &scratch.join("store"), &["--snapshot-count", "500"]);
     let address = store.address();
-    let mut last = vec![0_u64; usize::try_from(WRITERS).unwrap()];
+    let mut last = vec![0_u64; usize::try_from(WRITER_COUNT).unwrap()];
     // A fixed seed makes the kill times reproducible.
     let mut random = fastrand::Rng::with_seed(1);
     for round in 0..rounds {
@@ -58,7 +58,7 @@ fn kills_lose_no_acknowledged_write() {
         let stop = AtomicBool::new(false);
         let acknowledged: Vec<u64> = std::thread::scope(|scope| {
             let stop = &stop;
-            let writers: Vec<_> = (0..WRITERS)
+            let writers: Vec<_> = (0..WRITER_COUNT)
                 .zip(&last)
                 .map(|(writer, from)| scope.spawn(move || write_until_stopped(address, writer, *from, stop)))
                 .collect();
@@ -71,7 +71,7 @@ fn kills_lose_no_acknowledged_write() {
             writers.into_iter().map(|writer| writer.join().unwrap()).collect()
         });
         store.restart();
-        for (writer, acknowledged) in (0..WRITERS).zip(&acknowledged) {
+        for (writer, acknowledged) in (0..WRITER_COUNT).zip(&acknowledged) {
             let stored = stored_value(address, writer);
             // One unacknowledged write may have been in flight.
             assert!(

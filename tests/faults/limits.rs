@@ -10,7 +10,8 @@ use berth_harness::{Process, Scratch, Store, request, run, until};
 
 use crate::berth;
 use crate::raw::{
-    FORM, connect, connection_count, is_closed, open_connections, read_headers, read_response, resident_kib,
+    FORM_CONTENT_TYPE, connect, connection_count, is_closed, open_connections, read_headers, read_response,
+    resident_kib,
 };
 
 /// Timeout for every wait in these tests.
@@ -59,7 +60,7 @@ fn get_request_with_headers(headers: &str) -> String {
     format!("GET /v2/keys HTTP/1.1\r\nHost: t\r\n{headers}\r\n")
 }
 
-fn put(target: &str, form: &str) -> String {
+fn raw_put_request(target: &str, form: &str) -> String {
     let length = form.len();
     format!(
         "PUT {target} HTTP/1.1\r\nHost: t\r\nContent-Type: application/x-www-form-urlencoded\r\n\
@@ -116,19 +117,19 @@ fn key_and_parameter_limits_are_enforced() {
     let scratch = Scratch::new();
     let store = Store::start(&berth(), &scratch);
     let address = store.address();
-    let long = |bytes: usize| put(&format!("/v2/keys/{}", "k".repeat(bytes)), "value=1");
+    let long = |bytes: usize| raw_put_request(&format!("/v2/keys/{}", "k".repeat(bytes)), "value=1");
     let max = MAX_TARGET_BYTES - "/v2/keys/".len();
     check_limit(address, "bytes of a key", max, long, [201, 201, 414]);
-    let deep = |depth: usize| put(&format!("/v2/keys{}", "/d".repeat(depth - 1) + "/f"), "value=1");
+    let deep = |depth: usize| raw_put_request(&format!("/v2/keys{}", "/d".repeat(depth - 1) + "/f"), "value=1");
     check_limit(address, "depth of a key", MAX_KEY_DEPTH, deep, [201, 201, 400]);
-    let fields = |count: usize| put("/v2/keys/fields", &vec!["value=1"; count].join("&"));
+    let fields = |count: usize| raw_put_request("/v2/keys/fields", &vec!["value=1"; count].join("&"));
     check_limit(address, "fields of a form", MAX_FIELDS, fields, [201, 200, 400]);
     let both = |count: usize| {
         let query = vec!["x=1"; count - 1].join("&");
-        put(&format!("/v2/keys/fields?{query}"), "value=1")
+        raw_put_request(&format!("/v2/keys/fields?{query}"), "value=1")
     };
     check_limit(address, "fields of query and form", MAX_FIELDS, both, [200, 200, 400]);
-    let ttl = |seconds: usize| put("/v2/keys/ttl", &format!("ttl={seconds}"));
+    let ttl = |seconds: usize| raw_put_request("/v2/keys/ttl", &format!("ttl={seconds}"));
     let max = usize::try_from(MAX_TTL_SECS).unwrap();
     check_limit(address, "time to live", max, ttl, [201, 200, 400]);
     for (name, expected) in [("ttl", 400), ("prevIndex", 400), ("waitIndex", 400)] {
@@ -151,7 +152,7 @@ fn body_limits_are_enforced() {
     let store = Store::start(&berth(), &scratch);
     let address = store.address();
     let value = |bytes: usize| {
-        put(
+        raw_put_request(
             "/v2/keys/large?noValueOnSuccess=true",
             &format!("value={}", "v".repeat(bytes)),
         )
@@ -163,7 +164,7 @@ fn body_limits_are_enforced() {
         format!(
             "PUT /v2/keys/large?noValueOnSuccess=true HTTP/1.1\r\nHost: t\r\n{}: {}\r\n\
              Transfer-Encoding: chunked\r\n\r\n{bytes:x}\r\n{form}\r\n0\r\n\r\n",
-            FORM.0, FORM.1
+            FORM_CONTENT_TYPE.0, FORM_CONTENT_TYPE.1
         )
     };
     check_limit(
@@ -202,7 +203,7 @@ fn send_headers_only(address: SocketAddr, bytes: usize) -> (TcpStream, String) {
     let mut socket = connect(address);
     let text = format!(
         "PUT /v2/keys/k HTTP/1.1\r\nHost: t\r\n{}: {}\r\nExpect: 100-continue\r\nContent-Length: {bytes}\r\n\r\n",
-        FORM.0, FORM.1
+        FORM_CONTENT_TYPE.0, FORM_CONTENT_TYPE.1
     );
     socket.write_all(text.as_bytes()).unwrap();
     let head = read_headers(&mut socket);
@@ -223,7 +224,7 @@ fn declared_but_unsent_bodies_do_not_block_writes() {
         declared += bytes;
         held.push(socket);
     }
-    let small = put("/v2/keys/small", "v");
+    let small = raw_put_request("/v2/keys/small", "v");
     assert_eq!(raw_request_status(address, small.as_bytes()), 201);
     assert_eq!(
         raw_request_status(address, get_request_with_headers("").as_bytes()),
@@ -234,7 +235,7 @@ fn declared_but_unsent_bodies_do_not_block_writes() {
 }
 
 /// Opens a watch. Returns the socket and the response's status line and headers.
-fn watch(address: SocketAddr) -> (TcpStream, String) {
+fn open_watch(address: SocketAddr) -> (TcpStream, String) {
     let mut socket = connect(address);
     socket
         .write_all(b"GET /v2/keys/w?wait=true HTTP/1.1\r\nHost: t\r\n\r\n")
@@ -250,21 +251,21 @@ fn max_watches_is_enforced() {
     let address = store.address();
     let mut open: Vec<TcpStream> = (0..3)
         .map(|number| {
-            let (socket, head) = watch(address);
+            let (socket, head) = open_watch(address);
             assert!(head.starts_with("HTTP/1.1 200 "), "watch {number}: {head}");
             socket
         })
         .collect();
-    let (_, head) = watch(address);
+    let (_, head) = open_watch(address);
     assert!(head.starts_with("HTTP/1.1 503 "), "{head}");
     assert!(!open.iter_mut().any(is_closed), "existing watches stay open");
     drop(open.pop());
     let last = until("a free watch slot", TIMEOUT, || {
-        let (socket, head) = watch(address);
+        let (socket, head) = open_watch(address);
         head.starts_with("HTTP/1.1 200 ").then_some(socket)
     });
     open.push(last);
-    request(address, "PUT", "/v2/keys/w", &[FORM], b"value=now").unwrap();
+    request(address, "PUT", "/v2/keys/w", &[FORM_CONTENT_TYPE], b"value=now").unwrap();
     for socket in &mut open {
         assert!(read_chunk(socket).contains("\"now\""));
     }
@@ -340,7 +341,7 @@ fn max_connections_per_address_is_enforced() {
 }
 
 /// Number of 1 MiB values in the directory that the slow readers request.
-const VALUE_COUNT: usize = 16;
+const LARGE_VALUE_COUNT: usize = 16;
 /// Limit on response data buffered for slow readers, in MiB.
 const MAX_BUFFERED_MIB: usize = 128;
 
@@ -359,9 +360,9 @@ fn responses_buffered_for_slow_readers_are_limited() {
     let store = Store::start(&berth(), &scratch);
     let address = store.address();
     let value = format!("value={}", "x".repeat(1 << 20));
-    for number in 0..VALUE_COUNT {
+    for number in 0..LARGE_VALUE_COUNT {
         let target = format!("/v2/keys/large/{number}");
-        let response = request(address, "PUT", &target, &[FORM], value.as_bytes()).unwrap();
+        let response = request(address, "PUT", &target, &[FORM_CONTENT_TYPE], value.as_bytes()).unwrap();
         assert_eq!(response.status, 201);
     }
     let before = resident_kib(&store);
@@ -369,7 +370,7 @@ fn responses_buffered_for_slow_readers_are_limited() {
     let mut peak = 0;
     // Connect sequentially, so that the oldest reader is known. Every second request has an `Expect` header,
     // so that both of the server's HTTP implementations are tested.
-    for number in 0..4 * MAX_BUFFERED_MIB / VALUE_COUNT {
+    for number in 0..4 * MAX_BUFFERED_MIB / LARGE_VALUE_COUNT {
         let extra_header = ["", "Expect: nothing\r\n"][number % 2];
         let text = format!("GET /v2/keys/large HTTP/1.1\r\nHost: t\r\n{extra_header}\r\n");
         let socket = open_connections(address, 1, text.as_bytes()).remove(0);
@@ -397,9 +398,9 @@ fn responses_buffered_for_slow_readers_are_limited() {
     );
     // The newest slow reader is still served, and so is a normal client.
     let mut last = BufReader::new(slow.pop().unwrap());
-    assert!(read_response(&mut last).len() > VALUE_COUNT << 20);
+    assert!(read_response(&mut last).len() > LARGE_VALUE_COUNT << 20);
     let whole = request(address, "GET", "/v2/keys/large", &[], b"").unwrap();
-    assert!(whole.body.len() > VALUE_COUNT << 20);
+    assert!(whole.body.len() > LARGE_VALUE_COUNT << 20);
 }
 
 #[test]
@@ -422,7 +423,7 @@ fn events_buffered_for_slow_watchers_are_limited() {
     // drop the watchers.
     for _ in 0..100 {
         let target = "/v2/keys/s?noValueOnSuccess=true";
-        let response = request(address, "PUT", target, &[FORM], value.as_bytes());
+        let response = request(address, "PUT", target, &[FORM_CONTENT_TYPE], value.as_bytes());
         assert!(response.unwrap().status < 300);
         peak = peak.max(buffered_bytes(address));
     }

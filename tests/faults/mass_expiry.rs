@@ -18,7 +18,7 @@ use crate::raw::{connect, read_response};
 const KEY_COUNT: usize = 40_000;
 const FULL_RUN_KEY_COUNT: usize = 200_000;
 /// Number of concurrent writer connections.
-const WRITERS: usize = 200;
+const WRITER_COUNT: usize = 200;
 /// Pipelined requests per batch; each batch writes to its own directory.
 const BATCH_SIZE: usize = 200;
 /// Assumed minimum write rate, in keys per second. All keys expire when writing at this rate would finish;
@@ -45,10 +45,10 @@ fn many_keys_due_in_one_second_expire_promptly() {
     let time_to_expiry = Duration::from_secs((key_count / MIN_WRITE_RATE) as u64);
     let earliest = Mutex::new(HashMap::new());
     std::thread::scope(|scope| {
-        for writer in 0..WRITERS {
+        for writer in 0..WRITER_COUNT {
             let earliest = &earliest;
             scope.spawn(move || {
-                for batch in (writer..batches).step_by(WRITERS) {
+                for batch in (writer..batches).step_by(WRITER_COUNT) {
                     let expiry = write_batch(address, batch, time_to_expiry.saturating_sub(started.elapsed()));
                     earliest.lock().unwrap().insert(batch, expiry);
                 }

@@ -7,7 +7,7 @@ use berth_etcd3::kv::{Compare, PutRequest, RequestOp, TxnRequest};
 use berth_harness::{Response, Scratch, Store, V3JsonClient, base64, eventually, need_root, request};
 use serde_json::json;
 
-use crate::grpc::{GrpcConnection, encode_grpc_frame, put, range, read, watch};
+use crate::grpc::{GrpcConnection, encode_grpc_frame, put_request, range_request, read_response_bytes, watch_request};
 use crate::raw::{open_connections, wrapper_script};
 
 const MEMORY_LIMIT: usize = 512 << 20;
@@ -80,7 +80,7 @@ impl MemoryLimitedStore {
             .unwrap()
     }
 
-    async fn grpc(&self) -> GrpcConnection {
+    async fn connect_grpc(&self) -> GrpcConnection {
         GrpcConnection::connect(self.store.address(), HTTP2_WINDOW).await
     }
 }
@@ -104,16 +104,16 @@ fn assert_all_errors_contain(errors: &[String], text: &str) {
 async fn concurrent_puts_stop_at_cgroup_derived_quota_and_deletes_free_space() {
     let mut member = MemoryLimitedStore::start();
     assert_eq!(member.metric("etcd_server_quota_backend_bytes"), MEMORY_LIMIT / 4);
-    let client = member.grpc().await;
+    let client = member.connect_grpc().await;
     assert!(
         client
-            .concurrent_call_errors(1, "KV/Put", encode_grpc_frame(&put("k", 1_400_000)))
+            .concurrent_call_errors(1, "KV/Put", encode_grpc_frame(&put_request("k", 1_400_000)))
             .await
             .is_empty()
     );
     let again = PutRequest {
         ignore_value: true,
-        ..put("k", 0)
+        ..put_request("k", 0)
     };
     assert_all_errors_contain(
         &client
@@ -142,19 +142,19 @@ async fn concurrent_puts_stop_at_cgroup_derived_quota_and_deletes_free_space() {
 #[tokio::test]
 async fn well_behaved_clients_wait_for_memory_and_all_succeed() {
     let member = MemoryLimitedStore::start();
-    let client = member.grpc().await;
+    let client = member.connect_grpc().await;
     for (count, method, request) in [
-        (100, "KV/Put", encode_grpc_frame(&put("k", 1_000_000))),
-        (6_000, "KV/Put", encode_grpc_frame(&put("small", 10))),
-        (200, "KV/Range", encode_grpc_frame(&range("k", ""))),
+        (100, "KV/Put", encode_grpc_frame(&put_request("k", 1_000_000))),
+        (6_000, "KV/Put", encode_grpc_frame(&put_request("small", 10))),
+        (200, "KV/Range", encode_grpc_frame(&range_request("k", ""))),
     ] {
         assert_eq!(client.concurrent_call_errors(count, method, request).await, [""; 0]);
     }
     let mut watches = tokio::task::JoinSet::new();
     for _ in 0..500 {
-        watches.spawn(read(
+        watches.spawn(read_response_bytes(
             client
-                .start_call("Watch/Watch", encode_grpc_frame(&watch("k")), false)
+                .start_call("Watch/Watch", encode_grpc_frame(&watch_request("k")), false)
                 .await
                 .unwrap(),
             1_400_000,
@@ -162,7 +162,7 @@ async fn well_behaved_clients_wait_for_memory_and_all_succeed() {
     }
     assert!(
         client
-            .concurrent_call_errors(1, "KV/Put", encode_grpc_frame(&put("k", 1_400_000)))
+            .concurrent_call_errors(1, "KV/Put", encode_grpc_frame(&put_request("k", 1_400_000)))
             .await
             .is_empty()
     );
@@ -176,11 +176,11 @@ async fn well_behaved_clients_wait_for_memory_and_all_succeed() {
 }
 
 #[tokio::test]
-async fn transaction_operations_work_and_response_size_are_limited() {
+async fn transactions_have_limits_on_operation_count_cost_and_response_size() {
     let member = MemoryLimitedStore::start();
-    let client = member.grpc().await;
+    let client = member.connect_grpc().await;
     let success = (0..128)
-        .map(|number| put(&format!("k{number}"), 10_000).into())
+        .map(|number| put_request(&format!("k{number}"), 10_000).into())
         .collect();
     let fill = TxnRequest {
         success,
@@ -204,16 +204,19 @@ async fn transaction_operations_work_and_response_size_are_limited() {
             ..TxnRequest::default()
         };
         let mut txn = txn_with_repeated_op(copies, conditions);
-        txn.failure.push(put("done", 1).into());
+        txn.failure.push(put_request("done", 1).into());
         txn
     };
     for (txn, text) in [
         (
-            txn_with_repeated_op(32, txn_with_repeated_op(32, txn_with_repeated_op(32, range("k0", "")))),
+            txn_with_repeated_op(
+                32,
+                txn_with_repeated_op(32, txn_with_repeated_op(32, range_request("k0", ""))),
+            ),
             "too many operations",
         ),
         (costly(64), "too many keys"),
-        (txn_with_repeated_op(128, range("k", "l")), "more than 64 MiB"),
+        (txn_with_repeated_op(128, range_request("k", "l")), "more than 64 MiB"),
     ] {
         assert_all_errors_contain(
             &client
@@ -337,7 +340,7 @@ fn store_is_unhealthy_when_v2_keys_exhaust_their_memory_budget() {
 }
 
 #[test]
-fn the_list_of_users_is_limited_although_it_repeats_their_roles() {
+fn user_list_response_size_is_limited_when_many_users_share_roles() {
     let member = MemoryLimitedStore::start();
     let send = |method, path: &str, body: serde_json::Value| {
         request(

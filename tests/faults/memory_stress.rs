@@ -5,14 +5,14 @@ use std::future::pending;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use berth_harness::{eventually, seed, short_or_full, until};
+use berth_harness::{choose_random_seed, eventually, short_or_full, until};
 use bytes::Bytes;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::grpc::{GrpcConnection, encode_grpc_frame, put, range, watch};
+use crate::grpc::{GrpcConnection, encode_grpc_frame, put_request, range_request, watch_request};
 use crate::memory::{HTTP2_WINDOW, MemoryLimitedStore, TIMEOUT, txn_with_repeated_op};
 
 const LARGE_VALUE_BYTES: usize = 1_000_000;
@@ -27,7 +27,7 @@ enum ReadMode {
 }
 
 /// A kind of client, with its maximum number of connections or calls per round.
-enum Client {
+enum AbusiveClient {
     Http(usize, Bytes, ReadMode),
     /// gRPC calls whose responses are read completely.
     Calls(usize, &'static str, Bytes),
@@ -43,61 +43,72 @@ fn raw_http_request(request_line: &str, content_length: usize, body: &str) -> By
     .into()
 }
 
-fn clients() -> Vec<Client> {
+fn abusive_client_kinds() -> Vec<AbusiveClient> {
     let complete_request = |line: &str, body: &str| raw_http_request(line, body.len(), body);
     let (form, large) = (
         format!("value={}", "v".repeat(LARGE_VALUE_BYTES)),
-        encode_grpc_frame(&put("hot", LARGE_VALUE_BYTES)),
+        encode_grpc_frame(&put_request("hot", LARGE_VALUE_BYTES)),
     );
     let everything = r#"{"key":"AA==","range_end":"AA=="}"#;
     vec![
         // Greedy clients: many or large requests.
-        Client::Http(24, complete_request("PUT /v2/keys/hot", &form), ReadMode::All),
-        Client::Calls(30, "KV/Put", large.clone()),
-        Client::Calls(3_000, "KV/Put", encode_grpc_frame(&put("small", 100))),
-        Client::Calls(300, "KV/Range", encode_grpc_frame(&range("cold/0", ""))),
-        Client::Abandoned(1_500, "Watch/Watch", encode_grpc_frame(&watch(vec![b'k'; 60_000]))),
+        AbusiveClient::Http(24, complete_request("PUT /v2/keys/hot", &form), ReadMode::All),
+        AbusiveClient::Calls(30, "KV/Put", large.clone()),
+        AbusiveClient::Calls(3_000, "KV/Put", encode_grpc_frame(&put_request("small", 100))),
+        AbusiveClient::Calls(300, "KV/Range", encode_grpc_frame(&range_request("cold/0", ""))),
+        AbusiveClient::Abandoned(
+            1_500,
+            "Watch/Watch",
+            encode_grpc_frame(&watch_request(vec![b'k'; 60_000])),
+        ),
         // Slow readers.
-        Client::Http(40, complete_request("GET /v2/keys/cold", ""), ReadMode::Slowly),
-        Client::Http(20, complete_request("POST /v3/kv/range", everything), ReadMode::Slowly),
+        AbusiveClient::Http(40, complete_request("GET /v2/keys/cold", ""), ReadMode::Slowly),
+        AbusiveClient::Http(20, complete_request("POST /v3/kv/range", everything), ReadMode::Slowly),
         // Stalled clients that stop sending or never read.
-        Client::Http(
+        AbusiveClient::Http(
             40,
             raw_http_request("PUT /v2/keys/never", 3 << 19, &form),
             ReadMode::Nothing,
         ),
-        Client::Http(
+        AbusiveClient::Http(
             100,
             complete_request("GET /v2/keys/hot?wait=true&stream=true", ""),
             ReadMode::Nothing,
         ),
-        Client::Http(2, complete_request("GET /berth/backup", ""), ReadMode::Nothing),
-        Client::Abandoned(2_000, "KV/Put", large.slice(..5)),
-        Client::Abandoned(600, "KV/Put", large.slice(..LARGE_VALUE_BYTES)),
-        Client::Abandoned(1_000, "KV/Range", encode_grpc_frame(&range("\0", "\0"))),
-        Client::Abandoned(1_000, "Watch/Watch", encode_grpc_frame(&watch("hot"))),
+        AbusiveClient::Http(2, complete_request("GET /berth/backup", ""), ReadMode::Nothing),
+        AbusiveClient::Abandoned(2_000, "KV/Put", large.slice(..5)),
+        AbusiveClient::Abandoned(600, "KV/Put", large.slice(..LARGE_VALUE_BYTES)),
+        AbusiveClient::Abandoned(1_000, "KV/Range", encode_grpc_frame(&range_request("\0", "\0"))),
+        AbusiveClient::Abandoned(1_000, "Watch/Watch", encode_grpc_frame(&watch_request("hot"))),
         // Oversized requests.
-        Client::Http(
+        AbusiveClient::Http(
             10,
             complete_request("PUT /v2/keys/never", &form.repeat(4)),
             ReadMode::All,
         ),
-        Client::Http(
+        AbusiveClient::Http(
             4,
             complete_request("POST /v3/kv/txn", &format!("[{}0]", r#"{"":0},"#.repeat(350_000))),
             ReadMode::All,
         ),
-        Client::Calls(10, "KV/Put", encode_grpc_frame(&put("never", 4 * LARGE_VALUE_BYTES))),
-        Client::Calls(
+        AbusiveClient::Calls(
+            10,
+            "KV/Put",
+            encode_grpc_frame(&put_request("never", 4 * LARGE_VALUE_BYTES)),
+        ),
+        AbusiveClient::Calls(
             4,
             "KV/Txn",
-            encode_grpc_frame(&txn_with_repeated_op(64, txn_with_repeated_op(64, range("cold/0", "")))),
+            encode_grpc_frame(&txn_with_repeated_op(
+                64,
+                txn_with_repeated_op(64, range_request("cold/0", "")),
+            )),
         ),
     ]
 }
 
 /// Sends a raw request and reads the response as `read_mode` says. The member may close the connection at any time.
-async fn send(address: SocketAddr, request: Bytes, read_mode: ReadMode) -> Option<()> {
+async fn send_http_request(address: SocketAddr, request: Bytes, read_mode: ReadMode) -> Option<()> {
     let mut socket = TcpStream::connect(address).await.ok()?;
     socket.write_all(&request).await.ok()?;
     let mut ticks = tokio::time::interval(Duration::from_millis(500));
@@ -116,7 +127,12 @@ async fn send(address: SocketAddr, request: Bytes, read_mode: ReadMode) -> Optio
     }
 }
 
-async fn call(address: SocketAddr, count: usize, method: &'static str, request: Bytes) -> Option<()> {
+async fn run_concurrent_grpc_calls(
+    address: SocketAddr,
+    count: usize,
+    method: &'static str,
+    request: Bytes,
+) -> Option<()> {
     GrpcConnection::connect(address, HTTP2_WINDOW)
         .await
         .concurrent_call_errors(count, method, request)
@@ -133,7 +149,7 @@ async fn start_abandoned_calls(address: SocketAddr, count: usize, method: &'stat
 }
 
 /// Starts every kind of client in random order and number. Their connections close when the runtime is dropped.
-fn run_round(address: SocketAddr, clients: &mut [Client], random: &mut fastrand::Rng) {
+fn run_round(address: SocketAddr, clients: &mut [AbusiveClient], random: &mut fastrand::Rng) {
     random.shuffle(clients);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -142,14 +158,18 @@ fn run_round(address: SocketAddr, clients: &mut [Client], random: &mut fastrand:
     let _entered = runtime.enter();
     let mut tasks = JoinSet::new();
     for client in clients {
-        let (Client::Http(max_count, ..) | Client::Calls(max_count, ..) | Client::Abandoned(max_count, ..)) = *client;
+        let (AbusiveClient::Http(max_count, ..)
+        | AbusiveClient::Calls(max_count, ..)
+        | AbusiveClient::Abandoned(max_count, ..)) = *client;
         let count = random.usize(max_count / 2..=max_count);
         match client {
-            Client::Http(_, request, read_mode) => {
-                tasks.extend((0..count).map(|_| send(address, request.clone(), *read_mode)))
+            AbusiveClient::Http(_, request, read_mode) => {
+                tasks.extend((0..count).map(|_| send_http_request(address, request.clone(), *read_mode)))
             }
-            Client::Calls(_, method, request) => drop(tasks.spawn(call(address, count, method, request.clone()))),
-            Client::Abandoned(_, method, request) => {
+            AbusiveClient::Calls(_, method, request) => {
+                drop(tasks.spawn(run_concurrent_grpc_calls(address, count, method, request.clone())))
+            }
+            AbusiveClient::Abandoned(_, method, request) => {
                 drop(tasks.spawn(start_abandoned_calls(address, count, method, request.clone())))
             }
         }
@@ -161,8 +181,8 @@ fn run_round(address: SocketAddr, clients: &mut [Client], random: &mut fastrand:
 fn member_survives_abusive_clients_and_accepts_all_normal_writes() {
     let (mut member, mut random, mut clients) = (
         MemoryLimitedStore::start(),
-        fastrand::Rng::with_seed(seed(45)),
-        clients(),
+        fastrand::Rng::with_seed(choose_random_seed(45)),
+        abusive_client_kinds(),
     );
     let (address, value, mut written) = (member.store.address(), "v".repeat(LARGE_VALUE_BYTES), Vec::new());
     for number in 0..short_or_full(8, 30) {

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use berth_harness::{
-    Disk, Engine, Scratch, busybox_rootfs, enter_new_netns, need_root, request_unix, request_within, until,
+    Disk, Engine, Scratch, enter_new_netns, need_root, request_unix, request_within, until, write_busybox_rootfs,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -92,7 +92,7 @@ impl SingleHost {
 
     /// Imports the image that all containers use, restoring any missing parts.
     pub(crate) fn import_image(&self) {
-        let rootfs = std::fs::read(busybox_rootfs(self.scratch.path())).unwrap();
+        let rootfs = std::fs::read(write_busybox_rootfs(self.scratch.path())).unwrap();
         let target = "/images/create?fromSrc=-&repo=app&tag=latest";
         self.request_with_content_type("POST", target, "application/x-tar", &rootfs);
     }
@@ -189,7 +189,7 @@ impl SingleHost {
     }
 
     /// The main PIDs of all running containers, and the PID of the keeper (container shim) that supervises them.
-    fn processes(&self) -> (Vec<Pid>, Pid) {
+    fn container_and_keeper_pids(&self) -> (Vec<Pid>, Pid) {
         let running = self.expected.containers.iter().filter(|(_, port)| port.is_some());
         let processes: Vec<Pid> = running.map(|(name, _)| self.container_pid(name)).collect();
         let status = std::fs::read_to_string(format!("/proc/{}/status", processes[0])).unwrap();
@@ -214,14 +214,14 @@ impl SingleHost {
 
     /// Kills the keeper (container shim), which terminates all containers.
     pub(crate) fn kill_keeper(&mut self) {
-        let (processes, keeper) = self.processes();
+        let (processes, keeper) = self.container_and_keeper_pids();
         kill(keeper, Signal::SIGKILL).unwrap();
         processes.into_iter().for_each(wait_for_exit);
     }
 
     /// Simulates a power failure and reboot: all in-memory state of the host is lost.
     pub(crate) fn power_cycle(&mut self) {
-        let (processes, keeper) = self.processes();
+        let (processes, keeper) = self.container_and_keeper_pids();
         self.disk.cut_power();
         self.engine.kill();
         for process in std::iter::once(keeper).chain(processes) {

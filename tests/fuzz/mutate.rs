@@ -18,25 +18,25 @@ pub(crate) const ROUNDS: u64 = 50_000;
 /// Maximum number of mutations applied to one input.
 const MAX_MUTATIONS: usize = 4;
 
-fn setting(name: &str) -> Option<u64> {
+fn number_from_env(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
 /// The number of fuzz rounds: `BERTH_FUZZ_ROUNDS` if set, else the given default.
-pub(crate) fn rounds(usual: u64) -> u64 {
-    setting("BERTH_FUZZ_ROUNDS").unwrap_or(usual)
+pub(crate) fn rounds(default: u64) -> u64 {
+    number_from_env("BERTH_FUZZ_ROUNDS").unwrap_or(default)
 }
 
 /// A deterministic pseudo-random number generator.
-pub(crate) struct Noise(fastrand::Rng);
+pub(crate) struct FuzzRng(fastrand::Rng);
 
-impl Noise {
-    pub(crate) fn new(target: &str) -> Noise {
-        let asked = setting("BERTH_FUZZ_SEED").unwrap_or(0);
-        let named = target
-            .bytes()
-            .fold(asked, |sum, byte| sum.wrapping_mul(0x100_0000_01b3) ^ u64::from(byte));
-        Noise(fastrand::Rng::with_seed(named))
+impl FuzzRng {
+    pub(crate) fn new(target: &str) -> FuzzRng {
+        let base_seed = number_from_env("BERTH_FUZZ_SEED").unwrap_or(0);
+        let seed = target.bytes().fold(base_seed, |sum, byte| {
+            sum.wrapping_mul(0x100_0000_01b3) ^ u64::from(byte)
+        });
+        FuzzRng(fastrand::Rng::with_seed(seed))
     }
 
     pub(crate) fn next(&mut self) -> u64 {
@@ -49,7 +49,7 @@ impl Noise {
     }
 
     /// Returns true with probability `1 / times`.
-    pub(crate) fn once_in(&mut self, times: usize) -> bool {
+    pub(crate) fn one_in(&mut self, times: usize) -> bool {
         self.below(times) == 0
     }
 
@@ -62,7 +62,7 @@ impl Noise {
     }
 
     /// A boundary value: small, around a power of two, or near `u64::MAX`.
-    pub(crate) fn edge(&mut self) -> u64 {
+    pub(crate) fn boundary_value(&mut self) -> u64 {
         let near = 1_u64.checked_shl(u32::from(self.byte() % 65)).unwrap_or(0);
         match self.below(4) {
             0 => self.next() % 16,
@@ -75,102 +75,107 @@ impl Noise {
 
 /// Loads a fuzz target's corpus as (file name, bytes), sorted by name.
 pub(crate) fn corpus(target: &str) -> Vec<(String, Vec<u8>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../tests/fuzz/corpus")
         .join(target);
-    let mut kept: Vec<(String, Vec<u8>)> = std::fs::read_dir(&folder)
-        .unwrap_or_else(|error| panic!("{}: {error}", folder.display()))
+    let mut files: Vec<(String, Vec<u8>)> = std::fs::read_dir(&directory)
+        .unwrap_or_else(|error| panic!("{}: {error}", directory.display()))
         .map(|entry| {
             let entry = entry.unwrap();
             let name = entry.file_name().into_string().unwrap();
             (name, std::fs::read(entry.path()).unwrap())
         })
         .collect();
-    kept.sort();
-    assert!(!kept.is_empty(), "no corpus files in {}", folder.display());
-    kept
+    files.sort();
+    assert!(!files.is_empty(), "no corpus files in {}", directory.display());
+    files
 }
 
 /// Generates fuzz inputs by mutating seed inputs.
 pub(crate) struct Mutator<'a> {
-    pub(crate) noise: Noise,
+    pub(crate) rng: FuzzRng,
     seeds: Vec<Vec<u8>>,
-    words: &'a [&'a [u8]],
-    longest: usize,
+    dictionary: &'a [&'a [u8]],
+    max_len: usize,
 }
 
 impl<'a> Mutator<'a> {
     /// Creates a mutator from the fuzz target's corpus, extra seed inputs, a dictionary of the input format's
     /// tokens and a maximum input length.
-    pub(crate) fn new(target: &str, more: Vec<Vec<u8>>, words: &'a [&'a [u8]], longest: usize) -> Mutator<'a> {
+    pub(crate) fn new(
+        target: &str,
+        extra_seeds: Vec<Vec<u8>>,
+        dictionary: &'a [&'a [u8]],
+        max_len: usize,
+    ) -> Mutator<'a> {
         let mut seeds: Vec<Vec<u8>> = corpus(target).into_iter().map(|(_, bytes)| bytes).collect();
-        seeds.extend(more);
+        seeds.extend(extra_seeds);
         Mutator {
-            noise: Noise::new(target),
+            rng: FuzzRng::new(target),
             seeds,
-            words,
-            longest,
+            dictionary,
+            max_len,
         }
     }
 
     /// Generates the next mutated input.
     pub(crate) fn next(&mut self) -> Vec<u8> {
         let Mutator {
-            noise, seeds, words, ..
+            rng, seeds, dictionary, ..
         } = self;
-        let mut input = noise.pick(seeds).clone();
-        for _ in 0..=noise.below(MAX_MUTATIONS) {
-            change(noise, &mut input, seeds, words);
+        let mut input = rng.pick(seeds).clone();
+        for _ in 0..=rng.below(MAX_MUTATIONS) {
+            mutate_once(rng, &mut input, seeds, dictionary);
         }
-        input.truncate(self.longest);
+        input.truncate(self.max_len);
         input
     }
 }
 
-fn change(noise: &mut Noise, input: &mut Vec<u8>, seeds: &[Vec<u8>], words: &[&[u8]]) {
-    let at = noise.below(input.len() + 1);
+fn mutate_once(rng: &mut FuzzRng, input: &mut Vec<u8>, seeds: &[Vec<u8>], dictionary: &[&[u8]]) {
+    let at = rng.below(input.len() + 1);
     let left = input.len() - at;
-    let some = noise.below(left.min(32) + 1);
-    match noise.below(10) {
-        0 | 1 if left > 0 => input[at] ^= 1 << noise.below(8),
-        2 if left > 0 => input[at] = *noise.pick(&[0, 1, 0x7f, 0x80, 0xff, b'%', b'/', b'&', b'=', b'.']),
-        3 => drop(input.drain(at..at + some)),
+    let len = rng.below(left.min(32) + 1);
+    match rng.below(10) {
+        0 | 1 if left > 0 => input[at] ^= 1 << rng.below(8),
+        2 if left > 0 => input[at] = *rng.pick(&[0, 1, 0x7f, 0x80, 0xff, b'%', b'/', b'&', b'=', b'.']),
+        3 => drop(input.drain(at..at + len)),
         4 => {
-            let copy = input[at..at + some].to_vec();
-            let to = noise.below(input.len() + 1);
+            let copy = input[at..at + len].to_vec();
+            let to = rng.below(input.len() + 1);
             input.splice(to..to, copy);
         }
-        5 | 6 if !words.is_empty() => {
-            let word = *noise.pick(words);
-            let over = if noise.once_in(2) { word.len().min(left) } else { 0 };
-            input.splice(at..at + over, word.iter().copied());
+        5 | 6 if !dictionary.is_empty() => {
+            let word = *rng.pick(dictionary);
+            let replaced = if rng.one_in(2) { word.len().min(left) } else { 0 };
+            input.splice(at..at + replaced, word.iter().copied());
         }
         7 => {
-            let other = noise.pick(seeds);
-            let from = noise.below(other.len() + 1);
+            let other = rng.pick(seeds);
+            let from = rng.below(other.len() + 1);
             input.truncate(at);
             input.extend_from_slice(&other[from..]);
         }
         8 => {
-            let number = noise.edge().to_le_bytes();
-            let over = left.min(number.len());
-            input[at..at + over].copy_from_slice(&number[..over]);
+            let number = rng.boundary_value().to_le_bytes();
+            let replaced = left.min(number.len());
+            input[at..at + replaced].copy_from_slice(&number[..replaced]);
         }
         _ => {
-            let count = noise.below(9);
-            let fresh: Vec<u8> = (0..count).map(|_| noise.byte()).collect();
+            let count = rng.below(9);
+            let fresh: Vec<u8> = (0..count).map(|_| rng.byte()).collect();
             input.splice(at..at, fresh);
         }
     }
 }
 
 /// A guard that prints the current input if the fuzz target panics.
-pub(crate) struct Naming<'a> {
+pub(crate) struct PrintInputOnPanic<'a> {
     pub(crate) round: u64,
     pub(crate) input: &'a [u8],
 }
 
-impl Drop for Naming<'_> {
+impl Drop for PrintInputOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("round {}: b\"{}\"", self.round, self.input.escape_ascii());

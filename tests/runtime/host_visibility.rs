@@ -204,7 +204,7 @@ fn container_has_exactly_the_expected_mounts() {
 }
 
 /// Lists everything in `/dev` with its type, mode, owner, and device numbers or link target.
-fn devices(fixture: &Fixture, flags: &[&str]) -> Vec<String> {
+fn list_container_devices(fixture: &Fixture, flags: &[&str]) -> Vec<String> {
     let output = fixture.run_script(flags, "ls -ln /dev").replace('\r', "");
     let mut entries: Vec<String> = output
         .lines()
@@ -244,8 +244,8 @@ fn container_has_exactly_the_expected_devices() {
         "urandom crw-rw-rw- 0 1,9",
         "zero crw-rw-rw- 0 1,5",
     ];
-    assert_eq!(devices(&fixture, &[]), expected);
-    let terminal = devices(&fixture, &["-t"]);
+    assert_eq!(list_container_devices(&fixture, &[]), expected);
+    let terminal = list_container_devices(&fixture, &["-t"]);
     let console: Vec<&String> = terminal
         .iter()
         .filter(|line| !expected.contains(&line.as_str()))

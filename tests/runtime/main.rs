@@ -19,7 +19,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use berth_harness::{Berth, DockerCli, Scratch, busybox_rootfs, clients, need_root, run};
+use berth_harness::{Berth, DockerCli, Scratch, installed_docker_clis, need_root, run, write_busybox_rootfs};
 
 use reference::{Daemon, skip_on_reference};
 
@@ -76,9 +76,9 @@ impl Fixture {
         need_root();
         let scratch = Scratch::new();
         let engine = Daemon::start(&scratch, flags);
-        let mut docker_clients = clients(&engine.socket(), &scratch.join("docker-config"));
+        let mut docker_clients = installed_docker_clis(&engine.socket(), &scratch.join("docker-config"));
         let docker = docker_clients.swap_remove(0);
-        let rootfs = busybox_rootfs(scratch.path());
+        let rootfs = write_busybox_rootfs(scratch.path());
         let imported = docker.ok(&["import", &rootfs.to_string_lossy(), "app"]);
         assert!(imported.starts_with("sha256:"), "{imported}");
         Self {

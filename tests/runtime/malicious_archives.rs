@@ -10,23 +10,23 @@ use berth_harness::run;
 use crate::{Fixture, TIMEOUT};
 
 /// A tar entry: type flag, name, content or link target, and mode.
-type Entry<'a> = (u8, &'a str, &'a str, u32);
+type TarEntry<'a> = (u8, &'a str, &'a str, u32);
 
-const FILE: u8 = b'0';
-const HARD_LINK: u8 = b'1';
-const SYMLINK: u8 = b'2';
-const CHAR_DEVICE: u8 = b'3';
-const BLOCK_DEVICE: u8 = b'4';
-const DIRECTORY: u8 = b'5';
-const PAX: u8 = b'x';
+const TAR_TYPE_FILE: u8 = b'0';
+const TAR_TYPE_HARD_LINK: u8 = b'1';
+const TAR_TYPE_SYMLINK: u8 = b'2';
+const TAR_TYPE_CHAR_DEVICE: u8 = b'3';
+const TAR_TYPE_BLOCK_DEVICE: u8 = b'4';
+const TAR_TYPE_DIRECTORY: u8 = b'5';
+const TAR_TYPE_PAX_HEADER: u8 = b'x';
 
 /// Builds a tar archive from the entries without validating or sanitizing them.
-fn build_raw_tar(entries: &[Entry<'_>]) -> Vec<u8> {
+fn build_raw_tar(entries: &[TarEntry<'_>]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (kind, name, content, mode) in entries {
         let mut header = [0_u8; 512];
         let mut put = |offset: usize, text: &[u8]| header[offset..offset + text.len()].copy_from_slice(text);
-        let data = if [FILE, PAX].contains(kind) {
+        let data = if [TAR_TYPE_FILE, TAR_TYPE_PAX_HEADER].contains(kind) {
             content.as_bytes()
         } else {
             b""
@@ -36,15 +36,15 @@ fn build_raw_tar(entries: &[Entry<'_>]) -> Vec<u8> {
         put(124, format!("{:011o}\x0000000000000\0", data.len()).as_bytes());
         put(148, b"        ");
         put(156, &[*kind]);
-        if [HARD_LINK, SYMLINK].contains(kind) {
+        if [TAR_TYPE_HARD_LINK, TAR_TYPE_SYMLINK].contains(kind) {
             put(157, content.as_bytes());
         }
         put(257, b"ustar\x0000");
-        if [CHAR_DEVICE, BLOCK_DEVICE].contains(kind) {
+        if [TAR_TYPE_CHAR_DEVICE, TAR_TYPE_BLOCK_DEVICE].contains(kind) {
             // Device numbers of the host's first disk (8:0) or `/dev/mem` (1:1).
             put(
                 329,
-                if *kind == BLOCK_DEVICE {
+                if *kind == TAR_TYPE_BLOCK_DEVICE {
                     b"0000010\x000000000\0"
                 } else {
                     b"0000001\x000000001\0"
@@ -114,11 +114,11 @@ fn path_traversal_cases(outside: &str) -> Vec<MaliciousArchive> {
     let traversal = format!("../../../../../../../../../..{outside}/climbed");
     let absolute = format!("{outside}/absolute");
     vec![
-        ("traversal", build_raw_tar(&[(FILE, &traversal, "x", 0o644)])),
-        ("absolute", build_raw_tar(&[(FILE, &absolute, "x", 0o644)])),
+        ("traversal", build_raw_tar(&[(TAR_TYPE_FILE, &traversal, "x", 0o644)])),
+        ("absolute", build_raw_tar(&[(TAR_TYPE_FILE, &absolute, "x", 0o644)])),
         (
             "traversal in the middle",
-            build_raw_tar(&[(FILE, "a/../../../../b", "x", 0o644)]),
+            build_raw_tar(&[(TAR_TYPE_FILE, "a/../../../../b", "x", 0o644)]),
         ),
     ]
 }
@@ -128,31 +128,38 @@ fn symlink_cases(outside: &str) -> Vec<MaliciousArchive> {
     let through = "l/through";
     let traversal = format!("../../../../../../../..{outside}");
     let secret = format!("{outside}/secret");
-    let link = (SYMLINK, "l", outside, 0o777);
+    let link = (TAR_TYPE_SYMLINK, "l", outside, 0o777);
     vec![
         (
             "through an absolute symlink",
-            build_raw_tar(&[link, (FILE, through, "x", 0o644)]),
+            build_raw_tar(&[link, (TAR_TYPE_FILE, through, "x", 0o644)]),
         ),
         (
             "through a symlink with traversal",
             build_raw_tar(&[
-                (DIRECTORY, "d", "", 0o755),
-                (SYMLINK, "d/l", &traversal, 0o777),
-                (FILE, "d/l/through", "x", 0o644),
+                (TAR_TYPE_DIRECTORY, "d", "", 0o755),
+                (TAR_TYPE_SYMLINK, "d/l", &traversal, 0o777),
+                (TAR_TYPE_FILE, "d/l/through", "x", 0o644),
             ]),
         ),
         (
             "a directory over a link",
-            build_raw_tar(&[link, (DIRECTORY, "l", "", 0o777), (FILE, through, "x", 0o644)]),
+            build_raw_tar(&[
+                link,
+                (TAR_TYPE_DIRECTORY, "l", "", 0o777),
+                (TAR_TYPE_FILE, through, "x", 0o644),
+            ]),
         ),
         (
             "a mode through a link",
-            build_raw_tar(&[link, (DIRECTORY, "l/", "", 0o7777)]),
+            build_raw_tar(&[link, (TAR_TYPE_DIRECTORY, "l/", "", 0o7777)]),
         ),
         (
             "a file over a link",
-            build_raw_tar(&[(SYMLINK, "l", &secret, 0o777), (FILE, "l", "changed", 0o666)]),
+            build_raw_tar(&[
+                (TAR_TYPE_SYMLINK, "l", &secret, 0o777),
+                (TAR_TYPE_FILE, "l", "changed", 0o666),
+            ]),
         ),
     ]
 }
@@ -163,15 +170,21 @@ fn hard_link_cases(outside: &str) -> Vec<MaliciousArchive> {
     vec![
         (
             "a hard link out",
-            build_raw_tar(&[(HARD_LINK, "h", &secret, 0o644), (FILE, "h", "changed", 0o666)]),
+            build_raw_tar(&[
+                (TAR_TYPE_HARD_LINK, "h", &secret, 0o644),
+                (TAR_TYPE_FILE, "h", "changed", 0o666),
+            ]),
         ),
         (
             "a hard link with traversal",
-            build_raw_tar(&[(HARD_LINK, "h", &traversal, 0o644)]),
+            build_raw_tar(&[(TAR_TYPE_HARD_LINK, "h", &traversal, 0o644)]),
         ),
         (
             "a hard link through a link",
-            build_raw_tar(&[(SYMLINK, "l", outside, 0o777), (HARD_LINK, "h", "l/secret", 0o644)]),
+            build_raw_tar(&[
+                (TAR_TYPE_SYMLINK, "l", outside, 0o777),
+                (TAR_TYPE_HARD_LINK, "h", "l/secret", 0o644),
+            ]),
         ),
     ]
 }
@@ -183,19 +196,25 @@ fn pax_header_cases(outside: &str) -> Vec<MaliciousArchive> {
     let (size, negative) = (pax_record("size", "512"), pax_record("size", "-1"));
     let huge = pax_record("size", "99999999999999999999");
     let hidden = "A".repeat(512);
-    let with_pax = |text: &str, entry: Entry<'_>| build_raw_tar(&[(PAX, "p", text, 0o644), entry]);
-    let file = (FILE, "f", "x", 0o644);
+    let with_pax = |text: &str, entry: TarEntry<'_>| build_raw_tar(&[(TAR_TYPE_PAX_HEADER, "p", text, 0o644), entry]);
+    let file = (TAR_TYPE_FILE, "f", "x", 0o644);
     vec![
         ("a long name with traversal", with_pax(&path, file)),
-        ("a long link out", with_pax(&link, (HARD_LINK, "h", "x", 0o644))),
-        ("conflicting sizes", with_pax(&size, (FILE, "f", &hidden, 0o644))),
+        (
+            "a long link out",
+            with_pax(&link, (TAR_TYPE_HARD_LINK, "h", "x", 0o644)),
+        ),
+        (
+            "conflicting sizes",
+            with_pax(&size, (TAR_TYPE_FILE, "f", &hidden, 0o644)),
+        ),
         ("a negative size", with_pax(&negative, file)),
         ("an overflowing size", with_pax(&huge, file)),
     ]
 }
 
 fn whiteout_cases() -> Vec<MaliciousArchive> {
-    let with_file = |name: &str| build_raw_tar(&[(FILE, name, "", 0o644)]);
+    let with_file = |name: &str| build_raw_tar(&[(TAR_TYPE_FILE, name, "", 0o644)]);
     vec![
         ("a whiteout of everything", with_file(".wh..")),
         ("a whiteout of the parent", with_file(".wh...")),
@@ -272,16 +291,16 @@ fn device_nodes_in_an_image_cannot_be_opened() {
     let fixture = Fixture::new();
     let busybox = fs::read("/bin/busybox").unwrap();
     let mut bytes = build_raw_tar(&[
-        (BLOCK_DEVICE, "disk", "", 0o666),
-        (CHAR_DEVICE, "memory", "", 0o666),
-        (DIRECTORY, "dev", "", 0o755),
-        (BLOCK_DEVICE, "dev/disk", "", 0o666),
-        (DIRECTORY, "bin", "", 0o755),
-        (SYMLINK, "bin/sh", "busybox", 0o777),
+        (TAR_TYPE_BLOCK_DEVICE, "disk", "", 0o666),
+        (TAR_TYPE_CHAR_DEVICE, "memory", "", 0o666),
+        (TAR_TYPE_DIRECTORY, "dev", "", 0o755),
+        (TAR_TYPE_BLOCK_DEVICE, "dev/disk", "", 0o666),
+        (TAR_TYPE_DIRECTORY, "bin", "", 0o755),
+        (TAR_TYPE_SYMLINK, "bin/sh", "busybox", 0o777),
     ]);
     bytes.truncate(bytes.len() - 1024);
     // `build_raw_tar` only takes text content, so build just the header and append the binary data.
-    let mut header = build_raw_tar(&[(FILE, "bin/busybox", "", 0o755)]);
+    let mut header = build_raw_tar(&[(TAR_TYPE_FILE, "bin/busybox", "", 0o755)]);
     header.truncate(512);
     header[124..136].copy_from_slice(format!("{:011o}\0", busybox.len()).as_bytes());
     header[148..156].copy_from_slice(b"        ");
@@ -303,7 +322,7 @@ fn device_nodes_in_an_image_cannot_be_opened() {
 #[test]
 fn corrupt_archives_are_rejected() {
     let fixture = Fixture::new();
-    let valid = build_raw_tar(&[(FILE, "f", &"x".repeat(2000), 0o644)]);
+    let valid = build_raw_tar(&[(TAR_TYPE_FILE, "f", &"x".repeat(2000), 0o644)]);
     let mut bad_checksum = valid.clone();
     bad_checksum[150] ^= 1;
     let noise: Vec<u8> = (0..4096_u32)

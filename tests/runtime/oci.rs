@@ -24,18 +24,18 @@ const DEFAULT_CAPABILITIES: [&str; 14] = [
 ];
 
 /// The directory in the container that holds `runtimetest` and its configuration.
-const OCI_DIR: &str = "/oci";
-const PROGRAM: &str = "/oci/runtimetest";
+const RUNTIMETEST_DIR: &str = "/oci";
+const RUNTIMETEST_PATH: &str = "/oci/runtimetest";
 
 /// Minimum number of passed checks for a meaningful run; each capability of each set counts as one.
 const MIN_CHECKS: usize = 150;
 
-fn mount(destination: &str, kind: &str) -> Value {
+fn oci_mount_entry(destination: &str, kind: &str) -> Value {
     json!({"destination": destination, "type": kind})
 }
 
 /// Builds the OCI configuration that the container must match, adding the settings common to all cases.
-fn configuration(protected_paths: &Value, process: &Value, root: &Value, linux: &Value) -> Value {
+fn expected_oci_config(protected_paths: &Value, process: &Value, root: &Value, linux: &Value) -> Value {
     let mut config = json!({
         "ociVersion": "1.0.2",
         "hostname": "tested",
@@ -43,15 +43,15 @@ fn configuration(protected_paths: &Value, process: &Value, root: &Value, linux: 
         "process": process,
         "linux": {"maskedPaths": protected_paths[0], "readonlyPaths": protected_paths[1]},
         "mounts": [
-            mount("/proc", "proc"),
-            mount("/dev", "tmpfs"),
-            mount("/dev/pts", "devpts"),
-            mount("/sys", "sysfs"),
-            mount("/dev/mqueue", "mqueue"),
-            mount("/dev/shm", "tmpfs"),
+            oci_mount_entry("/proc", "proc"),
+            oci_mount_entry("/dev", "tmpfs"),
+            oci_mount_entry("/dev/pts", "devpts"),
+            oci_mount_entry("/sys", "sysfs"),
+            oci_mount_entry("/dev/mqueue", "mqueue"),
+            oci_mount_entry("/dev/shm", "tmpfs"),
         ],
     });
-    config["process"]["args"] = json!([PROGRAM, "--path", OCI_DIR]);
+    config["process"]["args"] = json!([RUNTIMETEST_PATH, "--path", RUNTIMETEST_DIR]);
     for (name, value) in linux.as_object().unwrap() {
         config["linux"][name] = value.clone();
     }
@@ -70,11 +70,11 @@ fn assert_runtimetest_passes(
     let dir = fixture.scratch.join("oci");
     std::fs::create_dir_all(&dir).unwrap();
     std::fs::copy(program, dir.join("runtimetest")).unwrap();
-    let volume = format!("{}:{OCI_DIR}:ro", dir.display());
+    let volume = format!("{}:{RUNTIMETEST_DIR}:ro", dir.display());
     let args = [
         &["create", "--name", "tested", "--hostname", "tested", "-v", &volume],
         flags,
-        &["app", PROGRAM, "--path", OCI_DIR],
+        &["app", RUNTIMETEST_PATH, "--path", RUNTIMETEST_DIR],
     ]
     .concat();
     fixture.docker.ok(&args);
@@ -84,7 +84,7 @@ fn assert_runtimetest_passes(
     // `runtimetest` aborts on a path that this kernel does not have.
     let exists = |path: &Value| std::path::Path::new(path.as_str().unwrap()).exists();
     protected_paths[1].as_array_mut().unwrap().retain(exists);
-    let config = configuration(&protected_paths, process, root, linux);
+    let config = expected_oci_config(&protected_paths, process, root, linux);
     std::fs::write(dir.join("config.json"), config.to_string()).unwrap();
     let output = berth_harness::run(&mut fixture.docker.command(&["start", "-a", "tested"]), TIMEOUT);
     let lines: Vec<&str> = output.stdout.lines().collect();
@@ -107,7 +107,7 @@ fn assert_runtimetest_passes(
 #[test]
 fn containers_pass_oci_runtimetest() {
     let Some(program) = std::env::var("BERTH_RUNTIMETEST").ok() else {
-        berth_harness::skip("BERTH_RUNTIMETEST is not set to the path of runtimetest");
+        berth_harness::report_skip("BERTH_RUNTIMETEST is not set to the path of runtimetest");
         return;
     };
     let fixture = Fixture::new();

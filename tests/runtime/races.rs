@@ -15,7 +15,7 @@ const FULL_RACE_DURATION: Duration = Duration::from_secs(6);
 
 /// Whether a race test should make another attempt. It runs for `FULL_RACE_DURATION`; outside a full test
 /// run, it stops after `RACE_DURATION` if it has made enough attempts.
-fn should_continue(start_time: Instant, has_enough_attempts: bool) -> bool {
+fn should_retry_race(start_time: Instant, has_enough_attempts: bool) -> bool {
     let time = if has_enough_attempts {
         short_or_full(RACE_DURATION, FULL_RACE_DURATION)
     } else {
@@ -26,7 +26,7 @@ fn should_continue(start_time: Instant, has_enough_attempts: bool) -> bool {
 
 /// What a ptrace tracer may see of a runtime process that is entering a container: stdio, its status channel
 /// to the keeper (container shim), and the container's own root.
-const VISIBLE_TO_TRACER: [&str; 8] = [
+const ALLOWED_PTRACE_FINDINGS: [&str; 8] = [
     "program /memfd:berth-keeper (deleted)\n",
     "directory /tmp\n",
     "is /tmp\n",
@@ -63,7 +63,7 @@ fn cp_from_container_never_reads_host_files() {
     start_symlink_swapper(&fixture, &outside.to_string_lossy());
     let (mut tries, mut copied) = (0, 0);
     let start_time = Instant::now();
-    while should_continue(start_time, tries >= 4 && copied >= 1) {
+    while should_retry_race(start_time, tries >= 4 && copied >= 1) {
         for flags in [&["cp"][..], &["cp", "-L"]] {
             let copy = fixture.scratch.join("copy");
             let destination = copy.to_string_lossy();
@@ -93,7 +93,7 @@ fn cp_to_container_never_writes_host_files() {
     fs::write(&payload, "gift").unwrap();
     let mut tries = 0;
     let start_time = Instant::now();
-    while should_continue(start_time, tries >= 4) {
+    while should_retry_race(start_time, tries >= 4) {
         fixture
             .docker
             .run(&["cp", &payload.to_string_lossy(), "box:/real/gift"]);
@@ -138,7 +138,7 @@ fn mounts_never_land_on_the_host() {
     });
     let mut started = 0;
     let start_time = Instant::now();
-    while should_continue(start_time, started > 0) {
+    while should_retry_race(start_time, started > 0) {
         let finished = fixture.docker.run(&[
             "run",
             "--rm",
@@ -199,7 +199,7 @@ fn processes_entering_a_container_leak_nothing() {
             // than the tracer and hold nothing from the host.
             .filter(|line| {
                 !can_ptrace
-                    || !VISIBLE_TO_TRACER
+                    || !ALLOWED_PTRACE_FINDINGS
                         .iter()
                         .any(|allowed| format!("{line}\n").contains(allowed))
             })

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use berth_harness::{Hosts, Process, need_root, run, until};
 
-use crate::{TIMEOUT, berth, cluster, cluster_socket, expect_voters, put, run_sleeper};
+use crate::{TIMEOUT, berth, cluster_docker_cli, expect_voters, put_key, run_sleep_container, start_cluster};
 
 /// The host-to-host endpoints as (port, ALPN flag, path of a request that succeeds there).
 const PEER_ENDPOINTS: [(u16, &str, &str); 3] = [
@@ -15,7 +15,7 @@ const PEER_ENDPOINTS: [(u16, &str, &str); 3] = [
 ];
 
 /// For each peer endpoint of host `to`, whether it accepts an `openssl s_client` call with these flags.
-pub(crate) fn endpoints_accepting(hosts: &Hosts, to: u8, flags: &str) -> [bool; 3] {
+pub(crate) fn probe_peer_endpoints(hosts: &Hosts, to: u8, flags: &str) -> [bool; 3] {
     PEER_ENDPOINTS.map(|(port, protocol, target)| {
         let script = format!("printf 'GET {target} HTTP/1.0\\r\\n\\r\\n' | openssl s_client -quiet -connect 127.0.0.1:{port} {protocol} {flags}");
         hosts.lan.on_host(to, || run(Command::new("sh").args(["-c", &script]), TIMEOUT)).stdout.contains(" 200 OK")
@@ -28,8 +28,8 @@ pub(crate) fn host_cert_flag(hosts: &Hosts, index: u8) -> String {
 
 #[test]
 fn removed_host_is_disconnected_and_rejected_even_by_a_host_that_was_down() {
-    let mut hosts = cluster(4);
-    run_sleeper(&cluster_socket(&hosts, 3), "box", "-e constraint:node==host0").ok();
+    let mut hosts = start_cluster(4);
+    run_sleep_container(&cluster_docker_cli(&hosts, 3), "box", "-e constraint:node==host0").ok();
     let socket = format!("unix://{}", hosts.path(3, "cluster.sock").display());
     let mut exec = berth().command(&[
         "--host",
@@ -45,44 +45,44 @@ fn removed_host_is_disconnected_and_rejected_even_by_a_host_that_was_down() {
         "-sN",
         "http://127.0.0.1:2379/v2/keys/key?wait=true&stream=true&waitIndex=1",
     ]);
-    assert_eq!(endpoints_accepting(&hosts, 2, &host_cert_flag(&hosts, 3)), [true; 3]);
+    assert_eq!(probe_peer_endpoints(&hosts, 2, &host_cert_flag(&hosts, 3)), [true; 3]);
     assert!(hosts.process(2).stop().success());
-    put(&hosts, 3, "key", "begun");
+    put_key(&hosts, 3, "key", "begun");
     let open = [(&mut exec, "exec"), (&mut watch, "watch")].map(|(command, log)| {
         let process = hosts.lan.on_host(3, || Process::start(command, &hosts.path(3, log)));
         until(log, TIMEOUT, || process.output().contains("begun").then_some(()));
         process
     });
 
-    hosts.berth(0, &["hosts", "rm", "--force", "host3"]).ok();
+    hosts.run_berth(0, &["hosts", "rm", "--force", "host3"]).ok();
     for mut process in open {
         process.wait(TIMEOUT);
     }
-    assert_eq!(endpoints_accepting(&hosts, 0, &host_cert_flag(&hosts, 3)), [false; 3]);
+    assert_eq!(probe_peer_endpoints(&hosts, 0, &host_cert_flag(&hosts, 3)), [false; 3]);
     hosts.lan.isolate(2);
     hosts.start_host(2, "host2");
     assert_eq!(
-        endpoints_accepting(&hosts, 2, &host_cert_flag(&hosts, 3))[..2],
+        probe_peer_endpoints(&hosts, 2, &host_cert_flag(&hosts, 3))[..2],
         [false; 2]
     );
     hosts.lan.heal();
-    put(&hosts, 2, "key", "caught-up");
-    assert_eq!(endpoints_accepting(&hosts, 2, &host_cert_flag(&hosts, 3)), [false; 3]);
+    put_key(&hosts, 2, "key", "caught-up");
+    assert_eq!(probe_peer_endpoints(&hosts, 2, &host_cert_flag(&hosts, 3)), [false; 3]);
 }
 
 #[test]
 fn unauthenticated_clients_can_neither_get_access_nor_lock_out_hosts() {
-    let hosts = cluster(2);
-    assert_eq!(endpoints_accepting(&hosts, 0, ""), [false; 3]);
+    let hosts = start_cluster(2);
+    assert_eq!(probe_peer_endpoints(&hosts, 0, ""), [false; 3]);
     assert_eq!(
-        endpoints_accepting(&hosts, 0, &(host_cert_flag(&hosts, 1) + " -tls1_2")),
+        probe_peer_endpoints(&hosts, 0, &(host_cert_flag(&hosts, 1) + " -tls1_2")),
         [false; 3]
     );
     hosts
-        .berth(0, &["member", "add", "listener", "http://127.0.0.1:9"])
+        .run_berth(0, &["member", "add", "listener", "http://127.0.0.1:9"])
         .assert_fails("have https URLs");
-    let docker = cluster_socket(&hosts, 1);
-    run_sleeper(&docker, "box", "-e constraint:node==host0").ok();
+    let docker = cluster_docker_cli(&hosts, 1);
+    run_sleep_container(&docker, "box", "-e constraint:node==host0").ok();
     // The store's client port listens on loopback only; containers can reach the other ports like any machine.
     for (index, port, is_open) in [(0, 2379, false), (0, 2377, true), (1, 2379, false), (1, 2380, true)] {
         let line = format!("busybox nc {} {port} -e true", hosts.lan.address(index));
@@ -97,7 +97,7 @@ fn unauthenticated_clients_can_neither_get_access_nor_lock_out_hosts() {
         .lan
         .on_host(0, || [(2377, 700), (2380, 150)].into_iter().flat_map(hold).collect());
     assert_eq!(
-        endpoints_accepting(&hosts, 0, &host_cert_flag(&hosts, 1)),
+        probe_peer_endpoints(&hosts, 0, &host_cert_flag(&hosts, 1)),
         [true; 3],
         "from the same address"
     );
@@ -124,9 +124,9 @@ fn gateway_enforces_host_whitelist_and_host_with_https_listener_cannot_join() {
         ["localhost", "127.0.0.1", "other.example"].map(|name| status(&hosts, name)),
         ["421", "200", "421"]
     );
-    hosts.berth(1, &["cluster-health"]).ok();
+    hosts.run_berth(1, &["cluster-health"]).ok();
 
-    hosts.berth(3, &["leave"]).ok();
+    hosts.run_berth(3, &["leave"]).ok();
     assert!(hosts.process(3).stop().success());
     hosts.start_host_with(
         3,
@@ -137,9 +137,9 @@ fn gateway_enforces_host_whitelist_and_host_with_https_listener_cannot_join() {
             "http://127.0.0.1:2379,https://127.0.0.1:4001",
         ],
     );
-    let join_command = hosts.berth(0, &["up"]);
+    let join_command = hosts.run_berth(0, &["up"]);
     hosts
-        .berth(3, &["join", join_command.ok()])
+        .run_berth(3, &["join", join_command.ok()])
         .assert_fails("https addresses of --listen-client");
     assert_eq!(status(&hosts, "127.0.0.1"), "200", "it still has its own store");
     assert_eq!(crate::host_list(&hosts, 0).len(), 3);

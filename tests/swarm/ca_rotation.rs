@@ -3,10 +3,13 @@
 use berth_harness::{Hosts, request, until};
 use serde_json::Value;
 
-use crate::access::{endpoints_accepting, host_cert_flag};
-use crate::{TIMEOUT, cluster, cluster_socket, expect_key, expect_lost, put, run_sleeper, shell};
+use crate::access::{host_cert_flag, probe_peer_endpoints};
+use crate::{
+    TIMEOUT, cluster_docker_cli, expect_key, put_key, run_shell_on_host, run_sleep_container, start_cluster,
+    wait_until_host_is_lost,
+};
 
-fn hosts_key(hosts: &Hosts, index: u8) -> String {
+fn read_cluster_access_key(hosts: &Hosts, index: u8) -> String {
     let host_config: Value =
         serde_json::from_slice(&std::fs::read(hosts.path(index, "data/cluster/host.json")).unwrap()).unwrap();
     host_config["key"].as_str().unwrap().to_owned()
@@ -27,30 +30,33 @@ fn can_read_cluster_records(hosts: &Hosts, key: &str) -> bool {
 
 #[test]
 fn ca_rotation_revokes_old_credentials_and_offline_host_gets_advice() {
-    let mut hosts = cluster(4);
-    run_sleeper(&cluster_socket(&hosts, 0), "box", "-e constraint:node==host3").ok();
+    let mut hosts = start_cluster(4);
+    run_sleep_container(&cluster_docker_cli(&hosts, 0), "box", "-e constraint:node==host3").ok();
     let pid = hosts.docker(3)[0].inspect("box", "/State/Pid");
     let path = |hosts: &Hosts, index, name| hosts.path(index, name).display().to_string();
     let [before, after] = ["before", "after"].map(|name| path(&hosts, 0, name));
-    hosts.berth(0, &["backup", &before]).ok();
-    let (old_token, old_key) = (hosts.berth(0, &["up"]), hosts_key(&hosts, 2));
+    hosts.run_berth(0, &["backup", &before]).ok();
+    let (old_token, old_key) = (hosts.run_berth(0, &["up"]), read_cluster_access_key(&hosts, 2));
     hosts.process(2).kill();
-    expect_lost(&hosts, 3, 2);
+    wait_until_host_is_lost(&hosts, 3, 2);
 
-    let replaced = hosts.berth(3, &["up", "--new-authority"]);
+    let replaced = hosts.run_berth(3, &["up", "--new-authority"]);
     assert!(replaced.stderr.contains("host2 did not respond"), "{replaced:?}");
-    put(&hosts, 3, "key", "after");
-    assert_eq!(cluster_socket(&hosts, 1).inspect("box", "/State/Pid"), pid);
+    put_key(&hosts, 3, "key", "after");
+    assert_eq!(cluster_docker_cli(&hosts, 1).inspect("box", "/State/Pid"), pid);
     assert_eq!(
-        [2, 3].map(|index| endpoints_accepting(&hosts, 0, &host_cert_flag(&hosts, index))),
+        [2, 3].map(|index| probe_peer_endpoints(&hosts, 0, &host_cert_flag(&hosts, index))),
         [[false; 3], [true; 3]]
     );
-    assert!(!can_read_cluster_records(&hosts, &old_key) && can_read_cluster_records(&hosts, &hosts_key(&hosts, 3)));
+    assert!(
+        !can_read_cluster_records(&hosts, &old_key)
+            && can_read_cluster_records(&hosts, &read_cluster_access_key(&hosts, 3))
+    );
     assert!(!hosts.path(3, "data/cluster/ca-key.pem").exists());
 
-    hosts.berth(0, &["backup", &after]).ok();
+    hosts.run_berth(0, &["backup", &after]).ok();
     let restore = |file: &str, index| {
-        hosts.berth(
+        hosts.run_berth(
             0,
             &[
                 "restore",
@@ -68,49 +74,49 @@ fn ca_rotation_revokes_old_credentials_and_offline_host_gets_advice() {
 
     hosts.start_host(2, "host2");
     let advice = "berth hosts rm host2 on another host";
-    assert!(hosts.berth(2, &["hosts"]).stderr.contains(advice));
+    assert!(hosts.run_berth(2, &["hosts"]).stderr.contains(advice));
     until("the advice in its log", TIMEOUT, || {
         hosts.log(2).contains(advice).then_some(())
     });
     assert!(
         hosts
-            .berth(0, &["hosts", "rm", "host2"])
+            .run_berth(0, &["hosts", "rm", "host2"])
             .stderr
             .contains("--new-authority")
     );
-    hosts.berth(2, &["leave", "--force"]).ok();
+    hosts.run_berth(2, &["leave", "--force"]).ok();
     hosts
-        .berth(2, &["join", old_token.ok()])
+        .run_berth(2, &["join", old_token.ok()])
         .assert_fails("the token is outdated");
-    hosts.berth(2, &["join", replaced.ok()]).ok();
+    hosts.run_berth(2, &["join", replaced.ok()]).ok();
     expect_key(&hosts, 2, "key", "after");
 }
 
 #[test]
 fn interrupted_ca_rotation_is_harmless_and_can_be_retried() {
-    let mut hosts = cluster(2);
-    run_sleeper(&cluster_socket(&hosts, 0), "box", "-e constraint:node==host1").ok();
+    let mut hosts = start_cluster(2);
+    run_sleep_container(&cluster_docker_cli(&hosts, 0), "box", "-e constraint:node==host1").ok();
     // Make the second host fail to write its new certificate after it has started to trust the new CA.
     let obstacle = hosts.path(1, "data/cluster/host.new");
     std::fs::create_dir(&obstacle).unwrap();
     hosts
-        .berth(0, &["up", "--new-authority"])
+        .run_berth(0, &["up", "--new-authority"])
         .assert_fails("may still be valid");
     let expect_working = |hosts: &mut Hosts| {
         for index in 0..2 {
             hosts.process(index).kill();
             hosts.start_host(index, &format!("host{index}"));
         }
-        put(hosts, 1, "key", "value");
+        put_key(hosts, 1, "key", "value");
         until("exec", TIMEOUT, || {
-            (cluster_socket(hosts, 0).run(&["exec", "box", "true"]).code == 0).then_some(())
+            (cluster_docker_cli(hosts, 0).run(&["exec", "box", "true"]).code == 0).then_some(())
         });
     };
     expect_working(&mut hosts);
     std::fs::remove_dir(obstacle).unwrap();
-    hosts.berth(1, &["up", "--new-authority"]).ok();
+    hosts.run_berth(1, &["up", "--new-authority"]).ok();
     expect_working(&mut hosts);
-    shell(
+    run_shell_on_host(
         &hosts,
         0,
         &format!(

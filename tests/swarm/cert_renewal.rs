@@ -6,7 +6,7 @@ use std::process::Command;
 
 use berth_harness::{Berth, Hosts, Scratch, is_full_run, need_root, run, until};
 
-use crate::{TIMEOUT, berth, cluster_socket, expect_key, expect_voters, host_list, put};
+use crate::{TIMEOUT, berth, cluster_docker_cli, expect_key, expect_voters, host_list, put_key};
 
 /// A fake wall clock shared by all hosts.
 struct FakeClock {
@@ -28,7 +28,7 @@ impl FakeClock {
     }
 
     /// A wrapper around the berth binary that uses this clock through `LD_PRELOAD`.
-    fn berth(&self) -> Berth {
+    fn wrap_berth_binary(&self) -> Berth {
         let dir = self.scratch.path().display();
         let mut compiler = Command::new("cc");
         compiler
@@ -53,18 +53,18 @@ fn read_cluster_file(hosts: &Hosts, host_index: u8, name: &str) -> String {
 
 /// Starts a cluster of three store members plus `host3`, which only proxies to the store (a gateway). A fifth
 /// host, if any, stays standalone.
-fn cluster(clock: &FakeClock, count: u8) -> Hosts {
+fn start_cluster_with_clock(clock: &FakeClock, count: u8) -> Hosts {
     need_root();
-    let hosts = Hosts::start(&clock.berth(), count);
-    (1..4).for_each(|host_index| join(&hosts, host_index, 0));
+    let hosts = Hosts::start(&clock.wrap_berth_binary(), count);
+    (1..4).for_each(|host_index| join_cluster(&hosts, host_index, 0));
     expect_voters(&hosts, 3);
     hosts
 }
 
-fn join(hosts: &Hosts, host_index: u8, via: u8) {
-    let line = hosts.berth(via, &["up"]).ok().to_owned();
+fn join_cluster(hosts: &Hosts, host_index: u8, via: u8) {
+    let line = hosts.run_berth(via, &["up"]).ok().to_owned();
     hosts
-        .berth(host_index, &line.split_whitespace().skip(1).collect::<Vec<_>>())
+        .run_berth(host_index, &line.split_whitespace().skip(1).collect::<Vec<_>>())
         .ok();
 }
 
@@ -72,12 +72,12 @@ fn join(hosts: &Hosts, host_index: u8, via: u8) {
 fn expect_healthy(hosts: &Hosts, label: &str) {
     for host_index in 0..4 {
         let next = (host_index + 1) % 4;
-        put(hosts, host_index, &format!("from{host_index}"), label);
+        put_key(hosts, host_index, &format!("from{host_index}"), label);
         expect_key(hosts, next, &format!("from{host_index}"), label);
         let name = format!("{label}{host_index}");
         hosts.docker(host_index)[0].ok(&["create", "--name", &name, "app", "true"]);
         until(&format!("{name} from host {next}"), TIMEOUT, || {
-            (cluster_socket(hosts, next).run(&["logs", &name]).code == 0).then_some(())
+            (cluster_docker_cli(hosts, next).run(&["logs", &name]).code == 0).then_some(())
         });
     }
     until("all leases", TIMEOUT, || {
@@ -128,7 +128,7 @@ fn expect_new_ca_cert(hosts: &Hosts, old: &str) -> String {
 #[test]
 fn hosts_offline_for_sixty_days_recover_automatically() {
     let clock = FakeClock::new();
-    let mut hosts = cluster(&clock, 4);
+    let mut hosts = start_cluster_with_clock(&clock, 4);
     if is_full_run() {
         advance_with_hosts_offline(&mut hosts, &clock, &[2, 3], &[21, 42, 63]);
         expect_healthy(&hosts, "two");
@@ -141,7 +141,7 @@ fn hosts_offline_for_sixty_days_recover_automatically() {
 #[test]
 fn ca_certificate_is_renewed_even_while_hosts_are_offline() {
     let clock = FakeClock::new();
-    let mut hosts = cluster(&clock, 5);
+    let mut hosts = start_cluster_with_clock(&clock, 5);
     let mut ca_cert = read_cluster_file(&hosts, 0, "ca.pem");
     if is_full_run() {
         advance_with_hosts_offline(&mut hosts, &clock, &[], &[6 * 365]);
@@ -153,5 +153,5 @@ fn ca_certificate_is_renewed_even_while_hosts_are_offline() {
     expect_healthy(&hosts, "late");
     // Join with a token printed by the non-member host3: the token must identify that host's CA certificate
     // and list the store members.
-    join(&hosts, 4, 3);
+    join_cluster(&hosts, 4, 3);
 }

@@ -2,7 +2,10 @@
 
 use berth_harness::{DockerCli, until};
 
-use crate::{TIMEOUT, cluster, cluster_socket, expect_berth_why_contains, run_sleeper, running_on, shell};
+use crate::{
+    TIMEOUT, cluster_docker_cli, containers_running_on, expect_berth_why_contains, run_shell_on_host,
+    run_sleep_container, start_cluster,
+};
 
 /// Runs containers on the last of `count` hosts without pinning them there, by pausing scheduling on the
 /// other hosts. With a soft placement constraint, the scheduler could skip the host if it is slow.
@@ -28,8 +31,8 @@ fn run_on_last_host(docker: &DockerCli, count: u8, names: &[&str], flags: &str) 
 
 #[test]
 fn a_command_fails_unless_the_store_has_recorded_it() {
-    let hosts = cluster(3);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(3);
+    let docker = cluster_docker_cli(&hosts, 0);
     run_on_last_host(
         &docker,
         3,
@@ -40,8 +43,8 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
     docker.ok(&["stop", "started"]);
     hosts.docker(2)[0].ok(&["network", "create", "back"]);
     // host2's engine stays reachable, but its status reports cannot reach a store quorum.
-    let cut = crate::BLOCK_PEER_PORT;
-    shell(&hosts, 2, cut);
+    let cut = crate::BLOCK_PEER_PORT_SCRIPT;
+    run_shell_on_host(&hosts, 2, cut);
     let (stop, kill) = std::thread::scope(|scope| {
         let run = |line: &'static str| {
             let docker = &docker;
@@ -68,7 +71,7 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
         }
     }
     let running = until("the others to fail over", TIMEOUT, || {
-        let running = [running_on(&hosts, 0), running_on(&hosts, 1)].concat();
+        let running = [containers_running_on(&hosts, 0), containers_running_on(&hosts, 1)].concat();
         running
             .iter()
             .filter(|name| ["renamed", "updated"].contains(&name.as_str()))
@@ -79,29 +82,29 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
         running.iter().all(|name| expected.contains(&name.as_str())),
         "{running:?} after {stop:?} and {kill:?}"
     );
-    assert!(!hosts.berth(0, &["why", "removed"]).stdout.contains("is placed"));
+    assert!(!hosts.run_berth(0, &["why", "removed"]).stdout.contains("is placed"));
 }
 
 #[test]
 fn a_container_that_is_removed_during_a_drain_stays_removed() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     // The container ignores SIGTERM, so stopping it on the old host takes a long time.
     run_on_last_host(&docker, 2, &["web"], "--stop-timeout 600");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     expect_berth_why_contains(&hosts, 0, "web", "which was drained");
     docker.run(&["rm", "web"]).assert_fails("rm -f");
     docker.ok(&["rm", "-f", "web"]);
-    run_sleeper(&docker, "web", "-l successor").ok();
+    run_sleep_container(&docker, "web", "-l successor").ok();
     let all = docker.ok(&["ps", "-a", "--format", "{{.Names}} {{.Labels}}"]);
     assert!(all.lines().count() == 1 && all.contains("successor"), "{all}");
-    assert!(running_on(&hosts, 1).is_empty());
+    assert!(containers_running_on(&hosts, 1).is_empty());
 }
 
 #[test]
 fn a_container_that_is_stopped_during_a_drain_stays_stopped() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     run_on_last_host(&docker, 2, &["web"], "--stop-timeout 2");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     expect_berth_why_contains(&hosts, 0, "web", "which was drained");
@@ -114,23 +117,23 @@ fn a_container_that_is_stopped_during_a_drain_stays_stopped() {
 
 #[test]
 fn a_container_that_no_host_can_create_is_listed_and_removed() {
-    let mut hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 1);
+    let mut hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 1);
     docker.ok(&["network", "create", "back"]);
     run_on_last_host(&docker, 2, &["web"], "--stop-signal KILL --network back");
     crate::expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     hosts.docker(0)[0].ok(&["network", "create", "back"]);
     hosts.power_off(1);
-    let docker = cluster_socket(&hosts, 0);
-    crate::expect_listed(&docker, &["-a"], &["web", "tries again"]);
+    let docker = cluster_docker_cli(&hosts, 0);
+    crate::wait_until_ps_contains(&docker, &["-a"], &["web", "tries again"]);
     docker.ok(&["rm", "-f", "web"]);
-    run_sleeper(&docker, "web", "").ok();
+    run_sleep_container(&docker, "web", "").ok();
 }
 
 #[test]
 fn stop_cancels_start_retries_after_failover() {
-    let mut hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let mut hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     run_on_last_host(&docker, 2, &["web"], "--stop-signal KILL -p 8000:80");
     run_on_last_host(&docker, 2, &["client"], "--stop-signal KILL --link web");
     expect_berth_why_contains(&hosts, 0, "client", "keeps its image ready");
@@ -144,20 +147,20 @@ fn stop_cancels_start_retries_after_failover() {
     }
     drop(port_holder);
     expect_berth_why_contains(&hosts, 0, "web", "only running containers");
-    assert!(!hosts.berth(0, &["why", "web"]).stdout.contains("tries again"));
-    assert!(running_on(&hosts, 0).is_empty());
+    assert!(!hosts.run_berth(0, &["why", "web"]).stdout.contains("tries again"));
+    assert!(containers_running_on(&hosts, 0).is_empty());
     docker.ok(&["start", "web"]);
 }
 
 #[test]
 fn host_restart_does_not_undo_a_stop() {
-    let mut hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let mut hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     crate::schedule_only_on(&hosts, 1, || {
         for name in ["confirmed", "waiting"] {
-            run_sleeper(&docker, name, "--restart always").ok();
+            run_sleep_container(&docker, name, "--restart always").ok();
         }
-        run_sleeper(&docker, "other", "--restart always -l berth.single=true").ok();
+        run_sleep_container(&docker, "other", "--restart always -l berth.single=true").ok();
     });
     docker.ok(&["stop", "confirmed"]);
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
@@ -171,38 +174,38 @@ fn host_restart_does_not_undo_a_stop() {
     assert_ne!(hosts.docker(1)[0].run(&["start", "other"]).code, 0);
     hosts.start_host(0, "host0");
     until("the container named other to start", TIMEOUT, || {
-        running_on(&hosts, 1).pop()
+        containers_running_on(&hosts, 1).pop()
     });
     expect_berth_why_contains(&hosts, 0, "waiting", "only running containers");
-    assert_eq!(running_on(&hosts, 1), ["other"]);
+    assert_eq!(containers_running_on(&hosts, 1), ["other"]);
 }
 
 #[test]
 fn prune_skips_a_container_stopped_by_a_drain() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     hosts.docker(1)[0].ok(&["network", "create", "back"]);
     run_on_last_host(&docker, 2, &["web"], "--network back --stop-signal KILL");
     // The `db` container ignores SIGTERM, which keeps the drain in progress during the prune.
     run_on_last_host(&docker, 2, &["db"], "--network back --stop-timeout 600");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     until("web to stop", TIMEOUT, || {
-        (running_on(&hosts, 1) == ["db"]).then_some(())
+        (containers_running_on(&hosts, 1) == ["db"]).then_some(())
     });
     for host_index in [0, 1] {
         hosts.docker(host_index)[0].ok(&["container", "prune", "-f"]);
     }
     hosts.docker(1)[0].ok(&["kill", "db"]);
     until("the move", TIMEOUT, || {
-        (running_on(&hosts, 0) == ["db", "web"]).then_some(())
+        (containers_running_on(&hosts, 0) == ["db", "web"]).then_some(())
     });
     docker.ok(&["rm", "-f", "db"]);
 }
 
 #[test]
 fn network_connect_and_disconnect_work_on_a_stopped_container() {
-    let hosts = cluster(1);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(1);
+    let docker = cluster_docker_cli(&hosts, 0);
     docker.ok(&["network", "create", "back"]);
     docker.ok(&["create", "--name", "web", "app", "true"]);
     docker.ok(&["network", "connect", "back", "web"]);
@@ -212,8 +215,8 @@ fn network_connect_and_disconnect_work_on_a_stopped_container() {
 
 #[test]
 fn job_started_manually_after_an_outage_does_not_run_again() {
-    let mut hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let mut hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     let script = "if [ -e /seen ]; then echo again; else touch /seen; echo first; sleep 1000; fi";
     crate::schedule_only_on(&hosts, 1, || {
         docker.ok(&[
@@ -228,7 +231,7 @@ fn job_started_manually_after_an_outage_does_not_run_again() {
             "-c",
             script,
         ]);
-        run_sleeper(&docker, "web", "--restart always").ok();
+        run_sleep_container(&docker, "web", "--restart always").ok();
     });
     until("the first run", TIMEOUT, || {
         (docker.ok(&["logs", "job"]) == "first").then_some(())
@@ -241,7 +244,7 @@ fn job_started_manually_after_an_outage_does_not_run_again() {
     hosts.docker(1)[0].ok(&["start", "-a", "job"]);
     hosts.start_host(0, "host0");
     until("web to start", TIMEOUT, || {
-        (running_on(&hosts, 1) == ["web"]).then_some(())
+        (containers_running_on(&hosts, 1) == ["web"]).then_some(())
     });
     expect_berth_why_contains(&hosts, 0, "job", "only running containers");
     assert_eq!(hosts.docker(1)[0].ok(&["logs", "job"]), "first\nagain");
@@ -249,14 +252,14 @@ fn job_started_manually_after_an_outage_does_not_run_again() {
 
 #[test]
 fn returning_host_removes_anonymous_volumes_only_for_rm_v() {
-    let mut hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let mut hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     // The constraint prevents a failover, after which `rm -v` would remove the new host's volume instead.
     let flags = "-v /data --stop-timeout 0 -e constraint:node==host1";
     run_on_last_host(&docker, 2, &["with", "without"], flags);
     let kept = docker.ok(&["inspect", "-f", "{{(index .Mounts 0).Name}}", "without"]);
     hosts.power_off(1);
-    crate::expect_lost(&hosts, 0, 1);
+    crate::wait_until_host_is_lost(&hosts, 0, 1);
     docker.ok(&["rm", "-fv", "with"]);
     docker.ok(&["rm", "-f", "without"]);
     hosts.lan.heal();
@@ -269,14 +272,14 @@ fn returning_host_removes_anonymous_volumes_only_for_rm_v() {
 
 #[test]
 fn network_removed_after_failover_does_not_return_with_the_old_host() {
-    let mut hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let mut hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     docker.ok(&["network", "create", "back"]);
     run_on_last_host(&docker, 2, &["web"], "--restart always --network back");
     expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     hosts.power_off(1);
     until("the fail-over", TIMEOUT, || {
-        (running_on(&hosts, 0) == ["web"]).then_some(())
+        (containers_running_on(&hosts, 0) == ["web"]).then_some(())
     });
     docker.ok(&["rm", "-f", "web"]);
     docker.ok(&["network", "rm", "back"]);
@@ -293,8 +296,8 @@ fn network_removed_after_failover_does_not_return_with_the_old_host() {
 
 #[test]
 fn ps_reflects_commands_completed_just_before_host_loss() {
-    let mut hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let mut hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     run_on_last_host(&docker, 2, &["before", "gone"], "-v data:/data");
     docker.ok(&["rename", "before", "after"]);
     docker.ok(&["rm", "-f", "gone"]);
@@ -305,8 +308,8 @@ fn ps_reflects_commands_completed_just_before_host_loss() {
 
 #[test]
 fn store_tracks_a_container_in_restart_backoff() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     crate::schedule_only_on(&hosts, 1, || {
         docker.ok(&["run", "-d", "--name=loop", "--restart=always", "app", "false"])
     });
@@ -322,20 +325,26 @@ fn store_tracks_a_container_in_restart_backoff() {
 
 #[test]
 fn stale_cluster_view_neither_confirms_nor_misroutes_commands() {
-    let hosts = cluster(2);
-    let (docker, partitioned) = (cluster_socket(&hosts, 0), cluster_socket(&hosts, 1));
-    let run = |name: &str| run_sleeper(&docker, name, "-e constraint:node==host0").ok().to_owned();
+    let hosts = start_cluster(2);
+    let (docker, partitioned) = (cluster_docker_cli(&hosts, 0), cluster_docker_cli(&hosts, 1));
+    let run = |name: &str| {
+        run_sleep_container(&docker, name, "-e constraint:node==host0")
+            .ok()
+            .to_owned()
+    };
     run("web");
-    let exact_match = run_sleeper(&hosts.docker(0)[0], "web.host0", "").ok().to_owned();
+    let exact_match = run_sleep_container(&hosts.docker(0)[0], "web.host0", "")
+        .ok()
+        .to_owned();
     until("the exact name to win", TIMEOUT, || {
         (partitioned.ok(&["inspect", "-f", "{{.Id}}", "web.host0"]) == exact_match).then_some(())
     });
     run("job");
     run("again");
     let local_docker = &hosts.docker(1)[0];
-    run_sleeper(&docker, "db", "-e constraint:node==host1").ok();
+    run_sleep_container(&docker, "db", "-e constraint:node==host1").ok();
     partitioned.ok(&["stop", "job"]);
-    shell(&hosts, 1, crate::BLOCK_PEER_PORT);
+    run_shell_on_host(&hosts, 1, crate::BLOCK_PEER_PORT_SCRIPT);
     docker.ok(&["rm", "-f", "again"]);
     assert_eq!(run("again"), partitioned.inspect("again", "/Id"));
     docker.ok(&["start", "job"]);
@@ -358,34 +367,34 @@ fn stale_cluster_view_neither_confirms_nor_misroutes_commands() {
         });
         partitioned.run(&["stop", "web"]).assert_fails("has not recorded");
     });
-    assert_eq!(running_on(&hosts, 0), ["again", "kept", "web.host0"]);
+    assert_eq!(containers_running_on(&hosts, 0), ["again", "kept", "web.host0"]);
 
     // The other hosts now have a stale status report from host1.
-    crate::expect_lost(&hosts, 0, 1);
+    crate::wait_until_host_is_lost(&hosts, 0, 1);
     local_docker.ok(&["rename", "db", "backup"]);
-    let new = run_sleeper(local_docker, "db", "");
+    let new = run_sleep_container(local_docker, "db", "");
     for name in ["db", "db.host1"] {
         assert_eq!(docker.inspect(name, "/Id"), new.ok());
     }
 }
 
 #[test]
-fn rm_without_force_from_a_stale_host_spares_a_moved_container() {
-    let hosts = cluster(3);
-    let docker = cluster_socket(&hosts, 0);
+fn rm_without_force_via_host_with_outdated_state_keeps_a_moved_container() {
+    let hosts = start_cluster(3);
+    let docker = cluster_docker_cli(&hosts, 0);
     run_on_last_host(&docker, 3, &["web"], "--stop-signal KILL");
     docker.ok(&["node", "update", "--availability", "pause", "host1"]);
     expect_berth_why_contains(&hosts, 1, "web", "host2");
-    shell(&hosts, 1, crate::BLOCK_PEER_PORT);
-    crate::put(&hosts, 0, "majority", "yes");
-    hosts.berth(0, &["drain", "host2"]).ok();
+    run_shell_on_host(&hosts, 1, crate::BLOCK_PEER_PORT_SCRIPT);
+    crate::put_key(&hosts, 0, "majority", "yes");
+    hosts.run_berth(0, &["drain", "host2"]).ok();
     std::thread::scope(|scope| {
-        let removal = scope.spawn(|| cluster_socket(&hosts, 1).run(&["rm", "web"]));
+        let removal = scope.spawn(|| cluster_docker_cli(&hosts, 1).run(&["rm", "web"]));
         // Wait a second, because the test cannot observe when the `rm` request reaches the container's old
         // host. If the partition heals first, the new host rejects the request.
         let sent = std::time::Instant::now();
         until("the request", TIMEOUT, || (sent.elapsed().as_secs() >= 1).then_some(()));
-        shell(&hosts, 1, "iptables -F INPUT; iptables -F OUTPUT");
+        run_shell_on_host(&hosts, 1, "iptables -F INPUT; iptables -F OUTPUT");
         assert_ne!(removal.join().unwrap().code, 0);
     });
     assert_eq!(docker.inspect("web", "/State/Running"), "true");
@@ -393,9 +402,9 @@ fn rm_without_force_from_a_stale_host_spares_a_moved_container() {
 
 #[test]
 fn partitioned_host_does_not_mistake_its_container_for_a_new_one_of_the_same_name() {
-    let hosts = cluster(2);
-    let (docker, partitioned) = (cluster_socket(&hosts, 0), cluster_socket(&hosts, 1));
-    let old = run_sleeper(&partitioned, "web", "-e constraint:node==host1")
+    let hosts = start_cluster(2);
+    let (docker, partitioned) = (cluster_docker_cli(&hosts, 0), cluster_docker_cli(&hosts, 1));
+    let old = run_sleep_container(&partitioned, "web", "-e constraint:node==host1")
         .ok()
         .to_owned();
     hosts.lan.isolate(1);
@@ -403,14 +412,14 @@ fn partitioned_host_does_not_mistake_its_container_for_a_new_one_of_the_same_nam
     partitioned
         .run(&["rm", "-f", "web"])
         .assert_fails("does not reach a majority");
-    assert_eq!(running_on(&hosts, 1), ["web"]);
-    crate::expect_lost(&hosts, 0, 1);
+    assert_eq!(containers_running_on(&hosts, 1), ["web"]);
+    crate::wait_until_host_is_lost(&hosts, 0, 1);
     docker.ok(&["rm", "-f", "web"]);
-    run_sleeper(&docker, "web", "").ok();
+    run_sleep_container(&docker, "web", "").ok();
     std::thread::scope(|scope| {
         let stop = scope.spawn(|| partitioned.run(&["stop", "web"]));
         until("the old container to stop", TIMEOUT, || {
-            running_on(&hosts, 1).is_empty().then_some(())
+            containers_running_on(&hosts, 1).is_empty().then_some(())
         });
         hosts.lan.heal();
         assert_ne!(stop.join().unwrap().code, 0);

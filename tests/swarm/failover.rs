@@ -6,18 +6,18 @@ use std::time::{Duration, Instant};
 use berth_harness::{DockerCli, Hosts, need_root, run, short_or_full, until};
 
 use crate::{
-    TIMEOUT, berth, cluster_socket, expect_berth_why_contains, expect_listed, expect_voters, host_of,
-    registered_addresses, run_sleeper, running_on,
+    TIMEOUT, berth, cluster_docker_cli, container_host_index, containers_running_on, expect_berth_why_contains,
+    expect_voters, registered_addresses, run_sleep_container, wait_until_ps_contains,
 };
 
-/// Starts three hosts and pauses all but `first`, so that containers are placed there until [`activate_all`].
-fn cluster(first: u8) -> Hosts {
+/// Starts three hosts and pauses all but `first`, so that containers are placed there until [`resume_scheduling_on_all`].
+fn start_cluster_scheduling_on(first: u8) -> Hosts {
     need_root();
     let hosts = Hosts::start(&berth(), 3);
     hosts.join_all();
     expect_voters(&hosts, 3);
     for host_index in (0..3).filter(|host_index| *host_index != first) {
-        cluster_socket(&hosts, first).ok(&[
+        cluster_docker_cli(&hosts, first).ok(&[
             "node",
             "update",
             "--availability",
@@ -28,18 +28,20 @@ fn cluster(first: u8) -> Hosts {
     hosts
 }
 
-fn activate_all(hosts: &Hosts) {
+fn resume_scheduling_on_all(hosts: &Hosts) {
     for host_index in 0..3 {
-        hosts.berth(0, &["drain", "--undo", &format!("host{host_index}")]).ok();
+        hosts
+            .run_berth(0, &["drain", "--undo", &format!("host{host_index}")])
+            .ok();
     }
 }
 
 /// Waits until a standby host has the container's image.
-fn expect_standby(hosts: &Hosts, name: &str) {
-    let docker = cluster_socket(hosts, 0);
+fn wait_for_image_on_standby(hosts: &Hosts, name: &str) {
+    let docker = cluster_docker_cli(hosts, 0);
     let (image, current_host) = (
         docker.ok(&["inspect", "-f", "{{.Image}}", name]),
-        host_of(&docker, name),
+        container_host_index(&docker, name),
     );
     expect_berth_why_contains(hosts, 0, name, "keeps its image ready");
     until(&format!("the image of {name} on another host"), TIMEOUT, || {
@@ -49,7 +51,7 @@ fn expect_standby(hosts: &Hosts, name: &str) {
     });
 }
 
-fn started_at(docker: &DockerCli, name: &str) -> String {
+fn running_state_and_start_time(docker: &DockerCli, name: &str) -> String {
     docker.ok(&["inspect", "-f", "{{.State.Running}} {{.State.StartedAt}}", name])
 }
 
@@ -57,7 +59,10 @@ fn started_at(docker: &DockerCli, name: &str) -> String {
 fn expect_running_on_another_host(hosts: &Hosts, lost: u8, name: &str) -> u8 {
     until(&format!("{name} on another host"), TIMEOUT, || {
         (0..3).find(|host_index| {
-            *host_index != lost && running_on(hosts, *host_index).iter().any(|running| running == name)
+            *host_index != lost
+                && containers_running_on(hosts, *host_index)
+                    .iter()
+                    .any(|running| running == name)
         })
     })
 }
@@ -65,27 +70,27 @@ fn expect_running_on_another_host(hosts: &Hosts, lost: u8, name: &str) -> u8 {
 /// Runs a group of three containers that fails over together, and four containers that do not fail over.
 fn run_failover_test_containers(docker: &DockerCli) {
     docker.ok(&["network", "create", "shop"]);
-    run_sleeper(docker, "front", "--restart unless-stopped --network shop").ok();
-    run_sleeper(
+    run_sleep_container(docker, "front", "--restart unless-stopped --network shop").ok();
+    run_sleep_container(
         docker,
         "side",
         "-e reschedule:on-node-failure --network container:front",
     )
     .ok();
-    run_sleeper(docker, "back", "--restart on-failure").ok();
+    run_sleep_container(docker, "back", "--restart on-failure").ok();
     docker.ok(&["network", "connect", "--alias", "api", "shop", "back"]);
-    run_sleeper(docker, "db", "--restart always -v data:/data").ok();
-    run_sleeper(docker, "pinned", "--restart always -e reschedule:no").ok();
-    run_sleeper(docker, "job", "").ok();
-    run_sleeper(docker, "unwanted", "--restart always -v data:/data").ok();
+    run_sleep_container(docker, "db", "--restart always -v data:/data").ok();
+    run_sleep_container(docker, "pinned", "--restart always -e reschedule:no").ok();
+    run_sleep_container(docker, "job", "").ok();
+    run_sleep_container(docker, "unwanted", "--restart always -v data:/data").ok();
 }
 
 /// Regression test for classicswarm#2569 (failover with a private image), swarmkit#2373 (empty volume on the
 /// new host) and moby/moby#30327 (a dead container shown as running).
 #[test]
 fn restartable_containers_fail_over_and_the_rest_wait_for_their_host() {
-    let mut hosts = cluster(0);
-    let docker = cluster_socket(&hosts, 0);
+    let mut hosts = start_cluster_scheduling_on(0);
+    let docker = cluster_docker_cli(&hosts, 0);
     // No registry and no other host has this image.
     hosts.docker(0)[0].ok(&["create", "--name", "base", "app", "true"]);
     hosts.docker(0)[0].ok(&["commit", "base", "private"]);
@@ -96,12 +101,12 @@ fn restartable_containers_fail_over_and_the_rest_wait_for_their_host() {
     let assigned_port = |docker: &DockerCli| docker.ok(&["port", "web", "81"]).lines().next().unwrap().to_owned();
     let port = assigned_port(&docker);
     run_failover_test_containers(&docker);
-    activate_all(&hosts);
-    expect_standby(&hosts, "web");
-    expect_standby(&hosts, "back");
+    resume_scheduling_on_all(&hosts);
+    wait_for_image_on_standby(&hosts, "web");
+    wait_for_image_on_standby(&hosts, "back");
     hosts.power_off(0);
 
-    let docker = cluster_socket(&hosts, 1);
+    let docker = cluster_docker_cli(&hosts, 1);
     let host_index = expect_running_on_another_host(&hosts, 0, "web");
     let inspected = docker.ok(&[
         "inspect",
@@ -127,12 +132,12 @@ fn restartable_containers_fail_over_and_the_rest_wait_for_their_host() {
         ": no restart policy)",
         "web Up ",
     ];
-    let rows = expect_listed(&docker, &["--format", "{{.Names}} {{.Status}}"], &text);
+    let rows = wait_until_ps_contains(&docker, &["--format", "{{.Names}} {{.Status}}"], &text);
     assert_eq!(rows.lines().count(), 8, "each once: {rows}");
     assert!(docker.run(&["rm", "unwanted"]).stderr.contains("rm -f"));
     docker.ok(&["rm", "-f", "unwanted"]);
     assert_eq!(
-        run_sleeper(&docker, "lost", "-v data:/data").code,
+        run_sleep_container(&docker, "lost", "-v data:/data").code,
         125,
         "no second volume of that name"
     );
@@ -143,22 +148,25 @@ fn restartable_containers_fail_over_and_the_rest_wait_for_their_host() {
 /// Restarts the lost host while it is still partitioned: only containers that cannot fail over may start.
 /// `web` has moved to host `web_host`.
 fn check_lost_host_returns(hosts: &mut Hosts, web_host: u8) {
-    let docker = cluster_socket(hosts, 1);
+    let docker = cluster_docker_cli(hosts, 1);
     hosts.start_host(0, "host0");
     until("the host-bound containers to start", TIMEOUT, || {
-        (running_on(hosts, 0).len() >= 3).then_some(())
+        (containers_running_on(hosts, 0).len() >= 3).then_some(())
     });
-    assert_eq!(running_on(hosts, 0), ["db", "pinned", "unwanted"]);
+    assert_eq!(containers_running_on(hosts, 0), ["db", "pinned", "unwanted"]);
     hosts.lan.heal();
     until("the replaced containers to be removed", TIMEOUT, || {
         let names = hosts.docker(0)[0].ok(&["ps", "-a", "--format", "{{.Names}}"]);
         let networks = hosts.docker(0)[0].ok(&["network", "ls", "-q", "--filter", "type=custom"]);
         (names.lines().count() == 4 && networks.is_empty()).then_some(())
     });
-    assert_eq!(running_on(hosts, 0), ["db", "pinned"]);
-    expect_listed(&docker, &["-a", "--format", "{{.Names}} {{.Status}}"], &["job Exited"]);
+    assert_eq!(containers_running_on(hosts, 0), ["db", "pinned"]);
+    wait_until_ps_contains(&docker, &["-a", "--format", "{{.Names}} {{.Status}}"], &["job Exited"]);
     assert_eq!(
-        (host_of(&docker, "web"), registered_addresses(hosts, 1, "web").len()),
+        (
+            container_host_index(&docker, "web"),
+            registered_addresses(hosts, 1, "web").len()
+        ),
         (web_host, 2)
     );
 }
@@ -167,24 +175,24 @@ fn check_lost_host_returns(hosts: &mut Hosts, web_host: u8) {
 /// stopped a service permanently) and moby/moby#39028 (a replaced task kept running after a partition).
 #[test]
 fn partitioned_host_keeps_running_and_stops_replaced_containers_after_healing() {
-    let hosts = cluster(0);
-    let (minority, majority) = (cluster_socket(&hosts, 0), cluster_socket(&hosts, 1));
-    run_sleeper(&minority, "web", "--restart always -p 8080:80").ok();
-    run_sleeper(
+    let hosts = start_cluster_scheduling_on(0);
+    let (minority, majority) = (cluster_docker_cli(&hosts, 0), cluster_docker_cli(&hosts, 1));
+    run_sleep_container(&minority, "web", "--restart always -p 8080:80").ok();
+    run_sleep_container(
         &minority,
         "stuck",
         "--restart always -p 8081:80 -e constraint:node==host0",
     )
     .ok();
-    activate_all(&hosts);
-    run_sleeper(&minority, "other", "--restart always -e constraint:node!=host0").ok();
-    expect_standby(&hosts, "web");
-    let before = ["stuck", "other"].map(|name| started_at(&minority, name));
+    resume_scheduling_on_all(&hosts);
+    run_sleep_container(&minority, "other", "--restart always -e constraint:node!=host0").ok();
+    wait_for_image_on_standby(&hosts, "web");
+    let before = ["stuck", "other"].map(|name| running_state_and_start_time(&minority, name));
     // host0 is the Raft leader and runs the scheduler.
     hosts.lan.isolate(0);
-    let refused = run_sleeper(&minority, "new", "");
+    let refused = run_sleep_container(&minority, "new", "");
     assert!(refused.stderr.contains("it needs host1 or host2 back"), "{refused:?}");
-    run_sleeper(&majority, "meanwhile", "").ok();
+    run_sleep_container(&majority, "meanwhile", "").ok();
     let host_index = expect_running_on_another_host(&hosts, 0, "web");
     expect_berth_why_contains(
         &hosts,
@@ -193,7 +201,7 @@ fn partitioned_host_keeps_running_and_stops_replaced_containers_after_healing() 
         "waits: no host fits: node==host0: not host1, host2; answers: not host0",
     );
     assert_eq!(
-        running_on(&hosts, 0),
+        containers_running_on(&hosts, 0),
         ["stuck", "web"],
         "a partition stops no containers"
     );
@@ -205,25 +213,28 @@ fn partitioned_host_keeps_running_and_stops_replaced_containers_after_healing() 
             addresses.is_empty() || addresses == address,
             "the old container is registered: {addresses:?}"
         );
-        (running_on(&hosts, 0) == ["stuck"]
+        (containers_running_on(&hosts, 0) == ["stuck"]
             && addresses == address
             && !registered_addresses(&hosts, 1, "stuck").is_empty())
         .then_some(())
     });
-    assert_eq!(["stuck", "other"].map(|name| started_at(&minority, name)), before);
+    assert_eq!(
+        ["stuck", "other"].map(|name| running_state_and_start_time(&minority, name)),
+        before
+    );
 }
 
 #[test]
 fn drain_does_not_report_a_partitioned_host_as_empty() {
-    let hosts = cluster(2);
-    run_sleeper(&cluster_socket(&hosts, 0), "web", "--restart always").ok();
-    activate_all(&hosts);
-    expect_standby(&hosts, "web");
+    let hosts = start_cluster_scheduling_on(2);
+    run_sleep_container(&cluster_docker_cli(&hosts, 0), "web", "--restart always").ok();
+    resume_scheduling_on_all(&hosts);
+    wait_for_image_on_standby(&hosts, "web");
     hosts.lan.isolate(2);
     expect_running_on_another_host(&hosts, 2, "web");
-    let drained = hosts.berth(0, &["drain", "host2"]);
+    let drained = hosts.run_berth(0, &["drain", "host2"]);
     drained.assert_fails("may still run containers");
-    assert_eq!(running_on(&hosts, 2), ["web"]);
+    assert_eq!(containers_running_on(&hosts, 2), ["web"]);
 }
 
 /// A backup lacks containers created after it and still lists those removed since.
@@ -232,7 +243,7 @@ fn store_restore_and_upgrade_stop_no_containers() {
     need_root();
     let mut hosts = Hosts::start(&berth(), 1);
     hosts.join_all();
-    let docker = cluster_socket(&hosts, 0);
+    let docker = cluster_docker_cli(&hosts, 0);
     let mut restart_with = |from: &str, to: &str| {
         assert!(hosts.process(0).stop().success());
         drop(std::fs::remove_dir_all(hosts.path(0, to)));
@@ -246,31 +257,34 @@ fn store_restore_and_upgrade_stop_no_containers() {
         .ok();
         hosts.start_host(0, "host0");
     };
-    run_sleeper(&docker, "old", "--restart always").ok();
-    run_sleeper(&docker, "removed", "--restart always").ok();
+    run_sleep_container(&docker, "old", "--restart always").ok();
+    run_sleep_container(&docker, "removed", "--restart always").ok();
     restart_with("data/store", "backup");
     docker.ok(&["rm", "-f", "removed"]);
-    run_sleeper(&docker, "young", "--restart always -p 8080:80").ok();
-    let before = ["old", "young"].map(|name| started_at(&docker, name));
+    run_sleep_container(&docker, "young", "--restart always -p 8080:80").ok();
+    let before = ["old", "young"].map(|name| running_state_and_start_time(&docker, name));
     restart_with("backup", "data/store");
     expect_berth_why_contains(&hosts, 0, "young", "its host had it when the store did not");
     until("young's address", TIMEOUT, || {
         (registered_addresses(&hosts, 0, "young") == ["192.0.2.1:8080"]).then_some(())
     });
-    assert_eq!(running_on(&hosts, 0), ["old", "young"]);
-    assert_eq!(["old", "young"].map(|name| started_at(&docker, name)), before);
-    run_sleeper(&docker, "removed", "").ok();
+    assert_eq!(containers_running_on(&hosts, 0), ["old", "young"]);
+    assert_eq!(
+        ["old", "young"].map(|name| running_state_and_start_time(&docker, name)),
+        before
+    );
+    run_sleep_container(&docker, "removed", "").ok();
 }
 
 /// Measures the time from a host's loss until its container is running and registered on another host.
 #[test]
 fn failover_completes_within_seconds() {
-    let mut hosts = cluster(0);
-    run_sleeper(&cluster_socket(&hosts, 0), "web", "--restart always -p 8080:80").ok();
-    activate_all(&hosts);
+    let mut hosts = start_cluster_scheduling_on(0);
+    run_sleep_container(&cluster_docker_cli(&hosts, 0), "web", "--restart always -p 8080:80").ok();
+    resume_scheduling_on_all(&hosts);
     let (mut host_index, mut times) = (0, Vec::new());
     for _ in 0..short_or_full(1, 50) {
-        expect_standby(&hosts, "web");
+        wait_for_image_on_standby(&hosts, "web");
         let (lost, started) = (host_index, Instant::now());
         hosts.power_off(lost);
         host_index = until("web's new address", TIMEOUT, || {
@@ -278,11 +292,15 @@ fn failover_completes_within_seconds() {
             (0..3).find(|host_index| *host_index != lost && addresses == [format!("192.0.2.{}:8080", host_index + 1)])
         });
         times.push(started.elapsed());
-        assert_eq!(running_on(&hosts, host_index), ["web"]);
+        assert_eq!(containers_running_on(&hosts, host_index), ["web"]);
         hosts.lan.heal();
         hosts.start_host(lost, &format!("host{lost}"));
         until("the old container to be removed", TIMEOUT, || {
-            assert_eq!(running_on(&hosts, lost), [""; 0], "the old container has started");
+            assert_eq!(
+                containers_running_on(&hosts, lost),
+                [""; 0],
+                "the old container has started"
+            );
             hosts.docker(lost)[0].ok(&["ps", "-aq"]).is_empty().then_some(())
         });
     }

@@ -6,11 +6,11 @@ use std::net::TcpStream;
 
 use berth_harness::until;
 
-use crate::{TIMEOUT, cluster, host_list, put, store_request};
+use crate::{TIMEOUT, host_list, put_key, start_cluster, store_request};
 
 #[test]
 fn gateway_switches_from_a_partitioned_member_and_closes_its_connections() {
-    let hosts = cluster(4);
+    let hosts = start_cluster(4);
     let upstream = until("the member in use", TIMEOUT, || {
         store_request(&hosts, 3, "GET", "/v2/stats/self", "")
     });
@@ -29,7 +29,7 @@ fn gateway_switches_from_a_partitioned_member_and_closes_its_connections() {
         hosts.lan.cut_link(upstream, other);
         hosts.lan.cut_link(other, upstream);
     }
-    put(&hosts, 3, "through", "another");
+    put_key(&hosts, 3, "through", "another");
     watch.read_to_end(&mut Vec::new()).unwrap();
     until("the gateway to be ready", TIMEOUT, || {
         host_list(&hosts, (upstream + 1) % 3)[3]["silent"]

@@ -8,8 +8,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::{
-    TIMEOUT, berth_on_cluster_socket, cluster, cluster_socket, expect_berth_why_contains, host_of, run_sleeper,
-    running_on, schedule_only_on,
+    TIMEOUT, berth_on_cluster_socket, cluster_docker_cli, container_host_index, containers_running_on,
+    expect_berth_why_contains, run_sleep_container, schedule_only_on, start_cluster,
 };
 
 fn compose_up(hosts: &Hosts, host_index: u8, file: &str) {
@@ -27,14 +27,14 @@ fn compose_up(hosts: &Hosts, host_index: u8, file: &str) {
 
 #[test]
 fn scheduler_avoids_port_used_by_a_host_process_without_stopping_the_container() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     let port_holder = hosts.lan.on_host(0, || TcpListener::bind("0.0.0.0:8000").unwrap());
-    run_sleeper(&docker, "web", "--restart always -p 8000:80").ok();
-    assert_eq!(host_of(&docker, "web"), 1);
+    run_sleep_container(&docker, "web", "--restart always -p 8000:80").ok();
+    assert_eq!(container_host_index(&docker, "web"), 1);
     let started = || docker.ok(&["inspect", "-f", "{{.State.Running}} {{.State.StartedAt}}", "web"]);
     let before = started();
-    let drained = hosts.berth(0, &["drain", "host1"]);
+    let drained = hosts.run_berth(0, &["drain", "host1"]);
     assert!(
         drained.code == 1 && drained.stdout.contains("a program of host0 has port 8000/tcp"),
         "{drained:?}"
@@ -43,14 +43,14 @@ fn scheduler_avoids_port_used_by_a_host_process_without_stopping_the_container()
     // If the port is not free on any host, the container is still created; only its start fails.
     docker.ok(&["rm", &docker.ok(&["create", "-p", "8000:80", "app", "true"])]);
     drop(port_holder);
-    hosts.berth(0, &["drain", "host1"]).ok();
-    assert_eq!(running_on(&hosts, 0), ["web"]);
+    hosts.run_berth(0, &["drain", "host1"]).ok();
+    assert_eq!(containers_running_on(&hosts, 0), ["web"]);
 }
 
 #[test]
 fn failed_move_restarts_the_old_container_with_its_files() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     hosts.docker(1)[0].ok(&["network", "create", "back"]);
     // The container's executable is not in its image, so it cannot start on another host.
     schedule_only_on(&hosts, 1, || {
@@ -70,7 +70,7 @@ fn failed_move_restarts_the_old_container_with_its_files() {
     docker.ok(&["cp", "/bin/busybox", "odd:/tmp/sleep"]);
     docker.ok(&["start", "odd"]);
     docker.ok(&["exec", "odd", "sh", "-c", "echo kept > /tmp/file"]);
-    let drained = hosts.berth(0, &["drain", "host1"]);
+    let drained = hosts.run_berth(0, &["drain", "host1"]);
     assert!(
         drained.code == 1 && drained.stdout.contains("odd stays: no host fits"),
         "{drained:?}"
@@ -87,16 +87,16 @@ fn failed_move_restarts_the_old_container_with_its_files() {
 
 #[test]
 fn drain_moves_replicas_one_by_one_and_reports_data_left_behind() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     for name in ["one", "two"] {
         let flags = "-v /data --health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1000";
-        schedule_only_on(&hosts, 1, || run_sleeper(&docker, name, flags)).ok();
+        schedule_only_on(&hosts, 1, || run_sleep_container(&docker, name, flags)).ok();
     }
     let drained = std::thread::scope(|scope| {
-        let drain = scope.spawn(|| hosts.berth(0, &["drain", "host1"]));
+        let drain = scope.spawn(|| hosts.run_berth(0, &["drain", "host1"]));
         expect_berth_why_contains(&hosts, 0, "one", "is starting on host0");
-        assert_eq!(running_on(&hosts, 1), ["two"]);
+        assert_eq!(containers_running_on(&hosts, 1), ["two"]);
         docker.ok(&["exec", "one", "touch", "/tmp/ready"]);
         expect_berth_why_contains(&hosts, 0, "two", "is starting on host0");
         assert!(!drain.is_finished());
@@ -113,27 +113,27 @@ fn drain_moves_replicas_one_by_one_and_reports_data_left_behind() {
 
 #[test]
 fn a_repeated_drain_keeps_the_last_healthy_replica_until_the_moved_one_recovers() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     for name in ["one", "two"] {
         let flags = "--health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1";
-        schedule_only_on(&hosts, 1, || run_sleeper(&docker, name, flags)).ok();
+        schedule_only_on(&hosts, 1, || run_sleep_container(&docker, name, flags)).ok();
         docker.ok(&["exec", name, "touch", "/tmp/ready"]);
     }
     for _ in 0..2 {
-        let drained = hosts.berth(0, &["drain", "host1"]);
+        let drained = hosts.run_berth(0, &["drain", "host1"]);
         assert_eq!(drained.code, 1, "{drained:?}");
-        assert_eq!(running_on(&hosts, 1), ["two"]);
+        assert_eq!(containers_running_on(&hosts, 1), ["two"]);
     }
     docker.ok(&["exec", "one", "touch", "/tmp/ready"]);
     until("the move of two", TIMEOUT, || {
-        (running_on(&hosts, 0) == ["one", "two"]).then_some(())
+        (containers_running_on(&hosts, 0) == ["one", "two"]).then_some(())
     });
 }
 
 #[test]
 fn a_project_fails_over_in_order_and_with_its_inline_configs() {
-    let mut hosts = cluster(3);
+    let mut hosts = start_cluster(3);
     let file = r#"
 name: shop
 networks: {default: {driver: bridge}}
@@ -156,7 +156,7 @@ services:
     compose_up(&hosts, 1, file);
     expect_berth_why_contains(&hosts, 0, "shop-web-1", "keeps its image ready");
     hosts.power_off(1);
-    let docker = cluster_socket(&hosts, 0);
+    let docker = cluster_docker_cli(&hosts, 0);
     let log = until("the output of the new web", 2 * TIMEOUT, || {
         Some(docker.run(&["logs", "shop-web-1"]).stdout).filter(|log| !log.is_empty())
     });
@@ -170,7 +170,7 @@ services:
             .is_empty()
     };
     let other = [0, 2].into_iter().find(|host_index| !has_network(host_index)).unwrap();
-    cluster_socket(&hosts, other).ok(&["network", "rm", "shop_default"]);
+    cluster_docker_cli(&hosts, other).ok(&["network", "rm", "shop_default"]);
     hosts.lan.heal();
     hosts.start_host(1, "host1");
     until("no network on host1", TIMEOUT, || {
@@ -182,33 +182,33 @@ services:
 }
 
 #[test]
-fn moving_group_awaiting_health_check_is_listed_on_new_host_and_blocks_leave() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+fn moved_containers_awaiting_health_check_are_listed_on_new_host_and_block_leave() {
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     hosts.docker(1)[0].ok(&["network", "create", "back"]);
     let service = "--network back -l com.docker.compose.project=shop -l com.docker.compose.service";
     let check = "--health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1000";
-    run_sleeper(&docker, "db", &format!("{service}=db {check}")).ok();
+    run_sleep_container(&docker, "db", &format!("{service}=db {check}")).ok();
     let order = "-l com.docker.compose.depends_on=db:service_healthy:false";
-    run_sleeper(&docker, "web", &format!("{service}=web {order}")).ok();
+    run_sleep_container(&docker, "web", &format!("{service}=web {order}")).ok();
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     expect_berth_why_contains(&hosts, 0, "web", "waits until its group has started on host0");
-    crate::expect_listed(
+    crate::wait_until_ps_contains(
         &docker,
         &["--format", "{{.Names}} {{.Label \"berth.host\"}}"],
         &["db host0"],
     );
-    hosts.berth(0, &["leave"]).assert_fails("is moving");
+    hosts.run_berth(0, &["leave"]).assert_fails("is moving");
     docker.ok(&["exec", "db", "touch", "/tmp/ready"]);
     until("web to start", TIMEOUT, || {
-        (running_on(&hosts, 0) == ["db", "web"]).then_some(())
+        (containers_running_on(&hosts, 0) == ["db", "web"]).then_some(())
     });
 }
 
 #[test]
 fn job_that_exited_while_berth_was_down_stays_on_its_drained_host() {
-    let mut hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let mut hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     let job = "trap 'exit 0' USR1; echo ready; sleep 10000 & wait";
     schedule_only_on(&hosts, 1, || {
         docker.ok(&[
@@ -232,20 +232,20 @@ fn job_that_exited_while_berth_was_down_stays_on_its_drained_host() {
     hosts.start_host(1, "host1");
     expect_berth_why_contains(&hosts, 0, "job", "it stays: it does not run");
     assert_eq!(docker.ok(&["logs", "job"]), "ready");
-    assert_eq!(host_of(&docker, "job"), 1);
+    assert_eq!(container_host_index(&docker, "job"), 1);
 }
 
 #[test]
 fn static_ip_container_moves_only_with_its_subnet_and_failure_leaks_no_network() {
-    let hosts = cluster(2);
-    let (docker, target) = (cluster_socket(&hosts, 0), hosts.docker(0).remove(0));
+    let hosts = start_cluster(2);
+    let (docker, target) = (cluster_docker_cli(&hosts, 0), hosts.docker(0).remove(0));
     hosts.docker(1)[0].ok(&["network", "create", "--subnet=10.8.0.0/24", "back"]);
     hosts.docker(1)[0].ok(&["network", "create", "front"]);
     target.ok(&["network", "create", "--subnet=10.8.0.0/24", "other"]);
-    run_sleeper(&docker, "web", "--restart always --network back --ip 10.8.0.5").ok();
+    run_sleep_container(&docker, "web", "--restart always --network back --ip 10.8.0.5").ok();
     docker.ok(&["network", "connect", "front", "web"]);
     expect_berth_why_contains(&hosts, 0, "web", "where the subnet of network back is free");
-    let drained = hosts.berth(0, &["drain", "host1"]);
+    let drained = hosts.run_berth(0, &["drain", "host1"]);
     assert!(drained.code == 1 && drained.stdout.contains("overlap"), "{drained:?}");
     let networks = target.ok(&["network", "ls", "--filter=type=custom", "--format={{.Name}}"]);
     assert_eq!(networks, "other");
@@ -253,7 +253,7 @@ fn static_ip_container_moves_only_with_its_subnet_and_failure_leaks_no_network()
     target.ok(&["run", "-d", "--name=two", "--stop-signal=KILL", "app", "sleep", "10000"]);
     hosts.docker(1)[0].ok(&["network", "create", "--subnet=10.7.0.0/24", "unused"]);
     target.ok(&["network", "create", "--subnet=10.7.0.0/24", "third"]);
-    cluster_socket(&hosts, 1)
+    cluster_docker_cli(&hosts, 1)
         .run(&["network", "connect", "--ip=10.7.0.5", "unused", "two"])
         .assert_fails("overlap");
     hosts.docker(1)[0].ok(&["network", "rm", "unused"]);
@@ -267,20 +267,20 @@ fn static_ip_container_moves_only_with_its_subnet_and_failure_leaks_no_network()
         "only if another host can replace its own network back",
     );
     target.ok(&["network", "rm", "back"]);
-    hosts.berth(0, &["drain", "host1"]).ok();
-    assert_eq!(running_on(&hosts, 0), ["web"]);
+    hosts.run_berth(0, &["drain", "host1"]).ok();
+    assert_eq!(containers_running_on(&hosts, 0), ["web"]);
 }
 
 #[test]
 fn a_container_that_moves_without_a_network_can_join_one_later() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     schedule_only_on(&hosts, 1, || {
-        run_sleeper(&docker, "web", "-p 8000:80").ok();
+        run_sleep_container(&docker, "web", "-p 8000:80").ok();
     });
     let networks = || docker.ok(&["inspect", "-f", "{{len .NetworkSettings.Networks}}", "web"]);
     docker.ok(&["network", "disconnect", "bridge", "web"]);
-    hosts.berth(0, &["drain", "host1"]).ok();
+    hosts.run_berth(0, &["drain", "host1"]).ok();
     assert_eq!(networks(), "0");
     hosts.docker(1)[0].ok(&["network", "create", "far"]);
     docker

@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_harness::{Hosts, need_root, run, until};
 use nix::sys::signal::Signal;
 
-use crate::{TIMEOUT, berth, expect_berth_why_contains, expect_key, expect_voters, host_list, put, timed};
+use crate::{TIMEOUT, berth, expect_berth_why_contains, expect_key, expect_voters, host_list, put_key, timed};
 
 /// moby/moby#24407 and classicswarm#1336: one unresponsive host must not block the whole cluster.
 #[test]
@@ -28,8 +28,9 @@ fn unresponsive_host_is_reported_and_lost_host_recovers() {
             "1000",
         ]);
     }
-    let list_containers =
-        |hosts: &Hosts, host_index: u8| hosts.cluster(host_index)[0].ok(&["ps", "--format", "{{.Names}} {{.Status}}"]);
+    let list_containers = |hosts: &Hosts, host_index: u8| {
+        hosts.cluster_docker_clis(host_index)[0].ok(&["ps", "--format", "{{.Names}} {{.Status}}"])
+    };
     expect_voters(&hosts, 3);
     until("the containers of all hosts", TIMEOUT, || {
         let rows = host_list(&hosts, 0);
@@ -40,8 +41,13 @@ fn unresponsive_host_is_reported_and_lost_host_recovers() {
     // Listing must not wait for the 5 s timeout that applies to requests for a single container.
     assert!(time < Duration::from_secs(5), "ps took {time:?}");
     assert!(rows.contains("web2 Unknown (host2"), "{rows}");
-    assert!(hosts.cluster(0)[0].run(&["logs", "web2"]).stderr.contains("host2"));
-    let why = hosts.berth(0, &["why", "web2"]).stdout;
+    assert!(
+        hosts.cluster_docker_clis(0)[0]
+            .run(&["logs", "web2"])
+            .stderr
+            .contains("host2")
+    );
+    let why = hosts.run_berth(0, &["why", "web2"]).stdout;
     assert!(why.contains("respond"), "{why}");
     hosts.process(2).signal(Signal::SIGCONT);
     until("the paused host to respond again", TIMEOUT, || {
@@ -49,7 +55,7 @@ fn unresponsive_host_is_reported_and_lost_host_recovers() {
     });
     // Kill the first host, which is the leader, without a graceful shutdown.
     hosts.process(0).kill();
-    put(&hosts, 1, "after", "loss");
+    put_key(&hosts, 1, "after", "loss");
     expect_key(&hosts, 2, "after", "loss");
     until("the lost host", TIMEOUT, || {
         let rows = host_list(&hosts, 1);
@@ -76,7 +82,7 @@ fn host_is_reachable_after_an_address_change() {
     hosts.join_all();
     hosts.docker(2)[0].ok(&["run", "-d", "--name", "web", "app", "sleep", "1000"]);
     expect_voters(&hosts, 3);
-    let namespace = hosts.lan.host(2);
+    let namespace = hosts.lan.host_netns(2);
     let run_ip = |args: &str| {
         let args: Vec<&str> = ["-n", &namespace].into_iter().chain(args.split(' ')).collect();
         run(Command::new("ip").args(args), TIMEOUT).ok();
@@ -93,18 +99,21 @@ fn host_is_reachable_after_an_address_change() {
             .any(|row| row["host"]["address"] == "192.0.2.99")
             .then_some(())
     });
-    assert_eq!(hosts.cluster(0)[0].ok(&["exec", "web", "echo", "here"]), "here");
-    put(&hosts, 2, "moved", "yes");
+    assert_eq!(
+        hosts.cluster_docker_clis(0)[0].ok(&["exec", "web", "echo", "here"]),
+        "here"
+    );
+    put_key(&hosts, 2, "moved", "yes");
     expect_key(&hosts, 0, "moved", "yes");
 }
 
 #[test]
 fn a_gateway_finds_members_that_have_all_got_new_addresses() {
-    let mut hosts = crate::cluster(4);
+    let mut hosts = crate::start_cluster(4);
     hosts.power_off(3);
     for host_index in 0..3 {
         let (old, new) = (host_index + 1, host_index + 101);
-        crate::shell(
+        crate::run_shell_on_host(
             &hosts,
             host_index,
             &format!("ip addr del 192.0.2.{old}/24 dev eth0; ip addr add 192.0.2.{new}/24 dev eth0"),
@@ -118,14 +127,14 @@ fn a_gateway_finds_members_that_have_all_got_new_addresses() {
             (0..3).all(knows).then_some(())
         });
     }
-    put(&hosts, 0, "moved", "yes");
+    put_key(&hosts, 0, "moved", "yes");
     hosts.lan.heal();
     hosts.start_host(3, "host3");
     expect_key(&hosts, 3, "moved", "yes");
 }
 
 #[test]
-fn a_join_counts_and_keeps_v3_keys_and_static_services() {
+fn join_reports_key_count_and_keeps_v3_keys_and_static_services() {
     need_root();
     let hosts = Hosts::start(&berth(), 2);
     let etcdctl = |host_index: u8, arguments: &[&str]| {
@@ -143,12 +152,12 @@ fn a_join_counts_and_keeps_v3_keys_and_static_services() {
     for key in (0..33).map(|number| format!("key{number}")).chain(["taken".to_owned()]) {
         etcdctl(1, &["put", &key, "second"]);
     }
-    put(&hosts, 1, "services/printer/631-tcp", "192.0.2.9:631");
-    let token = hosts.berth(0, &["up"]).ok().trim().to_owned();
+    put_key(&hosts, 1, "services/printer/631-tcp", "192.0.2.9:631");
+    let token = hosts.run_berth(0, &["up"]).ok().trim().to_owned();
     let token = token.rsplit(' ').next().unwrap();
-    let refused = hosts.berth(1, &["join", token]);
+    let refused = hosts.run_berth(1, &["join", token]);
     assert!(refused.stderr.contains("has 35 keys"), "{refused:?}");
-    hosts.berth(1, &["join", "--keep-keys", token]).ok();
+    hosts.run_berth(1, &["join", "--keep-keys", token]).ok();
     let values = etcdctl(0, &["get", "--prefix", "", "--print-value-only"]);
     assert_eq!(values, "second\n".repeat(33) + "first");
     expect_key(&hosts, 0, "services/printer/631-tcp", "192.0.2.9:631");
@@ -158,19 +167,19 @@ fn a_join_counts_and_keeps_v3_keys_and_static_services() {
 fn hosts_get_their_standalone_keys_back_after_leaving() {
     need_root();
     let mut hosts = Hosts::start(&berth(), 3);
-    put(&hosts, 1, "own", "before");
-    let token = hosts.berth(0, &["up"]).ok().trim().to_owned();
+    put_key(&hosts, 1, "own", "before");
+    let token = hosts.run_berth(0, &["up"]).ok().trim().to_owned();
     let token = token.rsplit(' ').next().unwrap();
-    let refused = hosts.berth(1, &["join", token]);
+    let refused = hosts.run_berth(1, &["join", token]);
     assert!(
         refused.code == 1 && refused.stderr.contains("--keep-keys"),
         "{refused:?}"
     );
-    hosts.berth(1, &["join", "--drop-keys", token]).ok();
-    hosts.berth(2, &["join", token]).ok();
-    put(&hosts, 2, "shared", "x");
+    hosts.run_berth(1, &["join", "--drop-keys", token]).ok();
+    hosts.run_berth(2, &["join", token]).ok();
+    put_key(&hosts, 2, "shared", "x");
     hosts.docker(1)[0].ok(&["run", "-d", "--name", "web", "app", "sleep", "1000"]);
-    hosts.berth(1, &["leave"]).ok();
+    hosts.run_berth(1, &["leave"]).ok();
     expect_key(&hosts, 1, "own", "before");
     assert!(
         hosts.docker(1)[0].ok(&["ps"]).contains("web"),
@@ -178,12 +187,12 @@ fn hosts_get_their_standalone_keys_back_after_leaving() {
     );
     until("two hosts", TIMEOUT, || (host_list(&hosts, 0).len() == 2).then_some(()));
     // The leaving host is either the only voter or one of two.
-    hosts.berth(0, &["leave"]).ok();
+    hosts.run_berth(0, &["leave"]).ok();
     expect_key(&hosts, 2, "shared", "x");
-    put(&hosts, 2, "alone", "x");
-    hosts.berth(2, &["leave"]).ok();
+    put_key(&hosts, 2, "alone", "x");
+    hosts.run_berth(2, &["leave"]).ok();
     expect_key(&hosts, 2, "shared", "x");
-    let after_leave = hosts.berth(2, &["hosts"]);
+    let after_leave = hosts.run_berth(2, &["hosts"]);
     assert!(after_leave.stderr.contains("berth up"), "{after_leave:?}");
     // The standalone state survives a restart.
     assert!(hosts.process(2).stop().success());
@@ -198,35 +207,38 @@ fn second_of_two_hosts_recovers_with_force_new_cluster() {
     need_root();
     let mut hosts = Hosts::start(&berth(), 2);
     hosts.join_all();
-    let table = hosts.berth(1, &["hosts"]);
+    let table = hosts.run_berth(1, &["hosts"]);
     assert!(
         table.stdout.contains("copy") && table.stderr.contains("only while host0 is there"),
         "{table:?}"
     );
-    put(&hosts, 0, "kept", "yes");
+    put_key(&hosts, 0, "kept", "yes");
     expect_key(&hosts, 1, "kept", "yes");
     hosts.docker(1)[0].ok(&["run", "-d", "--name", "web", "app", "sleep", "1000"]);
     hosts.process(0).kill();
     assert!(hosts.process(1).stop().success());
     hosts.start_host_with(1, "host1", &["--force-new-cluster"]);
     expect_key(&hosts, 1, "kept", "yes");
-    put(&hosts, 1, "after", "loss");
+    put_key(&hosts, 1, "after", "loss");
     until("host0 to be silent", TIMEOUT, || {
         let rows = host_list(&hosts, 1);
         rows.iter().any(|row| row["silent"].is_u64()).then_some(())
     });
-    hosts.berth(1, &["hosts", "rm", "host0"]).ok();
+    hosts.run_berth(1, &["hosts", "rm", "host0"]).ok();
     assert_eq!(host_list(&hosts, 1).len(), 1);
-    assert_eq!(hosts.cluster(1)[0].ok(&["ps", "--format", "{{.Names}}"]), "web");
+    assert_eq!(
+        hosts.cluster_docker_clis(1)[0].ok(&["ps", "--format", "{{.Names}}"]),
+        "web"
+    );
     // A fresh host replaces the lost one.
     assert!(hosts.process(1).stop().success());
     hosts.start_host(1, "host1");
-    let line = hosts.berth(1, &["up"]).ok().to_owned();
+    let line = hosts.run_berth(1, &["up"]).ok().to_owned();
     std::fs::remove_dir_all(hosts.path(0, "data/cluster")).unwrap();
     std::fs::remove_dir_all(hosts.path(0, "data/store")).unwrap();
     hosts.start_host(0, "host0");
     hosts
-        .berth(0, &line.split_whitespace().skip(1).collect::<Vec<_>>())
+        .run_berth(0, &line.split_whitespace().skip(1).collect::<Vec<_>>())
         .ok();
     expect_key(&hosts, 0, "after", "loss");
 }
@@ -238,10 +250,10 @@ fn gateway_replaces_a_removed_member_immediately() {
     hosts.join_all();
     expect_voters(&hosts, 3);
     hosts.process(1).kill();
-    let members = hosts.berth(0, &["member", "list"]).ok().to_owned();
+    let members = hosts.run_berth(0, &["member", "list"]).ok().to_owned();
     let line = members.lines().find(|line| line.contains("name=host1")).unwrap();
     until("the member to be removed", TIMEOUT, || {
-        let removed = hosts.berth(0, &["member", "remove", line.split(':').next().unwrap()]);
+        let removed = hosts.run_berth(0, &["member", "remove", line.split(':').next().unwrap()]);
         (removed.code == 0).then_some(())
     });
     until("host3 to vote", 2 * TIMEOUT, || {
@@ -256,11 +268,11 @@ fn gateway_replaces_a_member_that_stays_unresponsive() {
     need_root();
     let fast_replace_flags = ["--replace-member-after", "1"];
     let mut hosts = Hosts::start_with(&berth(), &[&[], &[], &[], &fast_replace_flags]);
-    put(&hosts, 1, "own", "before");
-    let line = hosts.berth(0, &["up"]).ok().to_owned();
+    put_key(&hosts, 1, "own", "before");
+    let line = hosts.run_berth(0, &["up"]).ok().to_owned();
     for host_index in 1..4 {
         hosts
-            .berth(
+            .run_berth(
                 host_index,
                 &["join", "--drop-keys", line.trim_start_matches("berth join ")],
             )
@@ -278,7 +290,7 @@ fn gateway_replaces_a_member_that_stays_unresponsive() {
         (votes(&hosts, 0) == [true, false, true, true]).then_some(())
     });
     hosts.process(2).kill();
-    put(&hosts, 3, "after", "losses");
+    put_key(&hosts, 3, "after", "losses");
     hosts.start_host(2, "host2");
     hosts.start_host(1, "host1");
     expect_key(&hosts, 1, "after", "losses");
@@ -287,8 +299,8 @@ fn gateway_replaces_a_member_that_stays_unresponsive() {
         (row["silent"].is_null() && row["host"]["is_member"] == false).then_some(())
     });
     // The cluster rejects connections from a removed host, so it cannot announce its leave and needs `--force`.
-    hosts.berth(0, &["hosts", "rm", "--force", "host1"]).ok();
-    hosts.berth(1, &["leave", "--force"]).ok();
+    hosts.run_berth(0, &["hosts", "rm", "--force", "host1"]).ok();
+    hosts.run_berth(1, &["leave", "--force"]).ok();
     expect_key(&hosts, 1, "own", "before");
 }
 
@@ -303,11 +315,11 @@ fn failed_gateway_promotions_do_not_block_the_next_candidate() {
     gateways.sort_by_key(|row| (row["host"]["since"].as_u64(), row["host"]["id"].to_string()));
     let number = |row: &serde_json::Value| -> u8 { row["host"]["name"].as_str().unwrap()[4..].parse().unwrap() };
     let [blocked, lost, last] = [0, 1, 2].map(|host_index| number(&gateways[host_index]));
-    crate::shell(&hosts, blocked, "iptables -A OUTPUT -p tcp --dport 2380 -j REJECT");
+    crate::run_shell_on_host(&hosts, blocked, "iptables -A OUTPUT -p tcp --dport 2380 -j REJECT");
     // Simulate a host that lost power during its promotion from store proxy to member, just after `member add`.
     hosts.power_off(lost);
     hosts
-        .berth(
+        .run_berth(
             0,
             &["member", "add", "lost", &format!("https://192.0.2.{}:2380", lost + 1)],
         )
@@ -316,8 +328,8 @@ fn failed_gateway_promotions_do_not_block_the_next_candidate() {
     until("the last gateway to vote", 2 * TIMEOUT, || {
         (host_list(&hosts, 0)[usize::from(last)]["has_vote"] == true).then_some(())
     });
-    assert_eq!(hosts.berth(0, &["member", "list"]).ok().lines().count(), 3);
-    put(&hosts, blocked, "still", "a gateway");
+    assert_eq!(hosts.run_berth(0, &["member", "list"]).ok().lines().count(), 3);
+    put_key(&hosts, blocked, "still", "a gateway");
 }
 
 #[test]
@@ -325,32 +337,32 @@ fn only_voter_restarts_with_and_without_the_second_host() {
     need_root();
     let mut hosts = Hosts::start(&berth(), 2);
     hosts.join_all();
-    put(&hosts, 0, "kept", "yes");
+    put_key(&hosts, 0, "kept", "yes");
     expect_key(&hosts, 1, "kept", "yes");
     assert!(hosts.process(0).stop().success());
     hosts.start_host(0, "host0");
-    put(&hosts, 1, "after", "restart");
-    hosts.berth(1, &["leave"]).ok();
+    put_key(&hosts, 1, "after", "restart");
+    hosts.run_berth(1, &["leave"]).ok();
     hosts.process(0).kill();
     hosts.start_host(0, "host0");
-    put(&hosts, 0, "alone", "yes");
+    put_key(&hosts, 0, "alone", "yes");
     expect_key(&hosts, 0, "kept", "yes");
 }
 
 #[test]
 fn members_swap_their_addresses() {
-    let mut hosts = crate::cluster(3);
+    let mut hosts = crate::start_cluster(3);
     for (host_index, other) in [(0, 1), (1, 0)] {
         hosts.process(host_index).kill();
         let address = hosts.lan.address(other);
-        crate::shell(
+        crate::run_shell_on_host(
             &hosts,
             host_index,
             &format!("ip addr flush dev eth0; ip addr add {address}/24 dev eth0"),
         );
     }
     for host_index in 0..3 {
-        crate::shell(&hosts, host_index, "ip neigh flush dev eth0");
+        crate::run_shell_on_host(&hosts, host_index, "ip neigh flush dev eth0");
     }
     hosts.start_host(0, "host0");
     hosts.start_host(1, "host1");
@@ -363,15 +375,15 @@ fn members_swap_their_addresses() {
         (is_at("host0", "https://192.0.2.2:2380") && is_at("host1", "https://192.0.2.1:2380")).then_some(())
     });
     hosts.process(2).kill();
-    put(&hosts, 0, "without", "the third");
+    put_key(&hosts, 0, "without", "the third");
 }
 
 #[test]
 fn member_finds_the_leader_after_both_change_address() {
-    let mut hosts = crate::cluster(3);
+    let mut hosts = crate::start_cluster(3);
     for host_index in [0, 1] {
         hosts.process(host_index).kill();
-        crate::shell(
+        crate::run_shell_on_host(
             &hosts,
             host_index,
             &format!(
@@ -382,7 +394,7 @@ fn member_finds_the_leader_after_both_change_address() {
     }
     hosts.start_host(1, "host1");
     until("host1 to lead", 2 * TIMEOUT, || {
-        (hosts.berth(2, &["member", "move-leader", "host1"]).code == 0).then_some(())
+        (hosts.run_berth(2, &["member", "move-leader", "host1"]).code == 0).then_some(())
     });
     hosts.start_host(0, "host0");
     until("the new address of host0", 2 * TIMEOUT, || {

@@ -7,10 +7,10 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use berth_harness::{Hosts, Response, need_root, request, run, until};
 
-use crate::{TIMEOUT, berth, cluster_socket, expect_key, host_list, put, run_sleeper};
+use crate::{TIMEOUT, berth, cluster_docker_cli, expect_key, host_list, put_key, run_sleep_container};
 
 fn join_token(hosts: &Hosts, host_index: u8, args: &[&str]) -> String {
-    let line = hosts.berth(host_index, &[&["up"], args].concat()).ok().to_owned();
+    let line = hosts.run_berth(host_index, &[&["up"], args].concat()).ok().to_owned();
     line.split_whitespace().last().unwrap().to_owned()
 }
 
@@ -55,7 +55,7 @@ fn hosts_with_the_same_hostname_get_unique_names() {
     std::thread::scope(|scope| {
         for host_index in 1..3 {
             let (hosts, token) = (&hosts, &token);
-            scope.spawn(move || hosts.berth(host_index, &["join", token]).ok().to_owned());
+            scope.spawn(move || hosts.run_berth(host_index, &["join", token]).ok().to_owned());
         }
     });
     let names: Vec<String> = host_list(&hosts, 0)
@@ -63,7 +63,7 @@ fn hosts_with_the_same_hostname_get_unique_names() {
         .map(|row| row["host"]["name"].as_str().unwrap().to_owned())
         .collect();
     assert_eq!(names, ["raspberrypi", "raspberrypi-2", "raspberrypi-3"]);
-    put(&hosts, 2, "x", "y");
+    put_key(&hosts, 2, "x", "y");
     expect_key(&hosts, 0, "x", "y");
 }
 
@@ -72,7 +72,7 @@ fn failed_join_explains_the_cause_and_can_be_retried() {
     need_root();
     let hosts = Hosts::start(&berth(), 2);
     let refused = |args: &[&str], expected: &str| {
-        let refused = hosts.berth(1, args);
+        let refused = hosts.run_berth(1, args);
         assert!(
             refused.code == 1 && refused.stderr.contains(expected),
             "{args:?}: {refused:?}"
@@ -93,7 +93,7 @@ fn failed_join_explains_the_cause_and_can_be_retried() {
     // moby/moby#27647: an advertised address that no local interface has is accepted only if the cluster can
     // connect back to it.
     refused(&["join", "--advertise-addr", "192.0.2.77", &new], "--advertise-addr");
-    let namespace = hosts.lan.host(1);
+    let namespace = hosts.lan.host_netns(1);
     let reject_rule = |action: &str, port: &str| {
         let args = [
             "netns", "exec", &namespace, "iptables", action, "INPUT", "-p", "tcp", "--dport", port,
@@ -106,8 +106,8 @@ fn failed_join_explains_the_cause_and_can_be_retried() {
         refused(&["join", &new], &format!("Open port {port}"));
         reject_rule("-D", port);
     }
-    hosts.berth(1, &["join", &new]).ok();
-    let again = hosts.berth(1, &["join", &new]);
+    hosts.run_berth(1, &["join", &new]).ok();
+    let again = hosts.run_berth(1, &["join", &new]);
     assert!(again.stderr.contains("already part of a swarm"), "{again:?}");
     assert_eq!(
         join_token(&hosts, 1, &[]).len(),
@@ -133,22 +133,25 @@ fn host_with_an_expired_certificate_gets_a_new_one() {
     let id = host["id"].as_str().unwrap().to_owned();
     assert!(hosts.process(1).stop().success());
     let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
-    let identity = expired_identity(&id, &read("ca.pem"), &read("ca-key.pem"));
+    let identity = expired_host_cert_and_key(&id, &read("ca.pem"), &read("ca-key.pem"));
     std::fs::write(dir.join("host.pem"), &identity).unwrap();
     hosts.start_host(1, "host1");
     until("a new certificate", TIMEOUT, || {
         (read("host.pem") != identity).then_some(())
     });
-    put(&hosts, 1, "back", "yes");
+    put_key(&hosts, 1, "back", "yes");
     expect_key(&hosts, 0, "back", "yes");
     hosts.docker(1)[0].ok(&["run", "-d", "--name", "web", "app", "sleep", "1000"]);
     until("host1's container to be listed", TIMEOUT, || {
-        hosts.cluster(0)[0].ok(&["ps"]).contains("web").then_some(())
+        hosts.cluster_docker_clis(0)[0]
+            .ok(&["ps"])
+            .contains("web")
+            .then_some(())
     });
 }
 
 /// Builds a host's key and certificate chain in PEM, with a certificate that expired a minute ago.
-fn expired_identity(id: &str, ca_cert: &str, ca_key: &str) -> String {
+fn expired_host_cert_and_key(id: &str, ca_cert: &str, ca_key: &str) -> String {
     use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
     let now = time::OffsetDateTime::now_utc();
     let mut params = CertificateParams::new(vec!["host.berth.internal".to_owned()]).unwrap();
@@ -167,29 +170,31 @@ fn join_that_fails_after_admission_leaves_no_host_record() {
     need_root();
     let hosts = Hosts::start(&berth(), 2);
     let token = join_token(&hosts, 0, &["--advertise-addr", "192.0.2.77"]);
-    let refused = hosts.berth(1, &["join", &token, "--remote-addr", "192.0.2.1"]);
+    let refused = hosts.run_berth(1, &["join", &token, "--remote-addr", "192.0.2.1"]);
     refused.assert_fails("192.0.2.77:2377");
     until("one host", TIMEOUT, || (host_list(&hosts, 0).len() == 1).then_some(()));
     assert!(host_list(&hosts, 1).is_empty());
-    put(&hosts, 1, "own", "store");
+    put_key(&hosts, 1, "own", "store");
     hosts
-        .berth(0, &["up", "--advertise-addr", "192.0.2.1"])
+        .run_berth(0, &["up", "--advertise-addr", "192.0.2.1"])
         .assert_fails("berth leave");
 }
 
 #[test]
 fn a_reinstalled_member_joins_once_the_old_one_is_removed() {
-    let mut hosts = crate::cluster(3);
+    let mut hosts = crate::start_cluster(3);
     let token = join_token(&hosts, 0, &[]);
     hosts.process(1).kill();
     for dir in ["data/cluster", "data/store", "data/store.before-join"] {
         std::fs::remove_dir_all(hosts.path(1, dir)).unwrap();
     }
     hosts.start_host(1, "host1");
-    hosts.berth(1, &["join", &token]).assert_fails("berth hosts rm host1");
+    hosts
+        .run_berth(1, &["join", &token])
+        .assert_fails("berth hosts rm host1");
     assert_eq!(host_list(&hosts, 0).len(), 3);
-    hosts.berth(0, &["hosts", "rm", "--force", "host1"]).ok();
-    hosts.berth(1, &["join", &token]).ok();
+    hosts.run_berth(0, &["hosts", "rm", "--force", "host1"]).ok();
+    hosts.run_berth(1, &["join", &token]).ok();
     crate::expect_voters(&hosts, 3);
 }
 
@@ -218,7 +223,7 @@ fn cluster_key_request(hosts: &Hosts, method: &str, key: &str, body: &str) -> Re
 
 #[test]
 fn join_token_is_valid_for_a_day_after_it_was_last_printed() {
-    let hosts = crate::cluster(1);
+    let hosts = crate::start_cluster(1);
     let first = join_token(&hosts, 0, &[]);
     let node = || cluster_key_request(&hosts, "GET", "tokens/join?quorum=true", "").json()["node"].clone();
     let aged = format!("value={}&ttl=600", node()["value"].as_str().unwrap());
@@ -230,8 +235,8 @@ fn join_token_is_valid_for_a_day_after_it_was_last_printed() {
 
 #[test]
 fn secret_files_are_root_only_and_backups_encrypted_until_an_outdated_host_joins() {
-    let hosts = crate::cluster(1);
-    let started = run_sleeper(&cluster_socket(&hosts, 0), "db", "-e PASSWORD=sesame4711");
+    let hosts = crate::start_cluster(1);
+    let started = run_sleep_container(&cluster_docker_cli(&hosts, 0), "db", "-e PASSWORD=sesame4711");
     let container = format!("containers/{}.json", started.ok());
     for (name, secret) in [("ca-key.pem", "PRIVATE KEY"), (container.as_str(), "sesame4711")] {
         let path = hosts.path(0, "data/cluster").join(name);

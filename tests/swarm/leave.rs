@@ -3,25 +3,28 @@
 use berth_harness::{Hosts, request_unix, until};
 
 use crate::{
-    TIMEOUT, cluster, cluster_socket, expect_berth_why_contains, expect_key, expect_listed, expect_lost, host_list,
-    put, run_sleeper, running_on, schedule_only_on, store_request,
+    TIMEOUT, cluster_docker_cli, containers_running_on, expect_berth_why_contains, expect_key, host_list, put_key,
+    run_sleep_container, schedule_only_on, start_cluster, store_request, wait_until_host_is_lost,
+    wait_until_ps_contains,
 };
 
-fn join(hosts: &Hosts, host_index: u8, cluster: u8) {
-    let join_command = hosts.berth(cluster, &["up"]).ok().to_owned();
+fn join_cluster(hosts: &Hosts, host_index: u8, cluster: u8) {
+    let join_command = hosts.run_berth(cluster, &["up"]).ok().to_owned();
     let token = join_command.trim_start_matches("berth join ");
-    hosts.berth(host_index, &["join", "--drop-keys", token]).ok();
+    hosts.run_berth(host_index, &["join", "--drop-keys", token]).ok();
 }
 
 #[test]
 fn unsynced_host_does_not_assume_it_is_the_last_host() {
-    let mut hosts = cluster(4);
-    run_sleeper(&cluster_socket(&hosts, 0), "web", "-e constraint:node==host1").ok();
+    let mut hosts = start_cluster(4);
+    run_sleep_container(&cluster_docker_cli(&hosts, 0), "web", "-e constraint:node==host1").ok();
     hosts.power_off(3);
     hosts.start_host(3, "host3");
-    hosts.berth(3, &["leave"]).assert_fails("the host stays in its cluster");
+    hosts
+        .run_berth(3, &["leave"])
+        .assert_fails("the host stays in its cluster");
     hosts.lan.heal();
-    hosts.berth(3, &["leave"]).ok();
+    hosts.run_berth(3, &["leave"]).ok();
     assert!(hosts.process(0).stop().success());
     hosts.start_host(0, "host0");
     until("the three other hosts", TIMEOUT, || {
@@ -32,18 +35,18 @@ fn unsynced_host_does_not_assume_it_is_the_last_host() {
 
 #[test]
 fn last_host_keeps_its_keys_after_joining_and_leaving_another_cluster() {
-    let hosts = cluster(2);
-    put(&hosts, 0, "precious", "1");
-    cluster_socket(&hosts, 0).ok(&["swarm", "leave"]);
-    hosts.berth(1, &["leave"]).ok();
+    let hosts = start_cluster(2);
+    put_key(&hosts, 0, "precious", "1");
+    cluster_docker_cli(&hosts, 0).ok(&["swarm", "leave"]);
+    hosts.run_berth(1, &["leave"]).ok();
     expect_key(&hosts, 1, "precious", "1");
-    join(&hosts, 1, 0);
+    join_cluster(&hosts, 1, 0);
     until("host1 to be a member", TIMEOUT, || {
         let rows = host_list(&hosts, 0);
         rows.iter().all(|row| row["host"]["is_member"] == true).then_some(())
     });
-    put(&hosts, 1, "precious", "2");
-    let leave_output = hosts.berth(1, &["leave"]);
+    put_key(&hosts, 1, "precious", "2");
+    let leave_output = hosts.run_berth(1, &["leave"]);
     leave_output.ok();
     let (_, saved_dir) = leave_output.stderr.trim().rsplit_once("is kept in ").unwrap();
     assert!(
@@ -55,17 +58,17 @@ fn last_host_keeps_its_keys_after_joining_and_leaving_another_cluster() {
 
 #[test]
 fn a_refused_leave_changes_nothing() {
-    let mut hosts = cluster(3);
-    hosts.berth(0, &["hosts", "label", "host1", "storage=ssd"]).ok();
+    let mut hosts = start_cluster(3);
+    hosts.run_berth(0, &["hosts", "label", "host1", "storage=ssd"]).ok();
     let flags = "--restart always -l berth.single=true -e constraint:node==host1";
-    run_sleeper(&cluster_socket(&hosts, 0), "one", flags).ok();
+    run_sleep_container(&cluster_docker_cli(&hosts, 0), "one", flags).ok();
     let local_docker = hosts.docker(1).remove(0);
     let container_pid = || local_docker.ok(&["inspect", "-f", "{{.State.Pid}}", "one"]);
     let before = container_pid();
     hosts.process(2).kill();
-    expect_lost(&hosts, 1, 2);
+    wait_until_host_is_lost(&hosts, 1, 2);
     // If host1 left, host0 would have no quorum.
-    let refused = hosts.berth(1, &["leave"]);
+    let refused = hosts.run_berth(1, &["leave"]);
     refused.assert_fails("the host stays in its cluster");
     refused.assert_fails("silent members: host2");
     let row = host_list(&hosts, 0).remove(1);
@@ -76,17 +79,17 @@ fn a_refused_leave_changes_nothing() {
 
 #[test]
 fn a_restarted_member_without_a_majority_leaves_by_force() {
-    let mut hosts = cluster(3);
+    let mut hosts = start_cluster(3);
     (0..3).for_each(|host_index| hosts.process(host_index).kill());
     hosts.start_host(1, "host1");
-    hosts.berth(1, &["leave", "--force"]).ok();
-    put(&hosts, 1, "alone", "yes");
+    hosts.run_berth(1, &["leave", "--force"]).ok();
+    put_key(&hosts, 1, "alone", "yes");
 }
 
 /// Also covers the capitalized query value `force=False`, which docker-py sends.
 #[test]
 fn a_live_host_is_removed_only_by_force() {
-    let hosts = cluster(2);
+    let hosts = start_cluster(2);
     let remove = |query: &str| {
         let target = format!("/v1.44/nodes/host1{query}");
         let response = request_unix(&hosts.path(0, "berth.sock"), "DELETE", &target, &[], b"");
@@ -96,34 +99,34 @@ fn a_live_host_is_removed_only_by_force() {
         assert_eq!(remove(query), 400, "{query}");
     }
     hosts
-        .berth(1, &["hosts", "rm", "--force", "host0"])
+        .run_berth(1, &["hosts", "rm", "--force", "host0"])
         .assert_fails("it has the store's only vote");
     assert_eq!(remove("?force=True"), 200);
 }
 
 #[test]
 fn a_forced_leave_during_a_move_still_notifies_the_others() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     // The container ignores its stop signal, so moving it off the drained host takes the full five-second stop timeout.
     let slow = "run -d --name slow --restart always --stop-timeout 5 app sleep 10000";
     schedule_only_on(&hosts, 1, || docker.ok(&slow.split(' ').collect::<Vec<_>>()));
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     expect_berth_why_contains(&hosts, 0, "slow", "placed on host0");
-    hosts.berth(1, &["leave", "--force"]).ok();
+    hosts.run_berth(1, &["leave", "--force"]).ok();
     until("one host with the container", TIMEOUT, || {
-        (host_list(&hosts, 0).len() == 1 && running_on(&hosts, 0) == ["slow"]).then_some(())
+        (host_list(&hosts, 0).len() == 1 && containers_running_on(&hosts, 0) == ["slow"]).then_some(())
     });
-    assert!(running_on(&hosts, 1).is_empty());
+    assert!(containers_running_on(&hosts, 1).is_empty());
 }
 
 #[test]
 fn all_hosts_leave_at_once_and_the_last_one_keeps_the_keys() {
-    let hosts = cluster(3);
-    put(&hosts, 0, "kept", "yes");
+    let hosts = start_cluster(3);
+    put_key(&hosts, 0, "kept", "yes");
     let leave_output = std::thread::scope(|scope| {
         let hosts = &hosts;
-        let leaving = [0, 1, 2].map(|host_index| scope.spawn(move || hosts.berth(host_index, &["leave"])));
+        let leaving = [0, 1, 2].map(|host_index| scope.spawn(move || hosts.run_berth(host_index, &["leave"])));
         leaving.map(|thread| thread.join().unwrap())
     });
     for (host_index, leave_output) in (0..).zip(leave_output) {
@@ -132,7 +135,7 @@ fn all_hosts_leave_at_once_and_the_last_one_keeps_the_keys() {
             "{leave_output:?}"
         );
         if leave_output.code != 0 {
-            hosts.berth(host_index, &["leave"]).ok();
+            hosts.run_berth(host_index, &["leave"]).ok();
         }
     }
     assert!((0..3).any(|host_index| store_request(&hosts, host_index, "GET", "/v2/keys/kept", "").is_some()));
@@ -140,58 +143,58 @@ fn all_hosts_leave_at_once_and_the_last_one_keeps_the_keys() {
 
 #[test]
 fn new_host_reusing_a_lost_hosts_address_is_not_mistaken_for_it() {
-    let mut hosts = cluster(4);
+    let mut hosts = start_cluster(4);
     assert!(hosts.process(3).stop().success());
     std::fs::remove_dir_all(hosts.path(3, "data/cluster")).unwrap();
     hosts.start_host(3, "host3");
-    join(&hosts, 3, 0);
-    run_sleeper(&hosts.docker(3)[0], "own", "").ok();
-    let names = expect_listed(&cluster_socket(&hosts, 0), &["--format", "{{.Names}}"], &["own"]);
+    join_cluster(&hosts, 3, 0);
+    run_sleep_container(&hosts.docker(3)[0], "own", "").ok();
+    let names = wait_until_ps_contains(&cluster_docker_cli(&hosts, 0), &["--format", "{{.Names}}"], &["own"]);
     assert_eq!(names, "own");
 }
 
 #[test]
 fn a_host_that_leaves_keeps_no_container_that_has_failed_over() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     // The container ignores SIGTERM, so its removal is still in progress during the leave.
     let run = "run -d --name web --restart always --stop-timeout 8 app sleep 10000";
     schedule_only_on(&hosts, 1, || docker.ok(&run.split(' ').collect::<Vec<_>>()));
     expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     hosts.lan.isolate(1);
-    until("the fail-over", TIMEOUT, || running_on(&hosts, 0).pop());
+    until("the fail-over", TIMEOUT, || containers_running_on(&hosts, 0).pop());
     hosts.lan.heal();
     until("the leave", TIMEOUT, || {
-        (hosts.berth(1, &["leave"]).code == 0).then_some(())
+        (hosts.run_berth(1, &["leave"]).code == 0).then_some(())
     });
     assert_eq!(hosts.docker(1)[0].ok(&["ps", "-aq"]), "");
 }
 
 #[test]
 fn a_running_host_that_is_removed_keeps_the_containers_that_cannot_move() {
-    let hosts = cluster(4);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(4);
+    let docker = cluster_docker_cli(&hosts, 0);
     crate::schedule_only_on(&hosts, 3, || {
-        run_sleeper(&docker, "db", "--restart always -v data:/data").ok();
-        run_sleeper(&docker, "web", "--restart always").ok();
+        run_sleep_container(&docker, "db", "--restart always -v data:/data").ok();
+        run_sleep_container(&docker, "web", "--restart always").ok();
     });
     expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
-    hosts.berth(0, &["hosts", "rm", "--force", "host3"]).ok();
+    hosts.run_berth(0, &["hosts", "rm", "--force", "host3"]).ok();
     until("the fail-over of web", TIMEOUT, || {
         (docker.ok(&["ps", "-a", "--format", "{{.Names}} {{.State}}"]) == "web running").then_some(())
     });
-    hosts.berth(3, &["leave", "--force"]).ok();
-    assert!(crate::running_on(&hosts, 3).contains(&"db".to_owned()));
+    hosts.run_berth(3, &["leave", "--force"]).ok();
+    assert!(crate::containers_running_on(&hosts, 3).contains(&"db".to_owned()));
 }
 
 #[test]
 fn keys_that_are_written_during_a_join_are_kept() {
     berth_harness::need_root();
     let hosts = berth_harness::Hosts::start(&crate::berth(), 2);
-    let join_command = hosts.berth(0, &["up"]).ok().to_owned();
+    let join_command = hosts.run_berth(0, &["up"]).ok().to_owned();
     let written = std::thread::scope(|scope| {
         let joining = scope.spawn(|| {
-            hosts.berth(
+            hosts.run_berth(
                 1,
                 &["join", "--keep-keys", join_command.trim_start_matches("berth join ")],
             )
@@ -213,12 +216,12 @@ fn keys_that_are_written_during_a_join_are_kept() {
 fn a_token_that_names_only_the_joining_host_is_refused() {
     berth_harness::need_root();
     let hosts = Hosts::start(&crate::berth(), 2);
-    let join_command = hosts.berth(0, &["up"]).ok().to_owned();
+    let join_command = hosts.run_berth(0, &["up"]).ok().to_owned();
     // With `ip_nonlocal_bind` (used by keepalived), any address can be bound without belonging to this host.
-    crate::shell(&hosts, 1, "echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind");
-    join(&hosts, 1, 0);
-    hosts.berth(0, &["leave"]).ok();
-    let refused = hosts.berth(0, &["join", join_command.trim_start_matches("berth join ")]);
+    crate::run_shell_on_host(&hosts, 1, "echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind");
+    join_cluster(&hosts, 1, 0);
+    hosts.run_berth(0, &["leave"]).ok();
+    let refused = hosts.run_berth(0, &["join", join_command.trim_start_matches("berth join ")]);
     refused.assert_fails("the token names only this host");
 }
 
@@ -226,20 +229,20 @@ fn a_token_that_names_only_the_joining_host_is_refused() {
 fn join_and_leave_fail_without_changes_on_a_full_disk() {
     berth_harness::need_root();
     let hosts = Hosts::start_with_disks(&crate::berth(), 2);
-    let join_command = hosts.berth(0, &["up"]).ok().to_owned();
+    let join_command = hosts.run_berth(0, &["up"]).ok().to_owned();
     hosts.set_free_space(1, 0);
-    let refused = hosts.berth(1, &["join", join_command.trim_start_matches("berth join ")]);
+    let refused = hosts.run_berth(1, &["join", join_command.trim_start_matches("berth join ")]);
     refused.assert_fails("nothing was changed");
     assert_eq!(host_list(&hosts, 0).len(), 1);
     hosts.set_free_space(1, 4_096);
-    join(&hosts, 1, 0);
-    let members = || hosts.berth(0, &["member", "list"]).ok().lines().count();
+    join_cluster(&hosts, 1, 0);
+    let members = || hosts.run_berth(0, &["member", "list"]).ok().lines().count();
     until("host1 to be a member", TIMEOUT, || {
         (host_list(&hosts, 1).iter().all(|row| row["host"]["is_member"] == true)).then_some(())
     });
     let before = members();
     hosts.set_free_space(1, 0);
-    hosts.berth(1, &["leave"]).assert_fails("nothing was changed");
+    hosts.run_berth(1, &["leave"]).assert_fails("nothing was changed");
     assert_eq!(members(), before);
     hosts.set_free_space(1, 4_096);
 }
@@ -250,16 +253,16 @@ fn voter_with_a_full_disk_transfers_its_vote_on_forced_leave() {
     let hosts = Hosts::start_with_disks(&crate::berth(), 2);
     hosts.join_all();
     crate::expect_voters(&hosts, 1);
-    put(&hosts, 0, "before", "1");
+    put_key(&hosts, 0, "before", "1");
     expect_key(&hosts, 1, "before", "1");
     hosts.set_free_space(0, 0);
-    let leave_output = hosts.berth(0, &["leave", "--force"]);
+    let leave_output = hosts.run_berth(0, &["leave", "--force"]);
     // The host's standalone store may fail for lack of space, in which case the command reports that.
     assert!(
         leave_output.code == 0 || leave_output.stderr.contains("does not work on its own yet"),
         "{leave_output:?}"
     );
-    put(&hosts, 1, "after", "1");
+    put_key(&hosts, 1, "after", "1");
     let has_hint = (leave_output.stdout + &leave_output.stderr).contains("berth hosts rm host0");
     assert!(has_hint || host_list(&hosts, 1).len() == 1);
     hosts.set_free_space(0, 4_096);
@@ -269,16 +272,16 @@ fn voter_with_a_full_disk_transfers_its_vote_on_forced_leave() {
 fn directory_ttl_survives_a_join() {
     berth_harness::need_root();
     let hosts = Hosts::start(&crate::berth(), 2);
-    let join_command = hosts.berth(0, &["up"]).ok().to_owned();
-    put(&hosts, 0, "both/first", "a");
+    let join_command = hosts.run_berth(0, &["up"]).ok().to_owned();
+    put_key(&hosts, 0, "both/first", "a");
     for directory in ["/session", "/session/inner", "/both"] {
-        hosts.berth(1, &["mkdir", directory, "--ttl", "600"]).ok();
+        hosts.run_berth(1, &["mkdir", directory, "--ttl", "600"]).ok();
     }
-    hosts.berth(1, &["mkdir", "/longest", "--ttl", "9223372036"]).ok();
-    put(&hosts, 1, "session/inner/owner", "b");
-    put(&hosts, 1, "both/second", "b");
+    hosts.run_berth(1, &["mkdir", "/longest", "--ttl", "9223372036"]).ok();
+    put_key(&hosts, 1, "session/inner/owner", "b");
+    put_key(&hosts, 1, "both/second", "b");
     hosts
-        .berth(
+        .run_berth(
             1,
             &["join", "--keep-keys", join_command.trim_start_matches("berth join ")],
         )

@@ -4,9 +4,12 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use berth_harness::{CommandOutput, DockerCli, Hosts, Lan, Leftovers, Process, Scratch, need_root, run, until};
+use berth_harness::{CommandOutput, DockerCli, Hosts, Lan, LeakedResources, Process, Scratch, need_root, run, until};
 
-use crate::{TIMEOUT, berth, cluster_socket, expect_key, host_list, host_of, put, run_sleeper, timed};
+use crate::{
+    TIMEOUT, berth, cluster_docker_cli, container_host_index, expect_key, host_list, put_key, run_sleep_container,
+    timed,
+};
 
 /// Timeout for a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -29,12 +32,12 @@ const SSHD_SANDBOX_SCRIPT: &str = r#"
     wait"#;
 
 /// A simulated user on the first host, with a private home directory.
-struct Operator<'a> {
+struct SimulatedUser<'a> {
     hosts: &'a Hosts,
     home: Scratch,
 }
 
-impl Operator<'_> {
+impl SimulatedUser<'_> {
     /// Runs a shell script in which `berth` talks to the first host.
     fn shell(&self, line: &str) -> CommandOutput {
         let bin_dir = std::path::Path::new(env!("CARGO_BIN_EXE_berth")).parent().unwrap();
@@ -54,7 +57,7 @@ impl Operator<'_> {
 }
 
 /// Runs a cleanup script on drop, even after a test failure.
-struct CleanupGuard<'a>(&'a Operator<'a>, String);
+struct CleanupGuard<'a>(&'a SimulatedUser<'a>, String);
 
 impl Drop for CleanupGuard<'_> {
     fn drop(&mut self) {
@@ -64,7 +67,7 @@ impl Drop for CleanupGuard<'_> {
 
 /// Starts sshd on a LAN host and creates the operator's SSH keys. Two keys use `setarch` to fake an i686
 /// machine and a 2.6 kernel.
-fn start_sshd(operator: &Operator<'_>, lan: &Lan, host_index: u8) -> Process {
+fn start_sshd(operator: &SimulatedUser<'_>, lan: &Lan, host_index: u8) -> Process {
     let keys = r#"
         for key in host-key key stranger i686 old; do ssh-keygen -q -t ed25519 -N '' -f $key; done
         cp key.pub authorized
@@ -94,7 +97,7 @@ fn start_sshd(operator: &Operator<'_>, lan: &Lan, host_index: u8) -> Process {
     sshd
 }
 
-fn expect_strict_host_key_checking(operator: &Operator<'_>, create: &str) {
+fn expect_strict_host_key_checking(operator: &SimulatedUser<'_>, create: &str) {
     let create = create.replace("-config config", "-config strict");
     let line =
         format!("{{ echo StrictHostKeyChecking yes; cat config; }} > strict; {create} --generic-ssh-key key box");
@@ -102,7 +105,7 @@ fn expect_strict_host_key_checking(operator: &Operator<'_>, create: &str) {
 }
 
 /// Uses an `ssh` wrapper to log the base64-encoded remote commands, and checks that they contain no secrets.
-fn create_without_secrets_in_arguments(operator: &Operator<'_>, create: &str) {
+fn check_create_hides_secrets(operator: &SimulatedUser<'_>, create: &str) {
     let wrap = r#"mkdir spy; printf '#!/bin/sh\necho "$*" >> %s/arguments; exec /usr/bin/ssh "$@"\n' "$PWD" > spy/ssh; chmod +x spy/ssh"#;
     operator
         .shell(&format!(
@@ -117,7 +120,7 @@ fn create_without_secrets_in_arguments(operator: &Operator<'_>, create: &str) {
 }
 
 /// docker/machine#1890: without a working key, `create` hung forever.
-fn expect_machine_create_errors(operator: &Operator<'_>, create: &str) {
+fn expect_machine_create_errors(operator: &SimulatedUser<'_>, create: &str) {
     for (flags, expected_error, advice) in [
         (
             "--generic-ssh-key stranger",
@@ -165,7 +168,7 @@ fn expect_machine_create_errors(operator: &Operator<'_>, create: &str) {
 }
 
 /// Checks the docker-machine subcommands against the machine `box`, which runs the container `db`.
-fn check_machine_subcommands(operator: &Operator<'_>) {
+fn check_machine_subcommands(operator: &SimulatedUser<'_>) {
     for (line, expected) in [
         ("berth machine ssh box rm /run/open/.bashrc", "Welcome"),
         (
@@ -211,12 +214,12 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
     need_root();
     let mut hosts = Hosts::start(&berth(), 2);
     assert!(hosts.process(1).stop().success(), "only its network is needed");
-    let operator = Operator {
+    let operator = SimulatedUser {
         hosts: &hosts,
         home: Scratch::new(),
     };
     assert!(operator.shell("berth machine ls").stderr.contains("berth up"));
-    hosts.berth(0, &["up"]).ok();
+    hosts.run_berth(0, &["up"]).ok();
     let _sshd = start_sshd(&operator, &hosts.lan, 1);
     let cgroup = operator.home.name();
     let data = operator.home.join("data");
@@ -236,7 +239,7 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
     );
     expect_strict_host_key_checking(&operator, &create);
     expect_machine_create_errors(&operator, &create);
-    let (time, ()) = timed(|| create_without_secrets_in_arguments(&operator, &create));
+    let (time, ()) = timed(|| check_create_hides_secrets(&operator, &create));
     println!("create took {time:?}");
     assert!(
         time < berth_harness::short_or_full(COMMAND_TIMEOUT, Duration::from_secs(30)),
@@ -248,7 +251,7 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
             .stderr
             .contains("already exists")
     );
-    run_sleeper(&cluster_socket(&hosts, 0), "db", "-e constraint:storage==ssd").ok();
+    run_sleep_container(&cluster_docker_cli(&hosts, 0), "db", "-e constraint:storage==ssd").ok();
     let started = "eval $(berth machine env box); docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' db";
     let before = operator.shell(started).ok().to_owned();
     check_machine_subcommands(&operator);
@@ -265,11 +268,11 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
     until("one host", TIMEOUT, || (host_list(&hosts, 0).len() == 1).then_some(()));
     assert_eq!(fs::read_dir(operator.home.join(".berth/machines")).unwrap().count(), 0);
     drop(cleanup);
-    Leftovers::find_by_names(&[&cgroup]).expect_none();
+    LeakedResources::find_by_names(&[&cgroup]).expect_none();
 }
 
 /// Checks stop and restart of the local machine `host1`, which runs the container `db` with a volume.
-fn expect_stop_and_restart(operator: &Operator<'_>, docker: &DockerCli) {
+fn expect_stop_and_restart(operator: &SimulatedUser<'_>, docker: &DockerCli) {
     assert_eq!(
         operator.shell("berth machine url host1").ok(),
         "tcp://198.19.255.2:2376"
@@ -295,7 +298,7 @@ fn expect_stop_and_restart(operator: &Operator<'_>, docker: &DockerCli) {
 }
 
 /// A failed VM creation leaves nothing behind. `cargo xtask hosts` boots real VMs.
-fn expect_failed_vm_is_cleaned_up(operator: &Operator<'_>) {
+fn expect_failed_vm_is_cleaned_up(operator: &SimulatedUser<'_>) {
     for (flags, expected_error) in [
         ("", "needs --qemu-image"),
         ("--qemu-image none", "No such file"),
@@ -315,7 +318,7 @@ fn local_machines_form_a_cluster_on_one_host() {
     need_root();
     let hosts = Hosts::start(&berth(), 1);
     hosts.join_all();
-    let operator = Operator {
+    let operator = SimulatedUser {
         hosts: &hosts,
         home: Scratch::new(),
     };
@@ -331,7 +334,7 @@ fn local_machines_form_a_cluster_on_one_host() {
     );
     expect_failed_vm_is_cleaned_up(&operator);
     operator.shell(&format!("{create} host1; {create} host2")).ok();
-    put(&hosts, 0, "shared", "yes");
+    put_key(&hosts, 0, "shared", "yes");
     assert_eq!(
         operator
             .shell("berth machine ssh host2 berth get --quorum /shared")
@@ -340,14 +343,14 @@ fn local_machines_form_a_cluster_on_one_host() {
     );
     let copied = "echo x > file; berth machine scp file host1:/run/file; berth machine ssh host1 cat /run/file";
     assert_eq!(operator.shell(copied).ok(), "x");
-    let docker = cluster_socket(&hosts, 0);
-    run_sleeper(
+    let docker = cluster_docker_cli(&hosts, 0);
+    run_sleep_container(
         &docker,
         "db",
         "--restart always -v data:/data -e constraint:node==host1",
     )
     .ok();
-    run_sleeper(&docker, "web", "--restart always -e constraint:node==~host2").ok();
+    run_sleep_container(&docker, "web", "--restart always -e constraint:node==~host2").ok();
     assert_eq!(
         operator
             .shell("berth machine kill host1; berth machine status host1")
@@ -364,7 +367,7 @@ fn local_machines_form_a_cluster_on_one_host() {
     until("web on another host", TIMEOUT, || {
         (docker.run(&["exec", "web", "true"]).code == 0).then_some(())
     });
-    assert_ne!(host_of(&docker, "web"), 2);
+    assert_ne!(container_host_index(&docker, "web"), 2);
     operator.shell("berth machine rm -y host1").ok();
     expect_key(&hosts, 0, "shared", "yes");
     let leftovers = operator.shell(

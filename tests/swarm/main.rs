@@ -65,7 +65,7 @@ fn expect_key(hosts: &Hosts, host_index: u8, key: &str, value: &str) {
     });
 }
 
-fn put(hosts: &Hosts, host_index: u8, key: &str, value: &str) {
+fn put_key(hosts: &Hosts, host_index: u8, key: &str, value: &str) {
     until(&format!("a write on host {host_index}"), TIMEOUT, || {
         store_request(
             hosts,
@@ -79,13 +79,13 @@ fn put(hosts: &Hosts, host_index: u8, key: &str, value: &str) {
 
 /// The JSON output of `berth hosts`.
 fn host_list(hosts: &Hosts, host_index: u8) -> Vec<Value> {
-    let listed = hosts.berth(host_index, &["--output", "json", "hosts"]);
+    let listed = hosts.run_berth(host_index, &["--output", "json", "hosts"]);
     serde_json::from_str(listed.ok()).unwrap()
 }
 
 /// Fetches a list from a host's local socket. Wait loops poll this, and spawning a CLI each time would cost
 /// ten times as much.
-fn api_list(hosts: &Hosts, host_index: u8, target: &str) -> Vec<Value> {
+fn fetch_json_list(hosts: &Hosts, host_index: u8, target: &str) -> Vec<Value> {
     let response = request_unix(&hosts.path(host_index, "berth.sock"), "GET", target, &[], b"").unwrap();
     serde_json::from_value(response.json()).unwrap()
 }
@@ -101,7 +101,7 @@ fn expect_voters(hosts: &Hosts, count: usize) {
 }
 
 /// Starts `count` hosts and joins them into one cluster.
-fn cluster(count: u8) -> Hosts {
+fn start_cluster(count: u8) -> Hosts {
     berth_harness::need_root();
     let hosts = Hosts::start(&berth(), count);
     hosts.join_all();
@@ -110,11 +110,11 @@ fn cluster(count: u8) -> Hosts {
 }
 
 /// A shell script that blocks a member's Raft peer port and leaves its other ports open.
-const BLOCK_PEER_PORT: &str =
+const BLOCK_PEER_PORT_SCRIPT: &str =
     "for way in INPUT OUTPUT; do for side in sport dport; do iptables -A $way -p tcp --$side 2380 -j DROP; done; done";
 
 /// Runs a shell script in a host's network namespace.
-fn shell(hosts: &Hosts, host_index: u8, script: &str) {
+fn run_shell_on_host(hosts: &Hosts, host_index: u8, script: &str) {
     let mut command = std::process::Command::new("sh");
     hosts
         .lan
@@ -125,10 +125,10 @@ fn shell(hosts: &Hosts, host_index: u8, script: &str) {
 }
 
 /// Waits until host `host_index` lists host `lost` as unresponsive.
-fn expect_lost(hosts: &Hosts, host_index: u8, lost: u8) {
+fn wait_until_host_is_lost(hosts: &Hosts, host_index: u8, lost: u8) {
     eventually(&format!("host{lost} to be lost"), TIMEOUT, || {
         let is_lost = |row: &Value| row["host"]["name"] == format!("host{lost}") && row["silent"].is_u64();
-        api_list(hosts, host_index, "/berth/hosts")
+        fetch_json_list(hosts, host_index, "/berth/hosts")
             .iter()
             .any(is_lost)
             .then_some(())
@@ -136,12 +136,12 @@ fn expect_lost(hosts: &Hosts, host_index: u8, lost: u8) {
 }
 
 /// A Docker client for a host's cluster socket.
-fn cluster_socket(hosts: &Hosts, host_index: u8) -> DockerCli {
-    hosts.cluster(host_index).remove(0)
+fn cluster_docker_cli(hosts: &Hosts, host_index: u8) -> DockerCli {
+    hosts.cluster_docker_clis(host_index).remove(0)
 }
 
 /// Runs a `sleep` container that exits immediately when stopped. `flags` is split at whitespace.
-fn run_sleeper(docker: &DockerCli, name: &str, flags: &str) -> CommandOutput {
+fn run_sleep_container(docker: &DockerCli, name: &str, flags: &str) -> CommandOutput {
     let args = format!("run -d --stop-signal KILL --name {name} {flags} app sleep 10000");
     docker.run(&args.split_whitespace().collect::<Vec<_>>())
 }
@@ -178,15 +178,15 @@ fn berth_on_cluster_socket(hosts: &Hosts, host_index: u8, arguments: &[&str]) ->
 }
 
 /// The index of the host that a container is on.
-fn host_of(docker: &DockerCli, name: &str) -> u8 {
+fn container_host_index(docker: &DockerCli, name: &str) -> u8 {
     let host = docker.inspect(name, "/Node/Name");
     host.trim_start_matches("host").parse().unwrap()
 }
 
 /// The names of the containers that run on a host, sorted.
-fn running_on(hosts: &Hosts, host_index: u8) -> Vec<String> {
+fn containers_running_on(hosts: &Hosts, host_index: u8) -> Vec<String> {
     let name = |row: &Value| row["Names"][0].as_str().unwrap()[1..].to_owned();
-    let mut names: Vec<String> = api_list(hosts, host_index, "/containers/json")
+    let mut names: Vec<String> = fetch_json_list(hosts, host_index, "/containers/json")
         .iter()
         .map(name)
         .collect();
@@ -196,7 +196,7 @@ fn running_on(hosts: &Hosts, host_index: u8) -> Vec<String> {
 
 /// Polls `docker ps` until its output contains all `expected` strings, and returns it. Polling is needed
 /// because the cluster-wide listing waits only one second for each host.
-fn expect_listed(docker: &DockerCli, flags: &[&str], expected: &[&str]) -> String {
+fn wait_until_ps_contains(docker: &DockerCli, flags: &[&str], expected: &[&str]) -> String {
     until(&format!("{expected:?} in docker ps"), TIMEOUT, || {
         let rows = docker.ok(&[&["ps"], flags].concat());
         expected.iter().all(|fragment| rows.contains(fragment)).then_some(rows)
@@ -207,7 +207,7 @@ fn expect_listed(docker: &DockerCli, flags: &[&str], expected: &[&str]) -> Strin
 fn expect_berth_why_contains(hosts: &Hosts, host_index: u8, name: &str, expected: &str) {
     until(&format!("{expected:?} in berth why {name}"), TIMEOUT, || {
         hosts
-            .berth(host_index, &["why", name])
+            .run_berth(host_index, &["why", name])
             .stdout
             .contains(expected)
             .then_some(())

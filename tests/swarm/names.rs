@@ -2,7 +2,10 @@
 
 use berth_harness::{CommandOutput, DockerCli, Registry, Scratch, until};
 
-use crate::{TIMEOUT, cluster, cluster_socket, expect_berth_why_contains, expect_lost, host_of, run_sleeper};
+use crate::{
+    TIMEOUT, cluster_docker_cli, container_host_index, expect_berth_why_contains, run_sleep_container, start_cluster,
+    wait_until_host_is_lost,
+};
 
 fn run_with_data_volume(docker: &DockerCli, flags: &[&str], script: &str) -> CommandOutput {
     docker.run(
@@ -17,8 +20,8 @@ fn run_with_data_volume(docker: &DockerCli, flags: &[&str], script: &str) -> Com
 
 #[test]
 fn volume_name_resolves_to_the_same_data_from_every_host() {
-    let mut hosts = cluster(3);
-    let [first, second, last] = [0, 1, 2].map(|host_index| cluster_socket(&hosts, host_index));
+    let mut hosts = start_cluster(3);
+    let [first, second, last] = [0, 1, 2].map(|host_index| cluster_docker_cli(&hosts, host_index));
     last.ok(&["volume", "create", "data"]);
     run_with_data_volume(&last, &["-e", "constraint:node==host2"], "echo rows > /data/table").ok();
     first.ok(&["volume", "create", "data"]);
@@ -59,7 +62,7 @@ fn volume_name_resolves_to_the_same_data_from_every_host() {
         .run(&["volume", "rm", "cache"])
         .assert_fails("has a volume cache");
     hosts.power_off(2);
-    expect_lost(&hosts, 0, 2);
+    wait_until_host_is_lost(&hosts, 0, 2);
     first
         .run(&["volume", "create", "data"])
         .assert_fails("volume data is on host2");
@@ -68,8 +71,8 @@ fn volume_name_resolves_to_the_same_data_from_every_host() {
 
 #[test]
 fn an_inherited_volume_keeps_its_container_on_its_host() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     docker.ok(&[
         "create",
         "--name",
@@ -81,17 +84,17 @@ fn an_inherited_volume_keeps_its_container_on_its_host() {
         "app",
         "true",
     ]);
-    run_sleeper(&docker, "web", "--restart always --volumes-from data").ok();
+    run_sleep_container(&docker, "web", "--restart always --volumes-from data").ok();
     docker.ok(&["rm", "data"]);
     expect_berth_why_contains(&hosts, 0, "web", "it waits for that host: volume shop");
-    assert_eq!(hosts.berth(0, &["drain", "host1"]).code, 1);
-    assert_eq!(host_of(&docker, "web"), 1);
+    assert_eq!(hosts.run_berth(0, &["drain", "host1"]).code, 1);
+    assert_eq!(container_host_index(&docker, "web"), 1);
 }
 
 #[test]
 fn tag_resolves_to_the_most_recently_tagged_image() {
-    let hosts = cluster(2);
-    let (first, second) = (cluster_socket(&hosts, 0), cluster_socket(&hosts, 1));
+    let hosts = start_cluster(2);
+    let (first, second) = (cluster_docker_cli(&hosts, 0), cluster_docker_cli(&hosts, 1));
     let local_docker = hosts.docker(0).remove(0);
     let version = |docker: &DockerCli| {
         docker.ok(&[
@@ -139,25 +142,25 @@ fn tag_resolves_to_the_most_recently_tagged_image() {
 
 #[test]
 fn empty_duplicate_volume_is_ignored_and_partitioned_host_creates_none() {
-    let hosts = cluster(3);
+    let hosts = start_cluster(3);
     hosts.docker(1)[0].ok(&["volume", "create", "data"]);
     run_with_data_volume(&hosts.docker(2)[0], &[], "echo rows > /data/table").ok();
     assert_eq!(
-        run_with_data_volume(&cluster_socket(&hosts, 0), &[], "cat /data/table").ok(),
+        run_with_data_volume(&cluster_docker_cli(&hosts, 0), &[], "cat /data/table").ok(),
         "rows"
     );
     hosts.lan.isolate(0);
-    cluster_socket(&hosts, 0)
+    cluster_docker_cli(&hosts, 0)
         .run(&["volume", "create", "other"])
         .assert_fails("majority");
     // Simulate an earlier `volume create` that the store did not record.
     hosts.docker(0)[0].ok(&["volume", "create", "other"]);
-    cluster_socket(&hosts, 0)
+    cluster_docker_cli(&hosts, 0)
         .run(&["volume", "create", "other"])
         .assert_fails("has not recorded");
     until("the staleness warning from berth why", TIMEOUT, || {
         hosts
-            .berth(0, &["why", "web"])
+            .run_berth(0, &["why", "web"])
             .stderr
             .contains("may be out of date")
             .then_some(())
@@ -166,8 +169,8 @@ fn empty_duplicate_volume_is_ignored_and_partitioned_host_creates_none() {
 
 #[test]
 fn compose_project_is_placed_with_its_volume_regardless_of_start_order() {
-    let hosts = cluster(2);
-    let (docker, other) = (cluster_socket(&hosts, 0), hosts.docker(1).remove(0));
+    let hosts = start_cluster(2);
+    let (docker, other) = (cluster_docker_cli(&hosts, 0), hosts.docker(1).remove(0));
     let network = [
         "network",
         "create",
@@ -189,13 +192,13 @@ fn compose_project_is_placed_with_its_volume_regardless_of_start_order() {
     other.ok(&["run", "--rm", "-v", "shop_data:/data", "app", "touch", "/data/table"]);
     // Start a marker container and wait for it to appear in host1's status report, which then also includes
     // the volume created earlier.
-    run_sleeper(&other, "marker", "").ok();
+    run_sleep_container(&other, "marker", "").ok();
     until("the report of host1", TIMEOUT, || {
         (crate::host_list(&hosts, 0)[1]["running"] == 1).then_some(())
     });
     docker.ok(&network);
-    run_sleeper(&docker, "cache", "--network shop_default").ok();
-    run_sleeper(&docker, "db", "--network shop_default -v shop_data:/data").ok();
+    run_sleep_container(&docker, "cache", "--network shop_default").ok();
+    run_sleep_container(&docker, "db", "--network shop_default -v shop_data:/data").ok();
     assert_eq!(
         docker
             .ok(&["network", "ls", "-qf", "name=shop_default"])
@@ -207,9 +210,9 @@ fn compose_project_is_placed_with_its_volume_regardless_of_start_order() {
 
 #[test]
 fn untagged_images_count_for_moves_and_removals() {
-    let hosts = cluster(2);
+    let hosts = start_cluster(2);
     let (docker, [first, second]) = (
-        cluster_socket(&hosts, 0),
+        cluster_docker_cli(&hosts, 0),
         [0, 1].map(|host_index| hosts.docker(host_index).remove(0)),
     );
     // On host1 the image is only the parent of another one.
@@ -217,8 +220,8 @@ fn untagged_images_count_for_moves_and_removals() {
     second.ok(&["commit", "base", "child"]);
     second.ok(&["rm", "base"]);
     second.ok(&["rmi", "app"]);
-    crate::schedule_only_on(&hosts, 0, || run_sleeper(&docker, "web", "--restart always")).ok();
-    hosts.berth(0, &["drain", "host0"]).ok();
+    crate::schedule_only_on(&hosts, 0, || run_sleep_container(&docker, "web", "--restart always")).ok();
+    hosts.run_berth(0, &["drain", "host0"]).ok();
     // On host1 the tag stays on the older image, so its copy of the newer image is untagged.
     second.ok(&["tag", "child", "site"]);
     first.ok(&["create", "--name", "base", "app", "true"]);
@@ -240,8 +243,8 @@ fn untagged_images_count_for_moves_and_removals() {
 
 #[test]
 fn images_are_saved_together_only_if_one_host_has_them_all() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     for (host_index, name) in [(0, "one"), (1, "two")] {
         let local_docker = hosts.docker(host_index).remove(0);
         local_docker.ok(&["create", "--name", "base", "app", "true"]);
@@ -262,9 +265,9 @@ fn images_are_saved_together_only_if_one_host_has_them_all() {
 
 #[test]
 fn service_directory_is_removed_after_its_keys_expire_in_an_outage() {
-    let mut hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
-    crate::schedule_only_on(&hosts, 1, || run_sleeper(&docker, "web", "-p 80")).ok();
+    let mut hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
+    crate::schedule_only_on(&hosts, 1, || run_sleep_container(&docker, "web", "-p 80")).ok();
     let has = |hosts: &berth_harness::Hosts, key: &str| {
         crate::store_request(hosts, 0, "GET", &format!("/v2/keys/services/{key}"), "").is_some()
     };
@@ -280,10 +283,10 @@ fn service_directory_is_removed_after_its_keys_expire_in_an_outage() {
 
 #[test]
 fn a_volume_is_known_to_the_cluster_when_its_creation_is_confirmed() {
-    let mut hosts = cluster(2);
-    cluster_socket(&hosts, 1).ok(&["volume", "create", "data"]);
+    let mut hosts = start_cluster(2);
+    cluster_docker_cli(&hosts, 1).ok(&["volume", "create", "data"]);
     hosts.process(1).kill();
-    let refused = cluster_socket(&hosts, 0).run(&[
+    let refused = cluster_docker_cli(&hosts, 0).run(&[
         "run",
         "--rm",
         "-v",
@@ -302,7 +305,7 @@ fn a_volume_is_known_to_the_cluster_when_its_creation_is_confirmed() {
 
 #[test]
 fn unused_duplicate_network_does_not_split_a_compose_project() {
-    let hosts = cluster(3);
+    let hosts = start_cluster(3);
     let create = |host_index: u8, kind: &str, name: &str| {
         hosts.docker(host_index)[0].ok(&[kind, "create", "--label", "com.docker.compose.project=shop", name]);
     };
@@ -314,27 +317,27 @@ fn unused_duplicate_network_does_not_split_a_compose_project() {
     for host_index in [0, 1] {
         create(host_index, "network", "twins");
     }
-    cluster_socket(&hosts, 2)
+    cluster_docker_cli(&hosts, 2)
         .run(&["network", "rm", "twins"])
         .assert_fails("has a network twins");
-    run_sleeper(
-        &cluster_socket(&hosts, 1),
+    run_sleep_container(
+        &cluster_docker_cli(&hosts, 1),
         "api",
         "--network shop -e constraint:node==host1",
     )
     .ok();
     // `volume create` waits for host1's status report, which then includes the network too.
-    cluster_socket(&hosts, 1).ok(&["volume", "create", "later"]);
-    let docker = cluster_socket(&hosts, 0);
-    run_sleeper(&docker, "refused", "--network shop -e constraint:node==none").assert_fails("no host fits");
+    cluster_docker_cli(&hosts, 1).ok(&["volume", "create", "later"]);
+    let docker = cluster_docker_cli(&hosts, 0);
+    run_sleep_container(&docker, "refused", "--network shop -e constraint:node==none").assert_fails("no host fits");
     assert!(has_network(0));
     for name in ["web", "worker"] {
-        run_sleeper(&docker, name, "--network shop").ok();
-        assert_eq!(host_of(&docker, name), 1);
+        run_sleep_container(&docker, name, "--network shop").ok();
+        assert_eq!(container_host_index(&docker, name), 1);
         assert!(!has_network(0));
     }
     let elsewhere = "run --rm --network shop -e constraint:node==host2 app true";
-    cluster_socket(&hosts, 2).ok(&elsewhere.split(' ').collect::<Vec<_>>());
+    cluster_docker_cli(&hosts, 2).ok(&elsewhere.split(' ').collect::<Vec<_>>());
     hosts.docker(2)[0].ok(&[
         "run",
         "--rm",
@@ -345,23 +348,28 @@ fn unused_duplicate_network_does_not_split_a_compose_project() {
         ": > /data/file",
     ]);
     let with_data = "run --rm --network shop -v external:/data app cat /data/file";
-    cluster_socket(&hosts, 2).ok(&with_data.split(' ').collect::<Vec<_>>());
+    cluster_docker_cli(&hosts, 2).ok(&with_data.split(' ').collect::<Vec<_>>());
     // An empty volume does not pin a container to its host.
     create(0, "network", "shop");
     hosts.docker(0)[0].ok(&["volume", "create", "empty"]);
-    run_sleeper(&docker, "cache", "--network shop -v empty:/data").ok();
-    assert_eq!(host_of(&docker, "cache"), 1);
+    run_sleep_container(&docker, "cache", "--network shop -v empty:/data").ok();
+    assert_eq!(container_host_index(&docker, "cache"), 1);
     // Once host2 has a volume of the Compose project, the scheduler treats it as running a separate instance
     // of that project.
     create(2, "volume", "shop_data");
-    run_sleeper(&cluster_socket(&hosts, 2), "job", "--network shop -v shop_data:/data").ok();
-    assert_eq!(host_of(&docker, "job"), 2);
+    run_sleep_container(
+        &cluster_docker_cli(&hosts, 2),
+        "job",
+        "--network shop -v shop_data:/data",
+    )
+    .ok();
+    assert_eq!(container_host_index(&docker, "job"), 2);
 }
 
 #[test]
 fn volume_recreated_on_another_host_keeps_its_options() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     docker.ok(&["volume", "create", "--opt=type=tmpfs", "--opt=device=tmpfs", "data"]);
     let mounts = run_with_data_volume(&docker, &["-e", "constraint:node==host1"], "cat /proc/mounts");
     assert!(mounts.ok().contains(" /data tmpfs "), "{mounts:?}");
@@ -369,11 +377,11 @@ fn volume_recreated_on_another_host_keeps_its_options() {
 
 #[test]
 fn unreported_volume_is_not_duplicated_on_another_host() {
-    let hosts = cluster(3);
-    crate::shell(&hosts, 1, crate::BLOCK_PEER_PORT);
-    expect_lost(&hosts, 0, 1);
+    let hosts = start_cluster(3);
+    crate::run_shell_on_host(&hosts, 1, crate::BLOCK_PEER_PORT_SCRIPT);
+    wait_until_host_is_lost(&hosts, 0, 1);
     hosts.docker(1)[0].ok(&["volume", "create", "data"]);
-    let docker = cluster_socket(&hosts, 0);
+    let docker = cluster_docker_cli(&hosts, 0);
     until("the volume of host1", TIMEOUT, || {
         (docker.run(&["volume", "inspect", "data"]).code == 0).then_some(())
     });
@@ -381,16 +389,16 @@ fn unreported_volume_is_not_duplicated_on_another_host() {
 }
 
 #[test]
-fn a_name_on_any_host_wins_over_a_short_id() {
-    let hosts = cluster(2);
-    let (docker, docker0, docker1) = (cluster_socket(&hosts, 0), &hosts.docker(0)[0], &hosts.docker(1)[0]);
+fn name_on_any_host_takes_precedence_over_id_prefix() {
+    let hosts = start_cluster(2);
+    let (docker, docker0, docker1) = (cluster_docker_cli(&hosts, 0), &hosts.docker(0)[0], &hosts.docker(1)[0]);
 
-    let id = run_sleeper(docker0, "kept", "").ok().to_owned();
-    run_sleeper(docker1, &id[..8], "").ok();
+    let id = run_sleep_container(docker0, "kept", "").ok().to_owned();
+    run_sleep_container(docker1, &id[..8], "").ok();
     docker.ok(&["rm", "-f", &id[..8]]);
     assert_eq!(docker1.ok(&["ps", "-aq"]), "");
     assert_eq!(
-        cluster_socket(&hosts, 1).ok(&["inspect", "-f", "{{.Id}}", &id[..8]]),
+        cluster_docker_cli(&hosts, 1).ok(&["inspect", "-f", "{{.Id}}", &id[..8]]),
         id
     );
 
@@ -398,7 +406,7 @@ fn a_name_on_any_host_wins_over_a_short_id() {
     docker1.ok(&["network", "create", &id[..8]]);
     docker.ok(&["network", "rm", &id[..8]]);
     assert_eq!(
-        cluster_socket(&hosts, 1).ok(&["network", "inspect", "-f", "{{.Id}}", &id[..8]]),
+        cluster_docker_cli(&hosts, 1).ok(&["network", "inspect", "-f", "{{.Id}}", &id[..8]]),
         id
     );
 
@@ -408,15 +416,15 @@ fn a_name_on_any_host_wins_over_a_short_id() {
     assert_ne!(docker.ok(&["image", "inspect", "-f", "{{.Id}}", short]), id);
     docker.ok(&["rmi", short]);
     assert_eq!(
-        cluster_socket(&hosts, 1).ok(&["image", "inspect", "-f", "{{.Id}}", short]),
+        cluster_docker_cli(&hosts, 1).ok(&["image", "inspect", "-f", "{{.Id}}", short]),
         id
     );
 }
 
 #[test]
 fn move_does_not_restore_a_removed_image_tag() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     hosts.docker(0)[0].ok(&["tag", "app", "old"]);
     crate::schedule_only_on(&hosts, 0, || {
         docker.ok(&["run", "-d", "--stop-signal", "KILL", "old", "sleep", "1000"])
@@ -424,20 +432,20 @@ fn move_does_not_restore_a_removed_image_tag() {
     docker.ok(&["rmi", "old"]);
     // `volume create` returns once the host's status is in the store.
     docker.ok(&["volume", "create", "later"]);
-    hosts.berth(0, &["drain", "host0"]).ok();
+    hosts.run_berth(0, &["drain", "host0"]).ok();
     docker.run(&["image", "inspect", "old"]).assert_fails("No such image");
 }
 
 #[test]
 fn a_push_goes_to_the_host_whose_image_got_the_tag_last() {
-    let (hosts, scratch) = (cluster(2), Scratch::new());
+    let (hosts, scratch) = (start_cluster(2), Scratch::new());
     // Only the second host can reach the registry.
     let registry = hosts.lan.on_host(1, || Registry::start(&scratch));
     let repository = format!("{}/app", registry.address());
     let (name, docker1) = (format!("{repository}:prod"), &hosts.docker(1)[0]);
     hosts.docker(0)[0].ok(&["tag", "app", &name]);
-    let id = docker1.ok(&["commit", run_sleeper(docker1, "changed", "").ok(), &name]);
-    let docker = cluster_socket(&hosts, 0);
+    let id = docker1.ok(&["commit", run_sleep_container(docker1, "changed", "").ok(), &name]);
+    let docker = cluster_docker_cli(&hosts, 0);
     until("the new image", TIMEOUT, || {
         (docker.ok(&["image", "inspect", "-f", "{{.Id}}", &name]) == id).then_some(())
     });
@@ -447,20 +455,20 @@ fn a_push_goes_to_the_host_whose_image_got_the_tag_last() {
 
 #[test]
 fn a_renamed_container_stays_with_the_one_that_shares_its_volume() {
-    let hosts = cluster(2);
-    let (docker, local_docker) = (cluster_socket(&hosts, 0), &hosts.docker(0)[0]);
-    crate::schedule_only_on(&hosts, 0, || run_sleeper(&docker, "web", "-v /data")).ok();
-    run_sleeper(local_docker, "side", "--volumes-from web").ok();
+    let hosts = start_cluster(2);
+    let (docker, local_docker) = (cluster_docker_cli(&hosts, 0), &hosts.docker(0)[0]);
+    crate::schedule_only_on(&hosts, 0, || run_sleep_container(&docker, "web", "-v /data")).ok();
+    run_sleep_container(local_docker, "side", "--volumes-from web").ok();
     docker.ok(&["rename", "web", "renamed"]);
     local_docker.ok(&["restart", "side"]);
-    let drained = hosts.berth(0, &["drain", "host0"]);
+    let drained = hosts.run_berth(0, &["drain", "host0"]);
     assert!(drained.stdout.contains("renamed stays: container side"), "{drained:?}");
 }
 
 #[test]
 fn no_duplicate_volume_for_a_rejected_container_or_an_anonymous_volume() {
-    let mut hosts = cluster(2);
-    let (docker, other) = (cluster_socket(&hosts, 0), hosts.docker(1).remove(0));
+    let mut hosts = start_cluster(2);
+    let (docker, other) = (cluster_docker_cli(&hosts, 0), hosts.docker(1).remove(0));
     docker.ok(&["volume", "create", "data"]);
     docker
         .run(&["create", "-e", "constraint:node==host1", "-v", "data:/data", "app"])
@@ -468,14 +476,14 @@ fn no_duplicate_volume_for_a_rejected_container_or_an_anonymous_volume() {
     assert_eq!(other.ok(&["volume", "ls", "-q"]), "");
     let anonymous = other.ok(&["volume", "create"]);
     hosts.process(1).kill();
-    run_sleeper(&docker, "db", &format!("-v {anonymous}:/data")).assert_fails("host1 may have a volume");
+    run_sleep_container(&docker, "db", &format!("-v {anonymous}:/data")).assert_fails("host1 may have a volume");
 }
 
 #[test]
 fn filtered_lists_never_show_names_that_resolve_to_other_objects() {
-    let mut hosts = cluster(2);
-    let (docker, other) = (cluster_socket(&hosts, 0), hosts.docker(1).remove(0));
-    run_sleeper(&docker, "web", "-e constraint:node==host0").ok();
+    let mut hosts = start_cluster(2);
+    let (docker, other) = (cluster_docker_cli(&hosts, 0), hosts.docker(1).remove(0));
+    run_sleep_container(&docker, "web", "-e constraint:node==host0").ok();
     let archive = hosts.path(0, "app.tar").display().to_string();
     let image = hosts.docker(0)[0].ok(&["inspect", "-f", "{{.Id}}", "app"]);
     hosts.docker(0)[0].ok(&["save", "-o", &archive, &image]);

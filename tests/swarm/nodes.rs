@@ -2,16 +2,16 @@
 
 use berth_harness::{Hosts, need_root, request_unix, until};
 
-use crate::{TIMEOUT, berth, cluster, cluster_socket, host_list};
+use crate::{TIMEOUT, berth, cluster_docker_cli, host_list, start_cluster};
 
 #[test]
 fn lists_are_filtered_and_an_outdated_update_is_rejected() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     let inspect = |format: &str| docker.ok(&["node", "inspect", "-f", format, "host1"]);
     let version = inspect("{{.Version.Index}}");
-    hosts.berth(1, &["hosts", "label", "host1", "zone=eu"]).ok();
-    hosts.berth(1, &["drain", "host1"]).ok();
+    hosts.run_berth(1, &["hosts", "label", "host1", "zone=eu"]).ok();
+    hosts.run_berth(1, &["drain", "host1"]).ok();
     let activate = |version: &str| {
         let (target, body) = (
             format!("/nodes/host1/update?version={version}"),
@@ -76,7 +76,7 @@ fn host_joins_drained_with_a_unique_name_and_is_down_when_stopped() {
 
 #[test]
 fn reading_the_token_does_not_restore_a_revoked_one() {
-    let hosts = cluster(2);
+    let hosts = start_cluster(2);
     let request = |host_index: u8, method: &str, target: &str| {
         let response = request_unix(&hosts.path(host_index, "berth.sock"), method, target, &[], b"").unwrap();
         assert_eq!(response.status, 200);

@@ -2,10 +2,11 @@
 
 use berth_harness::{Hosts, need_root, until};
 
-use crate::processes::{cgroups, kill_process, sleep_processes};
+use crate::processes::{host_cgroup_patterns, kill_process, sleep_processes};
 use crate::{
-    TIMEOUT, berth, cluster, cluster_socket, expect_berth_why_contains, expect_lost, expect_voters, host_of,
-    run_sleeper, running_on, schedule_only_on, shell, store_request,
+    TIMEOUT, berth, cluster_docker_cli, container_host_index, containers_running_on, expect_berth_why_contains,
+    expect_voters, run_shell_on_host, run_sleep_container, schedule_only_on, start_cluster, store_request,
+    wait_until_host_is_lost,
 };
 
 #[test]
@@ -14,32 +15,32 @@ fn host_without_space_for_the_image_is_not_chosen_as_standby() {
     let hosts = Hosts::start_with_disks(&berth(), 3);
     hosts.join_all();
     expect_voters(&hosts, 3);
-    hosts.berth(1, &["rmi", "app"]).ok();
-    hosts.berth(2, &["rmi", "app"]).ok();
+    hosts.run_berth(1, &["rmi", "app"]).ok();
+    hosts.run_berth(2, &["rmi", "app"]).ok();
     // Leave 900 MiB of disk space, less than the 1 GiB that the engine reserves, so that the host cannot
     // store the image.
     hosts.set_free_space(1, 900);
-    let docker = cluster_socket(&hosts, 0);
-    schedule_only_on(&hosts, 0, || run_sleeper(&docker, "web", "--restart always")).ok();
+    let docker = cluster_docker_cli(&hosts, 0);
+    schedule_only_on(&hosts, 0, || run_sleep_container(&docker, "web", "--restart always")).ok();
     expect_berth_why_contains(&hosts, 0, "web", "host2 keeps its image ready");
 }
 
 #[test]
 fn a_host_that_the_others_cannot_reach_gets_no_container() {
-    let hosts = cluster(3);
-    shell(&hosts, 2, "iptables -A INPUT -p tcp --dport 2377 -j DROP");
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(3);
+    run_shell_on_host(&hosts, 2, "iptables -A INPUT -p tcp --dport 2377 -j DROP");
+    let docker = cluster_docker_cli(&hosts, 0);
     for name in ["old1", "old2", "old3"] {
-        run_sleeper(&docker, name, "--restart always -e constraint:node==~host0").ok();
+        run_sleep_container(&docker, name, "--restart always -e constraint:node==~host0").ok();
     }
-    let planned = hosts.berth(0, &["rebalance", "--dry-run"]);
+    let planned = hosts.run_berth(0, &["rebalance", "--dry-run"]);
     assert!(
         planned.ok().contains("host1") && !planned.ok().contains("host2"),
         "{planned:?}"
     );
     for name in ["1", "2", "3", "4"].map(|number| format!("web{number}")) {
-        run_sleeper(&docker, &name, "").ok();
-        assert_ne!(host_of(&docker, &name), 2);
+        run_sleep_container(&docker, &name, "").ok();
+        assert_ne!(container_host_index(&docker, &name), 2);
     }
     until("no container on host2", TIMEOUT, || {
         hosts.docker(2)[0].ok(&["ps", "-aq"]).is_empty().then_some(())
@@ -48,14 +49,14 @@ fn a_host_that_the_others_cannot_reach_gets_no_container() {
 
 #[test]
 fn singleton_container_dies_with_its_keeper() {
-    let mut hosts = cluster(1);
-    run_sleeper(
-        &cluster_socket(&hosts, 0),
+    let mut hosts = start_cluster(1);
+    run_sleep_container(
+        &cluster_docker_cli(&hosts, 0),
         "one",
         "--user app --restart always -l berth.single=true",
     )
     .ok();
-    let cgroups = cgroups(&hosts, 1);
+    let cgroups = host_cgroup_patterns(&hosts, 1);
     let keeper = sleep_processes(&cgroups)[0].keeper_pid().unwrap();
     hosts.process(0).kill();
     kill_process(keeper);
@@ -66,26 +67,26 @@ fn singleton_container_dies_with_its_keeper() {
 
 #[test]
 fn failover_containers_restart_after_an_outage_regardless_of_restart_policy() {
-    let mut hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let mut hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     schedule_only_on(&hosts, 1, || {
-        run_sleeper(&docker, "moves", "-e reschedule:on-node-failure").ok();
-        run_sleeper(&docker, "plain", "").ok();
-        run_sleeper(&docker, "single", "--restart on-failure:1 -l berth.single=true").ok();
+        run_sleep_container(&docker, "moves", "-e reschedule:on-node-failure").ok();
+        run_sleep_container(&docker, "plain", "").ok();
+        run_sleep_container(&docker, "single", "--restart on-failure:1 -l berth.single=true").ok();
     });
     expect_berth_why_contains(&hosts, 0, "single", "keeps its image ready");
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
     let expect = |hosts: &Hosts, names: &[&str]| {
         until(&format!("{names:?}"), TIMEOUT, || {
-            (running_on(hosts, 1) == names).then_some(())
+            (containers_running_on(hosts, 1) == names).then_some(())
         })
     };
     hosts.lan.isolate(1);
-    let cgroups = cgroups(&hosts, 2);
+    let cgroups = host_cgroup_patterns(&hosts, 2);
     until("the kill at the fencing deadline", TIMEOUT, || {
         (sleep_processes(&cgroups).len() == 2).then_some(())
     });
-    expect_lost(&hosts, 0, 1);
+    wait_until_host_is_lost(&hosts, 0, 1);
     hosts.lan.heal();
     until("the singleton container to restart", TIMEOUT, || {
         (sleep_processes(&cgroups).len() == 3).then_some(())
@@ -110,24 +111,24 @@ fn announced_shutdown_fails_over_without_the_upgrade_grace_period() {
         TIMEOUT,
     )
     .ok();
-    let mut hosts = cluster(2);
+    let mut hosts = start_cluster(2);
     schedule_only_on(&hosts, 1, || {
-        run_sleeper(&cluster_socket(&hosts, 0), "web", "--restart always")
+        run_sleep_container(&cluster_docker_cli(&hosts, 0), "web", "--restart always")
     })
     .ok();
     expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     std::fs::write("/run/berth-shutdown", "").unwrap();
     assert!(hosts.process(1).stop().success());
     until("web on host0", TIMEOUT, || {
-        (running_on(&hosts, 0) == ["web"]).then_some(())
+        (containers_running_on(&hosts, 0) == ["web"]).then_some(())
     });
 }
 
 #[test]
 fn why_reports_that_failover_is_impossible_without_quorum() {
-    let hosts = cluster(2);
+    let hosts = start_cluster(2);
     schedule_only_on(&hosts, 0, || {
-        run_sleeper(&cluster_socket(&hosts, 0), "web", "--restart always")
+        run_sleep_container(&cluster_docker_cli(&hosts, 0), "web", "--restart always")
     })
     .ok();
     expect_berth_why_contains(&hosts, 1, "web", "without it the store has no majority");
@@ -135,25 +136,25 @@ fn why_reports_that_failover_is_impossible_without_quorum() {
 
 #[test]
 fn stale_container_of_a_rejoined_host_is_listed_and_removable() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
     docker.ok(&["network", "create", "site"]);
     schedule_only_on(&hosts, 1, || {
-        run_sleeper(&docker, "web", "--restart always --network site")
+        run_sleep_container(&docker, "web", "--restart always --network site")
     })
     .ok();
     expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
     hosts.lan.isolate(1);
     until("the fail-over", TIMEOUT, || {
-        (running_on(&hosts, 0) == ["web"]).then_some(())
+        (containers_running_on(&hosts, 0) == ["web"]).then_some(())
     });
-    hosts.berth(0, &["hosts", "rm", "host1"]).ok();
-    hosts.berth(1, &["leave", "--force"]).ok();
+    hosts.run_berth(0, &["hosts", "rm", "host1"]).ok();
+    hosts.run_berth(1, &["leave", "--force"]).ok();
     hosts.lan.heal();
     hosts.join_all();
-    crate::expect_listed(&docker, &["--format", "{{.Names}}"], &["web.host1"]);
+    crate::wait_until_ps_contains(&docker, &["--format", "{{.Names}}"], &["web.host1"]);
     until("a drain that skips host1", TIMEOUT, || {
-        let drained = hosts.berth(0, &["drain", "host0"]);
+        let drained = hosts.run_berth(0, &["drain", "host0"]);
         drained
             .stdout
             .contains("has no old copy of it: not host1")
@@ -169,12 +170,12 @@ fn stale_container_of_a_rejoined_host_is_listed_and_removable() {
     docker.ok(&["rename", "web.host1", "old"]);
     hosts.docker(1)[0].ok(&["rename", "old", "web"]);
     // The old container left on host1 is still treated as a stale duplicate after host1's lease in the store expires.
-    crate::shell(&hosts, 1, crate::BLOCK_PEER_PORT);
-    crate::expect_lost(&hosts, 0, 1);
+    crate::run_shell_on_host(&hosts, 1, crate::BLOCK_PEER_PORT_SCRIPT);
+    crate::wait_until_host_is_lost(&hosts, 0, 1);
     until("the removal", TIMEOUT, || {
-        (docker.run(&["rm", "-f", "web.host1"]).code == 0 && running_on(&hosts, 1).is_empty()).then_some(())
+        (docker.run(&["rm", "-f", "web.host1"]).code == 0 && containers_running_on(&hosts, 1).is_empty()).then_some(())
     });
-    assert_eq!(running_on(&hosts, 0), ["web"]);
+    assert_eq!(containers_running_on(&hosts, 0), ["web"]);
     docker.ok(&["rm", "-f", "web"]);
     docker.ok(&["network", "rm", "site"]);
     hosts.docker(1)[0]
@@ -184,7 +185,7 @@ fn stale_container_of_a_rejoined_host_is_listed_and_removable() {
 
 #[test]
 fn etcdctl_names_a_member_that_is_down() {
-    let mut hosts = cluster(3);
+    let mut hosts = start_cluster(3);
     hosts.power_off(2);
     until("an unhealthy endpoint", TIMEOUT, || {
         let mut etcdctl = std::process::Command::new("etcdctl");
@@ -198,15 +199,15 @@ fn etcdctl_names_a_member_that_is_down() {
 
 #[test]
 fn run_during_leader_failure_does_not_report_lost_quorum() {
-    let mut hosts = cluster(3);
+    let mut hosts = start_cluster(3);
     let is_leader = |host_index: &u8| {
         store_request(&hosts, *host_index, "GET", "/v2/stats/self", "")
             .is_some_and(|stats| stats["state"] == "StateLeader")
     };
     let leader = until("a leader", TIMEOUT, || (0..3).find(is_leader));
-    let docker = cluster_socket(&hosts, (leader + 1) % 3);
-    run_sleeper(&docker, "before", "").ok();
+    let docker = cluster_docker_cli(&hosts, (leader + 1) % 3);
+    run_sleep_container(&docker, "before", "").ok();
     hosts.power_off(leader);
-    let run = run_sleeper(&docker, "web", "");
+    let run = run_sleep_container(&docker, "web", "");
     assert!(!run.stderr.contains(&format!("needs host{leader} back")), "{run:?}");
 }

@@ -3,8 +3,8 @@
 use berth_harness::{CommandOutput, DockerCli, Hosts, need_root, until};
 
 use crate::{
-    TIMEOUT, berth, cluster_socket, expect_berth_why_contains, expect_listed, host_list, host_of, run_sleeper,
-    running_on,
+    TIMEOUT, berth, cluster_docker_cli, container_host_index, containers_running_on, expect_berth_why_contains,
+    host_list, run_sleep_container, wait_until_ps_contains,
 };
 
 fn expect_rejected(output: &CommandOutput, expected: &str) {
@@ -24,7 +24,7 @@ fn constraints_select_the_host_and_errors_give_the_reason() {
     // Only the host that receives the request has this image.
     hosts.docker(0)[0].ok(&["create", "--name", "base", "--expose", "3306", "app", "sleep", "10000"]);
     hosts.docker(0)[0].ok(&["commit", "base", "mysql"]);
-    for docker in hosts.cluster(0) {
+    for docker in hosts.cluster_docker_clis(0) {
         let id = docker.ok(&[
             "run",
             "-d",
@@ -35,8 +35,8 @@ fn constraints_select_the_host_and_errors_give_the_reason() {
             "db",
             "mysql",
         ]);
-        assert_eq!(running_on(&hosts, 2), ["db"]);
-        expect_listed(
+        assert_eq!(containers_running_on(&hosts, 2), ["db"]);
+        wait_until_ps_contains(
             &docker,
             &["--format", "{{.Image}} {{.Status}} {{.Ports}}"],
             &["mysql Up ", " on host2 192.0.2.3:"],
@@ -57,7 +57,7 @@ fn constraints_select_the_host_and_errors_give_the_reason() {
         // The name can be reused as soon as `rm` returns.
         docker.ok(&["rm", "-f", "db"]);
     }
-    let docker = cluster_socket(&hosts, 1);
+    let docker = cluster_docker_cli(&hosts, 1);
     docker.ok(&["rmi", "mysql"]);
     assert_eq!(
         docker.ok(&["images", "-q", "mysql"]),
@@ -70,13 +70,19 @@ fn constraints_select_the_host_and_errors_give_the_reason() {
 
 fn expect_placement_errors(hosts: &Hosts, docker: &DockerCli) {
     let reason = "no host fits: storage==tape: not host0, host1, host2";
-    expect_rejected(&run_sleeper(docker, "archive", "-e constraint:storage==tape"), reason);
-    expect_berth_why_contains(hosts, 2, "archive", &format!("archive was refused: {reason}"));
-    let too_large = run_sleeper(docker, "large", "-e constraint:storage=ssd -m 100000g");
-    expect_rejected(&too_large, "storage=ssd: not host0, host1; 100000 GiB free: not host2");
-    expect_rejected(&run_sleeper(docker, "odd", "-e constraint:ssd"), "write KEY==VALUE");
     expect_rejected(
-        &run_sleeper(docker, "odd", "-e constraint:node==host2 --cap-add NONSENSE"),
+        &run_sleep_container(docker, "archive", "-e constraint:storage==tape"),
+        reason,
+    );
+    expect_berth_why_contains(hosts, 2, "archive", &format!("archive was refused: {reason}"));
+    let too_large = run_sleep_container(docker, "large", "-e constraint:storage=ssd -m 100000g");
+    expect_rejected(&too_large, "storage=ssd: not host0, host1; 100000 GiB free: not host2");
+    expect_rejected(
+        &run_sleep_container(docker, "odd", "-e constraint:ssd"),
+        "write KEY==VALUE",
+    );
+    expect_rejected(
+        &run_sleep_container(docker, "odd", "-e constraint:node==host2 --cap-add NONSENSE"),
         "NONSENSE",
     );
     until("a list without the rejected containers", TIMEOUT, || {
@@ -85,17 +91,17 @@ fn expect_placement_errors(hosts: &Hosts, docker: &DockerCli) {
 }
 
 fn expect_labels(hosts: &Hosts, docker: &DockerCli) {
-    run_sleeper(docker, "soft", "-e constraint:storage==~tape").ok();
+    run_sleep_container(docker, "soft", "-e constraint:storage==~tape").ok();
     hosts
-        .berth(2, &["hosts", "label", "host0", "storage=tape", "zone=a"])
+        .run_berth(2, &["hosts", "label", "host0", "storage=tape", "zone=a"])
         .ok();
-    run_sleeper(docker, "archive", "-e constraint:storage==t*").ok();
-    assert_eq!(host_of(docker, "archive"), 0);
-    hosts.berth(2, &["hosts", "label", "host0", "storage-"]).ok();
-    assert!(hosts.berth(2, &["hosts"]).ok().contains("storage=disk,zone=a"));
+    run_sleep_container(docker, "archive", "-e constraint:storage==t*").ok();
+    assert_eq!(container_host_index(docker, "archive"), 0);
+    hosts.run_berth(2, &["hosts", "label", "host0", "storage-"]).ok();
+    assert!(hosts.run_berth(2, &["hosts"]).ok().contains("storage=disk,zone=a"));
     assert!(
         hosts
-            .berth(2, &["hosts", "label", "host0", "a b=c"])
+            .run_berth(2, &["hosts", "label", "host0", "a b=c"])
             .stderr
             .contains("letters, digits")
     );
@@ -109,7 +115,7 @@ fn expect_labels(hosts: &Hosts, docker: &DockerCli) {
         "host1",
     ]);
     expect_rejected(
-        &run_sleeper(docker, "paused", "-e constraint:zone==b"),
+        &run_sleep_container(docker, "paused", "-e constraint:zone==b"),
         "neither drained nor paused: not host1",
     );
     let output = docker.ok(&["run", "--rm", "-e", "constraint:node!=/host[01]/", "app", "echo", "far"]);
@@ -120,19 +126,19 @@ fn expect_labels(hosts: &Hosts, docker: &DockerCli) {
 fn placement_respects_ports_reservations_and_affinities() {
     need_root();
     let hosts = Hosts::start(&berth(), 3);
-    run_sleeper(&hosts.docker(0)[0], "own", "-p 8080:80").ok();
+    run_sleep_container(&hosts.docker(0)[0], "own", "-p 8080:80").ok();
     hosts.join_all();
     until("the containers of host0", TIMEOUT, || {
         (host_list(&hosts, 1)[0]["running"] == 1).then_some(())
     });
-    let docker = cluster_socket(&hosts, 0);
+    let docker = cluster_docker_cli(&hosts, 0);
     let schedule = |name: &str, flags: &str| {
-        run_sleeper(&docker, name, flags).ok();
-        host_of(&docker, name)
+        run_sleep_container(&docker, name, flags).ok();
+        container_host_index(&docker, name)
     };
     assert_eq!([schedule("web1", "-p 8080:80"), schedule("web2", "-p 8080:80")], [1, 2]);
     expect_rejected(
-        &run_sleeper(&docker, "web3", "-p 8080:80"),
+        &run_sleep_container(&docker, "web3", "-p 8080:80"),
         "port 8080/tcp free: not host0, host1, host2",
     );
     docker.ok(&["stop", "web1"]);
@@ -146,7 +152,7 @@ fn placement_respects_ports_reservations_and_affinities() {
     assert_eq!(schedule("linked", "--link web3"), 1);
     assert_eq!(schedule("sharing", "--network container:web2 --volumes-from beside"), 2);
     expect_rejected(
-        &run_sleeper(&docker, "torn", "--link web3 --link web2"),
+        &run_sleep_container(&docker, "torn", "--link web3 --link web2"),
         "container web2: not host1",
     );
     let all_cpus = format!("--cpus {}", host_list(&hosts, 0)[0]["host"]["cpus"]);
@@ -154,11 +160,11 @@ fn placement_respects_ports_reservations_and_affinities() {
     full.sort_unstable();
     assert_eq!(full, [0, 1, 2]);
     expect_rejected(
-        &run_sleeper(&docker, "more", "--cpus 0.5"),
+        &run_sleep_container(&docker, "more", "--cpus 0.5"),
         "0.5 CPUs free: not host0, host1, host2",
     );
     docker.ok(&["rm", "-f", "full1", "full2", "full3"]);
-    hosts.berth(0, &["up", "--strategy", "binpack"]).ok();
+    hosts.run_berth(0, &["up", "--strategy", "binpack"]).ok();
     assert_eq!(schedule("first", "-m 64m -e constraint:node==host1"), 1);
     assert_eq!([schedule("second", "-m 64m"), schedule("third", "")], [1, 1]);
 }
@@ -169,7 +175,7 @@ fn containers_are_placed_on_the_host_with_their_data() {
     need_root();
     let hosts = Hosts::start(&berth(), 2);
     hosts.join_all();
-    let docker = cluster_socket(&hosts, 0);
+    let docker = cluster_docker_cli(&hosts, 0);
     let run = |flags: &str, script: &str| {
         let mut args: Vec<&str> = ["run", "--rm"].into_iter().chain(flags.split_whitespace()).collect();
         args.extend(["app", "sh", "-c", script]);
@@ -203,11 +209,11 @@ fn containers_are_placed_on_the_host_with_their_data() {
         &run("-e constraint:node==host1 -v here:/data", "true"),
         "volume here: not host1",
     );
-    run_sleeper(&docker, "busy", "-e constraint:node==host0").ok();
+    run_sleep_container(&docker, "busy", "-e constraint:node==host0").ok();
     let bind = format!("-v {}:/host", hosts.path(0, "shared").display());
-    run_sleeper(&docker, "bound", &bind).ok();
+    run_sleep_container(&docker, "bound", &bind).ok();
     assert_eq!(
-        host_of(&docker, "bound"),
+        container_host_index(&docker, "bound"),
         0,
         "a bind mount refers to the host that received the request"
     );
@@ -218,7 +224,7 @@ fn containers_are_placed_on_the_host_with_their_data() {
         "if its host is lost, it waits for that host: path /",
     );
     docker.ok(&["network", "create", "later"]);
-    run_sleeper(&docker, "member", "--network project").ok();
+    run_sleep_container(&docker, "member", "--network project").ok();
     docker.ok(&["network", "connect", "later", "member"]);
     let networks = docker.ok(&[
         "inspect",

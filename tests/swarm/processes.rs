@@ -15,7 +15,7 @@ pub(crate) struct SleepProcess {
 }
 
 /// The cgroup path components of the first `count` hosts.
-pub(crate) fn cgroups(hosts: &Hosts, count: u8) -> Vec<String> {
+pub(crate) fn host_cgroup_patterns(hosts: &Hosts, count: u8) -> Vec<String> {
     (0..count)
         .map(|host_index| format!("/{}/", hosts.cgroup(host_index)))
         .collect()
@@ -45,7 +45,7 @@ pub(crate) fn sleep_processes(cgroups: &[String]) -> Vec<SleepProcess> {
 
 impl SleepProcess {
     /// Reads a file in this process's container.
-    pub(crate) fn read(&self, path: &str) -> Option<String> {
+    pub(crate) fn read_container_file(&self, path: &str) -> Option<String> {
         fs::read_to_string(format!("/proc/{}/root{path}", self.pid)).ok()
     }
 

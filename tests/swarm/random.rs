@@ -15,16 +15,16 @@ use std::time::{Duration, Instant};
 
 use berth_harness::{Berth, CommandOutput, Hosts, need_root, run, short_or_full, until};
 
-use crate::processes::cgroups;
+use crate::processes::host_cgroup_patterns;
 use crate::{TIMEOUT, berth, expect_voters};
 
 /// Cluster sizes to pick from; two and three hosts are equally likely.
 const CLUSTER_SIZES: [u8; 7] = [1, 2, 2, 3, 3, 4, 5];
-const STEPS: usize = 40;
+const STEPS_PER_SEED: usize = 40;
 /// Seconds after which a user abandons a command, leaving its outcome unknown.
 const COMMAND_TIMEOUT: &str = "12";
 /// Number of seeds tested in parallel in a full run.
-const THREADS: u64 = 4;
+const PARALLEL_SEEDS: u64 = 4;
 
 /// A container's expected state, based on acknowledged commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl RandomClusterTest {
         hosts.join_all();
         expect_voters(&hosts, if count < 3 { 1 } else { 3 });
         Self {
-            cgroups: cgroups(&hosts, count),
+            cgroups: host_cgroup_patterns(&hosts, count),
             hosts,
             count,
             random,
@@ -103,7 +103,7 @@ impl RandomClusterTest {
     }
 
     /// Runs `berth` on a host against one of its sockets, without logging it.
-    fn query(&self, host_index: u8, socket: &str, arguments: &[&str]) -> CommandOutput {
+    fn run_unlogged_command(&self, host_index: u8, socket: &str, arguments: &[&str]) -> CommandOutput {
         let mut command = Command::new("timeout");
         command.arg(COMMAND_TIMEOUT).arg(self.hosts.binary().program());
         command
@@ -117,8 +117,8 @@ impl RandomClusterTest {
             .on_host(host_index, || run(command.stdin(std::process::Stdio::null()), TIMEOUT))
     }
 
-    fn command(&self, host_index: u8, socket: &str, arguments: &[&str]) -> CommandOutput {
-        let finished = self.query(host_index, socket, arguments);
+    fn run_and_log_command(&self, host_index: u8, socket: &str, arguments: &[&str]) -> CommandOutput {
+        let finished = self.run_unlogged_command(host_index, socket, arguments);
         assert!(!finished.stderr.contains("Usage:"), "{finished:?}");
         let line: Vec<&str> = arguments
             .iter()
@@ -133,7 +133,7 @@ impl RandomClusterTest {
         finished
     }
 
-    fn step(&mut self) {
+    fn run_random_step(&mut self) {
         if self.random.u8(..100) < 25 {
             self.inject_fault();
             let end = Instant::now() + Duration::from_millis(self.random.u64(..3_000));
@@ -167,16 +167,16 @@ fn run_seed(seed: u64) {
     std::thread::scope(|scope| {
         scope.spawn(|| oracle::watch_singletons(&cgroups, &is_done));
         let _done = SetOnDrop(&is_done);
-        (0..STEPS).for_each(|_| world.step());
-        world.repair();
-        world.check();
+        (0..STEPS_PER_SEED).for_each(|_| world.run_random_step());
+        world.heal_and_rejoin_hosts();
+        world.assert_final_state();
     });
 }
 
 /// Runs one seed, or in a full run fifty consecutive seeds starting from a random one.
 fn run_seeds(fixed: u64) {
     need_root();
-    let first = berth_harness::seed(fixed);
+    let first = berth_harness::choose_random_seed(fixed);
     let count = if std::env::var_os("BERTH_FAULT_SEED").is_some() {
         1
     } else {
@@ -192,18 +192,18 @@ fn run_seeds(fixed: u64) {
             .collect()
     };
     let failed: Vec<u64> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(work)).collect();
+        let threads: Vec<_> = (0..PARALLEL_SEEDS).map(|_| scope.spawn(work)).collect();
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
 }
 
 #[test]
-fn acknowledged_commands_hold_with_the_first_seed() {
+fn random_faults_lose_no_acknowledged_command_with_seed_1() {
     run_seeds(1);
 }
 
 #[test]
-fn acknowledged_commands_hold_with_the_second_seed() {
+fn random_faults_lose_no_acknowledged_command_with_seed_2() {
     run_seeds(2);
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use berth_harness::{Hosts, until};
 
 use crate::{
-    TIMEOUT, cluster, cluster_socket, expect_berth_why_contains, expect_key, host_list, host_of, put,
-    registered_addresses, run_sleeper, running_on, schedule_only_on, store_request,
+    TIMEOUT, cluster_docker_cli, container_host_index, containers_running_on, expect_berth_why_contains, expect_key,
+    host_list, put_key, registered_addresses, run_sleep_container, schedule_only_on, start_cluster, store_request,
 };
 
 /// Length of a prefix of the line `berth join TOKEN` that includes part of the token's secret but none of its
@@ -14,22 +14,22 @@ use crate::{
 const JOIN_COMMAND_PREFIX_LEN: usize = 75;
 
 /// Runs a container on a host, and returns its process id.
-fn run_on(hosts: &Hosts, host_index: u8, name: &str) -> String {
-    run_sleeper(
-        &cluster_socket(hosts, host_index),
+fn run_container_on_host(hosts: &Hosts, host_index: u8, name: &str) -> String {
+    run_sleep_container(
+        &cluster_docker_cli(hosts, host_index),
         name,
         &format!("-e constraint:node==host{host_index}"),
     )
     .ok();
-    pid(hosts, host_index, name)
+    container_pid(hosts, host_index, name)
 }
 
-fn pid(hosts: &Hosts, host_index: u8, name: &str) -> String {
+fn container_pid(hosts: &Hosts, host_index: u8, name: &str) -> String {
     hosts.docker(host_index)[0].inspect(name, "/State/Pid")
 }
 
 /// Waits until `berth hosts` on host3, which is not a store member, lists `count` hosts, all of them ready.
-fn expect_ready(hosts: &Hosts, count: usize) {
+fn wait_for_ready_hosts(hosts: &Hosts, count: usize) {
     until(&format!("{count} ready hosts"), TIMEOUT, || {
         let rows = host_list(hosts, 3);
         (rows.len() == count && rows.iter().all(|row| row["silent"].is_null())).then_some(())
@@ -37,7 +37,7 @@ fn expect_ready(hosts: &Hosts, count: usize) {
 }
 
 /// Stops the three members, and restores a backup on each.
-fn restore(hosts: &mut Hosts, backup: &str) {
+fn restore_backup_on_members(hosts: &mut Hosts, backup: &str) {
     let members = store_request(hosts, 0, "GET", "/v2/members", "").unwrap();
     let members = members["members"].as_array().unwrap().iter();
     let members: Vec<String> = members
@@ -54,42 +54,42 @@ fn restore(hosts: &mut Hosts, backup: &str) {
             format!("--name=host{host_index}"),
             format!("--initial-cluster={}", members.join(",")),
         ];
-        let restored = hosts.berth(host_index, &["restore", backup, &flags[0], &flags[1], &flags[2]]);
+        let restored = hosts.run_berth(host_index, &["restore", backup, &flags[0], &flags[1], &flags[2]]);
         assert!(restored.ok().ends_with("start berth on all of them"), "{restored:?}");
     }
 }
 
 #[test]
 fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
-    let mut hosts = cluster(4);
-    let old = run_on(&hosts, 3, "old");
+    let mut hosts = start_cluster(4);
+    let old = run_container_on_host(&hosts, 3, "old");
     // Run one container on a store member (host2) and one on the host that only proxies to the store (host3).
     for (host_index, name) in [(2, "gone"), (3, "also-gone")] {
         schedule_only_on(&hosts, host_index, || {
-            run_sleeper(&cluster_socket(&hosts, host_index), name, "--restart always")
+            run_sleep_container(&cluster_docker_cli(&hosts, host_index), name, "--restart always")
         })
         .ok();
         expect_berth_why_contains(&hosts, 0, name, "keeps its image ready");
     }
     for (name, port) in [("removed", 81), ("kept", 82)] {
-        run_sleeper(&hosts.docker(3)[0], name, &format!("-p {port}:80")).ok();
+        run_sleep_container(&hosts.docker(3)[0], name, &format!("-p {port}:80")).ok();
         until("the container's registration", TIMEOUT, || {
             registered_addresses(&hosts, 0, name).pop()
         });
     }
-    put(&hosts, 0, "key", "before");
+    put_key(&hosts, 0, "key", "before");
     let backup = hosts.path(0, "backup").display().to_string();
-    let secret = |hosts: &Hosts| hosts.berth(0, &["up"]).ok()[..JOIN_COMMAND_PREFIX_LEN].to_owned();
+    let secret = |hosts: &Hosts| hosts.run_berth(0, &["up"]).ok()[..JOIN_COMMAND_PREFIX_LEN].to_owned();
     let old_secret = secret(&hosts);
-    hosts.berth(0, &["drain", "host1"]).ok();
-    hosts.berth(0, &["backup", &backup]).ok();
-    put(&hosts, 0, "key", "after");
+    hosts.run_berth(0, &["drain", "host1"]).ok();
+    hosts.run_berth(0, &["backup", &backup]).ok();
+    put_key(&hosts, 0, "key", "after");
     expect_key(&hosts, 3, "key", "after");
-    let new = run_on(&hosts, 2, "new");
-    cluster_socket(&hosts, 0).ok(&["rm", "-f", "gone", "also-gone"]);
+    let new = run_container_on_host(&hosts, 2, "new");
+    cluster_docker_cli(&hosts, 0).ok(&["rm", "-f", "gone", "also-gone"]);
     hosts.docker(3)[0].ok(&["rm", "-f", "removed"]);
 
-    restore(&mut hosts, &backup);
+    restore_backup_on_members(&mut hosts, &backup);
     // After the restore, host2 (a store member) and host3 (a store proxy) come back later than the other hosts.
     hosts.lan.isolate(3);
     (0..2).for_each(|host_index| hosts.start_host(host_index, &format!("host{host_index}")));
@@ -100,40 +100,43 @@ fn a_restored_backup_brings_the_keys_back_and_keeps_all_containers() {
     hosts.start_host(2, "host2");
     // The scheduler is running again and has not moved the container created after the backup.
     expect_berth_why_contains(&hosts, 0, "new", "placed on host2");
-    let availability = cluster_socket(&hosts, 0).ok(&["node", "inspect", "-f", "{{.Spec.Availability}}", "host1"]);
+    let availability = cluster_docker_cli(&hosts, 0).ok(&["node", "inspect", "-f", "{{.Spec.Availability}}", "host1"]);
     assert_eq!(availability, "pause");
-    hosts.berth(1, &["drain", "--undo", "host1"]).ok();
-    run_on(&hosts, 1, "meanwhile");
-    cluster_socket(&hosts, 1).ok(&["rm", "-f", "meanwhile"]);
+    hosts.run_berth(1, &["drain", "--undo", "host1"]).ok();
+    run_container_on_host(&hosts, 1, "meanwhile");
+    cluster_docker_cli(&hosts, 1).ok(&["rm", "-f", "meanwhile"]);
     expect_berth_why_contains(&hosts, 0, "also-gone", &waits(3));
-    let unknown = cluster_socket(&hosts, 0).run(&["volume", "create", "late"]);
+    let unknown = cluster_docker_cli(&hosts, 0).run(&["volume", "create", "late"]);
     unknown.assert_fails("host3 may have a volume late");
     hosts
-        .berth(0, &["drain", "host3"])
+        .run_berth(0, &["drain", "host3"])
         .assert_fails("host3 has not confirmed its containers");
     hosts.lan.heal();
 
     (0..4).for_each(|host_index| expect_key(&hosts, host_index, "key", "before"));
-    put(&hosts, 3, "later", "yes");
-    expect_ready(&hosts, 4);
+    put_key(&hosts, 3, "later", "yes");
+    wait_for_ready_hosts(&hosts, 4);
     assert_ne!(secret(&hosts), old_secret);
     expect_berth_why_contains(&hosts, 3, "new", "placed on host2");
-    let names = cluster_socket(&hosts, 3).ok(&["ps", "-a", "--format", "{{.Names}}"]);
+    let names = cluster_docker_cli(&hosts, 3).ok(&["ps", "-a", "--format", "{{.Names}}"]);
     assert_eq!(BTreeSet::from_iter(names.lines()), ["kept", "new", "old"].into());
     until("accurate registrations", TIMEOUT, || {
         (registered_addresses(&hosts, 0, "removed").is_empty() && registered_addresses(&hosts, 0, "kept").len() == 1)
             .then_some(())
     });
-    assert_eq!((pid(&hosts, 3, "old"), pid(&hosts, 2, "new")), (old, new));
-    assert!(running_on(&hosts, 0).is_empty() && running_on(&hosts, 1).is_empty());
-    run_on(&hosts, 0, "later");
+    assert_eq!(
+        (container_pid(&hosts, 3, "old"), container_pid(&hosts, 2, "new")),
+        (old, new)
+    );
+    assert!(containers_running_on(&hosts, 0).is_empty() && containers_running_on(&hosts, 1).is_empty());
+    run_container_on_host(&hosts, 0, "later");
 }
 
 #[test]
 fn after_a_lost_majority_the_gateway_and_its_containers_stay_in_the_cluster() {
-    let mut hosts = cluster(4);
-    let kept = run_on(&hosts, 3, "kept");
-    put(&hosts, 0, "key", "before");
+    let mut hosts = start_cluster(4);
+    let kept = run_container_on_host(&hosts, 3, "kept");
+    put_key(&hosts, 0, "key", "before");
     expect_key(&hosts, 2, "key", "before");
     // Partition the member that will survive, so that it misses the last writes. host3, a store proxy, has
     // then seen newer state than the recovered store holds.
@@ -141,7 +144,7 @@ fn after_a_lost_majority_the_gateway_and_its_containers_stay_in_the_cluster() {
     for number in 0..30 {
         let label = format!("late={number}");
         until("a label", TIMEOUT, || {
-            (hosts.berth(3, &["hosts", "label", "host3", &label]).code == 0).then_some(())
+            (hosts.run_berth(3, &["hosts", "label", "host3", &label]).code == 0).then_some(())
         });
     }
     hosts.power_off(0);
@@ -152,24 +155,24 @@ fn after_a_lost_majority_the_gateway_and_its_containers_stay_in_the_cluster() {
     hosts.start_host_with(2, "host2", &["--force-new-cluster"]);
     assert!(hosts.process(2).stop().success());
     hosts.start_host(2, "host2");
-    hosts.berth(2, &["hosts", "rm", "--force", "host0", "host1"]).ok();
+    hosts.run_berth(2, &["hosts", "rm", "--force", "host0", "host1"]).ok();
 
-    expect_ready(&hosts, 2);
+    wait_for_ready_hosts(&hosts, 2);
     until("the gateway's new view", TIMEOUT, || {
-        let listed = hosts.berth(3, &["hosts"]).stdout;
+        let listed = hosts.run_berth(3, &["hosts"]).stdout;
         (listed.contains("host2") && !listed.contains("host0") && !listed.contains("late=")).then_some(())
     });
-    put(&hosts, 3, "later", "yes");
+    put_key(&hosts, 3, "later", "yes");
     expect_key(&hosts, 3, "key", "before");
-    assert_eq!(host_of(&cluster_socket(&hosts, 2), "kept"), 3);
-    assert_eq!(pid(&hosts, 3, "kept"), kept);
-    run_on(&hosts, 3, "later");
+    assert_eq!(container_host_index(&cluster_docker_cli(&hosts, 2), "kept"), 3);
+    assert_eq!(container_pid(&hosts, 3, "kept"), kept);
+    run_container_on_host(&hosts, 3, "later");
 }
 
 #[test]
 fn member_that_lost_its_data_is_replaced_instead_of_serving_an_empty_store() {
-    let mut hosts = cluster(3);
-    put(&hosts, 0, "kept", "yes");
+    let mut hosts = start_cluster(3);
+    put_key(&hosts, 0, "kept", "yes");
     for host_index in [2, 1] {
         assert!(hosts.process(host_index).stop().success());
     }
@@ -187,8 +190,8 @@ fn member_that_lost_its_data_is_replaced_instead_of_serving_an_empty_store() {
 
 #[test]
 fn lost_records_of_containers_are_recovered_from_the_store() {
-    let mut hosts = cluster(1);
-    let before = run_on(&hosts, 0, "kept");
+    let mut hosts = start_cluster(1);
+    let before = run_container_on_host(&hosts, 0, "kept");
     expect_berth_why_contains(&hosts, 0, "kept", "placed on host0");
     assert!(hosts.process(0).stop().success());
     let records = hosts.path(0, "data/cluster/containers");
@@ -196,19 +199,19 @@ fn lost_records_of_containers_are_recovered_from_the_store() {
     hosts.start_host(0, "host0");
     until("the record", TIMEOUT, || std::fs::read_dir(&records).ok()?.next()?.ok());
     expect_berth_why_contains(&hosts, 0, "kept", "placed on host0");
-    assert_eq!(pid(&hosts, 0, "kept"), before);
+    assert_eq!(container_pid(&hosts, 0, "kept"), before);
 }
 
 #[test]
 fn a_member_rejects_a_backup_without_hosts() {
-    let hosts = cluster(1);
+    let hosts = start_cluster(1);
     let [backup, target, cluster_dir] =
         ["backup", "restored", "data/cluster"].map(|name| hosts.path(0, name).display().to_string());
-    hosts.berth(0, &["leave"]).ok();
-    hosts.berth(0, &["backup", &backup]).ok();
-    hosts.berth(0, &["up"]).ok();
+    hosts.run_berth(0, &["leave"]).ok();
+    hosts.run_berth(0, &["backup", &backup]).ok();
+    hosts.run_berth(0, &["up"]).ok();
     hosts
-        .berth(
+        .run_berth(
             0,
             &["restore", &backup, "--data-dir", &target, "--cluster-dir", &cluster_dir],
         )

@@ -8,7 +8,10 @@ use std::time::Duration;
 use berth_harness::{Berth, Hosts, Lan, is_full_run, need_root, request, run, short_or_full, until};
 use serde_json::Value;
 
-use crate::{TIMEOUT, berth, expect_voters, host_list, host_of, put, registered_addresses, run_sleeper, store_request};
+use crate::{
+    TIMEOUT, berth, container_host_index, expect_voters, host_list, put_key, registered_addresses, run_sleep_container,
+    store_request,
+};
 
 /// The first commit that has `berth up`.
 pub(crate) const FIRST_CLUSTER_COMMIT: &str = "425f5ddb1f4dbae00bd487e8deca0430664d3900";
@@ -53,7 +56,7 @@ impl Drop for StopOnDrop<'_> {
 
 impl WriteLoad {
     /// Writes keys through each host in turn, from its network namespace. Returns the acknowledged keys.
-    fn write(&self, namespaces: &[std::fs::File]) -> Vec<String> {
+    fn write_until_stopped(&self, namespaces: &[std::fs::File]) -> Vec<String> {
         let form = [("Content-Type", "application/x-www-form-urlencoded")];
         let (mut written, mut number) = (Vec::new(), 0);
         until("the end of the upgrade", Duration::from_secs(900), || {
@@ -80,7 +83,7 @@ impl WriteLoad {
     }
 }
 
-fn namespace(lan: &Lan, host_index: u8) -> std::fs::File {
+fn open_host_netns(lan: &Lan, host_index: u8) -> std::fs::File {
     lan.on_host(host_index, || std::fs::File::open("/proc/thread-self/ns/net").unwrap())
 }
 
@@ -91,7 +94,7 @@ fn leaf_nodes(node: &Value) -> Vec<Value> {
     }
 }
 
-fn keys_under(hosts: &Hosts, host_index: u8, directory: &str) -> Vec<Value> {
+fn list_keys_recursively(hosts: &Hosts, host_index: u8, directory: &str) -> Vec<Value> {
     let target = format!("/v2/keys/{directory}?recursive=true&sorted=true&quorum=true");
     leaf_nodes(
         &until(directory, TIMEOUT, || {
@@ -101,8 +104,8 @@ fn keys_under(hosts: &Hosts, host_index: u8, directory: &str) -> Vec<Value> {
 }
 
 /// Lists each registration with its `createdIndex`, which changes if it is deleted and recreated.
-fn registrations(hosts: &Hosts, host_index: u8) -> Vec<String> {
-    let all = keys_under(hosts, host_index, "services");
+fn list_service_registrations(hosts: &Hosts, host_index: u8) -> Vec<String> {
+    let all = list_keys_recursively(hosts, host_index, "services");
     let line = |node: &Value| format!("{} {} {}", node["key"], node["value"], node["createdIndex"]);
     all.iter().map(line).collect()
 }
@@ -124,7 +127,7 @@ fn hosts_are_upgraded_under_load() {
     hosts.join_all();
     expect_voters(&hosts, 3);
     for host_index in 0..count {
-        run_sleeper(&hosts.docker(host_index)[0], &format!("web{host_index}"), "-p 8080:80").ok();
+        run_sleep_container(&hosts.docker(host_index)[0], &format!("web{host_index}"), "-p 8080:80").ok();
         until("the container's registration", TIMEOUT, || {
             registered_addresses(&hosts, 0, &format!("web{host_index}")).pop()
         });
@@ -135,20 +138,26 @@ fn hosts_are_upgraded_under_load() {
             |host_index| hosts.docker(host_index)[0].ok(&["inspect", "-f", format, &format!("web{host_index}")]);
         (0..count).map(state_on).collect()
     };
-    let before = (container_states(&hosts), registrations(&hosts, 0));
-    let namespaces: Vec<_> = (0..count).map(|host_index| namespace(&hosts.lan, host_index)).collect();
+    let before = (container_states(&hosts), list_service_registrations(&hosts, 0));
+    let namespaces: Vec<_> = (0..count)
+        .map(|host_index| open_host_netns(&hosts.lan, host_index))
+        .collect();
     let load = WriteLoad::default();
     hosts.set_binary(&berth());
     let written = std::thread::scope(|scope| {
         let stop_guard = StopOnDrop(&load);
-        let writer = scope.spawn(|| load.write(&namespaces));
+        let writer = scope.spawn(|| load.write_until_stopped(&namespaces));
         load.wait_for_progress();
         for host_index in 0..count {
             assert!(hosts.process(host_index).stop().success());
             hosts.start_host(host_index, &format!("host{host_index}"));
-            put(&hosts, host_index, "upgraded", &host_index.to_string());
+            put_key(&hosts, host_index, "upgraded", &host_index.to_string());
             load.wait_for_progress();
-            assert_eq!(registrations(&hosts, host_index), before.1, "after host {host_index}");
+            assert_eq!(
+                list_service_registrations(&hosts, host_index),
+                before.1,
+                "after host {host_index}"
+            );
         }
         drop(stop_guard);
         writer.join().unwrap()
@@ -156,7 +165,7 @@ fn hosts_are_upgraded_under_load() {
     println!("{} writes were acknowledged", written.len());
     assert!(written.len() >= 10 * usize::from(count));
     for host_index in 0..count {
-        let stored = keys_under(&hosts, host_index, "load");
+        let stored = list_keys_recursively(&hosts, host_index, "load");
         let lost = written
             .iter()
             .filter(|key| stored.iter().all(|node| node["key"] != **key));
@@ -167,16 +176,19 @@ fn hosts_are_upgraded_under_load() {
         let is_ready = |row: &Value| row["silent"].is_null() && row["host"]["takes_containers"] == true;
         host_list(&hosts, 0).iter().all(is_ready).then_some(())
     });
-    let docker = crate::cluster_socket(&hosts, 0);
-    run_sleeper(&docker, "new", &format!("-e constraint:node==host{last}")).ok();
-    assert_eq!(host_of(&docker, "new"), last);
-    assert_eq!((container_states(&hosts), registrations(&hosts, 0)), before);
+    let docker = crate::cluster_docker_cli(&hosts, 0);
+    run_sleep_container(&docker, "new", &format!("-e constraint:node==host{last}")).ok();
+    assert_eq!(container_host_index(&docker, "new"), last);
+    assert_eq!(
+        (container_states(&hosts), list_service_registrations(&hosts, 0)),
+        before
+    );
 }
 
 #[test]
-fn clusters_of_the_release_are_upgraded_without_restarting_a_container() {
+fn upgrade_from_released_version_restarts_no_container() {
     if !is_full_run() {
-        return berth_harness::skip("clusters of the released version, without BERTH_TEST_FULL=1");
+        return berth_harness::report_skip("clusters of the released version, without BERTH_TEST_FULL=1");
     }
     need_root();
     for count in [1, 2, 5] {
@@ -185,26 +197,26 @@ fn clusters_of_the_release_are_upgraded_without_restarting_a_container() {
         expect_voters(&hosts, if count < 3 { 1 } else { 3 });
         for host_index in 0..count {
             let run = || {
-                run_sleeper(
-                    &crate::cluster_socket(&hosts, host_index),
+                run_sleep_container(
+                    &crate::cluster_docker_cli(&hosts, host_index),
                     &format!("web{host_index}"),
                     "--restart always -p 8080:80",
                 )
             };
             crate::schedule_only_on(&hosts, host_index, run).ok();
         }
-        let cgroups = crate::processes::cgroups(&hosts, count);
+        let cgroups = crate::processes::host_cgroup_patterns(&hosts, count);
         let before = crate::processes::sleep_processes(&cgroups);
         assert_eq!(before.len(), usize::from(count));
         hosts.set_binary(&berth());
         for host_index in 0..count {
             assert!(hosts.process(host_index).stop().success());
             hosts.start_host(host_index, &format!("host{host_index}"));
-            put(&hosts, host_index, "upgraded", &host_index.to_string());
+            put_key(&hosts, host_index, "upgraded", &host_index.to_string());
             // Scheduling works with a mix of old and new hosts.
             for via in [0, count - 1] {
                 until("a container", TIMEOUT, || {
-                    (crate::cluster_socket(&hosts, via)
+                    (crate::cluster_docker_cli(&hosts, via)
                         .run(&["run", "--rm", "app", "true"])
                         .code
                         == 0)
@@ -214,9 +226,9 @@ fn clusters_of_the_release_are_upgraded_without_restarting_a_container() {
         }
         assert_eq!(crate::processes::sleep_processes(&cgroups), before);
         if count > 1 {
-            crate::cluster_socket(&hosts, 0).ok(&["rm", "-f", "web0"]);
-            hosts.berth(0, &["drain", "host1"]).ok();
-            assert_eq!(host_of(&crate::cluster_socket(&hosts, 0), "web1"), 0);
+            crate::cluster_docker_cli(&hosts, 0).ok(&["rm", "-f", "web0"]);
+            hosts.run_berth(0, &["drain", "host1"]).ok();
+            assert_eq!(container_host_index(&crate::cluster_docker_cli(&hosts, 0), "web1"), 0);
         }
     }
 }

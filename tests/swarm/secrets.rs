@@ -6,10 +6,12 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use berth_harness::{Hosts, Store, need_root, request, run};
 
-use crate::{TIMEOUT, berth, cluster, cluster_socket, host_list, put, run_sleeper, store_request};
+use crate::{
+    TIMEOUT, berth, cluster_docker_cli, host_list, put_key, run_sleep_container, start_cluster, store_request,
+};
 
 fn join_secret(hosts: &Hosts) -> String {
-    let line = hosts.berth(0, &["up"]);
+    let line = hosts.run_berth(0, &["up"]);
     let token = BASE64_URL_SAFE_NO_PAD
         .decode(line.ok().strip_prefix("berth join berth-").unwrap())
         .unwrap();
@@ -47,9 +49,9 @@ fn unauthenticated_responses(hosts: &Hosts) -> String {
 
 #[test]
 fn secrets_do_not_leak_through_routes_backups_logs_or_readable_files() {
-    let hosts = cluster(1);
-    run_sleeper(&cluster_socket(&hosts, 0), "db", "-e PASSWORD=sesame4711").ok();
-    put(&hosts, 0, "own", "of-a-user");
+    let hosts = start_cluster(1);
+    run_sleep_container(&cluster_docker_cli(&hosts, 0), "db", "-e PASSWORD=sesame4711").ok();
+    put_key(&hosts, 0, "own", "of-a-user");
     let secrets = [join_secret(&hosts), "sesame4711".to_owned()];
     let expect_hidden = || {
         let text = unauthenticated_responses(&hosts) + &hosts.log(0);
@@ -66,10 +68,10 @@ fn secrets_do_not_leak_through_routes_backups_logs_or_readable_files() {
 
     let [backup, restored, foreign] =
         ["backup", "restored", "run"].map(|name| hosts.path(0, name).display().to_string());
-    hosts.berth(0, &["backup", &backup]).ok();
+    hosts.run_berth(0, &["backup", &backup]).ok();
     let restore = ["restore", &backup, "--data-dir", &restored, "--cluster-dir", &foreign];
-    hosts.berth(0, &restore).assert_fails("has no key for this backup");
-    assert!(hosts.berth(0, &restore[..4]).stderr.contains("were left out"));
+    hosts.run_berth(0, &restore).assert_fails("has no key for this backup");
+    assert!(hosts.run_berth(0, &restore[..4]).stderr.contains("were left out"));
     let store = Store::start_in(&berth(), restored.as_ref(), &[]);
     let status = |key| {
         request(store.address(), "GET", &format!("/v2/keys/{key}"), &[], b"")
@@ -79,7 +81,7 @@ fn secrets_do_not_leak_through_routes_backups_logs_or_readable_files() {
     assert_eq!(["own", "_berth/cluster"].map(status), [200, 404]);
 
     // The last host to leave keeps the store, including its event history.
-    hosts.berth(0, &["leave"]).ok();
+    hosts.run_berth(0, &["leave"]).ok();
     expect_hidden();
 }
 
@@ -87,10 +89,10 @@ fn secrets_do_not_leak_through_routes_backups_logs_or_readable_files() {
 fn up_ignores_internal_keys_planted_by_a_user() {
     need_root();
     let hosts = Hosts::start(&berth(), 2);
-    put(&hosts, 0, "_berth/cluster/tokens/join", "chosen");
+    put_key(&hosts, 0, "_berth/cluster/tokens/join", "chosen");
     assert_ne!(join_secret(&hosts), "chosen");
     assert_eq!(host_list(&hosts, 0).len(), 1);
     store_request(&hosts, 1, "PUT", "/v2/keys/_berth", "dir=true&ttl=600").unwrap();
-    hosts.berth(1, &["up"]).ok();
+    hosts.run_berth(1, &["up"]).ok();
     assert!(store_request(&hosts, 1, "GET", "/v2/keys/_berth", "").unwrap()["node"]["ttl"].is_null());
 }

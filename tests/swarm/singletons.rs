@@ -5,11 +5,14 @@ use std::time::Duration;
 use berth_harness::{DockerCli, Hosts, is_full_run, need_root, until};
 use nix::sys::signal::Signal;
 
-use crate::{TIMEOUT, berth, cluster_socket, expect_berth_why_contains, expect_voters, run_sleeper, running_on};
+use crate::{
+    TIMEOUT, berth, cluster_docker_cli, containers_running_on, expect_berth_why_contains, expect_voters,
+    run_sleep_container,
+};
 
 const SINGLETON_FLAGS: &str = "--label berth.single=true --restart always";
 
-fn pid(docker: &DockerCli, name: &str) -> String {
+fn container_pid(docker: &DockerCli, name: &str) -> String {
     docker.inspect(name, "/State/Pid")
 }
 
@@ -22,7 +25,10 @@ fn expect_failover(hosts: &Hosts, lost: u8, old_pid: &str) -> u8 {
     until("the container on another host", TIMEOUT, || {
         let had_exited = !is_alive(old_pid);
         let new = (0..3).find(|host_index| {
-            *host_index != lost && running_on(hosts, *host_index).iter().any(|name| name == "one")
+            *host_index != lost
+                && containers_running_on(hosts, *host_index)
+                    .iter()
+                    .any(|name| name == "one")
         })?;
         assert!(had_exited || !is_alive(old_pid), "two instances are running");
         Some(new)
@@ -35,11 +41,14 @@ fn singleton_is_killed_before_another_host_starts_it() {
     let mut hosts = Hosts::start(&berth(), 3);
     hosts.join_all();
     expect_voters(&hosts, 3);
-    let (docker, local_docker) = (cluster_socket(&hosts, 0), hosts.docker(2).remove(0));
-    run_sleeper(&docker, "odd", "--label berth.single=yes").assert_fails("write true or false");
-    run_sleeper(&docker, "one", &format!("{SINGLETON_FLAGS} -e constraint:node==~host2")).ok();
-    run_sleeper(&docker, "usual", "--restart always -e constraint:node==~host2").ok();
-    let (one, usual) = (pid(&local_docker, "one"), pid(&local_docker, "usual"));
+    let (docker, local_docker) = (cluster_docker_cli(&hosts, 0), hosts.docker(2).remove(0));
+    run_sleep_container(&docker, "odd", "--label berth.single=yes").assert_fails("write true or false");
+    run_sleep_container(&docker, "one", &format!("{SINGLETON_FLAGS} -e constraint:node==~host2")).ok();
+    run_sleep_container(&docker, "usual", "--restart always -e constraint:node==~host2").ok();
+    let (one, usual) = (
+        container_pid(&local_docker, "one"),
+        container_pid(&local_docker, "usual"),
+    );
     expect_berth_why_contains(&hosts, 0, "one", "keeps its image ready");
     // Freeze the host's daemon, so that only the separate keeper process (container shim) can kill the
     // singleton container.
@@ -57,7 +66,7 @@ fn singleton_is_killed_before_another_host_starts_it() {
         all.is_empty().then_some(())
     });
     if is_full_run() {
-        let one = pid(&hosts.docker(second)[0], "one");
+        let one = container_pid(&hosts.docker(second)[0], "one");
         hosts.lan.isolate(second);
         expect_failover(&hosts, second, &one);
     }
@@ -78,8 +87,8 @@ fn singleton_survives_an_upgrade_and_restarts_after_fencing() {
     let mut hosts = Hosts::start(&berth(), 1);
     hosts.join_all();
     let local_docker = hosts.docker(0).remove(0);
-    run_sleeper(&cluster_socket(&hosts, 0), "one", SINGLETON_FLAGS).ok();
-    let first = pid(&local_docker, "one");
+    run_sleep_container(&cluster_docker_cli(&hosts, 0), "one", SINGLETON_FLAGS).ok();
+    let first = container_pid(&local_docker, "one");
     assert!(hosts.process(0).stop().success());
     hosts.start_host(0, "host0");
     expect_alive_for(&first, Duration::from_secs(9));
@@ -90,9 +99,9 @@ fn singleton_survives_an_upgrade_and_restarts_after_fencing() {
     until("the fencing deadline", TIMEOUT, || (!is_alive(&first)).then_some(()));
     hosts.start_host(0, "host0");
     let second = until("the container to restart", TIMEOUT, || {
-        Some(pid(&local_docker, "one")).filter(|pid| is_alive(pid))
+        Some(container_pid(&local_docker, "one")).filter(|pid| is_alive(pid))
     });
-    hosts.berth(0, &["leave"]).ok();
+    hosts.run_berth(0, &["leave"]).ok();
     expect_alive_for(&second, Duration::from_secs(9));
 }
 
@@ -102,7 +111,7 @@ fn just_started_singleton_survives_a_leave() {
     let hosts = Hosts::start(&berth(), 1);
     hosts.join_all();
     let local_docker = hosts.docker(0).remove(0);
-    cluster_socket(&hosts, 0).ok(&[
+    cluster_docker_cli(&hosts, 0).ok(&[
         "run",
         "-d",
         "--name",
@@ -113,18 +122,18 @@ fn just_started_singleton_survives_a_leave() {
         "sleep",
         "12",
     ]);
-    hosts.berth(0, &["leave"]).ok();
+    hosts.run_berth(0, &["leave"]).ok();
     assert_eq!(local_docker.ok(&["wait", "one"]), "0");
 }
 
 #[test]
 fn start_rejected_during_an_outage_does_not_keep_a_singleton_down() {
-    let mut hosts = crate::cluster(2);
+    let mut hosts = crate::start_cluster(2);
     let local_docker = hosts.docker(1).remove(0);
     crate::schedule_only_on(&hosts, 1, || {
-        run_sleeper(&cluster_socket(&hosts, 0), "one", SINGLETON_FLAGS).ok();
+        run_sleep_container(&cluster_docker_cli(&hosts, 0), "one", SINGLETON_FLAGS).ok();
     });
-    cluster_socket(&hosts, 0).ok(&["node", "update", "--availability", "pause", "host0"]);
+    cluster_docker_cli(&hosts, 0).ok(&["node", "update", "--availability", "pause", "host0"]);
     let expect_state = |state: &str| {
         until(state, TIMEOUT, || {
             (local_docker.ok(&["inspect", "-f", "{{.State.Status}}", "one"]) == state).then_some(())

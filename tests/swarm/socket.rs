@@ -5,12 +5,17 @@ use std::os::unix::net::UnixStream;
 
 use berth_harness::{Hosts, Process, need_root, until};
 
-use crate::{TIMEOUT, berth, berth_on_cluster_socket, cluster, cluster_socket, run_sleeper, schedule_only_on};
+use crate::{
+    TIMEOUT, berth, berth_on_cluster_socket, cluster_docker_cli, run_sleep_container, schedule_only_on, start_cluster,
+};
 
 #[test]
 fn pipelined_requests_work_and_every_response_has_version_headers() {
-    let hosts = cluster(2);
-    schedule_only_on(&hosts, 1, || run_sleeper(&cluster_socket(&hosts, 0), "web", "")).ok();
+    let hosts = start_cluster(2);
+    schedule_only_on(&hosts, 1, || {
+        run_sleep_container(&cluster_docker_cli(&hosts, 0), "web", "")
+    })
+    .ok();
     let requests = [
         ("HEAD /_ping", ""),
         ("GET /containers/json", ""),
@@ -44,7 +49,7 @@ fn pipelined_requests_work_and_every_response_has_version_headers() {
 
 #[test]
 fn build_uses_the_most_recently_tagged_base_image_from_any_host() {
-    let hosts = cluster(2);
+    let hosts = start_cluster(2);
     let build = |host_index: u8, tag: &str, dockerfile: &str| {
         let context = hosts.path(host_index, tag);
         std::fs::create_dir_all(&context).unwrap();
@@ -91,14 +96,14 @@ fn name_resolves_to_the_container_address_on_its_own_host() {
 
 #[test]
 fn a_container_that_mounts_the_sockets_keeps_them_when_berth_restarts() {
-    let mut hosts = cluster(1);
+    let mut hosts = start_cluster(1);
     let (local_path, cluster_path) = (hosts.path(0, "berth.sock"), hosts.path(0, "cluster.sock"));
     let flags = format!(
         "-v {}:/own.sock:ro -v {}:/tmp/cluster.sock",
         local_path.display(),
         cluster_path.display()
     );
-    run_sleeper(&hosts.docker(0)[0], "traefik", &flags).ok();
+    run_sleep_container(&hosts.docker(0)[0], "traefik", &flags).ok();
     let pid = hosts.docker(0)[0].inspect("traefik", "/State/Pid");
     for _ in 0..2 {
         assert!(hosts.process(0).stop().success());
@@ -117,17 +122,17 @@ fn a_container_that_mounts_the_sockets_keeps_them_when_berth_restarts() {
 
 #[test]
 fn events_with_since_after_until_are_rejected() {
-    let hosts = cluster(1);
-    cluster_socket(&hosts, 0)
+    let hosts = start_cluster(1);
+    cluster_docker_cli(&hosts, 0)
         .run(&["events", "--since", "1h", "--until", "2h"])
         .assert_fails("cannot be after `until` time");
 }
 
 #[test]
 fn clients_killed_while_attached_to_an_idle_container_leak_no_connections() {
-    let mut hosts = cluster(1);
-    let docker = cluster_socket(&hosts, 0);
-    run_sleeper(&docker, "web", "").ok();
+    let mut hosts = start_cluster(1);
+    let docker = cluster_docker_cli(&hosts, 0);
+    run_sleep_container(&docker, "web", "").ok();
     let pid = hosts.process(0).id();
     let descriptors = || std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
     let before = descriptors();

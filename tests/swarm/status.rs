@@ -3,14 +3,14 @@
 use berth_harness::{Hosts, Process, need_root, until};
 
 use crate::{
-    TIMEOUT, berth, cluster, cluster_socket, expect_lost, expect_voters, host_list, registered_addresses, run_sleeper,
-    store_request,
+    TIMEOUT, berth, cluster_docker_cli, expect_voters, host_list, registered_addresses, run_sleep_container,
+    start_cluster, store_request, wait_until_host_is_lost,
 };
 
 #[test]
 fn member_without_quorum_reports_unresponsive_hosts_and_lists_its_containers() {
-    let mut hosts = cluster(3);
-    run_sleeper(&cluster_socket(&hosts, 0), "web", "-e constraint:node==host0").ok();
+    let mut hosts = start_cluster(3);
+    run_sleep_container(&cluster_docker_cli(&hosts, 0), "web", "-e constraint:node==host0").ok();
     hosts.process(1).kill();
     hosts.process(2).kill();
     for is_restarted in [false, true] {
@@ -18,14 +18,22 @@ fn member_without_quorum_reports_unresponsive_hosts_and_lists_its_containers() {
             hosts.process(0).kill();
             hosts.start_host(0, "host0");
         }
-        expect_lost(&hosts, 0, 1);
-        expect_lost(&hosts, 0, 2);
+        wait_until_host_is_lost(&hosts, 0, 1);
+        wait_until_host_is_lost(&hosts, 0, 2);
         assert_eq!(host_list(&hosts, 0).len(), 3);
-        assert!(hosts.berth(0, &["hosts"]).stderr.contains("cannot reach a majority"));
-        assert_eq!(cluster_socket(&hosts, 0).ok(&["ps", "--format", "{{.Names}}"]), "web");
+        assert!(
+            hosts
+                .run_berth(0, &["hosts"])
+                .stderr
+                .contains("cannot reach a majority")
+        );
+        assert_eq!(
+            cluster_docker_cli(&hosts, 0).ok(&["ps", "--format", "{{.Names}}"]),
+            "web"
+        );
     }
     for command in [["volume", "create", "data"], ["rm", "-f", "elsewhere"]] {
-        cluster_socket(&hosts, 0)
+        cluster_docker_cli(&hosts, 0)
             .run(&command)
             .assert_fails("has not reached a majority");
     }
@@ -33,20 +41,20 @@ fn member_without_quorum_reports_unresponsive_hosts_and_lists_its_containers() {
 
 #[test]
 fn lost_member_is_unhealthy_and_its_services_are_deregistered() {
-    let mut hosts = cluster(3);
+    let mut hosts = start_cluster(3);
     // Use a long TTL, so that host2's registrations cannot simply expire.
     assert!(hosts.process(2).stop().success());
     hosts.start_host_with(2, "host2", &["--ttl", "600"]);
-    run_sleeper(&hosts.docker(2)[0], "web", "-p 8000:80").ok();
+    run_sleep_container(&hosts.docker(2)[0], "web", "-p 8000:80").ok();
     until("the container's registration", TIMEOUT, || {
         registered_addresses(&hosts, 0, "web").pop()
     });
     crate::expect_berth_why_contains(&hosts, 0, "web.host2", "found at");
     let id = hosts.docker(2)[0].ok(&["ps", "-q"]);
-    assert_eq!(hosts.berth(2, &["why", &id[..2]]).code, 1, "too short for an id");
-    hosts.berth(0, &["cluster-health"]).ok();
-    crate::shell(&hosts, 2, "iptables -A INPUT -p tcp --syn --dport 2377 -j REJECT");
-    let health = hosts.berth(0, &["cluster-health"]);
+    assert_eq!(hosts.run_berth(2, &["why", &id[..2]]).code, 1, "too short for an id");
+    hosts.run_berth(0, &["cluster-health"]).ok();
+    crate::run_shell_on_host(&hosts, 2, "iptables -A INPUT -p tcp --syn --dport 2377 -j REJECT");
+    let health = hosts.run_berth(0, &["cluster-health"]);
     assert!(
         health.code == 5 && health.stdout.contains("no result from host host2"),
         "{health:?}"
@@ -56,7 +64,7 @@ fn lost_member_is_unhealthy_and_its_services_are_deregistered() {
     until("no registration", TIMEOUT, || {
         registered_addresses(&hosts, 0, "web").is_empty().then_some(())
     });
-    let health = hosts.berth(0, &["cluster-health"]);
+    let health = hosts.run_berth(0, &["cluster-health"]);
     assert_eq!(
         (health.code, health.stdout.matches(" is healthy").count()),
         (5, 2),
@@ -75,7 +83,7 @@ fn a_member_with_a_full_disk_is_unhealthy_on_every_host() {
     for host_index in [0, 1] {
         until("one unhealthy member", TIMEOUT, || {
             store_request(&hosts, host_index, "PUT", "/v2/keys/large", &format!("value={value}"));
-            let health = hosts.berth(host_index, &["cluster-health"]);
+            let health = hosts.run_berth(host_index, &["cluster-health"]);
             let is_named = health.stdout.contains("got unhealthy result from host host2");
             (is_named && health.code == 5 && health.stdout.matches(" is healthy").count() == 2).then_some(())
         });
@@ -95,11 +103,11 @@ fn events_with_future_until_follow_hosts_that_restart_and_join() {
 fn follow_events(end: &str) {
     need_root();
     let mut hosts = Hosts::start(&berth(), 3);
-    let line = hosts.berth(0, &["up"]).ok().to_owned();
+    let line = hosts.run_berth(0, &["up"]).ok().to_owned();
     let join: Vec<&str> = line.split(' ').skip(1).collect();
-    hosts.berth(1, &join).ok();
+    hosts.run_berth(1, &join).ok();
     let format = "{{.Actor.Attributes.name}}";
-    let mut events = cluster_socket(&hosts, 0).command(&[
+    let mut events = cluster_docker_cli(&hosts, 0).command(&[
         "events",
         "--since",
         "1",
@@ -113,7 +121,7 @@ fn follow_events(end: &str) {
     let events = Process::start(&mut events, &hosts.path(0, "events"));
     let mut expected = String::new();
     let mut expect_event = |hosts: &Hosts, host_index: u8, name: &str| {
-        run_sleeper(&hosts.docker(host_index)[0], name, "").ok();
+        run_sleep_container(&hosts.docker(host_index)[0], name, "").ok();
         expected += &format!("{name}\n");
         until(&format!("only {expected:?}"), TIMEOUT, || {
             (events.output() == expected).then_some(())
@@ -123,25 +131,25 @@ fn follow_events(end: &str) {
     hosts.process(1).kill();
     hosts.start_host(1, "host1");
     expect_event(&hosts, 1, "restarted");
-    hosts.berth(2, &join).ok();
+    hosts.run_berth(2, &join).ok();
     expect_event(&hosts, 2, "joined");
-    hosts.berth(1, &["leave", "--force"]).ok();
+    hosts.run_berth(1, &["leave", "--force"]).ok();
     until("host1 to join again", TIMEOUT, || {
-        (hosts.berth(1, &join).code == 0).then_some(())
+        (hosts.run_berth(1, &join).code == 0).then_some(())
     });
     expect_event(&hosts, 1, "rejoined");
 }
 
 #[test]
 fn inspect_port_and_unsupported_commands_give_accurate_responses() {
-    let hosts = cluster(2);
-    let docker = cluster_socket(&hosts, 0);
-    for docker in hosts.cluster(0).into_iter().chain(hosts.docker(0)) {
+    let hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
+    for docker in hosts.cluster_docker_clis(0).into_iter().chain(hosts.docker(0)) {
         let missing = docker.run(&["inspect", "nothing"]);
         assert!(missing.stderr.to_lowercase().contains("no such object"), "{missing:?}");
         docker.run(&["service", "ls"]).assert_fails("not supported yet");
     }
-    run_sleeper(&docker, "web", "-p 8000:80 -e constraint:node==host1").ok();
+    run_sleep_container(&docker, "web", "-p 8000:80 -e constraint:node==host1").ok();
     assert_eq!(docker.ok(&["port", "web", "80"]), "192.0.2.2:8000");
     docker.ok(&["system", "prune", "-f", "--filter", "node=host1"]);
     let mut compose = berth().command(&["compose", "ls"]);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use berth_harness::{Hosts, is_full_run, need_root, short_or_full, until};
 
-use crate::{TIMEOUT, berth, expect_key, put, store_request, timed};
+use crate::{TIMEOUT, berth, expect_key, put_key, store_request, timed};
 
 #[test]
 fn containers_are_reached_from_every_host() {
@@ -30,7 +30,7 @@ fn containers_are_reached_from_every_host() {
     );
     for host_index in 0..3 {
         // Each host tests a different Docker CLI version; a full run tests all versions on every host.
-        let clients = hosts.cluster(host_index);
+        let clients = hosts.cluster_docker_clis(host_index);
         let client_index = usize::from(host_index) % clients.len();
         for docker in short_or_full(&clients[client_index..=client_index], &clients[..]) {
             until("all containers", TIMEOUT, || {
@@ -57,7 +57,7 @@ fn containers_are_reached_from_every_host() {
             assert!(docker.ok(&["exec", "web0", "cat", "/tmp/there"]).contains("root"));
         }
     }
-    let remote = &hosts.cluster(0)[0];
+    let remote = &hosts.cluster_docker_clis(0)[0];
     remote.ok(&["stop", "web2"]);
     assert!(
         remote.ok(&["logs", "web2"]).contains("asked"),
@@ -85,9 +85,9 @@ fn container_names_are_unique_at_the_cluster_socket() {
     need_root();
     let hosts = Hosts::start(&berth(), 2);
     hosts.join_all();
-    let (one, other) = (&hosts.cluster(0)[0], &hosts.cluster(1)[0]);
-    crate::run_sleeper(one, "web", "-e constraint:node==host0").ok();
-    let sleeper = |docker: &berth_harness::DockerCli, name| crate::run_sleeper(docker, name, "");
+    let (one, other) = (&hosts.cluster_docker_clis(0)[0], &hosts.cluster_docker_clis(1)[0]);
+    crate::run_sleep_container(one, "web", "-e constraint:node==host0").ok();
+    let sleeper = |docker: &berth_harness::DockerCli, name| crate::run_sleep_container(docker, name, "");
     let refused = sleeper(other, "web");
     assert!(
         refused.code == 125 && refused.stderr.contains("already in use"),
@@ -142,11 +142,11 @@ fn container_names_are_unique_at_the_cluster_socket() {
 fn every_host_serves_the_cluster_keyspace() {
     need_root();
     let hosts = Hosts::start(&berth(), 4);
-    put(&hosts, 0, "first", "kept");
+    put_key(&hosts, 0, "first", "kept");
     hosts.join_all();
     for host_index in 0..4 {
         expect_key(&hosts, host_index, "first", "kept");
-        put(&hosts, host_index, &format!("of{host_index}"), "x");
+        put_key(&hosts, host_index, &format!("of{host_index}"), "x");
         expect_key(&hosts, 3 - host_index, &format!("of{host_index}"), "x");
     }
     let members = store_request(&hosts, 3, "GET", "/v2/members", "").unwrap();
@@ -187,7 +187,7 @@ fn active_cluster_socket_keeps_connections_to_other_hosts_open() {
     };
     assert!(!is_connected());
     // `docker version` is handled locally, without contacting the other host.
-    hosts.cluster(0)[0].ok(&["version"]);
+    hosts.cluster_docker_clis(0)[0].ok(&["version"]);
     until("a connection with the other host", TIMEOUT, || {
         is_connected().then_some(())
     });
@@ -195,8 +195,8 @@ fn active_cluster_socket_keeps_connections_to_other_hosts_open() {
 
 #[test]
 fn filters_of_a_list_work_across_hosts() {
-    let hosts = crate::cluster(2);
-    let docker = crate::cluster_socket(&hosts, 0);
+    let hosts = crate::start_cluster(2);
+    let docker = crate::cluster_docker_cli(&hosts, 0);
     for (name, host_index) in [("first", 0), ("second", 1), ("third", 0), ("fourth", 1)] {
         let constraint = format!("constraint:node==host{host_index}");
         docker.ok(&["create", "--name", name, "-e", &constraint, "app", "true"]);

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::{assert_no_violations, read, root};
+use crate::{assert_no_violations, read_repository_file, repository_root};
 
 /// The workspace crates that each workspace crate may depend on. Every crate must be listed.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
@@ -178,10 +178,10 @@ const PURE_CRATES: &[&str] = &[
 ];
 
 /// Dependencies by package: (name, is a development dependency).
-fn dependencies() -> BTreeMap<String, Vec<(String, bool)>> {
+fn dependencies_by_package() -> BTreeMap<String, Vec<(String, bool)>> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--format-version", "1", "--offline"])
-        .current_dir(root())
+        .current_dir(repository_root())
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -208,7 +208,7 @@ fn dependencies() -> BTreeMap<String, Vec<(String, bool)>> {
 
 #[test]
 fn workspace_dependencies_match_the_allowlist() {
-    let packages = dependencies();
+    let packages = dependencies_by_package();
     let workspace_crates: BTreeSet<&str> = packages.keys().map(String::as_str).collect();
     let mut violations = Vec::new();
     for (package, deps) in &packages {
@@ -236,7 +236,7 @@ fn workspace_dependencies_match_the_allowlist() {
 #[test]
 fn restricted_third_party_crates_are_used_only_where_allowed() {
     let mut violations = Vec::new();
-    for (package, deps) in dependencies() {
+    for (package, deps) in dependencies_by_package() {
         for (dep, is_dev) in deps {
             let Some((_, allowed_users)) = RESTRICTED_DEPENDENCIES.iter().find(|(name, _)| *name == dep) else {
                 continue;
@@ -253,7 +253,7 @@ fn restricted_third_party_crates_are_used_only_where_allowed() {
 fn pure_crates_ban_impure_apis() {
     let mut violations = Vec::new();
     for dir in PURE_CRATES {
-        let rules = read(&std::path::Path::new(dir).join("clippy.toml"));
+        let rules = read_repository_file(&std::path::Path::new(dir).join("clippy.toml"));
         for ban in [
             "std::time::Instant",
             "std::time::SystemTime",
@@ -267,7 +267,7 @@ fn pure_crates_ban_impure_apis() {
                 violations.push(format!("{dir}/clippy.toml does not ban {ban}"));
             }
         }
-        for root_setting in read(std::path::Path::new("clippy.toml"))
+        for root_setting in read_repository_file(std::path::Path::new("clippy.toml"))
             .lines()
             .filter(|line| line.contains('='))
         {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::{assert_no_violations, read, repository_files, root};
+use crate::{assert_no_violations, read_repository_file, repository_files, repository_root};
 
 /// Maximum Markdown line length in characters. Tables, code blocks and lines without spaces are exempt.
 const MAX_LINE_LENGTH: usize = 100;
@@ -20,7 +20,7 @@ fn markdown_lines_are_short() {
     let mut violations = Vec::new();
     for path in markdown_files() {
         let mut in_code_block = false;
-        for (number, line) in read(&path).lines().enumerate() {
+        for (number, line) in read_repository_file(&path).lines().enumerate() {
             if line.trim_start().starts_with("```") {
                 in_code_block = !in_code_block;
             }
@@ -38,7 +38,7 @@ fn markdown_links_resolve() {
     let mut violations = Vec::new();
     let mut links = 0;
     for path in markdown_files() {
-        for target in read(&path)
+        for target in read_repository_file(&path)
             .split("](")
             .skip(1)
             .filter_map(|rest| rest.split(')').next())
@@ -53,7 +53,7 @@ fn markdown_links_resolve() {
             } else {
                 path.parent().unwrap().join(file)
             };
-            if !root().join(&page).exists() || (!heading.is_empty() && !has_heading(&page, heading)) {
+            if !repository_root().join(&page).exists() || (!heading.is_empty() && !has_heading(&page, heading)) {
                 violations.push(format!("{}: {target}", path.display()));
             }
         }
@@ -64,16 +64,19 @@ fn markdown_links_resolve() {
 
 /// Whether a page has a heading with this anchor (lower case, dashes for spaces, punctuation removed).
 fn has_heading(page: &Path, anchor: &str) -> bool {
-    read(page).lines().filter(|line| line.starts_with('#')).any(|line| {
-        let heading = line.trim_start_matches('#').trim().to_lowercase();
-        let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-        kept.map(|c| if c == ' ' { '-' } else { c }).collect::<String>() == anchor
-    })
+    read_repository_file(page)
+        .lines()
+        .filter(|line| line.starts_with('#'))
+        .any(|line| {
+            let heading = line.trim_start_matches('#').trim().to_lowercase();
+            let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+            kept.map(|c| if c == ' ' { '-' } else { c }).collect::<String>() == anchor
+        })
 }
 
 #[test]
 fn paths_in_architecture_doc_exist() {
-    let text = read(Path::new("docs/ARCHITECTURE.md"));
+    let text = read_repository_file(Path::new("docs/ARCHITECTURE.md"));
     let mut path_count = 0;
     let mut violations = Vec::new();
     for word in text.split(|c: char| c == '`' || c.is_whitespace()) {
@@ -83,7 +86,7 @@ fn paths_in_architecture_doc_exist() {
         // `markdown_links_resolve` checks the links.
         if looks_like_path && !word.contains("](") && !word.contains("://") && !word.starts_with('/') {
             path_count += 1;
-            if !root().join(word).exists() {
+            if !repository_root().join(word).exists() {
                 violations.push(word.to_owned());
             }
         }
@@ -99,7 +102,7 @@ fn test_names() -> BTreeSet<String> {
         .iter()
         .filter(|path| path.extension().is_some_and(|extension| extension == "rs"))
     {
-        let text = read(path);
+        let text = read_repository_file(path);
         for attribute in ["#[test]", "#[tokio::test"] {
             let tests = text.split(attribute).skip(1);
             names.extend(tests.filter_map(|rest| Some(rest.split_once("fn ")?.1.split_once('(')?.0.to_owned())));
@@ -110,8 +113,8 @@ fn test_names() -> BTreeSet<String> {
 
 #[test]
 fn security_model_claims_reference_existing_tests() {
-    let page = read(Path::new("docs/SECURITY-MODEL.md")).replace('\n', " ");
-    let table = read(Path::new("tests/tidy/security-model.txt"));
+    let page = read_repository_file(Path::new("docs/SECURITY-MODEL.md")).replace('\n', " ");
+    let table = read_repository_file(Path::new("tests/tidy/security-model.txt"));
     assert!(table.lines().count() > 50, "the table is missing or truncated");
     let existing_tests = test_names();
     let mut violations = Vec::new();

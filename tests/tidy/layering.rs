@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::{assert_no_violations, read, repository_files};
+use crate::{assert_no_violations, read_repository_file, repository_files};
 
 /// The engine's layers, lowest first. Each may depend only on itself and lower layers.
 const ENGINE_LAYERS: [&str; 4] = ["model", "host", "service", "builder"];
@@ -56,7 +56,7 @@ fn module_graph(dir: &str, depth: usize) -> ModuleGraph {
         }
         let module = relative.with_extension("");
         let module: Vec<_> = module.iter().take(depth).map(|part| part.to_string_lossy()).collect();
-        let text: String = read(Path::new(&path))
+        let text: String = read_repository_file(Path::new(&path))
             .lines()
             .take_while(|line| line.trim() != "#[cfg(test)]")
             .filter(|line| !line.trim_start().starts_with("//"))
@@ -119,7 +119,7 @@ fn modules_have_no_dependency_cycles() {
 
 /// CLI source files outside the `daemon` module that may use the server crates, which they need for internal
 /// run modes and server settings.
-const MAY_USE_SERVER_CRATES: [&str; 4] = ["main.rs", "discover.rs", "args/servers.rs", "args/v3.rs"];
+const FILES_ALLOWED_SERVER_CRATES: [&str; 4] = ["main.rs", "discover.rs", "args/servers.rs", "args/v3.rs"];
 
 #[test]
 fn only_daemons_start_servers() {
@@ -129,7 +129,7 @@ fn only_daemons_start_servers() {
         let Ok(relative) = path.strip_prefix("client/cli") else {
             continue;
         };
-        let text = read(Path::new(&path));
+        let text = read_repository_file(Path::new(&path));
         if !["berth_node::", "berth_docker_api::"]
             .iter()
             .any(|name| text.contains(name))
@@ -138,7 +138,7 @@ fn only_daemons_start_servers() {
         }
         if relative.starts_with("daemon") {
             daemons += 1;
-        } else if !MAY_USE_SERVER_CRATES
+        } else if !FILES_ALLOWED_SERVER_CRATES
             .iter()
             .any(|allowed| relative == Path::new(allowed))
         {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The repository's root directory.
-fn root() -> &'static Path {
+fn repository_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
@@ -18,22 +18,22 @@ fn root() -> &'static Path {
 fn repository_files() -> Vec<PathBuf> {
     let listed = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
-        .current_dir(root())
+        .current_dir(repository_root())
         .output();
     let mut paths: Vec<PathBuf> = match listed {
         Ok(output) if output.status.success() && !output.stdout.is_empty() => String::from_utf8_lossy(&output.stdout)
             .lines()
             .map(PathBuf::from)
             .collect(),
-        _ => walk(root()),
+        _ => list_files_recursively(repository_root()),
     };
-    paths.retain(|path| root().join(path).is_file());
+    paths.retain(|path| repository_root().join(path).is_file());
     paths.sort();
     assert!(paths.len() > 50, "the list of files looks wrong: {paths:?}");
     paths
 }
 
-fn walk(dir: &Path) -> Vec<PathBuf> {
+fn list_files_recursively(dir: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
         let path = entry.path();
@@ -42,16 +42,16 @@ fn walk(dir: &Path) -> Vec<PathBuf> {
             continue;
         }
         if entry.file_type().unwrap().is_dir() {
-            paths.extend(walk(&path));
+            paths.extend(list_files_recursively(&path));
         } else {
-            paths.push(path.strip_prefix(root()).unwrap().to_path_buf());
+            paths.push(path.strip_prefix(repository_root()).unwrap().to_path_buf());
         }
     }
     paths
 }
 
-fn read(path: &Path) -> String {
-    std::fs::read_to_string(root().join(path)).unwrap_or_default()
+fn read_repository_file(path: &Path) -> String {
+    std::fs::read_to_string(repository_root().join(path)).unwrap_or_default()
 }
 
 /// Fails with all violations at once, so that one run shows the whole list.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{assert_no_violations, read, repository_files, root};
+use crate::{assert_no_violations, read_repository_file, repository_files, repository_root};
 
 /// Maximum number of lines in a source file, excluding tests.
 const MAX_FILE_LINES: usize = 800;
@@ -14,7 +14,7 @@ fn rust_files() -> Vec<PathBuf> {
         .collect()
 }
 
-fn is_test(path: &Path) -> bool {
+fn is_test_file(path: &Path) -> bool {
     path.components().any(|part| part.as_os_str() == "tests") || path.ends_with("tests.rs")
 }
 
@@ -27,7 +27,7 @@ fn non_test_lines(text: &str) -> usize {
 fn every_source_file_has_a_module_doc_comment() {
     let violations: Vec<String> = rust_files()
         .iter()
-        .filter(|path| !read(path).starts_with("//! "))
+        .filter(|path| !read_repository_file(path).starts_with("//! "))
         .map(|path| path.display().to_string())
         .collect();
     assert_no_violations("these files do not start with a module doc comment", &violations);
@@ -37,8 +37,8 @@ fn every_source_file_has_a_module_doc_comment() {
 fn files_stay_short_enough_to_read() {
     let violations: Vec<String> = rust_files()
         .iter()
-        .filter(|path| !is_test(path))
-        .map(|path| (path, non_test_lines(&read(path))))
+        .filter(|path| !is_test_file(path))
+        .map(|path| (path, non_test_lines(&read_repository_file(path))))
         .filter(|(_, lines)| *lines > MAX_FILE_LINES)
         .map(|(path, lines)| format!("{}: {lines} lines", path.display()))
         .collect();
@@ -63,7 +63,7 @@ fn no_file_has_a_generic_name() {
 fn unsafe_code_is_confined_to_one_module() {
     let mut violations = Vec::new();
     for path in rust_files() {
-        let text = read(&path);
+        let text = read_repository_file(&path);
         let allowed = path.with_extension("").starts_with("runtime/exec/src/sys");
         for (number, line) in text.lines().enumerate() {
             let code = line.split("//").next().unwrap_or_default();
@@ -87,7 +87,7 @@ fn every_crate_forbids_unsafe_code() {
     let violations: Vec<String> = roots
         .iter()
         .filter(|path| !path.starts_with("runtime/exec"))
-        .filter(|path| !read(path).contains("#![forbid(unsafe_code)]"))
+        .filter(|path| !read_repository_file(path).contains("#![forbid(unsafe_code)]"))
         .map(|path| path.display().to_string())
         .collect();
     assert_no_violations("these crates do not forbid unsafe code", &violations);
@@ -98,7 +98,7 @@ fn no_todo_markers_or_machine_specific_paths() {
     let marks = ["todo!(", "unimplemented!(", "FIXME", "XXX", "#[ignore]", "dbg!("];
     // Match absolute paths into this checkout, not its bare path, which may also occur as ordinary text.
     let checkout_paths = ["client", "server", "runtime", "tests", "docs", "target"];
-    let checkout_paths = checkout_paths.map(|dir| root().join(dir).display().to_string());
+    let checkout_paths = checkout_paths.map(|dir| repository_root().join(dir).display().to_string());
     let marks: Vec<&str> = marks
         .into_iter()
         .chain(checkout_paths.iter().map(String::as_str))
@@ -108,7 +108,7 @@ fn no_todo_markers_or_machine_specific_paths() {
         if path.starts_with("tests/tidy") || path == Path::new("Cargo.lock") {
             continue;
         }
-        for (number, line) in read(&path).lines().enumerate() {
+        for (number, line) in read_repository_file(&path).lines().enumerate() {
             if let Some(mark) = marks.iter().find(|mark| line.contains(**mark)) {
                 violations.push(format!("{}:{}: {mark}", path.display(), number + 1));
             }
@@ -128,7 +128,7 @@ fn tests_wait_for_conditions_and_never_sleep() {
         if path.ends_with("harness/src/wait.rs") || path.starts_with("tests/xtask") {
             continue;
         }
-        for (number, line) in read(path).lines().enumerate() {
+        for (number, line) in read_repository_file(path).lines().enumerate() {
             if line.contains("sleep(") {
                 violations.push(format!("{}:{}", path.display(), number + 1));
             }
@@ -143,7 +143,7 @@ fn doc_comment_code_blocks_are_marked_as_text() {
     let mut violations = Vec::new();
     for path in rust_files() {
         let mut open = false;
-        for (number, line) in read(&path).lines().enumerate() {
+        for (number, line) in read_repository_file(&path).lines().enumerate() {
             let comment = line.trim_start();
             let comment = comment.strip_prefix("//!").or_else(|| comment.strip_prefix("///"));
             let Some(fence) = comment.and_then(|text| text.trim().strip_prefix("```")) else {
@@ -164,7 +164,7 @@ fn raft_rs_is_driven_in_one_file() {
         .iter()
         .filter(|path| !path.starts_with("tests/tidy") && !path.ends_with("replica/src/ready.rs"))
         .filter(|path| {
-            read(path)
+            read_repository_file(path)
                 .lines()
                 .any(|line| !line.trim_start().starts_with("//") && line.contains("RawNode"))
         })
@@ -176,7 +176,7 @@ fn raft_rs_is_driven_in_one_file() {
 /// `Cargo.toml` disables debug assertions for some crates, where a `debug_assert!` would silently check nothing.
 #[test]
 fn no_debug_assertions_in_crates_that_disable_them() {
-    let manifest = read(Path::new("Cargo.toml"));
+    let manifest = read_repository_file(Path::new("Cargo.toml"));
     let overrides = manifest.split("[profile.test.package.").skip(1);
     let unchecked = overrides.filter_map(|rest| Some(rest.split_once("]\ndebug-assertions = false")?.0));
     let dir = |package: &str| package.strip_prefix("berth-").unwrap_or("cli").to_owned();
@@ -188,7 +188,7 @@ fn no_debug_assertions_in_crates_that_disable_them() {
             .iter()
             .nth(1)
             .is_some_and(|name| dirs.iter().any(|dir| name == dir.as_str()));
-        let text = read(path);
+        let text = read_repository_file(path);
         if is_unchecked
             && ["debug_assert!", "debug_assert_", "debug_assertions"]
                 .iter()

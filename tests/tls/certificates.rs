@@ -7,7 +7,7 @@ use std::path::Path;
 use berth_harness::Scratch;
 
 use crate::berth;
-use crate::member::{Member, curl, file_flags, status};
+use crate::member::{Member, curl, curl_http_status, file_flags};
 
 fn run_cert_command(dir: &Path, args: &[&str]) -> berth_harness::CommandOutput {
     let dir = dir.display().to_string();
@@ -66,7 +66,7 @@ fn generated_certificates_form_a_working_tls_setup() {
     let status_with = |name: &str, url: &str| {
         let args: Vec<String> = cert_args(name).into_iter().chain([url.to_owned()]).collect();
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        status(&curl(&path("ca.pem"), None, &args)).to_owned()
+        curl_http_status(&curl(&path("ca.pem"), None, &args)).to_owned()
     };
     assert_eq!(status_with("peer", &member.peer_url()), "501");
     assert_eq!(status_with("peer", &member.url("/version")), "000");

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use berth_harness::{Scratch, run};
 
-use crate::member::{Member, TIMEOUT, curl, file_flags, free_address, status};
+use crate::member::{Member, TIMEOUT, curl, curl_http_status, file_flags, free_address};
 use crate::test_ca::{CertPair, TestCa};
 
 /// The ECDSA cipher suite that the tests enable, as (IANA name, OpenSSL name), and another that stays disabled.
@@ -151,7 +151,7 @@ fn cipher_suites_apply_to_clients_and_peers() {
             None,
             &["--tls-max", "1.2", "--ciphers", ciphers, &url],
         );
-        assert_eq!(status(&response), expected, "{ciphers}: {response:?}");
+        assert_eq!(curl_http_status(&response), expected, "{ciphers}: {response:?}");
     }
     // Two members form a cluster only if they share a cipher suite.
     for (suites, forms) in [

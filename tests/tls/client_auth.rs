@@ -4,15 +4,15 @@ use std::path::Path;
 
 use berth_harness::{Scratch, until};
 
-use crate::member::{Member, TIMEOUT, curl, file_flags, status};
-use crate::test_ca::{CertPair, CertUsage, EXPIRED, NOT_YET_VALID, TestCa, VALID};
+use crate::member::{Member, TIMEOUT, curl, curl_http_status, file_flags};
+use crate::test_ca::{CertPair, CertUsage, EXPIRED_YEARS, NOT_YET_VALID_YEARS, TestCa, VALID_YEARS};
 
 /// A client that must be rejected: description, certificate, extra curl arguments and expected TLS alert.
 type RejectedClient = (&'static str, Option<CertPair>, &'static [&'static str], &'static str);
 
 /// curl flags for TLS 1.1 at most; OpenSSL allows that only at security level 0.
-const TLS11: &[&str] = &["--tlsv1.0", "--tls-max", "1.1", "--ciphers", "DEFAULT@SECLEVEL=0"];
-const TLS12: &[&str] = &["--tls-max", "1.2"];
+const CURL_TLS_1_1_FLAGS: &[&str] = &["--tlsv1.0", "--tls-max", "1.1", "--ciphers", "DEFAULT@SECLEVEL=0"];
+const CURL_TLS_1_2_FLAGS: &[&str] = &["--tls-max", "1.2"];
 
 struct Fixture {
     scratch: Scratch,
@@ -33,7 +33,12 @@ impl Fixture {
         let hosts = ["127.0.0.1"];
         let refused = vec![
             ("none", None, &[][..], "certificate required"),
-            ("none, TLS 1.2", None, TLS12, "certificate required|handshake failure"),
+            (
+                "none, TLS 1.2",
+                None,
+                CURL_TLS_1_2_FLAGS,
+                "certificate required|handshake failure",
+            ),
             ("wrong CA", Some(other), &[][..], "unknown ca"),
             (
                 "self-signed",
@@ -43,24 +48,29 @@ impl Fixture {
             ),
             (
                 "expired",
-                Some(test_ca.sign("expired", "alice", &hosts, CertUsage::Both, EXPIRED)),
+                Some(test_ca.sign("expired", "alice", &hosts, CertUsage::Both, EXPIRED_YEARS)),
                 &[][..],
                 "certificate expired",
             ),
             (
                 "not yet valid",
-                Some(test_ca.sign("not-yet", "alice", &hosts, CertUsage::Both, NOT_YET_VALID)),
+                Some(test_ca.sign("not-yet", "alice", &hosts, CertUsage::Both, NOT_YET_VALID_YEARS)),
                 &[][..],
                 "certificate expired",
             ),
             (
                 "wrong usage",
-                Some(test_ca.sign("server-only", "alice", &hosts, CertUsage::Server, VALID)),
+                Some(test_ca.sign("server-only", "alice", &hosts, CertUsage::Server, VALID_YEARS)),
                 &[][..],
                 "unsupported certificate",
             ),
             ("revoked", Some(revoked.clone()), &[][..], "certificate revoked"),
-            ("revoked, TLS 1.2", Some(revoked), TLS12, "certificate revoked"),
+            (
+                "revoked, TLS 1.2",
+                Some(revoked),
+                CURL_TLS_1_2_FLAGS,
+                "certificate revoked",
+            ),
             (
                 "CN not allowed",
                 Some(test_ca.issue_valid("mallory", "mallory")),
@@ -70,7 +80,7 @@ impl Fixture {
             (
                 "TLS 1.1",
                 Some(good.clone()),
-                TLS11,
+                CURL_TLS_1_1_FLAGS,
                 "protocol version|handshake failure",
             ),
         ];
@@ -92,7 +102,7 @@ impl Fixture {
         let good = || {
             let response = curl(ca, Some(&self.good), &[url]);
             assert_eq!(
-                status(&response),
+                curl_http_status(&response),
                 accepted_status,
                 "the valid client at {url}: {response:?}"
             );
@@ -101,20 +111,20 @@ impl Fixture {
         for (case, client_cert, extra_args, alert) in &self.rejected {
             let args = [extra_args, &[url][..]].concat();
             let response = curl(ca, client_cert.as_ref(), &args);
-            assert_eq!(status(&response), "000", "{case} at {url}: {response:?}");
+            assert_eq!(curl_http_status(&response), "000", "{case} at {url}: {response:?}");
             assert_ne!(response.code, 0, "{case} at {url}");
             assert!(
                 alert.split('|').any(|alert| response.stderr.contains(alert)),
                 "{case} at {url}: no {alert:?} in {response:?}"
             );
         }
-        let tls12 = curl(ca, Some(&self.good), &[TLS12, &[url][..]].concat());
-        assert_eq!(status(&tls12), accepted_status, "TLS 1.2 is accepted");
+        let tls12 = curl(ca, Some(&self.good), &[CURL_TLS_1_2_FLAGS, &[url][..]].concat());
+        assert_eq!(curl_http_status(&tls12), accepted_status, "TLS 1.2 is accepted");
         good();
     }
 }
 
-fn port_flags(prefix: &str, crl: &str, fixture: &Fixture, cn: Option<&str>) -> Vec<String> {
+fn client_auth_flags_for_port(prefix: &str, crl: &str, fixture: &Fixture, cn: Option<&str>) -> Vec<String> {
     let name = |name: &str| format!("{prefix}{name}");
     let crl_path = fixture.path("crl.pem");
     let files: [(&str, &Path); 4] = [
@@ -135,12 +145,15 @@ fn port_flags(prefix: &str, crl: &str, fixture: &Fixture, cn: Option<&str>) -> V
 #[test]
 fn client_port_verifies_client_certificates() {
     let fixture = Fixture::new();
-    let flags = port_flags("", "client-crl-file", &fixture, Some("bob,alice"));
+    let flags = client_auth_flags_for_port("", "client-crl-file", &fixture, Some("bob,alice"));
     let member = Member::start(&fixture.scratch, "m0", &flags);
     fixture.check_client_auth(&member.url("/version"), "200");
     let put = ["-XPUT", "-d", "value=bar", &member.url("/v2/keys/foo")].map(str::to_owned);
     let put: Vec<&str> = put.iter().map(String::as_str).collect();
-    assert_eq!(status(&curl(&fixture.test_ca.pem, Some(&fixture.good), &put)), "201");
+    assert_eq!(
+        curl_http_status(&curl(&fixture.test_ca.pem, Some(&fixture.good), &put)),
+        "201"
+    );
     member.wait_log("a TLS connection was refused");
 }
 
@@ -149,24 +162,24 @@ fn peer_port_verifies_client_certificates() {
     let mut fixture = Fixture::new();
     let wrong_san = fixture
         .test_ca
-        .sign("elsewhere", "alice", &["10.9.9.9"], CertUsage::Both, VALID);
-    let flags = port_flags("peer-", "peer-crl-file", &fixture, Some("alice"));
+        .sign("elsewhere", "alice", &["10.9.9.9"], CertUsage::Both, VALID_YEARS);
+    let flags = client_auth_flags_for_port("peer-", "peer-crl-file", &fixture, Some("alice"));
     let member = Member::start(&fixture.scratch, "m0", &flags);
     // An accepted client gets 501, because the peer port does not serve HTTP.
     fixture.check_client_auth(&member.peer_url(), "501");
     // Retry, because the logging of rejected connections is rate-limited.
     until("a log line about a SAN mismatch", TIMEOUT, || {
         let response = curl(&fixture.test_ca.pem, Some(&wrong_san), &[&member.peer_url()]);
-        assert_eq!(status(&response), "000", "SAN mismatch: {response:?}");
+        assert_eq!(curl_http_status(&response), "000", "SAN mismatch: {response:?}");
         let is_logged = member.log().contains("its certificate is not for 127.0.0.1");
         is_logged.then_some(())
     });
     fixture.rejected.clear();
-    let mut flags = port_flags("peer-", "peer-crl-file", &fixture, None);
+    let mut flags = client_auth_flags_for_port("peer-", "peer-crl-file", &fixture, None);
     flags.push("--peer-skip-client-san-verification".to_owned());
     let member = Member::start(&fixture.scratch, "m1", &flags);
     let response = curl(&fixture.test_ca.pem, Some(&wrong_san), &[&member.peer_url()]);
-    assert_eq!(status(&response), "501", "SAN check skipped: {response:?}");
+    assert_eq!(curl_http_status(&response), "501", "SAN check skipped: {response:?}");
 }
 
 #[test]
@@ -174,23 +187,23 @@ fn allowed_hostname_flags_check_the_san() {
     let fixture = Fixture::new();
     let allowed = fixture
         .test_ca
-        .sign("inside", "x", &["a.example.com"], CertUsage::Client, VALID);
+        .sign("inside", "x", &["a.example.com"], CertUsage::Client, VALID_YEARS);
     let other_host = fixture
         .test_ca
-        .sign("outside", "x", &["b.example.com"], CertUsage::Client, VALID);
+        .sign("outside", "x", &["b.example.com"], CertUsage::Client, VALID_YEARS);
     let without_san = fixture
         .test_ca
-        .sign("nameless", "a.example.com", &[], CertUsage::Client, VALID);
-    let mut flags = port_flags("", "client-crl-file", &fixture, None);
+        .sign("nameless", "a.example.com", &[], CertUsage::Client, VALID_YEARS);
+    let mut flags = client_auth_flags_for_port("", "client-crl-file", &fixture, None);
     flags.push("--client-cert-allowed-hostname=a.example.com".to_owned());
-    flags.extend(port_flags("peer-", "peer-crl-file", &fixture, None));
+    flags.extend(client_auth_flags_for_port("peer-", "peer-crl-file", &fixture, None));
     flags.push("--peer-cert-allowed-hostname=a.example.com".to_owned());
     flags.push("--peer-skip-client-san-verification".to_owned());
     let member = Member::start(&fixture.scratch, "m0", &flags);
     for (url, accepted_status) in [(member.url("/version"), "200"), (member.peer_url(), "501")] {
         for (client_cert, expected) in [(&allowed, accepted_status), (&other_host, "000"), (&without_san, "000")] {
             let response = curl(&fixture.test_ca.pem, Some(client_cert), &[&url]);
-            assert_eq!(status(&response), expected, "{url}: {response:?}");
+            assert_eq!(curl_http_status(&response), expected, "{url}: {response:?}");
         }
     }
 }
@@ -202,10 +215,13 @@ fn legacy_ca_file_requires_client_certs_but_trusted_ca_file_alone_does_not() {
     let flags_with = |name: &str| [file_flags(&pair), file_flags(&[(name, &fixture.test_ca.pem)])].concat();
     let lenient = Member::start(&fixture.scratch, "open", &flags_with("trusted-ca-file"));
     let response = curl(&fixture.test_ca.pem, None, &[&lenient.url("/version")]);
-    assert_eq!(status(&response), "200");
+    assert_eq!(curl_http_status(&response), "200");
     lenient.wait_log("--client-cert-auth");
     let strict = Member::start(&fixture.scratch, "closed", &flags_with("ca-file"));
     let url = strict.url("/version");
-    assert_eq!(status(&curl(&fixture.test_ca.pem, None, &[&url])), "000");
-    assert_eq!(status(&curl(&fixture.test_ca.pem, Some(&fixture.good), &[&url])), "200");
+    assert_eq!(curl_http_status(&curl(&fixture.test_ca.pem, None, &[&url])), "000");
+    assert_eq!(
+        curl_http_status(&curl(&fixture.test_ca.pem, Some(&fixture.good), &[&url])),
+        "200"
+    );
 }

@@ -6,7 +6,7 @@ use berth_harness::{CommandOutput, Scratch, run};
 
 use crate::berth;
 use crate::member::{Member, TIMEOUT, file_flags};
-use crate::test_ca::{CertPair, CertUsage, TestCa, VALID};
+use crate::test_ca::{CertPair, CertUsage, TestCa, VALID_YEARS};
 
 struct Fixture {
     scratch: Scratch,
@@ -16,11 +16,11 @@ struct Fixture {
 }
 
 /// Starts a store that requires client certificates.
-fn fixture() -> Fixture {
+fn start_fixture() -> Fixture {
     let scratch = Scratch::new();
     let test_ca = TestCa::new(scratch.path(), "ca");
-    let pair = test_ca.sign("store", "store", &["127.0.0.1"], CertUsage::Server, VALID);
-    let client = test_ca.sign("alice", "alice", &[], CertUsage::Client, VALID);
+    let pair = test_ca.sign("store", "store", &["127.0.0.1"], CertUsage::Server, VALID_YEARS);
+    let client = test_ca.sign("alice", "alice", &[], CertUsage::Client, VALID_YEARS);
     let mut args = file_flags(&[
         ("cert-file", &pair.cert),
         ("key-file", &pair.key),
@@ -55,7 +55,7 @@ impl Fixture {
 
 #[test]
 fn etcdctl_and_berth_as_etcdctl_behave_the_same() {
-    let fixture = fixture();
+    let fixture = start_fixture();
     let [ca, cert, key] = fixture.tls_file_paths();
     let berth_as_etcdctl = fixture.scratch.join("etcdctl");
     std::os::unix::fs::symlink(berth().program(), &berth_as_etcdctl).unwrap();
@@ -88,7 +88,7 @@ fn etcdctl_and_berth_as_etcdctl_behave_the_same() {
 
 #[test]
 fn every_key_command_takes_certificates_from_flags_or_variables() {
-    let fixture = fixture();
+    let fixture = start_fixture();
     let [ca, cert, key] = fixture.tls_file_paths();
     let endpoint = fixture.member.url("");
     let by_flags = |args: &[&str]| {
@@ -157,7 +157,7 @@ fn every_key_command_takes_certificates_from_flags_or_variables() {
 
 #[test]
 fn curl_examples_from_the_guide_work() {
-    let fixture = fixture();
+    let fixture = start_fixture();
     let [ca, cert, key] = fixture.tls_file_paths();
     let url = fixture.member.url("/v2/keys/foo");
     let mut command = Command::new("curl");
@@ -189,7 +189,7 @@ fn curl_examples_from_the_guide_work() {
 
 #[test]
 fn large_responses_arrive_complete_over_tls() {
-    let fixture = fixture();
+    let fixture = start_fixture();
     let [ca, cert, key] = fixture.tls_file_paths();
     let tls_flags = ["--cacert", &ca, "--cert", &cert, "--key", &key];
     let value = "v".repeat(700_000);

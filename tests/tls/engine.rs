@@ -2,15 +2,18 @@
 
 use std::path::Path;
 
-use berth_harness::{Berth, DockerCli, Engine, Leftovers, Process, Scratch, busybox_rootfs, clients, need_root, until};
+use berth_harness::{
+    Berth, DockerCli, Engine, LeakedResources, Process, Scratch, installed_docker_clis, need_root, until,
+    write_busybox_rootfs,
+};
 
 use crate::berth;
 use crate::member::{Member, TIMEOUT, curl, file_flags, free_address};
-use crate::test_ca::{CertPair, CertUsage, TestCa, VALID};
+use crate::test_ca::{CertPair, CertUsage, TestCa, VALID_YEARS};
 
-fn docker(scratch: &Scratch, socket: &Path) -> DockerCli {
-    let docker = clients(socket, &scratch.join("docker-config")).remove(0);
-    docker.ok(&["import", &busybox_rootfs(scratch.path()).to_string_lossy(), "app"]);
+fn docker_cli_with_app_image(scratch: &Scratch, socket: &Path) -> DockerCli {
+    let docker = installed_docker_clis(socket, &scratch.join("docker-config")).remove(0);
+    docker.ok(&["import", &write_busybox_rootfs(scratch.path()).to_string_lossy(), "app"]);
     docker
 }
 
@@ -30,8 +33,8 @@ fn engine_registers_in_a_store_that_requires_client_certificates() {
     need_root();
     let scratch = Scratch::new();
     let test_ca = TestCa::new(scratch.path(), "ca");
-    let pair = test_ca.sign("store", "store", &["127.0.0.1"], CertUsage::Server, VALID);
-    let client = test_ca.sign("engine", "engine", &[], CertUsage::Client, VALID);
+    let pair = test_ca.sign("store", "store", &["127.0.0.1"], CertUsage::Server, VALID_YEARS);
+    let client = test_ca.sign("engine", "engine", &[], CertUsage::Client, VALID_YEARS);
     let mut args = file_flags(&[
         ("cert-file", &pair.cert),
         ("key-file", &pair.key),
@@ -48,7 +51,7 @@ fn engine_registers_in_a_store_that_requires_client_certificates() {
     ]));
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let mut engine = Engine::start(&berth(), &scratch, &args);
-    let docker = docker(&scratch, &engine.socket());
+    let docker = docker_cli_with_app_image(&scratch, &engine.socket());
     expect_container_registers(&docker, &test_ca.pem, &client, &url);
     drop(member);
     engine.teardown();
@@ -58,7 +61,7 @@ fn engine_registers_in_a_store_that_requires_client_certificates() {
 /// A `berth dev` process with its own network bridge, nftables table and cgroup. Dropping it stops its containers.
 struct DevProcess {
     process: Process,
-    leftovers: Box<dyn Fn() -> Leftovers>,
+    leftovers: Box<dyn Fn() -> LeakedResources>,
 }
 
 impl DevProcess {
@@ -80,7 +83,7 @@ impl DevProcess {
         let path = scratch.path().to_string_lossy().into_owned();
         DevProcess {
             process,
-            leftovers: Box::new(move || Leftovers::find_by_names(&[&name, &path])),
+            leftovers: Box::new(move || LeakedResources::find_by_names(&[&name, &path])),
         }
     }
 }
@@ -112,7 +115,7 @@ fn dev_registers_in_its_own_store_over_tls() {
         assert!(dev.process.exit_status().is_none(), "dev exited:\n{output}");
         (output.contains("store ready") && output.contains("engine ready")).then_some(())
     });
-    let docker = docker(&scratch, &scratch.join("berth.sock"));
+    let docker = docker_cli_with_app_image(&scratch, &scratch.join("berth.sock"));
     expect_container_registers(&docker, &test_ca.pem, &pair, &format!("https://{client}"));
     assert!(dev.process.stop().success(), "{}", dev.process.output());
     (dev.leftovers)().expect_none();

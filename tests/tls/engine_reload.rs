@@ -4,11 +4,13 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use berth_harness::{DockerCli, Engine, Process, Scratch, busybox_rootfs, clients, need_root, run, until};
+use berth_harness::{
+    DockerCli, Engine, Process, Scratch, installed_docker_clis, need_root, run, until, write_busybox_rootfs,
+};
 
 use crate::berth;
-use crate::member::{TIMEOUT, curl, file_flags, status};
-use crate::test_ca::{CertPair, EXPIRED, TestCa, VALID};
+use crate::member::{TIMEOUT, curl, curl_http_status, file_flags};
+use crate::test_ca::{CertPair, EXPIRED_YEARS, TestCa, VALID_YEARS};
 
 struct TlsEngine {
     engine: Engine,
@@ -36,14 +38,14 @@ impl TlsEngine {
             .unwrap_or_else(|| panic!("no TCP port:\n{log}"));
         let address = address.split_whitespace().next().unwrap().trim_matches('"');
         let url = format!("https://{address}");
-        let docker = clients(&engine.socket(), &scratch.join("docker-config")).remove(0);
-        docker.ok(&["import", &busybox_rootfs(scratch.path()).to_string_lossy(), "app"]);
+        let docker = installed_docker_clis(&engine.socket(), &scratch.join("docker-config")).remove(0);
+        docker.ok(&["import", &write_busybox_rootfs(scratch.path()).to_string_lossy(), "app"]);
         Self { engine, docker, url }
     }
 
     /// The HTTP status of a ping, or 000 if there was no response.
     fn ping_status(&self, ca: &TestCa, client_cert: &CertPair) -> String {
-        status(&curl(&ca.pem, Some(client_cert), &[&format!("{}/_ping", self.url)])).to_owned()
+        curl_http_status(&curl(&ca.pem, Some(client_cert), &[&format!("{}/_ping", self.url)])).to_owned()
     }
 }
 
@@ -95,7 +97,7 @@ fn check_certificate_reload(privilege_split: bool) {
     });
     assert_eq!(fixture.ping_status(&old, &bob), "200");
     expect_event("second");
-    new.issue_valid("next", "engine").replace(&server_cert);
+    new.issue_valid("next", "engine").overwrite_files_of(&server_cert);
     until("the new certificate", TIMEOUT, || {
         (fixture.ping_status(&new, &bob) == "200").then_some(())
     });
@@ -177,10 +179,13 @@ fn clients_are_accepted_only_with_a_current_crl_from_their_ca() {
     let [own, other] = ["own", "other"].map(|name| TestCa::new(scratch.path(), name));
     let [server_cert, alice, bob] = ["served", "alice", "bob"].map(|name| own.issue_valid(name, name));
     let (crl, temp_path) = (scratch.join("crl.der"), scratch.join("crl.fresh"));
-    fs::write(&crl, own.crl(&[], EXPIRED).der()).unwrap();
+    fs::write(&crl, own.build_crl(&[], EXPIRED_YEARS).der()).unwrap();
     let mut fixture = TlsEngine::start(&scratch, &own, &server_cert, &crl, false);
     assert_eq!(fixture.ping_status(&own, &bob), "000", "the CRL has expired");
-    for (list, expected) in [(own.crl(&[&alice], VALID), "200"), (other.crl(&[], VALID), "000")] {
+    for (list, expected) in [
+        (own.build_crl(&[&alice], VALID_YEARS), "200"),
+        (other.build_crl(&[], VALID_YEARS), "000"),
+    ] {
         fs::write(&temp_path, list.der()).unwrap();
         fs::rename(&temp_path, &crl).unwrap();
         until(&format!("the status {expected}"), TIMEOUT, || {

@@ -7,7 +7,7 @@ use std::process::Command;
 use berth_harness::{Process, Scratch, until};
 
 use crate::berth;
-use crate::member::{Member, TIMEOUT, curl, file_flags, free_address, status};
+use crate::member::{Member, TIMEOUT, curl, curl_http_status, file_flags, free_address};
 use crate::test_ca::{CertPair, TestCa};
 
 /// A `berth proxy` process, killed on drop.
@@ -56,7 +56,7 @@ struct Fixture {
 }
 
 /// Starts a member that requires client certificates from one CA; the gateway's own clients use another CA.
-fn fixture() -> Fixture {
+fn start_fixture() -> Fixture {
     let scratch = Scratch::new();
     let client_ca = TestCa::new(scratch.path(), "clients");
     let member_ca = TestCa::new(scratch.path(), "members");
@@ -79,7 +79,7 @@ fn fixture() -> Fixture {
 
 #[test]
 fn gateway_uses_separate_mutual_tls_on_each_side() {
-    let fixture = fixture();
+    let fixture = start_fixture();
     let server_cert = fixture.client_ca.issue_valid("own", "own");
     let mut args = file_flags(&[
         ("cert-file", &server_cert.cert),
@@ -99,7 +99,7 @@ fn gateway_uses_separate_mutual_tls_on_each_side() {
         Some(&fixture.alice),
         &["-XPUT", "-d", "value=1", &key],
     );
-    assert_eq!(status(&put), "201", "{}{}", put.stdout, put.stderr);
+    assert_eq!(curl_http_status(&put), "201", "{}{}", put.stdout, put.stderr);
     let read = curl(
         &fixture.member_ca.pem,
         Some(&fixture.gateway_cert),
@@ -109,10 +109,10 @@ fn gateway_uses_separate_mutual_tls_on_each_side() {
     // The gateway rejects clients with no certificate or with one from the members' CA.
     for client_cert in [None, Some(&fixture.gateway_cert)] {
         let refused = curl(&fixture.client_ca.pem, client_cert, &[&key]);
-        assert_eq!(status(&refused), "000", "{}", refused.stdout);
+        assert_eq!(curl_http_status(&refused), "000", "{}", refused.stdout);
     }
     let plain = format!("http://{}/v2/keys/k", gateway.address);
-    assert_eq!(status(&curl(&fixture.client_ca.pem, None, &[&plain])), "400");
+    assert_eq!(curl_http_status(&curl(&fixture.client_ca.pem, None, &[&plain])), "400");
     // A watch works through the proxy, with TLS from client to proxy and from proxy to member.
     let watch = gateway.url("/v2/keys/k?wait=true&waitIndex=1");
     let event = curl(&fixture.client_ca.pem, Some(&fixture.alice), &[&watch]);
@@ -121,7 +121,7 @@ fn gateway_uses_separate_mutual_tls_on_each_side() {
 
 #[test]
 fn gateway_returns_502_when_tls_to_the_member_fails() {
-    let fixture = fixture();
+    let fixture = start_fixture();
     let request_via_gateway = |args: &[String]| {
         let mut args = args.to_vec();
         args.push(format!("--endpoints={}", fixture.member.url("")));
@@ -132,7 +132,7 @@ fn gateway_returns_502_when_tls_to_the_member_fails() {
             None,
             &[&format!("http://{}/v2/keys/", gateway.address)],
         );
-        (status(&response).to_owned(), gateway.process.output())
+        (curl_http_status(&response).to_owned(), gateway.process.output())
     };
     // The gateway does not trust the member's CA.
     let (code, log) = request_via_gateway(&file_flags(&[("store-ca-file", &fixture.client_ca.pem)]));
@@ -152,7 +152,7 @@ fn gateway_returns_502_when_tls_to_the_member_fails() {
 
 #[test]
 fn gateway_reloads_its_client_certificate_without_a_restart() {
-    let fixture = fixture();
+    let fixture = start_fixture();
     let client_cert = fixture.client_ca.issue_valid("shown", "stranger");
     let mut args = file_flags(&[
         ("store-ca-file", &fixture.member_ca.pem),
@@ -163,9 +163,9 @@ fn gateway_reloads_its_client_certificate_without_a_restart() {
     let mut gateway = Gateway::spawn(&fixture.scratch, &args);
     gateway.wait_ready();
     let target = format!("http://{}/v2/keys/", gateway.address);
-    let get_status = || status(&curl(&fixture.client_ca.pem, None, &[&target])).to_owned();
+    let get_status = || curl_http_status(&curl(&fixture.client_ca.pem, None, &[&target])).to_owned();
     assert_eq!(get_status(), "502");
-    fixture.gateway_cert.replace(&client_cert);
+    fixture.gateway_cert.overwrite_files_of(&client_cert);
     until("a response with the new certificate", TIMEOUT, || {
         (get_status() == "200").then_some(())
     });
@@ -204,9 +204,9 @@ fn etcd_proxy_mode_uses_one_certificate_for_both_sides_and_peer_tls() {
     let key = gateway.url("/v2/keys/k");
     until("a write through the gateway", TIMEOUT, || {
         let put = curl(&test_ca.pem, Some(&pair), &["-XPUT", "-d", "value=1", &key]);
-        ["200", "201"].contains(&status(&put)).then_some(())
+        ["200", "201"].contains(&curl_http_status(&put)).then_some(())
     });
-    assert_eq!(status(&curl(&test_ca.pem, None, &[&key])), "000");
+    assert_eq!(curl_http_status(&curl(&test_ca.pem, None, &[&key])), "000");
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn a_cluster_forms_by_a_discovery_service_over_https() {
     let directory = service.url("/v2/keys/token");
     let size = format!("{directory}/_config/size");
     let put = curl(&test_ca.pem, None, &["-XPUT", "-d", "value=2", &size]);
-    assert_eq!(status(&put), "201", "{}{}", put.stdout, put.stderr);
+    assert_eq!(curl_http_status(&put), "201", "{}{}", put.stdout, put.stderr);
     let started: Vec<(SocketAddr, Process)> = ["a", "b"]
         .into_iter()
         .map(|name| {
@@ -271,7 +271,7 @@ fn a_cluster_forms_by_a_discovery_service_over_https() {
         .collect();
     until("two members", TIMEOUT, || {
         let response = curl(&test_ca.pem, None, &[&format!("http://{}/v2/members", started[0].0)]);
-        (response.stdout.matches("peerURLs").count() == 2 && status(&response) == "200").then_some(())
+        (response.stdout.matches("peerURLs").count() == 2 && curl_http_status(&response) == "200").then_some(())
     });
     // A discovery service with an untrusted certificate is rejected.
     let other = TestCa::new(scratch.path(), "other");

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use berth_harness::{CommandOutput, Scratch, run};
 
-use crate::member::{Member, TIMEOUT, curl, file_flags, status};
-use crate::test_ca::{CertPair, CertUsage, TestCa, VALID};
+use crate::member::{Member, TIMEOUT, curl, curl_http_status, file_flags};
+use crate::test_ca::{CertPair, CertUsage, TestCa, VALID_YEARS};
 
 /// Starts a member that requires client certificates from the given CA.
 fn start_with_client_auth(scratch: &Scratch, test_ca: &TestCa) -> Member {
@@ -20,7 +20,7 @@ fn start_with_client_auth(scratch: &Scratch, test_ca: &TestCa) -> Member {
     Member::start(scratch, "m0", &args)
 }
 
-fn etcdctl(member: &Member, test_ca: &TestCa, client_cert: Option<&CertPair>, line: &str) -> CommandOutput {
+fn run_etcdctl(member: &Member, test_ca: &TestCa, client_cert: Option<&CertPair>, line: &str) -> CommandOutput {
     let mut command = Command::new("/usr/bin/etcdctl");
     command
         .env_clear()
@@ -50,9 +50,9 @@ fn alpn_selects_http2_for_grpc_and_http1_when_both_are_offered() {
         test_ca.issue_valid("alice", "alice"),
         other.issue_valid("stranger", "alice"),
     );
-    assert_eq!(etcdctl(&member, &test_ca, Some(&alice), "put k go").ok(), "OK");
+    assert_eq!(run_etcdctl(&member, &test_ca, Some(&alice), "put k go").ok(), "OK");
     for client_cert in [None, Some(&stranger)] {
-        let refused = etcdctl(&member, &test_ca, client_cert, "--command-timeout=1s put k stranger");
+        let refused = run_etcdctl(&member, &test_ca, client_cert, "--command-timeout=1s put k stranger");
         refused.assert_fails("deadline exceeded");
     }
 
@@ -78,9 +78,9 @@ fn certificate_cn_authenticates_the_user_in_v3() {
     let scratch = Scratch::new();
     let test_ca = TestCa::new(scratch.path(), "ours");
     let member = start_with_client_auth(&scratch, &test_ca);
-    let client = |name: &str| test_ca.sign(name, name, &[], CertUsage::Client, VALID);
+    let client = |name: &str| test_ca.sign(name, name, &[], CertUsage::Client, VALID_YEARS);
     let (root, alice, stranger) = (client("root"), client("alice"), client("stranger"));
-    let run_as = |client_cert: &CertPair, line: &str| etcdctl(&member, &test_ca, Some(client_cert), line);
+    let run_as = |client_cert: &CertPair, line: &str| run_etcdctl(&member, &test_ca, Some(client_cert), line);
     for line in [
         "user add root:pw",
         "user add alice --no-password",
@@ -101,12 +101,15 @@ fn certificate_cn_authenticates_the_user_in_v3() {
     run_as(&root, "--user root:bad get /other").assert_fails("authentication failed");
     let log_in = member.url("/v3/auth/authenticate");
     let empty = curl(&test_ca.pem, Some(&stranger), &["-d", r#"{"name":"alice"}"#, &log_in]);
-    assert!(!empty.stdout.contains("token") && status(&empty) != "200", "{empty:?}");
+    assert!(
+        !empty.stdout.contains("token") && curl_http_status(&empty) != "200",
+        "{empty:?}"
+    );
 
     let range = member.url("/v3/kv/range");
     let other = ["-d", r#"{"key":"L290aGVy"}"#, &range];
-    assert_eq!(status(&curl(&test_ca.pem, Some(&root), &other)), "200");
-    assert_eq!(status(&curl(&test_ca.pem, Some(&alice), &other)), "403");
+    assert_eq!(curl_http_status(&curl(&test_ca.pem, Some(&root), &other)), "200");
+    assert_eq!(curl_http_status(&curl(&test_ca.pem, Some(&alice), &other)), "403");
 
     run_as(&root, "user delete alice").ok();
     run_as(&alice, "get /app/k").assert_fails("permission denied");

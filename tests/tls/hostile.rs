@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use berth_harness::Scratch;
 
-use crate::member::{Member, TIMEOUT, curl, file_flags, status};
+use crate::member::{Member, TIMEOUT, curl, curl_http_status, file_flags};
 use crate::test_ca::{CertPair, TestCa};
 
 /// Number of connections that never finish their handshake; below the peer port's per-address limit.
@@ -19,7 +19,7 @@ struct Fixture {
     member: Member,
 }
 
-fn fixture() -> Fixture {
+fn start_fixture() -> Fixture {
     let scratch = Scratch::new();
     let test_ca = TestCa::new(scratch.path(), "ca");
     let good = test_ca.issue_valid("good", "m0");
@@ -50,12 +50,12 @@ impl Fixture {
     fn assert_healthy(&self) {
         for (url, expected) in [(self.member.url("/version"), "200"), (self.member.peer_url(), "501")] {
             let response = curl(&self.test_ca.pem, Some(&self.good), &[&url]);
-            assert_eq!(status(&response), expected, "{response:?}");
+            assert_eq!(curl_http_status(&response), expected, "{response:?}");
         }
     }
 }
 
-fn open(address: SocketAddr) -> TcpStream {
+fn connect_tcp(address: SocketAddr) -> TcpStream {
     let socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket
@@ -76,7 +76,7 @@ fn read_until_closed(mut socket: TcpStream) -> Vec<u8> {
 
 #[test]
 fn plain_http_on_a_tls_port_gets_an_explanatory_400() {
-    let fixture = fixture();
+    let fixture = start_fixture();
     for port in fixture.ports() {
         for request in [
             "GET /v2/keys HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(),
@@ -85,7 +85,7 @@ fn plain_http_on_a_tls_port_gets_an_explanatory_400() {
                 "x".repeat(8_994)
             ),
         ] {
-            let mut socket = open(port);
+            let mut socket = connect_tcp(port);
             socket.write_all(request.as_bytes()).unwrap();
             let response = String::from_utf8(read_until_closed(socket)).unwrap();
             assert!(response.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{response}");
@@ -95,21 +95,21 @@ fn plain_http_on_a_tls_port_gets_an_explanatory_400() {
             );
         }
         let url = format!("http://{port}/v2/keys");
-        assert_eq!(status(&curl(&fixture.test_ca.pem, None, &[&url])), "400");
+        assert_eq!(curl_http_status(&curl(&fixture.test_ca.pem, None, &[&url])), "400");
     }
     fixture.assert_healthy();
 }
 
 #[test]
 fn stalled_handshakes_time_out_without_blocking_other_clients() {
-    let fixture = fixture();
+    let fixture = start_fixture();
     // A truncated `ClientHello`.
     let partial_hello = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
     for port in fixture.ports() {
         let start = Instant::now();
         let stalled: Vec<TcpStream> = (0..STALLED_CONNECTIONS)
             .map(|index| {
-                let mut socket = open(port);
+                let mut socket = connect_tcp(port);
                 let sent = partial_hello.len() * (index % 3) / 2;
                 socket.write_all(&partial_hello[..sent]).unwrap();
                 socket
@@ -129,7 +129,7 @@ fn stalled_handshakes_time_out_without_blocking_other_clients() {
 
 #[test]
 fn random_bytes_do_no_harm() {
-    let fixture = fixture();
+    let fixture = start_fixture();
     let mut random = fastrand::Rng::with_seed(1);
     for round in 0..60_usize {
         for port in fixture.ports() {
@@ -141,7 +141,7 @@ fn random_bytes_do_no_harm() {
                 _ => &[0x15, 3, 3, 0, 2],
             };
             bytes.splice(0..0, prefix.iter().copied());
-            let mut socket = open(port);
+            let mut socket = connect_tcp(port);
             // The server may close the connection during the write.
             drop(socket.write_all(&bytes));
             drop(socket.shutdown(std::net::Shutdown::Write));

@@ -115,6 +115,6 @@ pub(crate) fn curl(ca: &Path, client_cert: Option<&CertPair>, args: &[&str]) -> 
 }
 
 /// Extracts the HTTP status from curl's output.
-pub(crate) fn status(finished: &CommandOutput) -> &str {
+pub(crate) fn curl_http_status(finished: &CommandOutput) -> &str {
     finished.stdout.rsplit('\n').next().unwrap_or_default()
 }

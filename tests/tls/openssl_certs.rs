@@ -8,7 +8,7 @@ use std::process::Command;
 use berth_harness::{Process, Scratch, until};
 
 use crate::berth;
-use crate::member::{Member, TIMEOUT, curl, file_flags, free_address, status};
+use crate::member::{Member, TIMEOUT, curl, curl_http_status, file_flags, free_address};
 
 /// A working directory for openssl commands.
 struct OpensslDir {
@@ -69,7 +69,7 @@ const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
 const CLIENT_AUTH_EXTENSION: &str = "extendedKeyUsage=clientAuth\n";
 
 /// Client certificate cases: name, key type, CA, extensions, and whether etcd accepts the certificate.
-const CLIENTS: [(&str, &str, &str, &str, bool); 16] = [
+const CLIENT_CERT_CASES: [(&str, &str, &str, &str, bool); 16] = [
     ("plain", RSA, "ca", "", true),
     ("usual", RSA, "ca", CLIENT_AUTH_EXTENSION, true),
     ("authority", RSA, "ca", "basicConstraints=CA:TRUE\n", true),
@@ -148,13 +148,13 @@ fn is_accepted(workdir: &OpensslDir, name: &str, url: &str) -> bool {
     );
     let args = ["--cert", cert.to_str().unwrap(), "--key", key.to_str().unwrap(), url];
     let response = curl(&workdir.path("ca.crt"), None, &args);
-    let code = status(&response);
+    let code = curl_http_status(&response);
     assert!(["200", "000"].contains(&code), "{name}: {response:?}");
     code == "200"
 }
 
 /// Starts real etcd with the same files, as the reference.
-fn etcd(scratch: &Scratch, workdir: &OpensslDir) -> (Process, String) {
+fn start_etcd(scratch: &Scratch, workdir: &OpensslDir) -> (Process, String) {
     let (url, peer) = (
         format!("https://{}", free_address()),
         format!("http://{}", free_address()),
@@ -185,7 +185,7 @@ fn accepts_the_same_client_certificates_as_etcd() {
     };
     create_cas(&workdir);
     create_server_files(&workdir);
-    for (name, key, issuer, extensions, _) in CLIENTS {
+    for (name, key, issuer, extensions, _) in CLIENT_CERT_CASES {
         workdir.issue(name, key, issuer, extensions);
     }
     let args = file_flags(&[
@@ -195,9 +195,9 @@ fn accepts_the_same_client_certificates_as_etcd() {
     ]);
     let args: Vec<String> = args.into_iter().chain(["--client-cert-auth".to_owned()]).collect();
     let member = Member::start(&scratch, "m0", &args);
-    let (_etcd, etcd_url) = etcd(&scratch, &workdir);
+    let (_etcd, etcd_url) = start_etcd(&scratch, &workdir);
     let self_signed = [("own", true), ("own-authority", true)];
-    let expected = CLIENTS
+    let expected = CLIENT_CERT_CASES
         .iter()
         .map(|(name, .., expected)| (*name, *expected))
         .chain(self_signed);
@@ -242,7 +242,7 @@ fn cli_verifies_server_certificates_like_go() {
         ]);
         let member = Member::start(&scratch, &format!("{server}-{ca}"), &args);
         let ca = workdir.path(&format!("{ca}.crt"));
-        let got = set_key_output(&member, &ca);
+        let got = run_berth_set(&member, &ca);
         assert!(
             if expected.is_empty() {
                 got == "1\n"
@@ -254,7 +254,7 @@ fn cli_verifies_server_certificates_like_go() {
     }
 }
 
-fn set_key_output(member: &Member, ca: &Path) -> String {
+fn run_berth_set(member: &Member, ca: &Path) -> String {
     let ca = ca.display().to_string();
     let output = berth().run(&["--endpoints", &member.url(""), "--ca-file", &ca, "set", "/a", "1"]);
     format!("{}{}", output.stdout, output.stderr)

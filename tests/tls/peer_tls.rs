@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use berth_harness::{Response, Scratch, request_within, until};
 
-use crate::member::{Member, TIMEOUT, curl, file_flags, free_address, status};
-use crate::test_ca::{CertUsage, EXPIRED, TestCa};
+use crate::member::{Member, TIMEOUT, curl, curl_http_status, file_flags, free_address};
+use crate::test_ca::{CertUsage, EXPIRED_YEARS, TestCa};
 
 /// Raft timeouts that are as short as a busy machine allows.
 const FAST_RAFT_FLAGS: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
@@ -76,7 +76,7 @@ fn peer_flags(test_ca: &TestCa, pair: &crate::test_ca::CertPair) -> Vec<String> 
 }
 
 #[test]
-fn three_members_with_certificates() {
+fn three_members_form_a_cluster_with_peer_certificates() {
     let scratch = Scratch::new();
     let test_ca = TestCa::new(scratch.path(), "ca");
     let good: Vec<_> = (0..3)
@@ -96,7 +96,7 @@ fn three_members_with_certificates() {
     // Restart one member with an unacceptable certificate: it is rejected, and the others keep working.
     let wrong_ca = TestCa::new(cluster.scratch.path(), "other").issue_valid("stranger", "member");
     let wrong_cn = test_ca.issue_valid("nobody", "nobody");
-    let expired = test_ca.sign("expired", "member", &["127.0.0.1"], CertUsage::Both, EXPIRED);
+    let expired = test_ca.sign("expired", "member", &["127.0.0.1"], CertUsage::Both, EXPIRED_YEARS);
     for (pair, logged) in [
         (&wrong_ca, "UnknownIssuer"),
         (&wrong_cn, "none of the allowed names"),
@@ -154,7 +154,7 @@ fn a_member_joins_over_tls() {
 }
 
 #[test]
-fn three_members_with_peer_auto_tls() {
+fn three_members_form_a_cluster_with_peer_auto_tls() {
     let cluster = Cluster::start(Scratch::new(), |_| vec!["--peer-auto-tls".to_owned()]);
     cluster.check_write_and_read(0, 1, "first");
     cluster.check_write_and_read(2, 0, "second");
@@ -169,7 +169,7 @@ fn three_members_with_peer_auto_tls() {
     assert_eq!(std::os::unix::fs::MetadataExt::mode(&key_metadata) & 0o777, 0o600);
     // Peer traffic is encrypted; a plain HTTP request gets 400.
     let url = format!("http://{}/", cluster.addresses[0].1);
-    assert_eq!(status(&curl(&cert, None, &[&url])), "400");
+    assert_eq!(curl_http_status(&curl(&cert, None, &[&url])), "400");
     let mut cluster = cluster;
     cluster.members[0].kill();
     cluster.members[0] = cluster.spawn(0, &["--peer-auto-tls".to_owned()]);

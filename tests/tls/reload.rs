@@ -5,17 +5,17 @@ use std::process::Command;
 
 use berth_harness::{Process, Scratch, until};
 
-use crate::member::{Member, TIMEOUT, curl, file_flags, status};
+use crate::member::{Member, TIMEOUT, curl, curl_http_status, file_flags};
 use crate::test_ca::{CertPair, TestCa};
 
-fn put(ca: &std::path::Path, client_cert: Option<&CertPair>, member: &Member, value: &str) {
+fn put_watched_key(ca: &std::path::Path, client_cert: Option<&CertPair>, member: &Member, value: &str) {
     let body = format!("value={value}");
     let response = curl(
         ca,
         client_cert,
         &["-XPUT", "-d", &body, &member.url("/v2/keys/watched")],
     );
-    assert!(["200", "201"].contains(&status(&response)), "{response:?}");
+    assert!(["200", "201"].contains(&curl_http_status(&response)), "{response:?}");
 }
 
 #[test]
@@ -43,34 +43,38 @@ fn certificate_reloads_while_a_watch_stays_open() {
         });
     };
     until("the open watch", TIMEOUT, || {
-        put(&old.pem, None, &member, "first");
+        put_watched_key(&old.pem, None, &member, "first");
         watch.output().contains("first").then_some(())
     });
-    next.replace(&server_cert);
+    next.overwrite_files_of(&server_cert);
     until("the new certificate", TIMEOUT, || {
         let response = curl(&new.pem, None, &[&member.url("/version")]);
-        (status(&response) == "200").then_some(())
+        (curl_http_status(&response) == "200").then_some(())
     });
     let by_old = curl(&old.pem, None, &[&member.url("/version")]);
-    assert_eq!(status(&by_old), "000", "the old CA does not verify the new certificate");
-    put(&new.pem, None, &member, "second");
+    assert_eq!(
+        curl_http_status(&by_old),
+        "000",
+        "the old CA does not verify the new certificate"
+    );
+    put_watched_key(&new.pem, None, &member, "second");
     expect_event("second");
     // An invalid certificate file is ignored and logged once.
     fs::write(&server_cert.cert, "no certificate").unwrap();
     until("the reload error in the log", TIMEOUT, || {
-        put(&new.pem, None, &member, "third");
+        put_watched_key(&new.pem, None, &member, "third");
         member.log().contains("keeping the old ones").then_some(())
     });
-    put(&new.pem, None, &member, "fourth");
+    put_watched_key(&new.pem, None, &member, "fourth");
     expect_event("fourth");
     assert_eq!(member.log().matches("keeping the old ones").count(), 1);
     assert!(watch.exit_status().is_none(), "the watch is open");
     // The certificate is reloaded once the file is valid again.
     let last = old.issue_valid("last", "m0");
-    last.replace(&server_cert);
+    last.overwrite_files_of(&server_cert);
     until("the fixed certificate", TIMEOUT, || {
         let response = curl(&old.pem, None, &[&member.url("/version")]);
-        (status(&response) == "200").then_some(())
+        (curl_http_status(&response) == "200").then_some(())
     });
 }
 
@@ -92,7 +96,7 @@ fn revoked_client_is_rejected_after_crl_reload() {
     files.push("--client-cert-auth".to_owned());
     let member = Member::start(&scratch, "m0", &files);
     let status_with =
-        |client_cert| status(&curl(&test_ca.pem, Some(client_cert), &[&member.url("/version")])).to_owned();
+        |client_cert| curl_http_status(&curl(&test_ca.pem, Some(client_cert), &[&member.url("/version")])).to_owned();
     assert_eq!(status_with(&client), "200");
     test_ca.write_crl(&crl, &[&client]);
     until("the revoked client to be rejected", TIMEOUT, || {

@@ -7,7 +7,7 @@ use berth_harness::{CommandOutput, Process, Scratch, until};
 
 use crate::berth;
 use crate::member::{Member, TIMEOUT, file_flags, free_address};
-use crate::test_ca::{CertPair, CertUsage, EXPIRED, NOT_YET_VALID, TestCa, VALID};
+use crate::test_ca::{CertPair, CertUsage, EXPIRED_YEARS, NOT_YET_VALID_YEARS, TestCa, VALID_YEARS};
 
 /// Starts `openssl s_server` with the given certificate.
 fn start_openssl_server(scratch: &Scratch, pair: &CertPair, extra_args: &[&str]) -> (Process, SocketAddr) {
@@ -28,7 +28,7 @@ fn start_openssl_server(scratch: &Scratch, pair: &CertPair, extra_args: &[&str])
     (process, address)
 }
 
-struct Case {
+struct InvalidServerCase {
     name: &'static str,
     pair: CertPair,
     extra_args: &'static [&'static str],
@@ -38,10 +38,10 @@ struct Case {
     member_error: &'static str,
 }
 
-fn invalid_server_cases(scratch: &Scratch, test_ca: &TestCa, revoked: &CertPair) -> Vec<Case> {
+fn invalid_server_cases(scratch: &Scratch, test_ca: &TestCa, revoked: &CertPair) -> Vec<InvalidServerCase> {
     let hosts = ["127.0.0.1"];
     let sign = |file, usage, years| test_ca.sign(file, "m1", &hosts, usage, years);
-    let case = |name, pair, cli_error, member_error| Case {
+    let case = |name, pair, cli_error, member_error| InvalidServerCase {
         name,
         pair,
         extra_args: &[],
@@ -63,19 +63,19 @@ fn invalid_server_cases(scratch: &Scratch, test_ca: &TestCa, revoked: &CertPair)
         ),
         case(
             "expired",
-            sign("expired", CertUsage::Both, EXPIRED),
+            sign("expired", CertUsage::Both, EXPIRED_YEARS),
             "its certificate has expired",
             "certificate expired",
         ),
         case(
             "not yet valid",
-            sign("not-yet", CertUsage::Both, NOT_YET_VALID),
+            sign("not-yet", CertUsage::Both, NOT_YET_VALID_YEARS),
             "its certificate is not valid yet",
             "not valid yet",
         ),
         case(
             "wrong usage",
-            sign("client-only", CertUsage::Client, VALID),
+            sign("client-only", CertUsage::Client, VALID_YEARS),
             "its certificate is not for servers",
             "certificate does not allow extended key usage for server authentication",
         ),
@@ -86,7 +86,7 @@ fn invalid_server_cases(scratch: &Scratch, test_ca: &TestCa, revoked: &CertPair)
                 "m1",
                 &["10.9.9.9", "x.example.com"],
                 CertUsage::Both,
-                VALID,
+                VALID_YEARS,
             ),
             "its certificate is not for \"127.0.0.1\", but for",
             "not valid for name",
@@ -98,7 +98,7 @@ fn invalid_server_cases(scratch: &Scratch, test_ca: &TestCa, revoked: &CertPair)
             "",
             "none of the allowed names",
         ),
-        Case {
+        InvalidServerCase {
             name: "TLS 1.1",
             pair: test_ca.issue_valid("old", "m1"),
             extra_args: &["-tls1_1", "-cipher", "DEFAULT@SECLEVEL=0"],
@@ -108,7 +108,7 @@ fn invalid_server_cases(scratch: &Scratch, test_ca: &TestCa, revoked: &CertPair)
     ]
 }
 
-fn get(address: SocketAddr, args: &[&str]) -> CommandOutput {
+fn run_berth_get(address: SocketAddr, args: &[&str]) -> CommandOutput {
     let endpoint = format!("https://{address}");
     let args = [&["--endpoints", &endpoint][..], args, &["get", "/x"]].concat();
     berth().run(&args)
@@ -126,15 +126,15 @@ fn cli_explains_server_certificate_errors() {
             continue;
         }
         let (_server, address) = start_openssl_server(&scratch, &case.pair, case.extra_args);
-        let failed = get(address, &["--ca-file", &ca]);
+        let failed = run_berth_get(address, &["--ca-file", &ca]);
         assert_eq!(failed.code, 2, "{}: {failed:?}", case.name);
         assert!(failed.stderr.contains(case.cli_error), "{}: {failed:?}", case.name);
     }
     let (_server, address) = start_openssl_server(&scratch, &test_ca.issue_valid("good", "m1"), &[]);
-    let failed = get(address, &[]);
+    let failed = run_berth_get(address, &[]);
     assert!(failed.stderr.contains("no trusted authority"), "{failed:?}");
     let mut plain = Member::start(&scratch, "plain", &[]);
-    let failed = get(plain.client, &["--ca-file", &ca]);
+    let failed = run_berth_get(plain.client, &["--ca-file", &ca]);
     assert!(failed.stderr.contains("it does not speak TLS"), "{failed:?}");
     plain.kill();
 }

@@ -10,9 +10,9 @@ use rcgen::{
 };
 
 /// Validity periods, as (start year, end year).
-pub(crate) const VALID: (i32, i32) = (2020, 2100);
-pub(crate) const EXPIRED: (i32, i32) = (2020, 2021);
-pub(crate) const NOT_YET_VALID: (i32, i32) = (2099, 2100);
+pub(crate) const VALID_YEARS: (i32, i32) = (2020, 2100);
+pub(crate) const EXPIRED_YEARS: (i32, i32) = (2020, 2021);
+pub(crate) const NOT_YET_VALID_YEARS: (i32, i32) = (2099, 2100);
 
 /// A certificate's extended key usage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) struct CertPair {
 
 impl CertPair {
     /// Replaces `other`'s files with this pair by atomic renames, as certificate renewal tools do.
-    pub(crate) fn replace(&self, other: &CertPair) {
+    pub(crate) fn overwrite_files_of(&self, other: &CertPair) {
         for (from, to) in [(&self.key, &other.key), (&self.cert, &other.cert)] {
             let temp_path = to.with_extension("fresh");
             fs::copy(from, &temp_path).unwrap();
@@ -56,8 +56,8 @@ impl TestCa {
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.not_before = date_time_ymd(VALID.0, 1, 1);
-        params.not_after = date_time_ymd(VALID.1, 1, 1);
+        params.not_before = date_time_ymd(VALID_YEARS.0, 1, 1);
+        params.not_after = date_time_ymd(VALID_YEARS.1, 1, 1);
         let key = KeyPair::generate().unwrap();
         let cert = params.self_signed(&key).unwrap();
         let pem = dir.join(format!("{name}.pem"));
@@ -75,20 +75,20 @@ impl TestCa {
         let (params, serial) = self.cert_params(name, hosts, usage, years);
         let key = KeyPair::generate().unwrap();
         let cert = params.signed_by(&key, &self.issuer).unwrap();
-        self.write(file, &cert.pem(), &key, serial)
+        self.write_cert_and_key(file, &cert.pem(), &key, serial)
     }
 
     /// Issues a valid localhost certificate for both server and client authentication.
     pub(crate) fn issue_valid(&self, file: &str, name: &str) -> CertPair {
-        self.sign(file, name, &["127.0.0.1", "localhost"], CertUsage::Both, VALID)
+        self.sign(file, name, &["127.0.0.1", "localhost"], CertUsage::Both, VALID_YEARS)
     }
 
     /// Creates a certificate that is self-signed but otherwise valid.
     pub(crate) fn self_signed(&self, file: &str, name: &str) -> CertPair {
-        let (params, serial) = self.cert_params(name, &["127.0.0.1", "localhost"], CertUsage::Both, VALID);
+        let (params, serial) = self.cert_params(name, &["127.0.0.1", "localhost"], CertUsage::Both, VALID_YEARS);
         let key = KeyPair::generate().unwrap();
         let cert = params.self_signed(&key).unwrap();
-        self.write(file, &cert.pem(), &key, serial)
+        self.write_cert_and_key(file, &cert.pem(), &key, serial)
     }
 
     fn cert_params(&self, name: &str, hosts: &[&str], usage: CertUsage, years: (i32, i32)) -> (CertificateParams, u64) {
@@ -109,7 +109,7 @@ impl TestCa {
         (params, serial)
     }
 
-    fn write(&self, file: &str, cert: &str, key: &KeyPair, serial: u64) -> CertPair {
+    fn write_cert_and_key(&self, file: &str, cert: &str, key: &KeyPair, serial: u64) -> CertPair {
         let pair = CertPair {
             cert: self.dir.join(format!("{file}.pem")),
             key: self.dir.join(format!("{file}-key.pem")),
@@ -123,12 +123,12 @@ impl TestCa {
     /// Writes a certificate revocation list (CRL).
     pub(crate) fn write_crl(&self, path: &Path, revoked: &[&CertPair]) {
         let temp_path = path.with_extension("fresh");
-        fs::write(&temp_path, self.crl(revoked, VALID).pem().unwrap()).unwrap();
+        fs::write(&temp_path, self.build_crl(revoked, VALID_YEARS).pem().unwrap()).unwrap();
         fs::rename(&temp_path, path).unwrap();
     }
 
     /// Builds a CRL that is valid for the given years.
-    pub(crate) fn crl(&self, revoked: &[&CertPair], years: (i32, i32)) -> CertificateRevocationList {
+    pub(crate) fn build_crl(&self, revoked: &[&CertPair], years: (i32, i32)) -> CertificateRevocationList {
         let day = date_time_ymd(years.0, 6, 1);
         let list = CertificateRevocationListParams {
             this_update: day,

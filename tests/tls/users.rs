@@ -2,15 +2,15 @@
 
 use berth_harness::Scratch;
 
-use crate::member::{Member, curl, file_flags, status};
-use crate::test_ca::{CertPair, CertUsage, TestCa, VALID};
+use crate::member::{Member, curl, curl_http_status, file_flags};
+use crate::test_ca::{CertPair, CertUsage, TestCa, VALID_YEARS};
 
 #[test]
 fn certificate_cn_authenticates_the_user() {
     let scratch = Scratch::new();
     let test_ca = TestCa::new(scratch.path(), "ours");
     let server = test_ca.issue_valid("server", "server");
-    let client = |name: &str| test_ca.sign(name, name, &[], CertUsage::Client, VALID);
+    let client = |name: &str| test_ca.sign(name, name, &[], CertUsage::Client, VALID_YEARS);
     let (root, alice, stranger) = (client("root"), client("alice"), client("stranger"));
     let mut args = file_flags(&[
         ("cert-file", &server.cert),
@@ -22,7 +22,7 @@ fn certificate_cn_authenticates_the_user() {
     let status_as = |client_cert: &CertPair, method: &str, path: &str, extra_args: &[&str]| {
         let url = member.url(path);
         let args = [&["-X", method, &url][..], extra_args].concat();
-        status(&curl(&test_ca.pem, Some(client_cert), &args)).to_owned()
+        curl_http_status(&curl(&test_ca.pem, Some(client_cert), &args)).to_owned()
     };
     let role = r#"{"role":"r","permissions":{"kv":{"read":["/a/*"],"write":["/a/*"]}}}"#;
     assert_eq!(status_as(&stranger, "PUT", "/v2/auth/roles/r", &["-d", role]), "201");

@@ -20,7 +20,7 @@ pub(crate) fn page_works_through_a_gateway_and_reconnects_to_the_store(mut fixtu
     });
     fixture.browser.open(&format!("http://{address}/ui#/members"));
     fixture.browser.wait_text(".member .badge", "gateway");
-    fixture.browser.press("2");
+    fixture.browser.press_keys("2");
     fixture.browser.wait_text("#state", "live");
     fixture.store.stop();
     fixture.browser.wait_text("#state", "reconnecting");
@@ -66,9 +66,9 @@ fn users_sign_in(fixture: &UiFixture) {
     browser.fill("#login [name=password]", "pw");
     browser.click("#login .first");
     browser.wait_text("#user", "alice");
-    browser.press("2");
+    browser.press_keys("2");
     browser.wait_text(".row .name", "app/");
     let dump_storage =
         "return [document.cookie, ...Object.values(localStorage), ...Object.values(sessionStorage)].join('')";
-    assert_eq!(browser.run(dump_storage), "");
+    assert_eq!(browser.run_script(dump_storage), "");
 }

@@ -93,14 +93,14 @@ impl Browser {
     }
 
     /// Runs JavaScript in the page and returns the result.
-    pub(crate) fn run(&self, script: &str) -> Value {
+    pub(crate) fn run_script(&self, script: &str) -> Value {
         self.execute("/execute/sync", &json!({"script": script, "args": []}))
     }
 
     /// Waits until a JavaScript expression is true. Polls inside the page, because WebDriver round trips are slower.
     pub(crate) fn wait(&self, expression: &str) {
         let limit = TIMEOUT.as_millis();
-        let page_text = self.run(&format!(
+        let page_text = self.run_script(&format!(
             "const end = performance.now() + {limit};
              return new Promise((done) => {{
                const poll = () => {{
@@ -148,7 +148,7 @@ impl Browser {
     }
 
     /// Sends key presses to the focused element.
-    pub(crate) fn press(&self, text: &str) {
+    pub(crate) fn press_keys(&self, text: &str) {
         let keys: Vec<Value> = text
             .chars()
             .flat_map(|key| {

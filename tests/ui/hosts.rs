@@ -32,7 +32,7 @@ fn the_page_shows_the_containers_of_all_hosts_and_their_logs() {
         browser.fill("#login [name=password]", "pw");
         browser.click("#login .first");
         browser.wait_text("#user", "root");
-        browser.run("location.hash = '#/hosts'");
+        browser.run_script("location.hash = '#/hosts'");
         browser.click(".container .quiet");
         browser.wait_text(".container .log", message);
         browser

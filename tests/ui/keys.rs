@@ -6,46 +6,46 @@ const SAVE_BUTTON: &str = ".panel .first";
 const VALUE_FIELD: &str = ".panel textarea";
 
 /// Number of entries in the large directory, and of threads that write them.
-const ENTRIES: usize = 300;
-const WRITERS: usize = 20;
+const LARGE_DIRECTORY_ENTRIES: usize = 300;
+const WRITER_THREADS: usize = 20;
 
 pub(crate) fn key_is_created_edited_and_deleted(fixture: &UiFixture) {
     let browser = &fixture.browser;
-    fixture.show("keys");
+    fixture.navigate_to("keys");
     browser.click(".bar .new");
     browser.fill(".panel input.mono", "/notes/a b/50%?#");
     browser.fill(VALUE_FIELD, "1&2;3+4 5%");
     browser.click(SAVE_BUTTON);
     browser.wait_text(".panel h2", "50%?#");
-    assert_eq!(fixture.value("/notes/a%20b/50%25%3F%23"), "1&2;3+4 5%");
+    assert_eq!(fixture.get_key_value("/notes/a%20b/50%25%3F%23"), "1&2;3+4 5%");
     browser.fill(VALUE_FIELD, "a\n\u{fc}");
     browser.fill(".panel .lifetime input", "500");
     browser.click(SAVE_BUTTON);
     browser.wait_text(".panel [role=status]", "saved");
-    assert_eq!(fixture.value("/notes/a%20b/50%25%3F%23"), "a\n\u{fc}");
+    assert_eq!(fixture.get_key_value("/notes/a%20b/50%25%3F%23"), "a\n\u{fc}");
     let node = fixture.request("GET", "/v2/keys/notes/a%20b/50%25%3F%23", "").json()["node"].clone();
     assert!((400..=500).contains(&node["ttl"].as_u64().unwrap()), "{node}");
     // Nothing is deleted until the dialog is confirmed.
     browser.click(".panel .danger");
     browser.click("dialog .quiet");
     browser.wait("!document.querySelector('dialog')");
-    assert_eq!(fixture.value("/notes/a%20b/50%25%3F%23"), "a\n\u{fc}");
+    assert_eq!(fixture.get_key_value("/notes/a%20b/50%25%3F%23"), "a\n\u{fc}");
     browser.click(".panel .danger");
     browser.click("dialog .danger");
     browser.wait("document.querySelector('.panel').hidden");
-    assert_eq!(fixture.value("/notes/a%20b/50%25%3F%23"), "");
+    assert_eq!(fixture.get_key_value("/notes/a%20b/50%25%3F%23"), "");
 }
 
 /// The page cannot list hidden keys; only the store knows that the directory is not empty.
 pub(crate) fn deleting_directory_with_hidden_keys_needs_second_confirmation(fixture: &UiFixture) {
     let browser = &fixture.browser;
     fixture.put("/cellar/_wine", "value=1");
-    fixture.show("keys/cellar");
+    fixture.navigate_to("keys/cellar");
     browser.wait_text(".panel h2", "cellar");
     browser.click(".panel .danger");
     browser.click("dialog .danger");
     browser.wait_text("dialog .trouble", "hidden");
-    assert_eq!(fixture.value("/cellar/_wine"), "1");
+    assert_eq!(fixture.get_key_value("/cellar/_wine"), "1");
     browser.click("dialog .danger");
     browser.wait("document.querySelector('.panel').hidden");
     assert_eq!(fixture.request("GET", "/v2/keys/cellar", "").status, 404);
@@ -54,20 +54,20 @@ pub(crate) fn deleting_directory_with_hidden_keys_needs_second_confirmation(fixt
 pub(crate) fn concurrent_changes_are_not_overwritten(fixture: &UiFixture) {
     let browser = &fixture.browser;
     fixture.put("/shared", "value=first");
-    fixture.show("keys/shared");
+    fixture.navigate_to("keys/shared");
     browser.wait_text("#state", "live");
     browser.fill(VALUE_FIELD, "mine");
     // The `pagehide` event suspends the page's watch on the store, so the concurrent write is only detected on save.
-    browser.run("window.dispatchEvent(new Event('pagehide'))");
+    browser.run_script("window.dispatchEvent(new Event('pagehide'))");
     fixture.put("/shared", "value=theirs");
     browser.click(SAVE_BUTTON);
     browser.wait_text(".conflict pre", "theirs");
-    assert_eq!(fixture.value("/shared"), "theirs");
+    assert_eq!(fixture.get_key_value("/shared"), "theirs");
     browser.click(".conflict .danger");
     browser.wait_text(".panel [role=status]", "saved");
-    assert_eq!(fixture.value("/shared"), "mine");
+    assert_eq!(fixture.get_key_value("/shared"), "mine");
     // With the watch active, the conflict is shown immediately.
-    browser.run("window.dispatchEvent(new Event('pageshow'))");
+    browser.run_script("window.dispatchEvent(new Event('pageshow'))");
     browser.fill(VALUE_FIELD, "more");
     fixture.put("/shared", "value=yours");
     browser.wait_text(".conflict pre", "yours");
@@ -92,38 +92,38 @@ pub(crate) fn malicious_names_and_values_are_rendered_as_text(fixture: &UiFixtur
     fixture.put("/services/_instances/none/1", "value=[");
     let javascript_link = r#"{"name":"lure","id":"1","image":"app","state":"healthy","engine":"javascript:1//"}"#;
     fixture.put("/services/_instances/lure/1", &format!("value={javascript_link}"));
-    fixture.show(&format!("keys/hostile/{name}"));
+    fixture.navigate_to(&format!("keys/hostile/{name}"));
     browser.wait_text(".row .name", "<img src=x");
     browser.wait_text(".row .name", "\\u{202e}exe");
     browser.wait(&format!(
         "document.querySelector('{VALUE_FIELD}').value.startsWith('<script>')"
     ));
-    browser.press("1");
+    browser.press_keys("1");
     browser.wait_text(".group h2", "<img src=x");
-    browser.run("document.querySelectorAll('summary').forEach((one) => one.click())");
+    browser.run_script("document.querySelectorAll('summary').forEach((one) => one.click())");
     browser.wait_text(".facts dd", "<script>");
-    assert_eq!(browser.run("return document.title"), "Services · Berth");
+    assert_eq!(browser.run_script("return document.title"), "Services · Berth");
     let count_injected = "return document.querySelectorAll('main img, main script, a[href^=javascript]').length";
-    assert_eq!(browser.run(count_injected), 0);
+    assert_eq!(browser.run_script(count_injected), 0);
 }
 
 pub(crate) fn large_directories_and_values_are_shown_in_parts(fixture: &UiFixture) {
     let browser = &fixture.browser;
     std::thread::scope(|scope| {
-        for writer in 0..WRITERS {
+        for writer in 0..WRITER_THREADS {
             scope.spawn(move || {
-                for number in 0..ENTRIES / WRITERS {
+                for number in 0..LARGE_DIRECTORY_ENTRIES / WRITER_THREADS {
                     fixture.put(&format!("/large/{writer}-{number}"), "value=1");
                 }
             });
         }
     });
     fixture.put("/long", &format!("value={}", "0123456789".repeat(100_000)));
-    fixture.show("keys/large/1-1");
+    fixture.navigate_to("keys/large/1-1");
     browser.wait_text(".row.more", "100 left");
     browser.click(".row.more");
     browser.wait("!document.querySelector('.row.more')");
-    fixture.show("keys/long");
+    fixture.navigate_to("keys/long");
     browser.wait_text(".panel .value", "The beginning of 1.0 MB");
     let file = fixture.scratch.join("value");
     std::fs::write(&file, "a line; 100% & more\r\n".repeat(6_000)).unwrap();
@@ -131,5 +131,5 @@ pub(crate) fn large_directories_and_values_are_shown_in_parts(fixture: &UiFixtur
     browser.wait_text(".beginning", "a line; 100% & more");
     browser.click(SAVE_BUTTON);
     browser.wait_text(".panel [role=status]", "saved");
-    assert_eq!(fixture.value("/long"), std::fs::read_to_string(&file).unwrap());
+    assert_eq!(fixture.get_key_value("/long"), std::fs::read_to_string(&file).unwrap());
 }

@@ -47,9 +47,9 @@ impl UiFixture {
     }
 
     /// Navigates to a view or key by setting the URL fragment, without reloading the page.
-    fn show(&self, view: &str) {
+    fn navigate_to(&self, view: &str) {
         self.browser
-            .run(&format!("location.hash = {}", json!(format!("#/{view}"))));
+            .run_script(&format!("location.hash = {}", json!(format!("#/{view}"))));
     }
 
     fn request(&self, method: &str, target: &str, body: &str) -> Response {
@@ -62,7 +62,7 @@ impl UiFixture {
     }
 
     /// The value of a key; empty if there is none.
-    fn value(&self, key: &str) -> String {
+    fn get_key_value(&self, key: &str) -> String {
         let node = &self.request("GET", &format!("/v2/keys{key}"), "").json()["node"];
         node["value"].as_str().unwrap_or_default().to_owned()
     }

@@ -10,10 +10,10 @@ const MIN_SCREENSHOT_BYTES: usize = 20_000;
 pub(crate) fn empty_store_shows_example_commands(fixture: &UiFixture) {
     let browser = &fixture.browser;
     browser.open(&format!("{}/ui/", fixture.url()));
-    browser.run("window.loaded = 'once'");
+    browser.run_script("window.loaded = 'once'");
     browser.wait_text("h2", "No service yet");
     browser.wait_text(".command", "docker run -d --name web");
-    browser.press("2");
+    browser.press_keys("2");
     browser.wait_text("h2", "No key here");
     browser.wait_text(".command", &format!("curl -X PUT {}/v2/keys/message", fixture.url()));
 }
@@ -58,14 +58,14 @@ pub(crate) fn all_views_fit_on_every_screen(fixture: &UiFixture) {
         (1280, 800, "light", services),
     ] {
         browser.emulate_screen(width, height, theme);
-        fixture.show(view);
+        fixture.navigate_to(view);
         browser.wait_text(css, text);
         let screenshot_bytes = browser.screenshot().len();
         assert!(
             screenshot_bytes > MIN_SCREENSHOT_BYTES,
             "{view} at {width}, {theme}: a screenshot of {screenshot_bytes} bytes"
         );
-        let overflow = browser.run("return document.documentElement.scrollWidth - innerWidth");
+        let overflow = browser.run_script("return document.documentElement.scrollWidth - innerWidth");
         assert!(
             overflow.as_i64().unwrap() <= 0,
             "{view} is wider than {width} by {overflow}"
@@ -75,7 +75,7 @@ pub(crate) fn all_views_fit_on_every_screen(fixture: &UiFixture) {
     browser.emulate_screen(800, 600, "light");
     // A service instance that has both a JSON record and a plain address key in the store is shown only once.
     browser.wait("document.querySelectorAll('.instance').length === 3");
-    browser.run("document.querySelectorAll('summary').forEach((one) => one.click())");
+    browser.run_script("document.querySelectorAll('summary').forEach((one) => one.click())");
     browser.wait("document.querySelector('a[href^=\"https://h1:2376/containers/one-id/logs?\"]')");
 }
 
@@ -86,12 +86,12 @@ pub(crate) fn changes_appear_without_a_reload(fixture: &UiFixture) {
     browser.wait_text(".group .count", "2 healthy");
     fixture.request("DELETE", "/v2/keys/services/cache?recursive=true", "");
     browser.wait("document.querySelectorAll('.instance').length === 2");
-    browser.press("2");
+    browser.press_keys("2");
     fixture.put("/fresh/key", "value=1");
     browser.wait_text(".row .name", "fresh/");
-    browser.press("/app");
+    browser.press_keys("/app");
     browser.wait_text(".found .name", "/config/app/flags");
-    browser.press("\u{e00c}");
+    browser.press_keys("\u{e00c}");
     browser.wait("!document.querySelector('.tree').hidden");
-    assert_eq!(browser.run("return window.loaded"), "once");
+    assert_eq!(browser.run_script("return window.loaded"), "once");
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Args};
 
-use super::output_flag::FileOutput;
+use super::output_flag::OutputFlagOverride;
 
 /// Rename a container
 #[derive(Debug, Clone, Args)]
@@ -107,7 +107,7 @@ pub(crate) struct ExportContainerArgs {
     #[arg(short = 'o', long = "output", visible_alias = "file", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
-    _output: FileOutput,
+    _output: OutputFlagOverride,
 }
 
 /// Create an image from a container and print its ID

@@ -109,7 +109,7 @@ pub(crate) struct UpArgs {
     #[arg(short, long)]
     pub(crate) detach: bool,
     #[command(flatten)]
-    pub(crate) making: CreationArgs,
+    pub(crate) making: ContainerCreationArgs,
     /// Skip dependencies of the named services
     #[arg(long)]
     pub(crate) no_deps: bool,
@@ -141,7 +141,7 @@ pub(crate) struct UpArgs {
 
 /// Container creation flags shared by `up` and `create`.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct CreationArgs {
+pub(crate) struct ContainerCreationArgs {
     /// Build images first, even if they exist
     #[arg(long)]
     pub(crate) build: bool,
@@ -181,7 +181,7 @@ pub(crate) struct CreateArgs {
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
     #[command(flatten)]
-    pub(crate) making: CreationArgs,
+    pub(crate) making: ContainerCreationArgs,
 }
 
 /// Stop and remove containers and networks.

@@ -43,7 +43,7 @@ fn parse_error(message: String) -> FlagError {
 
 /// A setting from a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Setting {
+pub(crate) struct ConfigFileSetting {
     /// The flag's name.
     pub(crate) name: String,
     /// The value in command-line syntax.
@@ -81,7 +81,7 @@ impl ParsedFlags {
 pub(crate) fn parse(
     args: &[OsString],
     environment: &[(String, String)],
-    load: &dyn Fn(&Path) -> Result<Vec<Setting>, String>,
+    load: &dyn Fn(&Path) -> Result<Vec<ConfigFileSetting>, String>,
 ) -> Result<EtcdAction, FlagError> {
     let mut parsed = ParsedFlags::default();
     let mut args = args.iter();
@@ -177,7 +177,7 @@ impl ParsedFlags {
     }
 
     /// A configuration file replaces all flags and variables, as in etcd.
-    fn apply_config_file(&mut self, settings: Vec<Setting>) -> Result<(), FlagError> {
+    fn apply_config_file(&mut self, settings: Vec<ConfigFileSetting>) -> Result<(), FlagError> {
         let ignored: Vec<String> = self
             .values
             .keys()
@@ -191,7 +191,7 @@ impl ParsedFlags {
         }
         self.values.clear();
         for setting in settings {
-            let Setting { name, value, location } = setting;
+            let ConfigFileSetting { name, value, location } = setting;
             let known = FLAGS
                 .iter()
                 .find(|(known, kind, _)| *known == name && !matches!(kind, FlagKind::Removed(_)));
@@ -249,7 +249,7 @@ mod tests {
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
         parse(&args, &environment, &|file| {
-            let setting = |name: &str, value: &str| Setting {
+            let setting = |name: &str, value: &str| ConfigFileSetting {
                 name: name.to_owned(),
                 value: value.to_owned(),
                 location: format!("{} line 1: {name}", file.display()),
@@ -263,7 +263,7 @@ mod tests {
         })
     }
 
-    fn server_flags(args: &str, environment: &[(&str, &str)]) -> ParsedFlags {
+    fn parse_server_flags(args: &str, environment: &[(&str, &str)]) -> ParsedFlags {
         match parse_args(args, environment) {
             Ok(EtcdAction::Serve(line)) => line,
             other => panic!("{args}: {other:?}"),
@@ -273,9 +273,9 @@ mod tests {
     #[test]
     fn accepts_go_flag_syntax() {
         for args in ["--name a", "-name a", "--name=a", "-name=a", "-name b -name a"] {
-            assert_eq!(server_flags(args, &[]).get("name"), Some("a"), "{args}");
+            assert_eq!(parse_server_flags(args, &[]).get("name"), Some("a"), "{args}");
         }
-        let line = server_flags("--debug --enable-v2=T --name --odd -snapshot=false", &[]);
+        let line = parse_server_flags("--debug --enable-v2=T --name --odd -snapshot=false", &[]);
         assert_eq!((line.get("debug"), line.get("name")), (Some("true"), Some("--odd")));
         assert_eq!(
             line.warnings,
@@ -297,7 +297,7 @@ mod tests {
             ("ETCD_NONSENSE", "1"),
             ("ETCDCTL_API", "2"),
         ];
-        let line = server_flags("--name flag", &environment);
+        let line = parse_server_flags("--name flag", &environment);
         assert_eq!((line.get("name"), line.get("cors")), (Some("flag"), None));
         assert_eq!(line.get("snapshot-count"), Some("5"));
         assert_eq!(line.warnings, ["unrecognized environment variable ETCD_NONSENSE"]);
@@ -305,7 +305,7 @@ mod tests {
 
     #[test]
     fn config_file_replaces_flags_and_environment() {
-        let line = server_flags("--name flag --config-file sound", &[("ETCD_CORS", "*")]);
+        let line = parse_server_flags("--name flag --config-file sound", &[("ETCD_CORS", "*")]);
         assert_eq!(
             (line.get("name"), line.get("debug"), line.get("cors")),
             (Some("file"), Some("true"), None)
@@ -314,7 +314,7 @@ mod tests {
             line.warnings,
             ["--config-file: only the file is used, --cors, --name is ignored"]
         );
-        let line = server_flags("", &[("ETCD_CONFIG_FILE", "sound")]);
+        let line = parse_server_flags("", &[("ETCD_CONFIG_FILE", "sound")]);
         assert_eq!((line.get("name"), line.warnings.len()), (Some("file"), 0));
     }
 
@@ -369,7 +369,7 @@ mod tests {
             let error = parse_args(args, &[]).expect_err(args);
             assert_eq!((error.code, error.message.as_str()), (code, text));
         }
-        server_flags("--proxy off --client-cert-auth=false --cert-file= --logger zap", &[]);
+        parse_server_flags("--proxy off --client-cert-auth=false --cert-file= --logger zap", &[]);
         let error = parse_args("", &[("ETCD_DEBUG", "x")]).expect_err("a bad variable");
         assert_eq!(error.message, "invalid boolean value \"x\" for ETCD_DEBUG: parse error");
     }

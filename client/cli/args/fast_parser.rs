@@ -11,10 +11,10 @@ use super::{
     StoreClientFlags, WhyArgs, env_vars,
 };
 
-type AddFlags = fn(Command) -> Command;
+type AugmentArgsFn = fn(Command) -> Command;
 
 /// Commands that get a single-command parser for faster startup: the servers, and those that scripts call frequently.
-const FAST_PATH_COMMANDS: [(&str, AddFlags); 17] = [
+const FAST_PATH_COMMANDS: [(&str, AugmentArgsFn); 17] = [
     ("compose", ComposeArgs::augment_args),
     ("dev", DevArgs::augment_args),
     ("engine", EngineArgs::augment_args),
@@ -39,10 +39,10 @@ const FAST_PATH_COMMANDS: [(&str, AddFlags); 17] = [
 /// value.
 pub(crate) fn parser_for(arguments: &[OsString]) -> Command {
     let root = StoreClientFlags::augment_args(GlobalFlags::augment_args(Command::new("berth")));
-    env_vars::prefix_command_env_vars(with_subcommand(root, arguments))
+    env_vars::prefix_command_env_vars(add_invoked_subcommand(root, arguments))
 }
 
-fn with_subcommand(root: Command, arguments: &[OsString]) -> Command {
+fn add_invoked_subcommand(root: Command, arguments: &[OsString]) -> Command {
     for name in arguments.iter().skip(1).filter_map(|argument| argument.to_str()) {
         if ClusterCommand::has_subcommand(name) {
             return ClusterCommand::augment_subcommands(root);

@@ -15,7 +15,7 @@ pub(crate) enum MachineCommand {
     /// Example: eval $(berth machine env b)
     Env(MachineEnvArgs),
     /// Print the flags that connect docker's client to a machine
-    Config(MachineName),
+    Config(MachineNameArgs),
     /// Print the name of the machine that DOCKER_HOST points to
     Active,
     /// Open a shell on a machine, or run a command there
@@ -30,33 +30,33 @@ pub(crate) enum MachineCommand {
     /// Copy files to and from machines; remote paths are NAME:PATH
     Scp(MachineScpArgs),
     /// Print the addresses of machines
-    Ip(MachineNames),
+    Ip(MachineNamesArgs),
     /// Print the URL of a machine's engine
-    Url(MachineName),
+    Url(MachineNameArgs),
     /// Print whether a machine is running
-    Status(MachineName),
+    Status(MachineNameArgs),
     /// Print details of a machine as JSON
     Inspect {
         /// Format the output with a Go template, such as {{.Driver.IPAddress}}
         #[arg(short = 'f', long = "format", id = "template", value_name = "TEMPLATE")]
         format: Option<String>,
         #[command(flatten)]
-        machine: MachineName,
+        machine: MachineNameArgs,
     },
     /// Start local and virtual machines
-    Start(MachineNames),
+    Start(MachineNamesArgs),
     /// Stop local and virtual machines, and their containers first
-    Stop(MachineNames),
+    Stop(MachineNamesArgs),
     /// Power off local and virtual machines immediately
-    Kill(MachineNames),
+    Kill(MachineNamesArgs),
     /// Reboot machines
-    Restart(MachineNames),
+    Restart(MachineNamesArgs),
     /// Upgrade machines to this berth binary, one at a time; their containers keep running
-    Upgrade(MachineNames),
+    Upgrade(MachineNamesArgs),
     /// Regenerate machines' TLS certificates for Docker clients, invalidating the old ones
     RegenerateCerts {
         #[command(flatten)]
-        machines: MachineNames,
+        machines: MachineNamesArgs,
         /// Do not prompt for confirmation
         #[arg(short, long)]
         force: bool,
@@ -67,7 +67,7 @@ pub(crate) enum MachineCommand {
     /// driver keeps its berth installation, containers and data.
     Rm {
         #[command(flatten)]
-        machines: MachineNames,
+        machines: MachineNamesArgs,
         /// Remove even an unreachable machine, and do not prompt
         #[arg(short, long)]
         force: bool,
@@ -211,14 +211,14 @@ pub(crate) struct MachineScpArgs {
 
 /// Arguments of the commands that take one machine name.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct MachineName {
+pub(crate) struct MachineNameArgs {
     /// Name of the machine
     pub(crate) name: String,
 }
 
 /// Arguments of the commands that take one or more machine names.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct MachineNames {
+pub(crate) struct MachineNamesArgs {
     /// Names of the machines
     #[arg(required = true, value_name = "NAME")]
     pub(crate) names: Vec<String>,

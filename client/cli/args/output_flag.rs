@@ -6,7 +6,7 @@ use super::{Format, Output};
 
 /// For commands that write a file: `-o` names the file, and the output format goes before the subcommand.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct FileOutput {
+pub(crate) struct OutputFlagOverride {
     /// Shadows the global output flag under another name, which frees `-o` for this command
     #[arg(
         id = "format",
@@ -41,6 +41,6 @@ impl DriverOptions {
         let format = |arg: &String| Format::from_str(arg, false).ok();
         let (formats, options): (Vec<_>, Vec<_>) = self.opt.into_iter().partition(|arg| format(arg).is_some());
         let last = formats.last().and_then(format);
-        (options, last.map_or(output, Format::output))
+        (options, last.map_or(output, Format::text_or_json))
     }
 }

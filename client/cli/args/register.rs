@@ -13,7 +13,7 @@ use clap::{ArgGroup, Args};
 use super::keys::parse_duration;
 use super::servers::layout_value_parser;
 use berth_discovery::announce::key_segment_error;
-use berth_discovery::endpoints::is_host;
+use berth_discovery::endpoints::is_valid_hostname_or_ip;
 
 /// Register a non-container process as a service while it runs.
 ///
@@ -127,7 +127,7 @@ impl std::str::FromStr for ServiceAddress {
         if host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified()) {
             return Err("other hosts cannot reach this address: use another one, or omit the host");
         }
-        if !host.is_empty() && !is_host(host) {
+        if !host.is_empty() && !is_valid_hostname_or_ip(host) {
             return Err("the host must be a name, an address, or an IPv6 address in brackets");
         }
         Ok(Self {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::output_flag::FileOutput;
+use super::output_flag::OutputFlagOverride;
 
 /// Pull images from a registry.
 #[derive(Debug, Clone, Args)]
@@ -55,7 +55,7 @@ pub(crate) struct SaveArgs {
     )]
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
-    _output: FileOutput,
+    _output: OutputFlagOverride,
 }
 
 /// Load images from an archive in docker's or OCI's format, compressed or not.

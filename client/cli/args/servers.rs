@@ -10,7 +10,7 @@ use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
 use super::dns::{DnsFlags, StoreDnsFlags};
-use super::tls::{ApiTls, StoreTlsFlags, TlsFlags};
+use super::tls::{EngineApiTlsFlags, StoreTlsFlags, TlsFlags};
 use super::v3::V3Flags;
 
 /// Flags of a store.
@@ -228,7 +228,7 @@ pub(crate) struct EngineFlags {
     )]
     pub(crate) listen: Vec<String>,
     #[command(flatten)]
-    pub(crate) tls: ApiTls,
+    pub(crate) tls: EngineApiTlsFlags,
     /// Certificate revocation lists for API clients: one or more in PEM, or one in DER
     #[arg(long, env = "BERTH_TLS_CRL", value_name = "FILE", help_heading = "Engine")]
     pub(crate) tlscrl: Option<PathBuf>,

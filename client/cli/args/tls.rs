@@ -7,7 +7,7 @@ use clap::builder::FalseyValueParser;
 
 /// TLS versions and cipher suites, applied to every TLS listener.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct ProtocolFlags {
+pub(crate) struct TlsProtocolFlags {
     /// Allowed cipher suites, by IANA name; defaults to all safe ones. TLS 1.3 suites are restricted only if
     /// one is listed
     #[arg(long, env, value_name = "NAME[,..]", default_value = "")]
@@ -82,7 +82,7 @@ pub(crate) struct TlsFlags {
     #[arg(long, env)]
     pub(crate) peer_auto_tls: bool,
     #[command(flatten)]
-    pub(crate) protocol: ProtocolFlags,
+    pub(crate) protocol: TlsProtocolFlags,
 }
 
 /// TLS flags for an engine's connection to its store.
@@ -131,12 +131,12 @@ pub(crate) struct GatewayTlsFlags {
     #[arg(long, env, value_name = "FILE")]
     pub(crate) peer_trusted_ca_file: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) protocol: ProtocolFlags,
+    pub(crate) protocol: TlsProtocolFlags,
 }
 
 /// TLS flags for the Engine API over TCP, for both client and server; flag and file names match docker's.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct ApiTls {
+pub(crate) struct EngineApiTlsFlags {
     /// Use mutual TLS with the engine; an engine that listens on TCP then requires client certificates
     #[arg(
         long,

@@ -9,7 +9,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::process::exit;
 
-use berth_exec::UnblockedCommand;
+use berth_exec::SignalsUnblockedCommand;
 use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -22,7 +22,7 @@ use super::termination::{GuardAction, TerminationState};
 use super::{CommandExit, GuardMessage, GuardReport, MAX_MESSAGE_BYTES, process_tree};
 use crate::boot_time::BootTime;
 use crate::lease::Lease;
-use crate::terminal::report;
+use crate::terminal::print_diagnostic;
 
 /// The hidden subcommand that runs the guard.
 pub(crate) const GUARD_SUBCOMMAND: &str = "__guard";
@@ -33,7 +33,7 @@ const POLL_INTERVAL: Timespec = Timespec {
     tv_nsec: 50_000_000,
 };
 
-struct Guard {
+struct CommandSupervisor {
     /// Socket to the lock-holding parent process; `None` once it has exited.
     holder: Option<OwnedFd>,
     /// Becomes readable on SIGCHLD.
@@ -71,7 +71,7 @@ fn spawn_and_supervise(holder: &OwnedFd) -> io::Result<GuardReport> {
     nix::sys::prctl::set_name(c"guard")?;
     let mut args = std::env::args_os().skip(2);
     let program = args.next().unwrap_or_default();
-    let command = UnblockedCommand {
+    let command = SignalsUnblockedCommand {
         program: &program,
         args: args.collect(),
         streams: [Some(input.as_fd()), None, None],
@@ -81,7 +81,7 @@ fn spawn_and_supervise(holder: &OwnedFd) -> io::Result<GuardReport> {
     if let Some(lease) = lease {
         state.set_lease(lease);
     }
-    let mut guard = Guard {
+    let mut guard = CommandSupervisor {
         holder: Some(holder.try_clone()?),
         sigchld,
         command: 0,
@@ -116,12 +116,12 @@ fn receive_stdin_and_lease(holder: &OwnedFd) -> io::Result<(OwnedFd, Option<Leas
     Ok((input.ok_or(Errno::EBADF)?, lease))
 }
 
-impl Guard {
+impl CommandSupervisor {
     fn supervise(mut self) -> CommandExit {
         loop {
             self.handle_messages();
             let all_exited = self.reap();
-            match self.state.next(BootTime::now(), all_exited) {
+            match self.state.next_action(BootTime::now(), all_exited) {
                 GuardAction::Done(ended) => return ended,
                 GuardAction::SignalAll(signal) => {
                     self.signal_all(signal);
@@ -158,7 +158,7 @@ impl Guard {
                 Ok(_) | Err(_) => {
                     self.holder = None;
                     self.state.on_holder_exit(BootTime::now());
-                    report("terminating the command: the process holding its lock or registration is gone");
+                    print_diagnostic("terminating the command: the process holding its lock or registration is gone");
                     return;
                 }
             };
@@ -178,7 +178,7 @@ impl Guard {
         };
         self.state.on_signal(signal);
         if !is_sent && let Err(error) = kill(Pid::from_raw(self.command), signal) {
-            report(&format!("{signal} could not be forwarded: {error}"));
+            print_diagnostic(&format!("{signal} could not be forwarded: {error}"));
         }
     }
 
@@ -210,7 +210,7 @@ impl Guard {
             }
             match kill(Pid::from_raw(process), signal) {
                 Err(Errno::EPERM) if !std::mem::replace(&mut self.eperm_reported, true) => {
-                    report(&format!(
+                    print_diagnostic(&format!(
                         "process {process} cannot be killed: it belongs to another user"
                     ));
                 }

@@ -67,7 +67,7 @@ impl TerminationState {
     }
 
     /// Returns the next action; `all_exited` is true if the command has no descendants left.
-    pub(super) fn next(&mut self, now: BootTime, all_exited: bool) -> GuardAction {
+    pub(super) fn next_action(&mut self, now: BootTime, all_exited: bool) -> GuardAction {
         if let Some(code) = self.code {
             // After a normal exit, background processes that the command started (a server, for example) are
             // left running.
@@ -103,8 +103,8 @@ impl TerminationState {
 mod tests {
     use super::*;
 
-    const TERM: GuardAction = GuardAction::SignalAll(Signal::SIGTERM);
-    const KILL: GuardAction = GuardAction::SignalAll(Signal::SIGKILL);
+    const SEND_SIGTERM: GuardAction = GuardAction::SignalAll(Signal::SIGTERM);
+    const SEND_SIGKILL: GuardAction = GuardAction::SignalAll(Signal::SIGKILL);
 
     fn done_action(code: u8, is_aborted: bool) -> GuardAction {
         GuardAction::Done(CommandExit {
@@ -118,7 +118,7 @@ mod tests {
     }
 
     /// State of a command running under a ten-second lease.
-    fn with_lease(start: BootTime) -> TerminationState {
+    fn state_with_ten_second_lease(start: BootTime) -> TerminationState {
         let mut state = TerminationState::default();
         state.set_lease(Lease::new(10, start));
         state
@@ -128,60 +128,64 @@ mod tests {
     fn command_is_killed_before_its_lease_expires() {
         let start = BootTime::now();
         let at = |tenths| add_tenths_of_second(start, tenths);
-        let mut state = with_lease(start);
-        assert_eq!(state.next(at(1), false), GuardAction::Wait(Some(at(75))));
+        let mut state = state_with_ten_second_lease(start);
+        assert_eq!(state.next_action(at(1), false), GuardAction::Wait(Some(at(75))));
         state.set_lease(Lease::new(10, at(30)));
-        assert_eq!(state.next(at(75), false), GuardAction::Wait(Some(at(105))));
-        assert_eq!(state.next(at(105), false), TERM);
-        assert_eq!(state.next(at(119), false), TERM);
-        assert_eq!(state.next(at(120), false), KILL);
+        assert_eq!(state.next_action(at(75), false), GuardAction::Wait(Some(at(105))));
+        assert_eq!(state.next_action(at(105), false), SEND_SIGTERM);
+        assert_eq!(state.next_action(at(119), false), SEND_SIGTERM);
+        assert_eq!(state.next_action(at(120), false), SEND_SIGKILL);
         state.on_exit(137, true);
-        assert_eq!(state.next(at(121), false), KILL, "descendants remain");
-        assert_eq!(state.next(at(122), true), done_action(137, true));
+        assert_eq!(state.next_action(at(121), false), SEND_SIGKILL, "descendants remain");
+        assert_eq!(state.next_action(at(122), true), done_action(137, true));
     }
 
     #[test]
     fn lease_loss_or_holder_exit_terminates_the_command() {
         let start = BootTime::now();
         let at = |tenths| add_tenths_of_second(start, tenths);
-        let mut state = with_lease(start);
+        let mut state = state_with_ten_second_lease(start);
         state.on_lease_lost(at(10));
-        assert_eq!(state.next(at(10), false), TERM);
-        assert_eq!(state.next(at(20), false), KILL);
+        assert_eq!(state.next_action(at(10), false), SEND_SIGTERM);
+        assert_eq!(state.next_action(at(20), false), SEND_SIGKILL);
         // After the holder exits, the lock stays held until its TTL expires.
-        let mut state = with_lease(start);
+        let mut state = state_with_ten_second_lease(start);
         state.on_holder_exit(at(10));
-        assert_eq!(state.next(at(89), false), TERM);
-        assert_eq!(state.next(at(90), false), KILL);
+        assert_eq!(state.next_action(at(89), false), SEND_SIGTERM);
+        assert_eq!(state.next_action(at(90), false), SEND_SIGKILL);
         let mut state = TerminationState::default();
         state.on_holder_exit(at(0));
-        assert_eq!(state.next(at(99), false), TERM);
-        assert_eq!(state.next(at(100), false), KILL);
+        assert_eq!(state.next_action(at(99), false), SEND_SIGTERM);
+        assert_eq!(state.next_action(at(100), false), SEND_SIGKILL);
     }
 
     #[test]
     fn descendants_survive_only_a_normal_exit() {
         let start = BootTime::now();
-        let mut state = with_lease(start);
+        let mut state = state_with_ten_second_lease(start);
         state.on_signal(Signal::SIGHUP);
         state.on_exit(0, false);
-        assert_eq!(state.next(start, false), done_action(0, false), "a server stays");
+        assert_eq!(state.next_action(start, false), done_action(0, false), "a server stays");
         for signal in [Signal::SIGINT, Signal::SIGTERM] {
-            let mut state = with_lease(start);
+            let mut state = state_with_ten_second_lease(start);
             state.on_signal(signal);
             assert_eq!(
-                state.next(start, false),
+                state.next_action(start, false),
                 GuardAction::Wait(Some(add_tenths_of_second(start, 75)))
             );
             state.on_exit(3, false);
-            assert_eq!(state.next(start, false), TERM);
-            assert_eq!(state.next(start, true), done_action(3, false));
+            assert_eq!(state.next_action(start, false), SEND_SIGTERM);
+            assert_eq!(state.next_action(start, true), done_action(3, false));
         }
-        let mut state = with_lease(start);
+        let mut state = state_with_ten_second_lease(start);
         state.on_exit(137, true);
-        assert_eq!(state.next(start, false), TERM, "only the shell was killed");
+        assert_eq!(
+            state.next_action(start, false),
+            SEND_SIGTERM,
+            "only the shell was killed"
+        );
         state.set_lease(Lease::new(10, add_tenths_of_second(start, 30)));
-        assert_eq!(state.next(add_tenths_of_second(start, 99), false), TERM);
-        assert_eq!(state.next(add_tenths_of_second(start, 100), false), KILL);
+        assert_eq!(state.next_action(add_tenths_of_second(start, 99), false), SEND_SIGTERM);
+        assert_eq!(state.next_action(add_tenths_of_second(start, 100), false), SEND_SIGKILL);
     }
 }

@@ -21,7 +21,7 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
         }),
         remove_orphans: args.remove_orphans,
     };
-    let plan = Plan::down(&resources, &context.name, context.project.as_ref(), &options);
+    let plan = Plan::for_compose_down(&resources, &context.name, context.project.as_ref(), &options);
     PlanExecutor::new(&context.client)
         .with_stop_timeout(args.timeout)
         .execute(plan)

@@ -3,14 +3,14 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use berth_compose::{Call, Plan, Step, Upload};
+use berth_compose::{EngineCall, FileUpload, Plan, Step};
 use berth_images::{end_archive, pack_text_with_owner};
 use berth_sdk::{EngineClient, SdkError, WaitCondition};
 use tokio::task::JoinSet;
 
 use crate::exit::{FAILED, Failure};
 use crate::progress::Progress;
-use crate::terminal::report;
+use crate::terminal::print_diagnostic;
 
 /// Maximum concurrent engine calls. Steps that only wait for a container do not count, or they could block
 /// the very steps that the container needs.
@@ -74,10 +74,10 @@ impl StepGraph {
     }
 }
 
-fn is_wait_step(call: &Call) -> bool {
+fn is_wait_step(call: &EngineCall) -> bool {
     matches!(
         call,
-        Call::AwaitHealthy(_) | Call::AwaitRunning(_) | Call::AwaitCompleted(_)
+        EngineCall::AwaitHealthy(_) | EngineCall::AwaitRunning(_) | EngineCall::AwaitCompleted(_)
     )
 }
 
@@ -106,7 +106,7 @@ impl PlanExecutor {
     /// Executes the plan. After a failure no new steps start, but running steps finish.
     pub(super) async fn execute(&self, plan: Plan) -> Result<(), Failure> {
         for note in &plan.warnings {
-            report(&format!("warning: {note}"));
+            print_diagnostic(&format!("warning: {note}"));
         }
         let mut progress = Progress::new(false);
         let mut graph = StepGraph::new(plan);
@@ -158,41 +158,43 @@ impl PlanExecutor {
         failure.map_or(Ok(()), Err)
     }
 
-    async fn execute_call(&self, call: Call) -> Result<(), Failure> {
+    async fn execute_call(&self, call: EngineCall) -> Result<(), Failure> {
         let client = &self.client;
         match call {
-            Call::CreateNetwork(network) => drop(client.create_network_of(&network).await?),
-            Call::CreateVolume(volume) => drop(client.create_volume(&volume).await?),
-            Call::CreateContainer { name, request } => {
+            EngineCall::CreateNetwork(network) => drop(client.create_network_of(&network).await?),
+            EngineCall::CreateVolume(volume) => drop(client.create_volume(&volume).await?),
+            EngineCall::CreateContainer { name, request } => {
                 let created = client.create(Some(&name), &request).await?;
                 for warning in &created.warnings {
-                    report(&format!("warning: {name}: {warning}"));
+                    print_diagnostic(&format!("warning: {name}: {warning}"));
                 }
             }
-            Call::Upload { container, file } => self.upload(&container, &file).await?,
-            Call::Start(container) => client.start(&container).await?,
-            Call::Stop(container) => ignore_not_found(client.stop(&container, self.grace).await)?,
-            Call::Restart(container) => client.restart(&container, self.grace).await?,
-            Call::Kill(container) => client.kill(&container, self.signal.as_deref()).await?,
-            Call::Rename { from, to } => client.rename(&from, &to).await?,
-            Call::Remove { container, volumes } => ignore_not_found(client.remove(&container, true, volumes).await)?,
-            Call::AwaitHealthy(container) => self.await_healthy(&container, true).await?,
-            Call::AwaitRunning(container) => self.await_healthy(&container, false).await?,
-            Call::AwaitCompleted(container) => {
+            EngineCall::Upload { container, file } => self.upload(&container, &file).await?,
+            EngineCall::Start(container) => client.start(&container).await?,
+            EngineCall::Stop(container) => ignore_not_found(client.stop(&container, self.grace).await)?,
+            EngineCall::Restart(container) => client.restart(&container, self.grace).await?,
+            EngineCall::Kill(container) => client.kill(&container, self.signal.as_deref()).await?,
+            EngineCall::Rename { from, to } => client.rename(&from, &to).await?,
+            EngineCall::Remove { container, volumes } => {
+                ignore_not_found(client.remove(&container, true, volumes).await)?
+            }
+            EngineCall::AwaitHealthy(container) => self.await_healthy(&container, true).await?,
+            EngineCall::AwaitRunning(container) => self.await_healthy(&container, false).await?,
+            EngineCall::AwaitCompleted(container) => {
                 let code = client.wait(&container, WaitCondition::NotRunning).await?.code().await?;
                 if code != 0 {
                     return Err(failure_from_message(format!("exited with code {code}")));
                 }
             }
-            Call::RemoveNetwork(network) => ignore_not_found(client.remove_network(&network).await)?,
-            Call::RemoveVolume(volume) => ignore_not_found(client.remove_volume(&volume, false).await)?,
-            Call::RemoveImage(image) => ignore_not_found(client.remove_image(&image, false).await.map(drop))?,
+            EngineCall::RemoveNetwork(network) => ignore_not_found(client.remove_network(&network).await)?,
+            EngineCall::RemoveVolume(volume) => ignore_not_found(client.remove_volume(&volume, false).await)?,
+            EngineCall::RemoveImage(image) => ignore_not_found(client.remove_image(&image, false).await.map(drop))?,
         }
         Ok(())
     }
 
     /// Copies a file into a container, relative to its root directory.
-    pub(super) async fn upload(&self, container: &str, file: &Upload) -> Result<(), Failure> {
+    pub(super) async fn upload(&self, container: &str, file: &FileUpload) -> Result<(), Failure> {
         let number = |id: u64| {
             u32::try_from(id).map_err(|_| failure_from_message(format!("{id} is not a valid user or group id")))
         };

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use berth_compose::{Build, BuildSecret, BuildSecretSource, Project, PullPolicy, SERVICE_CONTEXT_PREFIX, Service};
+use berth_compose::{
+    BuildConfig, BuildSecret, BuildSecretSource, Project, PullPolicy, SERVICE_CONTEXT_PREFIX, Service,
+};
 use berth_sdk::{EngineClient, PullOptions};
 use berth_wire::docker::ProgressMessage;
 use time::OffsetDateTime;
@@ -11,13 +13,15 @@ use time::format_description::well_known::Rfc3339;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::args::{BuildArgs, ComposeBuildArgs, ComposePullArgs, ComposePushArgs, CreationArgs, GlobalFlags, PushArgs};
+use crate::args::{
+    BuildArgs, ComposeBuildArgs, ComposePullArgs, ComposePushArgs, ContainerCreationArgs, GlobalFlags, PushArgs,
+};
 use crate::docker::build::{InlineInputs, build_image};
-use crate::docker::containers::now;
+use crate::docker::containers::now_unix_seconds;
 use crate::docker::registry::{credentials_for, parse_reference};
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::progress::Progress;
-use crate::terminal::{eprint_line, report};
+use crate::terminal::{eprint_line, print_diagnostic};
 
 /// Maximum concurrent image pulls; the engine limits layer downloads separately.
 const MAX_CONCURRENT_PULLS: usize = 8;
@@ -113,7 +117,7 @@ fn inline_secret(secret: &BuildSecret) -> Option<(String, String)> {
 }
 
 /// The equivalent `berth build` arguments for a service.
-fn build_args(service: &Service, build: &Build) -> BuildArgs {
+fn build_args(service: &Service, build: &BuildConfig) -> BuildArgs {
     let pair = |(name, value): (&String, &String)| format!("{name}={value}");
     let secrets = build.secrets.iter().filter_map(|secret| match &secret.text {
         BuildSecretSource::File(file) => Some(format!("id={},src={file}", secret.id)),
@@ -151,7 +155,7 @@ pub(super) async fn pull(client: &EngineClient, project: &Project, args: &Compos
     let services = services.filter(|service| service.build.is_none());
     match pull_all(client, services.collect(), args.quiet).await {
         Err(failure) if args.ignore_pull_failures => {
-            report(&failure.error.map(|error| format!("{error:#}")).unwrap_or_default());
+            print_diagnostic(&failure.error.map(|error| format!("{error:#}")).unwrap_or_default());
             Ok(0)
         }
         pulled => pulled.map(|()| 0),
@@ -165,7 +169,7 @@ pub(super) async fn pull_or_build(
     project: &Project,
     services: &[&Service],
     present: &BTreeMap<String, String>,
-    args: &CreationArgs,
+    args: &ContainerCreationArgs,
 ) -> Result<bool, Failure> {
     let mut pulls = Vec::new();
     let mut builds = Vec::new();
@@ -216,7 +220,7 @@ async fn should_pull(
             let image = client.inspect_image(&service.image).await?;
             let tagged = OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339);
             let tagged = tagged.map_or(0, OffsetDateTime::unix_timestamp);
-            now().saturating_sub(tagged) > i64::try_from(seconds).unwrap_or(i64::MAX)
+            now_unix_seconds().saturating_sub(tagged) > i64::try_from(seconds).unwrap_or(i64::MAX)
         }
     })
 }
@@ -227,7 +231,7 @@ pub(super) async fn push(global: &GlobalFlags, project: &Project, args: &Compose
     for service in selected.iter().filter_map(|name| project.services.get(name)) {
         let Some(build) = &service.build else { continue };
         if !project.has_explicit_image_name(service) {
-            report(&format!(
+            print_diagnostic(&format!(
                 "warning: {}: its image has no name in the file, and is not pushed",
                 service.name
             ));
@@ -242,7 +246,7 @@ pub(super) async fn push(global: &GlobalFlags, project: &Project, args: &Compose
             match crate::docker::registry::push(global, one).await {
                 Err(failure) if args.ignore_push_failures => {
                     let reason = failure.error.map(|error| format!("{error:#}"));
-                    report(&format!("{image}: {}", reason.unwrap_or_default()));
+                    print_diagnostic(&format!("{image}: {}", reason.unwrap_or_default()));
                 }
                 pushed => drop(pushed?),
             }

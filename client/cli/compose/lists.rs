@@ -10,10 +10,10 @@ use super::ProjectContext;
 use super::operations::container_display_name;
 use super::sessions::running_container;
 use crate::args::{ComposeImagesArgs, ComposePortArgs, ComposePsArgs, ConfigArgs, GlobalFlags, Output, ProjectsArgs};
-use crate::docker::containers::{column_width_mode, now};
-use crate::docker::output::{self, Width};
+use crate::docker::containers::{column_width_mode, now_unix_seconds};
+use crate::docker::output::{self, ColumnWidth};
 use crate::exit::{Failure, Outcome};
-use crate::format::{Format, Row};
+use crate::format::{OutputTemplate, Row};
 use crate::terminal::{print, print_line};
 
 /// Columns of `ps`: template field name and header.
@@ -51,9 +51,9 @@ pub(super) fn config(global: &GlobalFlags, project: &Project, args: &ConfigArgs)
         let text: String = lines.into_iter().map(|line| line + "\n").collect();
         print(&text)?;
     } else if args.shape.as_deref() == Some("json") || (args.shape.is_none() && global.output == Output::Json) {
-        print_line(&serde_json::to_string_pretty(&project.document())?)?;
+        print_line(&serde_json::to_string_pretty(&project.to_json())?)?;
     } else {
-        print(&project.yaml())?;
+        print(&project.to_yaml())?;
     }
     Ok(0)
 }
@@ -97,7 +97,7 @@ pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &Co
         print(&lines)?;
         return Ok(0);
     }
-    let now = now();
+    let now = now_unix_seconds();
     let width = column_width_mode(args.no_trunc);
     let shown = |row: &&ContainerSummary| {
         let mut columns = output::container_row(row, width, now);
@@ -119,7 +119,7 @@ pub(super) async fn ps(global: &GlobalFlags, context: &ProjectContext, args: &Co
         }
         None if global.output == Output::Json => print_line(&serde_json::to_string(&rows)?)?,
         Some(format) if format != "table" => {
-            Format::new(format)?.print(&PS_COLUMNS, rows.iter().map(shown).collect())?;
+            OutputTemplate::new(format)?.print(&PS_COLUMNS, rows.iter().map(shown).collect())?;
         }
         Some(_) | None => {
             let line = |row: &&ContainerSummary| {
@@ -200,7 +200,7 @@ pub(super) async fn images(global: &GlobalFlags, context: &ProjectContext, args:
             repository.to_owned(),
             tag.to_owned(),
             platform,
-            output::format_id(&image.id, Width::Short),
+            output::format_id(&image.id, ColumnWidth::Short),
             output::format_size(image.size),
         ]);
     }
@@ -243,7 +243,7 @@ pub(super) async fn top(context: &ProjectContext, services: &[String]) -> Outcom
 }
 
 /// `berth compose port`.
-pub(super) async fn port(context: &ProjectContext, args: &ComposePortArgs) -> Outcome {
+pub(super) async fn print_published_port(context: &ProjectContext, args: &ComposePortArgs) -> Outcome {
     let found = context.resources().await?;
     context.check_services(std::slice::from_ref(&args.service), &found)?;
     let container = running_container(&found, &args.service, args.index)?;

@@ -207,7 +207,7 @@ impl LogSource {
                 return Ok(());
             }
             let moment = parse_time_flag("--since", Some(&state.finished_at)).ok().flatten();
-            since = moment.unwrap_or_else(|| crate::docker::containers::now().to_string());
+            since = moment.unwrap_or_else(|| crate::docker::containers::now_unix_seconds().to_string());
             if state.restarting {
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             }

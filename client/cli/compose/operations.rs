@@ -88,7 +88,7 @@ pub(super) async fn wait(context: &ProjectContext, args: &ComposeWaitArgs) -> Ou
     let (name, code) = first??;
     eprint_line(&format!("container {name:?} exited with status code {code}"));
     if args.down_project {
-        let plan = Plan::down(
+        let plan = Plan::for_compose_down(
             &resources,
             &context.name,
             context.project.as_ref(),

@@ -11,7 +11,7 @@ use berth_wire::docker::{ContainerSummary, DetachKeys};
 
 use super::executor::PlanExecutor;
 use super::{ProjectContext, fetch_resources, image_ids, images, up};
-use crate::args::{ComposeExecArgs, ComposeRunArgs, CreationArgs, ExecArgs, GlobalFlags, RunArgs};
+use crate::args::{ComposeExecArgs, ComposeRunArgs, ContainerCreationArgs, ExecArgs, GlobalFlags, RunArgs};
 use crate::docker::containers::{attach, run as plain};
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::print_line;
@@ -59,9 +59,9 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
     let Some(service) = project.services.get(args.service()) else {
         return Err(Failure::usage(format!("no such service: {}", args.service())));
     };
-    let creation_args = CreationArgs {
+    let creation_args = ContainerCreationArgs {
         build: args.build,
-        ..CreationArgs::default()
+        ..ContainerCreationArgs::default()
     };
     let executor = PlanExecutor::new(client);
     // Skip dependencies missing from the project: an optional one may belong to an inactive profile.
@@ -79,13 +79,13 @@ pub(super) async fn run(client: &EngineClient, project: &Project, args: &Compose
             services: dependencies,
             ..UpOptions::default()
         };
-        up::converge(&executor, client, project, &options, &CreationArgs::default()).await?;
+        up::bring_services_up(&executor, client, project, &options, &ContainerCreationArgs::default()).await?;
     }
     executor
         .execute(project.plan_networks_and_volumes(&resources, args.service())?)
         .await?;
     resources = fetch_resources(client, &project.name, Some(project)).await?;
-    let (name, mut request) = project.one_off(&resources, one_off_container_options(args)?)?;
+    let (name, mut request) = project.build_one_off_request(&resources, one_off_container_options(args)?)?;
     if let Some(size) = Size::of_stdout().filter(|_| request.config.tty) {
         request.host_config.console_size = vec![size.rows.into(), size.columns.into()];
     }

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_compose::{ContainerAction, ExistingResources, Plan, Project, Recreate, Service, UpOptions};
+use berth_compose::{ContainerAction, ExistingResources, Plan, Project, RecreatePolicy, Service, UpOptions};
 use berth_sdk::EngineClient;
 
 use super::executor::PlanExecutor;
 use super::logs::{LogFollower, LogStyle, ServiceExit};
 use super::{fetch_resources, image_ids, images};
-use crate::args::{CreateArgs, CreationArgs, ScaleArgs, UpArgs};
-use crate::docker::containers::now;
+use crate::args::{ContainerCreationArgs, CreateArgs, ScaleArgs, UpArgs};
+use crate::docker::containers::now_unix_seconds;
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::{StopSignals, eprint_line};
 
@@ -30,9 +30,9 @@ pub(super) async fn up(client: &EngineClient, project: &Project, args: &UpArgs) 
     if let Some(name) = &args.exit_code_from {
         project.check_names(std::slice::from_ref(name))?;
     }
-    let started_at = now();
+    let started_at = now_unix_seconds();
     let executor = PlanExecutor::new(client).with_stop_timeout(args.timeout);
-    let converging = converge(&executor, client, project, &options, &args.making);
+    let converging = bring_services_up(&executor, client, project, &options, &args.making);
     match args.wait_timeout {
         None => converging.await?,
         Some(seconds) => {
@@ -52,7 +52,7 @@ pub(super) async fn create(client: &EngineClient, project: &Project, args: &Crea
         no_start: true,
         ..build_up_options(&args.services, &args.making)?
     };
-    converge(&PlanExecutor::new(client), client, project, &options, &args.making).await?;
+    bring_services_up(&PlanExecutor::new(client), client, project, &options, &args.making).await?;
     Ok(0)
 }
 
@@ -64,12 +64,12 @@ pub(super) async fn scale(client: &EngineClient, project: &Project, named: Vec<S
         scale: parse_replica_counts(&args.services)?,
         ..UpOptions::default()
     };
-    converge(
+    bring_services_up(
         &PlanExecutor::new(client),
         client,
         project,
         &options,
-        &CreationArgs::default(),
+        &ContainerCreationArgs::default(),
     )
     .await?;
     Ok(0)
@@ -85,13 +85,13 @@ fn parse_replica_counts(texts: &[String]) -> Result<BTreeMap<String, u32>, Failu
     texts.iter().map(pair).collect()
 }
 
-fn build_up_options(services: &[String], args: &CreationArgs) -> Result<UpOptions, Failure> {
+fn build_up_options(services: &[String], args: &ContainerCreationArgs) -> Result<UpOptions, Failure> {
     Ok(UpOptions {
         services: services.to_vec(),
         recreate: match (args.force_recreate, args.no_recreate) {
-            (true, _) => Recreate::Always,
-            (_, true) => Recreate::Never,
-            _ => Recreate::Changed,
+            (true, _) => RecreatePolicy::Always,
+            (_, true) => RecreatePolicy::Never,
+            _ => RecreatePolicy::Changed,
         },
         recreate_dependencies: args.always_recreate_deps,
         new_volumes: args.renew_anon_volumes,
@@ -102,12 +102,12 @@ fn build_up_options(services: &[String], args: &CreationArgs) -> Result<UpOption
 }
 
 /// Pulls or builds the images, then executes the `up` plan.
-pub(super) async fn converge(
+pub(super) async fn bring_services_up(
     executor: &PlanExecutor,
     client: &EngineClient,
     project: &Project,
     options: &UpOptions,
-    args: &CreationArgs,
+    args: &ContainerCreationArgs,
 ) -> Result<(), Failure> {
     let selected = project.with_dependencies(&options.services, options.no_deps)?;
     let mut resources: ExistingResources = fetch_resources(client, &project.name, Some(project)).await?;
@@ -115,7 +115,7 @@ pub(super) async fn converge(
     if images::pull_or_build(client, project, &services, &resources.images, args).await? {
         resources.images = image_ids(client, Some(project)).await?;
     }
-    executor.execute(project.up(&resources, options)?).await
+    executor.execute(project.plan_up(&resources, options)?).await
 }
 
 /// Returns the exited container's code if it belongs to the `--exit-code-from` service, otherwise `code` unchanged.

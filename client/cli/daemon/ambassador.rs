@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_discovery::ambassador::{Ambassador, PortRule, Route, RouteTimeouts, Target};
+use berth_discovery::ambassador::{Ambassador, PortRule, Route, RouteTimeouts, TargetService};
 use berth_discovery::announce::services_directory;
-use berth_discovery::services::SharedServices;
+use berth_discovery::services::SharedServiceCache;
 use berth_dns::UdpResponder;
 use berth_relay::{Port, RelaySlots};
 use berth_sdk::EtcdClient;
@@ -17,7 +17,7 @@ use crate::daemon::config;
 
 /// Binds the ports and starts forwarding traffic.
 pub(crate) async fn start(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::Result<Ambassador> {
-    let services = SharedServices::new(&services_directory(&args.prefix));
+    let services = SharedServiceCache::new(&services_directory(&args.prefix));
     let timeouts = RouteTimeouts {
         connect: Duration::from_secs(args.wait.into()),
         drain: Duration::from_secs(args.drain_time.into()),
@@ -28,7 +28,7 @@ pub(crate) async fn start(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::R
     for (wanted, listen) in listen_addresses(args)? {
         for address in config::resolve_addresses("--listen", listen)? {
             let (port, address) = bind(address, wanted.protocol).await?;
-            let target = Target {
+            let target = TargetService {
                 service: wanted.name.clone(),
                 port: wanted
                     .port

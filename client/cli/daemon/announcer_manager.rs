@@ -32,7 +32,7 @@ pub(crate) struct AnnouncerManager {
     file: PathBuf,
     tcp: Vec<std::net::SocketAddr>,
     registrations: tokio::sync::watch::Receiver<Registrations>,
-    confirmations: berth_engine::Confirmations,
+    confirmations: berth_engine::RegistrationAckChannel,
     running: Mutex<Option<RunningAnnouncer>>,
 }
 
@@ -52,16 +52,16 @@ impl AnnouncerManager {
             file: data_dir.join(REGISTERED_KEYS_FILE),
             tcp: daemon.tcp_addrs().to_vec(),
             registrations: engine.registrations(),
-            confirmations: engine.confirmations(),
+            confirmations: engine.registration_ack_channel(),
             running: Mutex::default(),
         });
-        manager.advertise(cluster).await?;
+        manager.restart_registration(cluster).await?;
         Ok(manager)
     }
 
     /// Restarts service registration with this cluster's settings. `--advertise-host` overrides the address
     /// that the cluster advertises for this host.
-    pub(crate) async fn advertise(&self, cluster: Option<ClusterRegistration>) -> anyhow::Result<()> {
+    pub(crate) async fn restart_registration(&self, cluster: Option<ClusterRegistration>) -> anyhow::Result<()> {
         let mut running = self.running.lock().await;
         if let Some((stop, announcer)) = running.take() {
             // Sending the stop signal fails only if the registration task has already exited.
@@ -82,7 +82,7 @@ impl AnnouncerManager {
             .with_fencing(fencing)
             .with_layouts(flags.registry_layout.clone())
             .with_engine(own_network_namespace_id(), engine.unwrap_or_default())
-            .with_observer(RegistrationResultReporter(self.confirmations.attach_announcer()));
+            .with_observer(RegistrationResultReporter(self.confirmations.create_acker()));
         let (stop, stopped) = oneshot::channel();
         let registrations = self.registrations.clone();
         *running = Some((stop, tokio::spawn(announcer.run(registrations, stopped))));

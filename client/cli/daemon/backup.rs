@@ -11,7 +11,7 @@ use berth_sdk::{BackupStream, SdkError};
 
 use crate::args::{BackupArgs, Output, RestoreArgs};
 use crate::exit::{FAILED, Failure, Outcome, store_failure};
-use crate::keys::kv::Session;
+use crate::keys::kv::StoreSession;
 use crate::terminal::{eprint_line, print};
 
 /// Bytes of backup written between fsyncs. One large fsync at the end would stall the WAL of a store member
@@ -30,7 +30,7 @@ fn backup_error(error: SdkError) -> Failure {
 }
 
 /// Takes a backup of a live member.
-pub(crate) async fn backup(session: &Session, output: Output, args: BackupArgs) -> Outcome {
+pub(crate) async fn backup(session: &StoreSession, output: Output, args: BackupArgs) -> Outcome {
     let file = &args.file;
     // Fail before downloading if the backup file exists; the final hard link checks again atomically.
     if file.symlink_metadata().is_ok() {

@@ -7,23 +7,23 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_engine::{StartDecision, StartGate};
+use berth_engine::{ClusterStartControl, StartDecision};
 use tokio::sync::watch;
 
 use crate::args::EngineArgs;
 
 /// Returns a gate that blocks all container starts for a cleanup-only engine, otherwise `None`.
-pub(super) fn cleanup_only_start_gate(args: &EngineArgs) -> Option<Arc<dyn StartGate>> {
+pub(super) fn cleanup_only_start_gate(args: &EngineArgs) -> Option<Arc<dyn ClusterStartControl>> {
     let device = |path| std::fs::metadata(path).map(|file| file.rdev()).ok();
     let has_no_input = device("/proc/self/fd/0").is_some_and(|input| Some(input) == device("/dev/null"));
     (args.engine.stop_containers && args.until_stdin_ends && has_no_input)
-        .then(|| Arc::new(DenyAllGate::default()) as _)
+        .then(|| Arc::new(DenyAllContainerStarts::default()) as _)
 }
 
 #[derive(Debug, Default)]
-struct DenyAllGate(watch::Sender<BTreeMap<String, Duration>>);
+struct DenyAllContainerStarts(watch::Sender<BTreeMap<String, Duration>>);
 
-impl StartGate for DenyAllGate {
+impl ClusterStartControl for DenyAllContainerStarts {
     fn defer_start(&self, _: &str) -> Option<StartDecision> {
         Some(Box::pin(std::future::ready(false)))
     }
@@ -32,7 +32,7 @@ impl StartGate for DenyAllGate {
         false
     }
 
-    fn is_placed(&self, _: &str) -> bool {
+    fn is_cluster_scheduled(&self, _: &str) -> bool {
         false
     }
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use berth_dns::write_dropped_query_metrics;
-use berth_docker_api::{ApiConfig, FrontUser, TcpConfig};
+use berth_docker_api::{ApiConfig, FrontProcessUser, TcpConfig};
 use berth_engine::{EngineConfig, RegistryOptions};
 use berth_node::{ClientLimits, InitialCluster, NodeConfig, NodeTls, SrvDiscovery};
 use berth_sdk::EtcdClient;
 use nix::unistd::{Group, User};
 
-use crate::args::{ApiTls, EngineFlags, GlobalFlags, StoreFlags};
+use crate::args::{EngineApiTlsFlags, EngineFlags, GlobalFlags, StoreFlags};
 use crate::daemon::log;
 use crate::daemon::tls::ListenerKind;
 use crate::daemon::userns;
@@ -55,7 +55,7 @@ pub(crate) enum FlagStyle {
 }
 
 impl FlagStyle {
-    pub(crate) fn flag(self, name: &str) -> String {
+    pub(crate) fn address_flag_name(self, name: &str) -> String {
         match self {
             Self::Berth => format!("--{name}"),
             Self::Etcd => format!("--{name}-urls"),
@@ -72,7 +72,7 @@ pub(crate) fn resolve_plain_and_tls_addresses(
     let (mut plain, mut secure) = (Vec::new(), Vec::new());
     for text in list.iter().filter(|text| !text.trim().is_empty()) {
         let resolved = resolve_addresses(flag, text)?;
-        if is_secure(text, has_certificate) {
+        if address_uses_tls(text, has_certificate) {
             secure.extend(resolved);
         } else {
             plain.extend(resolved);
@@ -95,14 +95,14 @@ fn client_limits(flags: &StoreFlags) -> ClientLimits {
 /// Builds a store's configuration.
 pub(crate) fn build_node_config(flags: &StoreFlags, data_dir: &Path, names: FlagStyle) -> anyhow::Result<NodeConfig> {
     let (client_tls, peer_tls) = flags.tls.client_and_peer()?;
-    let (flag, has_certificate) = (names.flag("listen-client"), client_tls.has_certificate());
+    let (flag, has_certificate) = (names.address_flag_name("listen-client"), client_tls.has_certificate());
     let (client_listen, client_secure) = resolve_plain_and_tls_addresses(&flag, &flags.listen_client, has_certificate)?;
     if client_listen.is_empty() && client_secure.is_empty() {
         bail!("{flag}: an address is needed");
     }
     let mut peer_listen = Vec::new();
     for text in flags.listen_peer.split(',').filter(|text| !text.trim().is_empty()) {
-        peer_listen.extend(resolve_addresses(&names.flag("listen-peer"), text)?);
+        peer_listen.extend(resolve_addresses(&names.address_flag_name("listen-peer"), text)?);
     }
     validate_raft_timing(flags.heartbeat_interval, flags.election_timeout).map_err(anyhow::Error::msg)?;
     let initial_cluster = match &flags.initial_cluster {
@@ -115,7 +115,7 @@ pub(crate) fn build_node_config(flags: &StoreFlags, data_dir: &Path, names: Flag
     };
     let tls = NodeTls {
         client_listen: client_secure,
-        peer_listen: !peer_listen.is_empty() && is_secure(&flags.listen_peer, peer_tls.has_certificate()),
+        peer_listen: !peer_listen.is_empty() && address_uses_tls(&flags.listen_peer, peer_tls.has_certificate()),
         client: client_tls
             .settings(ListenerKind::Clients, data_dir)
             .map_err(anyhow::Error::msg)?,
@@ -142,7 +142,7 @@ pub(crate) fn build_node_config(flags: &StoreFlags, data_dir: &Path, names: Flag
         election_timeout: Duration::from_millis(flags.election_timeout),
         cors,
         host_whitelist: flags.host_whitelist.clone(),
-        metrics_listen: resolve_metrics_addresses(&names.flag("listen-metrics"), &flags.listen_metrics)?,
+        metrics_listen: resolve_metrics_addresses(&names.address_flag_name("listen-metrics"), &flags.listen_metrics)?,
         clients: client_limits(flags),
         auto_compaction: flags.v3.auto_compaction().map_err(anyhow::Error::msg)?,
         tls,
@@ -165,7 +165,7 @@ fn srv_discovery_settings(flags: &StoreFlags) -> Option<(SrvDiscovery, String, b
 }
 
 /// Adds `NAME:PASSWORD` credentials to the client; a bare name gets an empty password.
-pub(crate) fn with_user(store: EtcdClient, user: Option<&str>) -> EtcdClient {
+pub(crate) fn with_credentials(store: EtcdClient, user: Option<&str>) -> EtcdClient {
     let Some(user) = user.filter(|user| !user.is_empty()) else {
         return store;
     };
@@ -191,7 +191,7 @@ fn check_cors(flag: &str, origins: &[String]) -> anyhow::Result<()> {
 }
 
 /// Whether an address uses TLS. An address without a scheme does if a certificate is configured.
-fn is_secure(text: &str, has_certificate: bool) -> bool {
+fn address_uses_tls(text: &str, has_certificate: bool) -> bool {
     let text = text.trim();
     text.starts_with("https://") || (has_certificate && !text.contains("://"))
 }
@@ -227,7 +227,7 @@ fn resolve_metrics_addresses(flag: &str, lists: &[String]) -> anyhow::Result<Vec
     let texts = lists.iter().flat_map(|list| list.split(','));
     let mut resolved = Vec::new();
     for text in texts.filter(|text| !text.trim().is_empty()) {
-        let secure = is_secure(text, false);
+        let secure = address_uses_tls(text, false);
         resolved.extend(
             resolve_addresses(flag, text)?
                 .into_iter()
@@ -259,7 +259,7 @@ pub(crate) fn build_engine_config(flags: &EngineFlags, data_dir: &Path) -> anyho
     Ok(EngineConfig {
         data_dir: absolute_path(data_dir)?,
         run_dir: absolute_path(&flags.run_dir)?,
-        executable: executable()?,
+        executable: current_executable_path()?,
         bridge: flags.bridge.clone(),
         subnet: flags.subnet.clone(),
         address_pools: flags.default_address_pool.clone(),
@@ -285,7 +285,7 @@ fn socket_path<'a>(global: &'a GlobalFlags, flags: &'a EngineFlags) -> &'a str {
 }
 
 /// The user of the unprivileged front-end process.
-fn resolve_frontend_user(flags: &EngineFlags) -> anyhow::Result<Option<FrontUser>> {
+fn resolve_frontend_user(flags: &EngineFlags) -> anyhow::Result<Option<FrontProcessUser>> {
     if !flags.privilege_split {
         return Ok(None);
     }
@@ -308,7 +308,7 @@ fn resolve_frontend_user(flags: &EngineFlags) -> anyhow::Result<Option<FrontUser
     if user == 0 || group == 0 {
         bail!("--front-user {text:?}: it must not be root");
     }
-    Ok(Some(FrontUser { user, group }))
+    Ok(Some(FrontProcessUser { user, group }))
 }
 
 /// The engine's TCP listeners: --listen, plus --host if given on the command line, as in dockerd.
@@ -330,7 +330,7 @@ fn build_tcp_config(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result
         }
         return Ok(None);
     }
-    let ApiTls { tlsverify, .. } = &flags.tls;
+    let EngineApiTlsFlags { tlsverify, .. } = &flags.tls;
     if !tlsverify {
         bail!(
             "--listen tcp://{}: it needs --tlsverify, with --tlscacert, --tlscert and --tlskey: anyone who \
@@ -348,7 +348,7 @@ fn absolute_path(path: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Path of this executable. Falls back to `/proc/self/exe` if the file was replaced while running.
-pub(crate) fn executable() -> anyhow::Result<PathBuf> {
+pub(crate) fn current_executable_path() -> anyhow::Result<PathBuf> {
     let path = std::env::current_exe().context("finding berth's own executable")?;
     Ok(if path.exists() {
         path

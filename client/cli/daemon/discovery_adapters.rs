@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use berth_discovery::announce::SyncObserver;
 use berth_discovery::services::LocalContainers;
-use berth_engine::{Confirmation, Engine};
+use berth_engine::{Engine, RegistrationAcker};
 use berth_wire::registration::Registrations;
 use tokio::sync::watch;
 
 /// Notifies the engine whether its containers were successfully registered in the store.
 #[derive(Debug)]
-pub(crate) struct RegistrationResultReporter(pub(crate) Confirmation);
+pub(crate) struct RegistrationResultReporter(pub(crate) RegistrationAcker);
 
 impl SyncObserver for RegistrationResultReporter {
     fn on_synced(&self, containers: Registrations) {

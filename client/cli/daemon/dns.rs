@@ -25,7 +25,7 @@ const MAX_BIND_ATTEMPTS: usize = 16;
 struct EngineNetworks(EngineHandle);
 
 impl ContainerNetworks for EngineNetworks {
-    fn current(&self) -> Pin<Box<dyn Future<Output = NetworkMatcher> + Send + '_>> {
+    fn current_matcher(&self) -> Pin<Box<dyn Future<Output = NetworkMatcher> + Send + '_>> {
         Box::pin(async {
             let views = self.0.networks().list().await.unwrap_or_default();
             let has = move |address| views.iter().any(|view| view.network.contains(address));
@@ -93,7 +93,7 @@ mod tests {
         }
     }
 
-    async fn listen_error(address: &str, suffix: &str) -> String {
+    async fn expect_listen_error(address: &str, suffix: &str) -> String {
         let bound = listen(&dns_flags(Some(address), suffix), true).await;
         format!("{:#}", bound.expect_err("listen should fail"))
     }
@@ -103,14 +103,14 @@ mod tests {
         let first = bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await;
         let (udp, tcp) = first.expect("a free port");
         let address = udp.local_addr().expect("an address").to_string();
-        let error = listen_error(&address, "berth").await;
+        let error = expect_listen_error(&address, "berth").await;
         assert!(error.contains(&format!("--listen-dns {address}, by TCP: ")));
         // Binding also fails if only the UDP port is in use.
         drop(tcp);
-        let error = listen_error(&address, "berth").await;
+        let error = expect_listen_error(&address, "berth").await;
         assert!(error.contains(&format!("--listen-dns {address}, by UDP: ")));
         drop(udp);
-        assert!(listen_error("127.0.0.1:0", "").await.contains("--dns-suffix"));
+        assert!(expect_listen_error("127.0.0.1:0", "").await.contains("--dns-suffix"));
         for (address, use_default) in [(Some(""), true), (None, false)] {
             let none = listen(&dns_flags(address, "berth"), use_default).await;
             assert!(none.expect("nothing to bind").is_empty());

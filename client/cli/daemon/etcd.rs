@@ -17,8 +17,8 @@ use crate::daemon::proxy;
 use crate::daemon::serve;
 use crate::docker::system::VERSION;
 use crate::exit;
-use crate::terminal::{print, report};
-use urls::Urls;
+use crate::terminal::{print, print_diagnostic};
+use urls::MemberUrls;
 
 /// The default peer URLs of a single member across etcd releases.
 const ETCD_DEFAULT_PEER_URLS: [&str; 2] = ["http://localhost:2380", "http://localhost:7001"];
@@ -29,9 +29,9 @@ pub(crate) fn run(argv: &[OsString]) -> u8 {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
     let started = match etcd_args::parse(argv.get(1..).unwrap_or_default(), &environment, &config_yaml::load) {
-        Ok(EtcdAction::Version) => return print_info(&version()),
-        Ok(EtcdAction::Help) => return print_info(&help()),
-        Ok(EtcdAction::Serve(parsed)) => match gateway_config(&parsed) {
+        Ok(EtcdAction::Version) => return print_info(&etcd_version_text()),
+        Ok(EtcdAction::Help) => return print_info(&etcd_help_text()),
+        Ok(EtcdAction::Serve(parsed)) => match proxy_mode_config(&parsed) {
             Ok(None) => member_settings(&parsed).map(|settings| (parsed, settings)),
             Ok(Some(settings)) => return run_gateway(&parsed, settings),
             Err(refused) => Err(refused),
@@ -41,7 +41,7 @@ pub(crate) fn run(argv: &[OsString]) -> u8 {
     let (parsed, settings) = match started {
         Ok(started) => started,
         Err(FlagError { code, message: text }) => {
-            report(&format!("{text}\nSee 'etcd --help'."));
+            print_diagnostic(&format!("{text}\nSee 'etcd --help'."));
             return code;
         }
     };
@@ -49,7 +49,7 @@ pub(crate) fn run(argv: &[OsString]) -> u8 {
     for warning in &parsed.warnings {
         tracing::warn!("{warning}");
     }
-    let Settings { mut node, fallback, .. } = settings;
+    let MemberSettings { mut node, fallback, .. } = settings;
     use_dual_stack(&mut node);
     match serve::run_member_blocking(node) {
         Ok(()) => 0,
@@ -65,7 +65,7 @@ pub(crate) fn run(argv: &[OsString]) -> u8 {
 }
 
 /// The proxy configuration and log level, if the flags select etcd's proxy mode.
-fn gateway_config(parsed: &ParsedFlags) -> Result<Option<(ProxyConfig, log::Level)>, FlagError> {
+fn proxy_mode_config(parsed: &ParsedFlags) -> Result<Option<(ProxyConfig, log::Level)>, FlagError> {
     match parsed.get("proxy").unwrap_or("off") {
         "off" | "" | "on" | "readonly" => {}
         other => {
@@ -115,7 +115,7 @@ fn print_info(text: &str) -> u8 {
 }
 
 /// The version text in etcd's format, which scripts parse.
-fn version() -> String {
+fn etcd_version_text() -> String {
     let commit = option_env!("BERTH_GIT_COMMIT").unwrap_or("none");
     let machine = match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -129,7 +129,7 @@ fn version() -> String {
     )
 }
 
-fn help() -> String {
+fn etcd_help_text() -> String {
     let mut text = format!(
         "usage: etcd [flags]\n\nA member, by berth {VERSION}, with the APIs of etcd {ETCD_VERSION}. Each flag may \
          be given with one or two\ndashes, and as a variable: ETCD_DATA_DIR for --data-dir.\n\n"
@@ -142,7 +142,7 @@ fn help() -> String {
 
 /// The member configuration derived from an `etcd` command line.
 #[derive(Debug)]
-struct Settings {
+struct MemberSettings {
     node: NodeConfig,
     level: log::Level,
     /// Configuration for running as a proxy if discovery finds that the cluster already has all its members.
@@ -156,27 +156,27 @@ fn discovery_fallback_config(
     flags: &StoreFlags,
     data_dir: &Path,
 ) -> Result<Option<ProxyConfig>, FlagError> {
-    if !is_set(parsed, "discovery") || data_dir.join("member").exists() || flags.discovery_fallback != "proxy" {
+    if !is_flag_set(parsed, "discovery") || data_dir.join("member").exists() || flags.discovery_fallback != "proxy" {
         return Ok(None);
     }
     match proxy::from_etcd_flags(parsed, data_dir) {
-        Err(_) if !is_set(parsed, "discovery-fallback") => Ok(None),
+        Err(_) if !is_flag_set(parsed, "discovery-fallback") => Ok(None),
         settings => settings.map(Some),
     }
 }
 
 /// Builds the settings, running all validation that does not need to bind a port.
-fn member_settings(parsed: &ParsedFlags) -> Result<Settings, FlagError> {
+fn member_settings(parsed: &ParsedFlags) -> Result<MemberSettings, FlagError> {
     let data_dir = data_dir(parsed);
     let mut flags: StoreFlags = parsed.to_clap_flags()?;
     let level = log_level(parsed)?;
     let fallback = discovery_fallback_config(parsed, &flags, &data_dir)?;
-    let clients = Urls::for_clients(parsed, &flags)?;
-    let peers = Urls::for_peers(parsed, &flags)?;
+    let clients = MemberUrls::for_clients(parsed, &flags)?;
+    let peers = MemberUrls::for_peers(parsed, &flags)?;
     if let Some(text) = parsed.get("listen-metrics-urls").filter(|text| !text.is_empty()) {
         urls::parse_url_list("listen-metrics-urls", text)?;
     }
-    let initial_cluster = if has_member(&data_dir)? {
+    let initial_cluster = if is_data_dir_initialized(&data_dir)? {
         None
     } else {
         parse_initial_cluster(parsed, &flags, &peers)?
@@ -191,7 +191,7 @@ fn member_settings(parsed: &ParsedFlags) -> Result<Settings, FlagError> {
     flags.initial_cluster = None;
     let node = config::build_node_config(&flags, &data_dir, FlagStyle::Etcd);
     let node = node.map_err(|error| config_error(format!("{error:#}")))?;
-    Ok(Settings {
+    Ok(MemberSettings {
         node: NodeConfig {
             initial_cluster,
             ..node
@@ -216,7 +216,7 @@ fn use_dual_stack(node: &mut NodeConfig) {
     }
 }
 
-fn is_set(parsed: &ParsedFlags, name: &str) -> bool {
+fn is_flag_set(parsed: &ParsedFlags, name: &str) -> bool {
     parsed.get(name).is_some_and(|text| !text.is_empty())
 }
 
@@ -234,7 +234,7 @@ fn log_level(parsed: &ParsedFlags) -> Result<log::Level, FlagError> {
 }
 
 /// Whether the data directory is already initialized, in which case the bootstrap flags are ignored.
-fn has_member(data_dir: &Path) -> Result<bool, FlagError> {
+fn is_data_dir_initialized(data_dir: &Path) -> Result<bool, FlagError> {
     if data_dir.join("member").is_dir() || data_dir.join("proxy").is_dir() {
         return Err(config_error(format!(
             "--data-dir {}: it holds the data of etcd itself, which cannot be read; migrate v3 keys with \
@@ -250,11 +250,11 @@ fn has_member(data_dir: &Path) -> Result<bool, FlagError> {
 fn parse_initial_cluster(
     parsed: &ParsedFlags,
     flags: &StoreFlags,
-    peers: &Urls,
+    peers: &MemberUrls,
 ) -> Result<Option<InitialCluster>, FlagError> {
     let (name, existing) = (&flags.name, flags.initial_cluster_state == "existing");
     let Some(text) = parsed.get("initial-cluster").filter(|cluster| !cluster.is_empty()) else {
-        if existing && !is_set(parsed, "discovery-srv") {
+        if existing && !is_flag_set(parsed, "discovery-srv") {
             let text = "--initial-cluster-state existing: --initial-cluster is needed with it";
             return Err(config_error(text));
         }

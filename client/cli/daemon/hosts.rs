@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use berth_cluster::{Api, Cluster, ClusterRegistration, ClusterSettings, StoreControl, StoreRole};
 use berth_docker_api::{ApiConfig, ClusterBackend, ClusterResponse};
-use berth_engine::{FetchedImage, ImageSource, StartDecision, StartGate};
-use berth_node::{HostPage, HostPages};
+use berth_engine::{ClusterStartControl, FetchedImage, ImageSource, StartDecision};
+use berth_node::{HostInfoFuture, HostInfoHandler};
 use berth_sdk::EtcdClient;
 use tokio::sync::watch;
 
@@ -47,7 +47,7 @@ impl HostStore {
         let odd_voters = Arc::new(AtomicBool::new(true));
         let (role, is_duplicate) = match &own {
             None => (StoreRole::Standalone, false),
-            Some(own) if berth_cluster::is_duplicate(&args.data_dir, own).await => (StoreRole::Stopped, true),
+            Some(own) if berth_cluster::is_cloned_host(&args.data_dir, own).await => (StoreRole::Stopped, true),
             Some(own) => (
                 berth_cluster::startup_store_role(&args.data_dir, own, &odd_voters),
                 false,
@@ -58,7 +58,7 @@ impl HostStore {
             api.socket_group.clone(),
         );
         let pages = Arc::new(ClusterWebUiPages::default());
-        let host_pages = Arc::clone(&pages) as Arc<dyn HostPages>;
+        let host_pages = Arc::clone(&pages) as Arc<dyn HostInfoHandler>;
         let process_store = Arc::new(InProcessStore::new(
             args.store.clone(),
             store_dir.clone(),
@@ -72,9 +72,9 @@ impl HostStore {
             .client_and_peer()?
             .0
             .settings(ListenerKind::Clients, &store_dir);
-        let tls = tls::for_local_store(&settings.map_err(anyhow::Error::msg)?)?;
+        let tls = tls::local_store_client_tls(&settings.map_err(anyhow::Error::msg)?)?;
         let client = EtcdClient::from_list(&process_store.urls().await)?.with_tls(tls);
-        let client = config::with_user(client, args.engine.store_username.as_deref());
+        let client = config::with_credentials(client, args.engine.store_username.as_deref());
         let settings = ClusterSettings {
             data_dir: args.data_dir.clone(),
             engine: api.socket.clone(),
@@ -82,7 +82,7 @@ impl HostStore {
             host_name: hostname(),
             services: services_directory(&args.engine.prefix),
             labels,
-            facts: berth_docker_api::host_facts().await,
+            facts: berth_docker_api::host_constraint_attributes().await,
             bridge: args.engine.bridge.clone(),
             replace_member_after: Duration::from_secs(args.replace_member_after),
         };
@@ -100,7 +100,7 @@ impl HostStore {
     }
 
     /// The handler for Docker's cluster API endpoints.
-    pub(crate) fn api(&self) -> Arc<dyn ClusterBackend> {
+    pub(crate) fn cluster_api_backend(&self) -> Arc<dyn ClusterBackend> {
         Arc::new(ClusterApi(
             Arc::clone(&self.cluster),
             Api::new(Arc::clone(&self.cluster)),
@@ -114,7 +114,7 @@ impl HostStore {
 
     /// The engine hook that delays starting containers which may have been rescheduled to another host while
     /// the engine was down.
-    pub(crate) fn container_start_gate(&self) -> Arc<dyn StartGate> {
+    pub(crate) fn container_start_gate(&self) -> Arc<dyn ClusterStartControl> {
         Arc::new(ClusterStartGate(Arc::clone(&self.cluster)))
     }
 
@@ -149,8 +149,8 @@ fn parse_host_labels(args: &[String]) -> anyhow::Result<BTreeMap<String, String>
 #[derive(Debug, Default)]
 struct ClusterWebUiPages(OnceLock<Weak<Cluster>>);
 
-impl HostPages for ClusterWebUiPages {
-    fn respond<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostPage<'a> {
+impl HostInfoHandler for ClusterWebUiPages {
+    fn respond<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostInfoFuture<'a> {
         let cluster = self.0.get().and_then(Weak::upgrade);
         Box::pin(async move { cluster?.web_ui_data(path, may_see_secrets).await })
     }
@@ -159,16 +159,16 @@ impl HostPages for ClusterWebUiPages {
 #[derive(Debug)]
 struct ClusterStartGate(Arc<Cluster>);
 
-impl StartGate for ClusterStartGate {
+impl ClusterStartControl for ClusterStartGate {
     fn defer_start(&self, id: &str) -> Option<StartDecision> {
         self.0.delay_start(id).map(|verdict| Box::pin(verdict) as StartDecision)
     }
 
     fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
-        self.0.should_resume(id, was_interrupted, has_policy)
+        self.0.should_resume_container(id, was_interrupted, has_policy)
     }
 
-    fn is_placed(&self, id: &str) -> bool {
+    fn is_cluster_scheduled(&self, id: &str) -> bool {
         self.0.is_cluster_managed(id)
     }
 
@@ -216,7 +216,7 @@ impl ClusterBackend for ClusterApi {
     }
 
     fn image_source(&self) -> Arc<dyn ImageSource> {
-        Arc::new(ClusterImages(Arc::clone(&self.0)))
+        Arc::new(ClusterImageSource(Arc::clone(&self.0)))
     }
 
     fn host_id(&self) -> Option<String> {
@@ -225,9 +225,9 @@ impl ClusterBackend for ClusterApi {
 }
 
 #[derive(Debug)]
-struct ClusterImages(Arc<Cluster>);
+struct ClusterImageSource(Arc<Cluster>);
 
-impl ImageSource for ClusterImages {
+impl ImageSource for ClusterImageSource {
     fn fetch<'a>(&'a self, name: &'a str) -> FetchedImage<'a> {
         Box::pin(async move { self.0.fetch_image(name).await.map_err(|error| error.to_string()) })
     }

@@ -5,10 +5,10 @@ use std::pin::Pin;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use berth_discovery::ambassador::{PortRule, Route, RouteTimeouts, Target, proxy_link};
+use berth_discovery::ambassador::{PortRule, Route, RouteTimeouts, TargetService, proxy_port_until_dropped};
 use berth_discovery::announce::services_directory;
-use berth_discovery::services::{SharedServices, sync_service_cache};
-use berth_engine::{Protocol, RelaySocket, ServicePort, Services, SlotPool, relay_port};
+use berth_discovery::services::{SharedServiceCache, sync_service_cache};
+use berth_engine::{Protocol, RelaySocket, RemoteServices, ServicePort, SlotPool, register_proxy_socket};
 use berth_sdk::EtcdClient;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -26,7 +26,7 @@ const INITIAL_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct StoreLinkResolver {
     store: EtcdClient,
-    services: SharedServices,
+    services: SharedServiceCache,
     /// Task that keeps the service cache in sync with the store. Started when the first link is used, unless
     /// another component already updates the cache.
     watcher: OnceLock<JoinSet<()>>,
@@ -34,20 +34,20 @@ pub(crate) struct StoreLinkResolver {
 
 impl StoreLinkResolver {
     /// Uses the externally updated service cache if one is given, otherwise creates its own.
-    pub(crate) fn new(store: EtcdClient, prefix: &str, followed: Option<SharedServices>) -> Self {
+    pub(crate) fn new(store: EtcdClient, prefix: &str, followed: Option<SharedServiceCache>) -> Self {
         let follower = match &followed {
             Some(_) => OnceLock::from(JoinSet::new()),
             None => OnceLock::new(),
         };
         Self {
             store,
-            services: followed.unwrap_or_else(|| SharedServices::new(&services_directory(prefix))),
+            services: followed.unwrap_or_else(|| SharedServiceCache::new(&services_directory(prefix))),
             watcher: follower,
         }
     }
 
     /// The service cache used to resolve links.
-    pub(crate) fn services(&self) -> &SharedServices {
+    pub(crate) fn services(&self) -> &SharedServiceCache {
         &self.services
     }
 
@@ -61,13 +61,15 @@ impl StoreLinkResolver {
     }
 }
 
-impl Services for StoreLinkResolver {
+impl RemoteServices for StoreLinkResolver {
     fn wait_until_loaded(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
         Box::pin(async {
             self.ensure_store_watcher();
             let mut changes = self.services.changes();
             let listed = async {
-                while self.services.inspect(|services| services.is_none()) && changes.changed().await.is_ok() {}
+                while self.services.with_cached_services(|services| services.is_none())
+                    && changes.changed().await.is_ok()
+                {}
             };
             if timeout(INITIAL_LIST_TIMEOUT, listed).await.is_err() {
                 tracing::warn!("the store is not responding: links reach only containers on this host");
@@ -76,7 +78,7 @@ impl Services for StoreLinkResolver {
     }
 
     fn ports(&self, service: &str) -> Vec<(u16, Protocol)> {
-        self.services.inspect(|services| {
+        self.services.with_cached_services(|services| {
             let service = services.and_then(|services| services.find(service.as_bytes()));
             let endpoints = service.into_iter().flat_map(|service| service.endpoints());
             let ports = endpoints.filter_map(|endpoint| match endpoint.protocol.as_str() {
@@ -94,7 +96,7 @@ impl Services for StoreLinkResolver {
         socket: RelaySocket,
         slots: SlotPool,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        let target = Target {
+        let target = TargetService {
             service: port.service,
             port: PortRule::Exactly(port.port),
             protocol: match port.protocol {
@@ -111,8 +113,8 @@ impl Services for StoreLinkResolver {
         let service = target.service.clone();
         let route = Route::new(self.services.clone(), target, listen, timeouts, slots);
         Box::pin(async move {
-            match relay_port(socket) {
-                Ok(port) => proxy_link(port, route).await,
+            match register_proxy_socket(socket) {
+                Ok(port) => proxy_port_until_dropped(port, route).await,
                 Err(error) => tracing::error!(service, %error, "cannot forward link traffic"),
             }
         })

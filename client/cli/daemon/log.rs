@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::sync::OnceLock;
 
-use berth_node::{LogLevel, SetLogLevel};
+use berth_node::{LogLevel, LogLevelCallback};
 use berth_wire::failure::explained;
 use tracing_subscriber::EnvFilter;
 
@@ -87,8 +87,8 @@ impl Write for AnnotatedStderr {
 }
 
 /// Returns a callback that changes the log level at runtime, replacing any `BERTH_LOG` filter.
-pub(crate) fn level_setter() -> SetLogLevel {
-    SetLogLevel::new(|level| {
+pub(crate) fn level_setter() -> LogLevelCallback {
+    LogLevelCallback::new(|level| {
         let name = match level {
             LogLevel::Error => "error",
             LogLevel::Warn => "warn",

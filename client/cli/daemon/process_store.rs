@@ -14,8 +14,8 @@ use berth_cluster::{
 };
 use berth_discovery::announce::KeysAtShutdown;
 use berth_node::{
-    HOST_NOT_ALLOWED_MESSAGE, HostPages, HostWhitelist, HostsKeys, HostsSettings, InitialCluster, Node, NodeConfig,
-    TlsProtocol, TlsSettings,
+    AcceptedHostKeys, HOST_NOT_ALLOWED_MESSAGE, HostInfoHandler, HostWhitelist, HostsSettings, InitialCluster, Node,
+    NodeConfig, TlsProtocol, TlsSettings,
 };
 use tokio::net::UnixListener;
 use tokio::runtime::Handle;
@@ -51,8 +51,8 @@ pub(crate) struct InProcessStore {
     announcer: OnceLock<Arc<AnnouncerManager>>,
     /// Path of the cluster socket, and the group that may use it.
     socket: (PathBuf, Option<String>),
-    pages: Arc<dyn HostPages>,
-    hosts_keys: watch::Sender<HostsKeys>,
+    pages: Arc<dyn HostInfoHandler>,
+    hosts_keys: watch::Sender<AcceptedHostKeys>,
 }
 
 impl InProcessStore {
@@ -60,7 +60,7 @@ impl InProcessStore {
         flags: StoreFlags,
         data_dir: PathBuf,
         socket: (PathBuf, Option<String>),
-        pages: Arc<dyn HostPages>,
+        pages: Arc<dyn HostInfoHandler>,
     ) -> Self {
         Self {
             flags,
@@ -103,7 +103,7 @@ impl InProcessStore {
         let count = plain.len();
         *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) = plain;
         if let Some(config) = config {
-            let node = start(config).await?;
+            let node = start_store_member(config).await?;
             *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) =
                 node.client_addrs().iter().copied().take(count).collect();
             *self.node.lock().await = Some(node);
@@ -167,13 +167,13 @@ impl InProcessStore {
         self.is_data_missing.store(false, Ordering::Relaxed);
         let is_new_member = matches!(&role, StoreRole::Member(settings) if settings.initial_cluster.is_some());
         if is_new_member {
-            self.directories.save()?;
+            self.directories.save_pre_join_data()?;
         } else if matches!(role, StoreRole::Restored | StoreRole::Removed) {
             self.directories.restore()?;
         }
         if let Some(mut config) = self.config(role)? {
             config.client_listen = self.addresses();
-            let started = timeout(START_TIMEOUT, start(config)).await;
+            let started = timeout(START_TIMEOUT, start_store_member(config)).await;
             let started = started.context("the store did not start in time").flatten();
             if is_new_member && started.is_err() {
                 self.directories.undo_save()?;
@@ -249,7 +249,7 @@ fn configure_member(config: &mut NodeConfig, settings: MemberSettings, store: &I
     Ok(())
 }
 
-async fn start(config: NodeConfig) -> anyhow::Result<Node> {
+async fn start_store_member(config: NodeConfig) -> anyhow::Result<Node> {
     inodes::register_written_dir(&config.data_dir);
     tls::generate_self_signed(&config)?;
     let data_dir = config.data_dir.clone();
@@ -274,7 +274,7 @@ impl StoreControl for InProcessStore {
         self.check_role_can_change().map_err(to_cluster_error)
     }
 
-    fn check_gateway(&self) -> Result<(), ClusterError> {
+    fn check_proxy_supports_flags(&self) -> Result<(), ClusterError> {
         let config =
             config::build_node_config(&self.flags, &self.data_dir, FlagStyle::Berth).map_err(to_cluster_error)?;
         if config.tls.client_listen.is_empty() {
@@ -297,14 +297,14 @@ impl StoreControl for InProcessStore {
         }))
     }
 
-    fn accept_hosts_keys(&self, accepted: Vec<String>, revokes: bool) {
+    fn set_accepted_secrets(&self, accepted: Vec<String>, revokes: bool) {
         self.hosts_keys.send_modify(|keys| {
             keys.accepted = accepted;
             keys.revocations += u64::from(revokes);
         });
     }
 
-    fn isolate(&self) -> ClusterFuture<'_, String> {
+    fn isolate_from_clients(&self) -> ClusterFuture<'_, String> {
         let urls = tokio::task::block_in_place(|| Handle::current().block_on(self.restart_isolated()));
         Box::pin(std::future::ready(urls.map_err(to_cluster_error)))
     }
@@ -333,10 +333,13 @@ impl StoreControl for InProcessStore {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn advertise(&self, advertised: Option<ClusterRegistration>) -> ClusterFuture<'_, ()> {
+    fn set_registration_mode(&self, advertised: Option<ClusterRegistration>) -> ClusterFuture<'_, ()> {
         Box::pin(async move {
             match self.announcer.get() {
-                Some(announcer) => announcer.advertise(advertised).await.map_err(to_cluster_error),
+                Some(announcer) => announcer
+                    .restart_registration(advertised)
+                    .await
+                    .map_err(to_cluster_error),
                 None => Ok(()),
             }
         })

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use berth_node::{
-    ClientTlsSettings, InitialCluster, InitialMember, NamedFile, NodeConfig, ProxyConfig, ProxyTls, SrvDiscovery,
+    ClientTlsSettings, FileFlag, InitialCluster, InitialMember, NodeConfig, ProxyConfig, ProxyTls, SrvDiscovery,
     TlsSettings,
 };
 
 use crate::args::etcd::{FlagError, ParsedFlags, config_error};
 use crate::args::{GatewayTlsFlags, GlobalFlags, ProxyArgs, StoreFlags};
 use crate::daemon::config::{self, FlagStyle};
-use crate::daemon::etcd::urls::Urls;
+use crate::daemon::etcd::urls::MemberUrls;
 use crate::daemon::tls::ListenerKind;
 
 /// The default value of `--endpoints`.
@@ -37,12 +37,15 @@ pub(crate) fn config_from_args(global: &GlobalFlags, args: &ProxyArgs) -> anyhow
 /// Builds the gateway configuration, except for the endpoints and the state file.
 fn base_config(args: &ProxyArgs, tls: ProxyTls, names: FlagStyle) -> anyhow::Result<ProxyConfig> {
     let has_certificate = tls.clients.cert.is_some();
-    let (listen, listen_tls) =
-        config::resolve_plain_and_tls_addresses(&names.flag("listen-client"), &args.listen_client, has_certificate)?;
+    let (listen, listen_tls) = config::resolve_plain_and_tls_addresses(
+        &names.address_flag_name("listen-client"),
+        &args.listen_client,
+        has_certificate,
+    )?;
     let given = |text: &Option<String>| text.clone().filter(|text| !text.trim().is_empty());
     let initial_cluster = given(&args.initial_cluster).map(|list| InitialCluster::parse(&list));
     let initial_cluster = initial_cluster.transpose()?.unwrap_or_default();
-    check_peers(&initial_cluster, &tls.peers)?;
+    require_peer_cert_for_https(&initial_cluster, &tls.peers)?;
     let millis = Duration::from_millis;
     let limit = |time| Some(millis(time)).filter(|time| !time.is_zero());
     Ok(ProxyConfig {
@@ -86,7 +89,7 @@ pub(crate) fn fallback_config(node: &NodeConfig) -> anyhow::Result<ProxyConfig> 
     let tls = &node.tls;
     let settings = base_config(
         &defaults,
-        gateway_tls(&tls.client, &tls.peer, !tls.client_listen.is_empty()),
+        derive_proxy_tls(&tls.client, &tls.peer, !tls.client_listen.is_empty()),
         FlagStyle::Berth,
     )?;
     Ok(ProxyConfig {
@@ -101,7 +104,7 @@ pub(crate) fn fallback_config(node: &NodeConfig) -> anyhow::Result<ProxyConfig> 
 /// Derives a proxy's TLS settings from a member's. Connections to members use the `--cert-file` settings, or
 /// the peer ones if those are unset. A proxy that listens only on http uses its certificate only for those
 /// connections.
-fn gateway_tls(clients: &TlsSettings, peers: &TlsSettings, is_secure: bool) -> ProxyTls {
+fn derive_proxy_tls(clients: &TlsSettings, peers: &TlsSettings, is_secure: bool) -> ProxyTls {
     let (upstream, [ca, cert, key]) = if clients.cert.is_none() && clients.trusted_ca.is_none() {
         (peers, ["--peer-trusted-ca-file", "--peer-cert-file", "--peer-key-file"])
     } else {
@@ -152,7 +155,7 @@ fn parse_endpoints(list: &str, listen: &[SocketAddr]) -> anyhow::Result<Vec<Stri
 }
 
 /// An https peer URL needs a peer certificate, because members require mutual TLS.
-fn check_peers(members: &[InitialMember], peers: &TlsSettings) -> anyhow::Result<()> {
+fn require_peer_cert_for_https(members: &[InitialMember], peers: &TlsSettings) -> anyhow::Result<()> {
     let mut urls = members.iter().flat_map(|member| &member.peer_urls);
     match urls.find(|url| url.starts_with("https://")) {
         Some(url) if peers.cert.is_none() => {
@@ -162,15 +165,15 @@ fn check_peers(members: &[InitialMember], peers: &TlsSettings) -> anyhow::Result
     }
 }
 
-fn file_with_flag_name(flag: &'static str, path: Option<&PathBuf>) -> Option<NamedFile> {
-    path.cloned().map(|path| NamedFile { flag, path })
+fn file_with_flag_name(flag: &'static str, path: Option<&PathBuf>) -> Option<FileFlag> {
+    path.cloned().map(|path| FileFlag { flag, path })
 }
 
 impl GatewayTlsFlags {
     fn settings(&self) -> anyhow::Result<ProxyTls> {
         let flags = self.clone();
         let store = &flags.store;
-        let protocol = flags.protocol.read()?;
+        let protocol = flags.protocol.parse_protocol()?;
         Ok(ProxyTls {
             members: ClientTlsSettings {
                 ca: file_with_flag_name("--store-ca-file", store.store_ca_file.as_ref()),
@@ -208,7 +211,7 @@ pub(crate) fn is_gateway_mode(parsed: &ParsedFlags, data_dir: &Path) -> bool {
 pub(crate) fn from_etcd_flags(parsed: &ParsedFlags, data_dir: &Path) -> Result<ProxyConfig, FlagError> {
     let to_flag_error = |error: anyhow::Error| config_error(format!("{error:#}"));
     let store: StoreFlags = parsed.to_clap_flags()?;
-    let listen_client = Urls::for_gateway(parsed, &store)?.listen;
+    let listen_client = MemberUrls::for_proxy_clients(parsed, &store)?.listen;
     let (clients, peers) = store
         .tls
         .client_and_peer()
@@ -231,7 +234,7 @@ pub(crate) fn from_etcd_flags(parsed: &ParsedFlags, data_dir: &Path) -> Result<P
         ..parsed.to_clap_flags()?
     };
     let settings =
-        base_config(&args, gateway_tls(&clients, &peers, is_secure), FlagStyle::Etcd).map_err(to_flag_error)?;
+        base_config(&args, derive_proxy_tls(&clients, &peers, is_secure), FlagStyle::Etcd).map_err(to_flag_error)?;
     let state_file = state_file(data_dir);
     match count_member_sources(&settings) {
         0 if !state_file.exists() => Err(config_error(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use berth_docker_api::{ApiConfig, Daemon};
-use berth_engine::{EngineConfig, Services, ShutdownMode, StartGate};
+use berth_engine::{ClusterStartControl, EngineConfig, RemoteServices, ShutdownMode};
 use berth_node::{BootstrapError, Node, NodeConfig, NodeError, Proxy, ProxyConfig, TlsSettings};
 use berth_sdk::EtcdClient;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -31,7 +31,7 @@ use berth_discovery::announce::KeysAtShutdown;
 
 /// Runs `berth dev`: a store, and an engine that registers its containers in that store.
 pub(crate) async fn run_dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Result<()> {
-    let mut shutdown = init_process(false)?;
+    let mut shutdown = init_logging_and_shutdown(false)?;
     require_root()?;
     if args.store.discovery_fallback != "exit" {
         bail!(
@@ -42,10 +42,10 @@ pub(crate) async fn run_dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Resu
     let dns = dns::listen(&args.dns, true).await?;
     let flags = &args.engine;
     let api = config::build_api_config(global, flags)?;
-    let host = shutdown.interruptible(HostStore::start(&args, &api)).await?;
+    let host = shutdown.exit_on_signal_during(HostStore::start(&args, &api)).await?;
     let dns = dns.serve(Some(host.client.clone()), &flags.prefix, true)?;
     let api = ApiConfig {
-        hosts: Some(host.api()),
+        hosts: Some(host.cluster_api_backend()),
         ..api
     };
     let data_dir = args.data_dir.join("engine");
@@ -85,7 +85,7 @@ pub(crate) async fn run_dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Resu
 
 /// Runs `berth store`, the key-value store server.
 pub(crate) async fn run_store(args: StoreArgs) -> anyhow::Result<()> {
-    let mut shutdown = init_process(args.until_stdin_ends)?;
+    let mut shutdown = init_logging_and_shutdown(args.until_stdin_ends)?;
     let config = config::build_node_config(&args.store, &args.data_dir, FlagStyle::Berth)?;
     let may_forward = args.store.discovery_fallback == "proxy" && config.discovery.is_some();
     let dns = dns::listen(&args.dns.listen, !may_forward).await?;
@@ -109,7 +109,7 @@ pub(crate) async fn run_store(args: StoreArgs) -> anyhow::Result<()> {
     let dns = if dns.is_empty() {
         None
     } else {
-        let store = config::with_user(
+        let store = config::with_credentials(
             local_store_client(&node, &settings)?,
             args.dns.store_username.as_deref(),
         );
@@ -124,16 +124,16 @@ pub(crate) async fn run_store(args: StoreArgs) -> anyhow::Result<()> {
 
 /// Runs `berth engine`, the container daemon.
 pub(crate) async fn run_engine(global: &GlobalFlags, args: EngineArgs) -> anyhow::Result<()> {
-    let mut shutdown = init_process(args.until_stdin_ends)?;
+    let mut shutdown = init_logging_and_shutdown(args.until_stdin_ends)?;
     require_root()?;
     // An explicit `--endpoints` is accepted in place of `--store`.
     let named = Some(global.endpoints.as_str()).filter(|_| global.endpoints_typed);
     let store = args.store.as_deref().or(named).map(EtcdClient::from_list).transpose();
-    let store_tls = tls::for_engine(&args.store_tls)?;
+    let store_tls = tls::store_client_tls(&args.store_tls)?;
     let user = args.engine.store_username.as_deref();
     let store = store
         .context("--store")?
-        .map(|store| config::with_user(store.with_tls(store_tls), user));
+        .map(|store| config::with_credentials(store.with_tls(store_tls), user));
     let dns = dns::listen(&args.dns, store.is_some()).await?;
     if store.is_none() && !dns.is_empty() {
         bail!("--listen-dns: it needs --store");
@@ -152,16 +152,16 @@ pub(crate) async fn run_engine(global: &GlobalFlags, args: EngineArgs) -> anyhow
     shutdown.defer_shutdown_during(stopping).await.and(run_result)
 }
 
-fn init_process(until_stdin_ends: bool) -> anyhow::Result<Shutdown> {
+fn init_logging_and_shutdown(until_stdin_ends: bool) -> anyhow::Result<ShutdownListener> {
     log::init_stderr();
-    Shutdown::new(until_stdin_ends)
+    ShutdownListener::new(until_stdin_ends)
 }
 
 /// Runs a store member until shutdown. Logging must already be initialized.
 pub(crate) fn run_member_blocking(config: NodeConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
-        let mut shutdown = Shutdown::new(false)?;
+        let mut shutdown = ShutdownListener::new(false)?;
         let node = start_node(&mut shutdown, config).await.map_err(with_etcd_flag_names)?;
         systemd::notify_ready();
         shutdown.requested().await;
@@ -172,13 +172,13 @@ pub(crate) fn run_member_blocking(config: NodeConfig) -> anyhow::Result<()> {
 
 /// Runs `berth proxy`, which forwards client requests to store members.
 pub(crate) async fn run_proxy(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result<()> {
-    let shutdown = init_process(false)?;
+    let shutdown = init_logging_and_shutdown(false)?;
     run_gateway(shutdown, proxy::config_from_args(global, args)?).await
 }
 
 /// Runs `berth ambassador`, which forwards connections to service instances.
 pub(crate) async fn run_ambassador(store: EtcdClient, args: &AmbassadorArgs) -> anyhow::Result<()> {
-    let mut shutdown = init_process(false)?;
+    let mut shutdown = init_logging_and_shutdown(false)?;
     let ambassador = ambassador::start(store, args).await?;
     systemd::notify_ready();
     shutdown.requested().await;
@@ -190,7 +190,7 @@ pub(crate) async fn run_ambassador(store: EtcdClient, args: &AmbassadorArgs) -> 
 pub(crate) fn run_gateway_blocking(config: ProxyConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
-        run_gateway(Shutdown::new(false)?, config)
+        run_gateway(ShutdownListener::new(false)?, config)
             .await
             .map_err(with_etcd_flag_names)
     })
@@ -204,8 +204,8 @@ fn with_etcd_flag_names(error: anyhow::Error) -> anyhow::Error {
     }
 }
 
-async fn run_gateway(mut shutdown: Shutdown, config: ProxyConfig) -> anyhow::Result<()> {
-    let gateway = shutdown.interruptible(Proxy::start(config)).await?;
+async fn run_gateway(mut shutdown: ShutdownListener, config: ProxyConfig) -> anyhow::Result<()> {
+    let gateway = shutdown.exit_on_signal_during(Proxy::start(config)).await?;
     let addresses: Vec<String> = gateway.addrs().iter().map(ToString::to_string).collect();
     tracing::info!(client = %addresses.join(","), "gateway ready");
     systemd::notify_ready();
@@ -243,11 +243,11 @@ pub(crate) fn is_discovery_full(error: &anyhow::Error) -> bool {
     )
 }
 
-async fn start_node(shutdown: &mut Shutdown, config: NodeConfig) -> anyhow::Result<Node> {
+async fn start_node(shutdown: &mut ShutdownListener, config: NodeConfig) -> anyhow::Result<Node> {
     inodes::register_written_dir(&config.data_dir);
     tls::generate_self_signed(&config)?;
     let data_dir = config.data_dir.clone();
-    let node = shutdown.interruptible(Node::start(config)).await?;
+    let node = shutdown.exit_on_signal_during(Node::start(config)).await?;
     let addresses: Vec<String> = node.client_addrs().iter().map(ToString::to_string).collect();
     tracing::info!(client = %addresses.join(","), data = %data_dir.display(), "store ready");
     Ok(node)
@@ -255,7 +255,7 @@ async fn start_node(shutdown: &mut Shutdown, config: NodeConfig) -> anyhow::Resu
 
 /// A client of the store in this process.
 fn local_store_client(node: &Node, settings: &TlsSettings) -> anyhow::Result<EtcdClient> {
-    let tls = tls::for_local_store(settings)?;
+    let tls = tls::local_store_client_tls(settings)?;
     Ok(EtcdClient::from_list(&node.client_urls().join(","))?.with_tls(tls))
 }
 
@@ -267,20 +267,20 @@ struct RunningEngine {
 
 /// Starts an engine and registers its containers in a store, either in-process (possibly clustered) or external.
 async fn start_engine(
-    shutdown: &mut Shutdown,
+    shutdown: &mut ShutdownListener,
     api: ApiConfig,
     flags: &EngineFlags,
     data_dir: &Path,
     store: Option<(EtcdClient, Option<&HostStore>)>,
     dns: &DnsServer,
-    gate: Option<Arc<dyn StartGate>>,
+    gate: Option<Arc<dyn ClusterStartControl>>,
 ) -> anyhow::Result<RunningEngine> {
     inodes::register_written_dir(data_dir);
     let links = store
         .as_ref()
         .map(|(store, _)| StoreLinkResolver::new(store.clone(), &flags.prefix, dns.services()));
     let service_cache = links.as_ref().map(|links| links.services().clone());
-    let services = links.map(|links| Arc::new(links) as Arc<dyn Services>);
+    let services = links.map(|links| Arc::new(links) as Arc<dyn RemoteServices>);
     let host = store.as_ref().and_then(|(_, host)| *host);
     let cluster = host.and_then(HostStore::registration_settings);
     let config = EngineConfig {
@@ -323,7 +323,7 @@ async fn should_stop_containers(flags: &EngineFlags) -> anyhow::Result<bool> {
 
 impl RunningEngine {
     /// Waits for a shutdown request, or fails if the API front-end process exits.
-    async fn wait_for_shutdown(&self, shutdown: &mut Shutdown) -> anyhow::Result<()> {
+    async fn wait_for_shutdown(&self, shutdown: &mut ShutdownListener) -> anyhow::Result<()> {
         tokio::select! {
             () = shutdown.requested() => Ok(()),
             () = self.daemon.front_exited() => Err(anyhow::anyhow!("the API front-end process has exited")),
@@ -346,18 +346,18 @@ impl RunningEngine {
 }
 
 /// Tracks shutdown requests, from a signal or EOF on standard input.
-struct Shutdown {
+struct ShutdownListener {
     signals: StopSignals,
     stdin: Option<JoinHandle<()>>,
     requested: bool,
 }
 
-impl Shutdown {
+impl ShutdownListener {
     fn new(until_stdin_ends: bool) -> anyhow::Result<Self> {
         raise_file_limit();
         Ok(Self {
             signals: StopSignals::new()?,
-            stdin: until_stdin_ends.then(|| tokio::spawn(stdin_eof())),
+            stdin: until_stdin_ends.then(|| tokio::spawn(wait_for_stdin_eof())),
             requested: false,
         })
     }
@@ -381,7 +381,7 @@ impl Shutdown {
 
     /// Awaits store or gateway startup, which may wait indefinitely for other members. A signal exits
     /// immediately; startup is crash-safe at any point.
-    async fn interruptible<T>(&mut self, work: impl Future<Output = T>) -> T {
+    async fn exit_on_signal_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
             signal = self.signals.next() => {
@@ -409,7 +409,7 @@ impl Shutdown {
 }
 
 /// Resolves on EOF on standard input.
-async fn stdin_eof() {
+async fn wait_for_stdin_eof() {
     let mut stdin = tokio::io::stdin();
     let mut sink = [0; 256];
     while let Ok(1..) = stdin.read(&mut sink).await {}

@@ -39,7 +39,7 @@ impl StoreDirectories {
 
     /// Renames the host's standalone data to `store.before-join`, freeing the data directory for a new
     /// member. If an interrupted join already did so, archives that attempt's member data instead.
-    pub(super) fn save(&self) -> anyhow::Result<()> {
+    pub(super) fn save_pre_join_data(&self) -> anyhow::Result<()> {
         if self.has_pre_join_data() {
             return self.archive_directory(&self.current);
         }
@@ -48,7 +48,7 @@ impl StoreDirectories {
         rename(&self.current, &self.saved)
     }
 
-    /// Undoes [`Self::save`] after the new member failed to start. The member never voted or served a client,
+    /// Undoes [`Self::save_pre_join_data`] after the new member failed to start. The member never voted or served a client,
     /// so its files are deleted.
     pub(super) fn undo_save(&self) -> anyhow::Result<()> {
         match fs::remove_dir_all(&self.current) {
@@ -112,7 +112,7 @@ mod tests {
         fs::create_dir_all(directory.path().join("store.before-join/obsolete"))?;
         let directories = StoreDirectories::new(directory.path().join("store"));
         assert!(!directories.has_pre_join_data());
-        directories.save()?;
+        directories.save_pre_join_data()?;
         directories.restore()?;
         assert!(directory.path().join("store/own").exists() && directory.path().join("store.left-1/obsolete").exists());
         Ok(())
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn no_order_of_joins_and_leaves_deletes_data() -> anyhow::Result<()> {
         let steps = [
-            StoreDirectories::save,
+            StoreDirectories::save_pre_join_data,
             StoreDirectories::restore,
             StoreDirectories::archive_pre_join_data,
         ];

@@ -21,7 +21,7 @@ pub(crate) fn notify_ready() {
     let Some(path) = std::env::var_os(NOTIFY_SOCKET_ENV_VAR).filter(|path| !path.is_empty()) else {
         return;
     };
-    if let Err(error) = send(path.as_bytes(), b"READY=1\n") {
+    if let Err(error) = send_to_notify_socket(path.as_bytes(), b"READY=1\n") {
         tracing::warn!(%error, socket = %path.to_string_lossy(), "cannot notify the service manager");
     }
 }
@@ -46,7 +46,7 @@ pub(crate) fn is_host_shutting_down() -> bool {
     result.is_ok_and(|output| output.stdout.trim_ascii() == b"stopping")
 }
 
-fn send(path: &[u8], message: &[u8]) -> io::Result<()> {
+fn send_to_notify_socket(path: &[u8], message: &[u8]) -> io::Result<()> {
     let address = match path.strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(std::ffi::OsStr::from_bytes(path))?,
@@ -57,7 +57,7 @@ fn send(path: &[u8], message: &[u8]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::send;
+    use super::send_to_notify_socket;
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::{SocketAddr, UnixDatagram};
 
@@ -66,10 +66,10 @@ mod tests {
         let name = format!("berth-notify-{}", std::process::id());
         let address = SocketAddr::from_abstract_name(&name).expect("an address");
         let manager = UnixDatagram::bind_addr(&address).expect("a socket");
-        send(format!("@{name}").as_bytes(), b"READY=1\n").expect("sent");
+        send_to_notify_socket(format!("@{name}").as_bytes(), b"READY=1\n").expect("sent");
         let mut message = [0; 16];
         let length = manager.recv(&mut message).expect("a message");
         assert_eq!(&message[..length], b"READY=1\n");
-        assert!(send(b"/nonexistent/socket", b"x").is_err());
+        assert!(send_to_notify_socket(b"/nonexistent/socket", b"x").is_err());
     }
 }

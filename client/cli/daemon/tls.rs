@@ -7,7 +7,7 @@ use anyhow::Context;
 use berth_node::{NodeConfig, NodeTls, TlsError, TlsProtocol, TlsSettings};
 use berth_sdk::{ClientTls, TlsFiles, TlsFilesError};
 
-use crate::args::{ApiTls, ProtocolFlags, StoreTlsFlags, TlsFlags};
+use crate::args::{EngineApiTlsFlags, StoreTlsFlags, TlsFlags, TlsProtocolFlags};
 use crate::cert;
 
 /// Subdirectory of the data directory for self-signed certificates, as in etcd.
@@ -15,7 +15,7 @@ const SELF_SIGNED_CERT_DIR: &str = "fixtures";
 
 /// The TLS flags for the client or the peer listener, from `etcd` or `berth store`.
 #[derive(Debug, Default)]
-pub(crate) struct PortTlsFlags {
+pub(crate) struct ListenerTlsFlags {
     pub(crate) cert: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
     pub(crate) trusted_ca: Option<PathBuf>,
@@ -30,9 +30,9 @@ pub(crate) struct PortTlsFlags {
     pub(crate) protocol: TlsProtocol,
 }
 
-impl ProtocolFlags {
+impl TlsProtocolFlags {
     /// Parses the TLS versions and cipher suites; an error names the flag.
-    pub(crate) fn read(&self) -> Result<TlsProtocol, TlsError> {
+    pub(crate) fn parse_protocol(&self) -> Result<TlsProtocol, TlsError> {
         TlsProtocol::new(&self.cipher_suites, &self.tls_min_version, &self.tls_max_version)
     }
 }
@@ -60,7 +60,7 @@ impl ListenerKind {
     }
 }
 
-impl PortTlsFlags {
+impl ListenerTlsFlags {
     /// Whether addresses without a scheme are https.
     pub(crate) fn has_certificate(&self) -> bool {
         self.cert.is_some() || self.auto
@@ -115,10 +115,10 @@ impl PortTlsFlags {
 
 impl TlsFlags {
     /// Splits the TLS flags into those for the client listener and the peer listener.
-    pub(crate) fn client_and_peer(&self) -> Result<(PortTlsFlags, PortTlsFlags), TlsError> {
+    pub(crate) fn client_and_peer(&self) -> Result<(ListenerTlsFlags, ListenerTlsFlags), TlsError> {
         let flags = self.clone();
-        let protocol = flags.protocol.read()?;
-        let clients = PortTlsFlags {
+        let protocol = flags.protocol.parse_protocol()?;
+        let clients = ListenerTlsFlags {
             cert: flags.cert_file,
             key: flags.key_file,
             trusted_ca: flags.trusted_ca_file,
@@ -131,7 +131,7 @@ impl TlsFlags {
             auto: flags.auto_tls,
             protocol: protocol.clone(),
         };
-        let peers = PortTlsFlags {
+        let peers = ListenerTlsFlags {
             cert: flags.peer_cert_file,
             key: flags.peer_key_file,
             trusted_ca: flags.peer_trusted_ca_file,
@@ -196,7 +196,7 @@ fn url_host(url: &str) -> Option<String> {
 }
 
 /// TLS settings for the engine's connection to the store.
-pub(crate) fn for_engine(flags: &StoreTlsFlags) -> anyhow::Result<Option<ClientTls>> {
+pub(crate) fn store_client_tls(flags: &StoreTlsFlags) -> anyhow::Result<Option<ClientTls>> {
     let files = TlsFiles {
         ca: flags.store_ca_file.clone(),
         cert: flags.store_cert_file.clone(),
@@ -210,7 +210,7 @@ pub(crate) fn for_engine(flags: &StoreTlsFlags) -> anyhow::Result<Option<ClientT
     Ok(Some(tls))
 }
 
-impl ApiTls {
+impl EngineApiTlsFlags {
     /// The explicitly given file, or the default file name in `--tlscertpath`.
     fn resolve_file(&self, named: &Option<PathBuf>, default: &str) -> Option<PathBuf> {
         let in_directory = || Some(self.tlscertpath.as_ref()?.join(default));
@@ -251,7 +251,7 @@ impl ApiTls {
 /// TLS settings for connecting to the in-process store. Verification is skipped because this process owns the
 /// address. If client certificates are required, the store's certificate must also be valid for client
 /// authentication.
-pub(crate) fn for_local_store(settings: &TlsSettings) -> anyhow::Result<Option<ClientTls>> {
+pub(crate) fn local_store_client_tls(settings: &TlsSettings) -> anyhow::Result<Option<ClientTls>> {
     if settings.cert.is_none() {
         return Ok(None);
     }
@@ -272,21 +272,21 @@ mod tests {
     #[test]
     fn conflicting_tls_flags_are_named_in_the_error() {
         let file = || Some(PathBuf::from("/f"));
-        let check = |kind, flags: PortTlsFlags| flags.settings(kind, Path::new("/d"));
-        let both = PortTlsFlags {
+        let check = |kind, flags: ListenerTlsFlags| flags.settings(kind, Path::new("/d"));
+        let both = ListenerTlsFlags {
             ca: file(),
             trusted_ca: file(),
-            ..PortTlsFlags::default()
+            ..ListenerTlsFlags::default()
         };
         assert_eq!(
             check(ListenerKind::Peers, both),
             Err("--peer-ca-file: cannot be combined with --peer-trusted-ca-file".to_owned())
         );
-        let auto = |require_client_cert, cert| PortTlsFlags {
+        let auto = |require_client_cert, cert| ListenerTlsFlags {
             auto: true,
             require_client_cert,
             cert,
-            ..PortTlsFlags::default()
+            ..ListenerTlsFlags::default()
         };
         assert_eq!(
             check(ListenerKind::Clients, auto(true, None)),
@@ -298,9 +298,9 @@ mod tests {
         );
         let own = check(ListenerKind::Peers, auto(false, None)).expect("settings");
         assert!(own.self_signed && own.cert == Some(PathBuf::from("/d/fixtures/peer/cert.pem")));
-        let old = PortTlsFlags {
+        let old = ListenerTlsFlags {
             ca: file(),
-            ..PortTlsFlags::default()
+            ..ListenerTlsFlags::default()
         };
         let old = check(ListenerKind::Clients, old).expect("settings");
         assert!(old.require_client_cert && old.trusted_ca == file());

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use berth_engine::{IdMap, IdRange, RangeError, find_subid_range};
+use berth_engine::{IdMap, IdRange, SubidRangeError, find_subid_range};
 use nix::unistd::{Gid, Group, Uid, User};
 
 use crate::args::EngineFlags;
@@ -22,7 +22,7 @@ const SUBGID: &str = "/etc/subgid";
 const MAX_SUBID_FILE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// A user or group, with its name and ID where known.
-struct Owner {
+struct UserOrGroup {
     name: Option<String>,
     id: Option<u32>,
 }
@@ -74,7 +74,7 @@ fn id_map_for_owner(text: &str) -> anyhow::Result<IdMap> {
     })
 }
 
-fn find_user(text: &str) -> anyhow::Result<Owner> {
+fn find_user(text: &str) -> anyhow::Result<UserOrGroup> {
     let id: Option<u32> = text.parse().ok();
     let found = match id {
         Some(id) => User::from_uid(Uid::from_raw(id)),
@@ -87,13 +87,13 @@ fn find_user(text: &str) -> anyhow::Result<Owner> {
             "there is no user {text:?}; create it and give it ranges in {SUBUID} and {SUBGID}, or use --userns-range"
         );
     }
-    Ok(Owner {
+    Ok(UserOrGroup {
         id: id.or(found.as_ref().map(|user| user.uid.as_raw())),
         name: found.map(|user| user.name),
     })
 }
 
-fn find_group(text: &str) -> anyhow::Result<Owner> {
+fn find_group(text: &str) -> anyhow::Result<UserOrGroup> {
     let id: Option<u32> = text.parse().ok();
     let found = match id {
         Some(id) => Group::from_gid(Gid::from_raw(id)),
@@ -103,20 +103,20 @@ fn find_group(text: &str) -> anyhow::Result<Owner> {
     if found.is_none() && id.is_none() {
         bail!("there is no group {text:?}");
     }
-    Ok(Owner {
+    Ok(UserOrGroup {
         id: id.or(found.as_ref().map(|group| group.gid.as_raw())),
         name: found.map(|group| group.name),
     })
 }
 
 /// Returns the range of the first owner that has one; otherwise the error refers to the last owner.
-fn read_subid_range(path: &str, owners: &[&Owner]) -> anyhow::Result<IdRange> {
-    let text = read(Path::new(path))?;
+fn read_subid_range(path: &str, owners: &[&UserOrGroup]) -> anyhow::Result<IdRange> {
+    let text = read_subid_file(Path::new(path))?;
     let mut missing = None;
     for owner in owners {
         match find_subid_range(&text, owner.name.as_deref(), owner.id) {
             Ok(range) => return Ok(range),
-            Err(error @ RangeError::Unusable { .. }) => return Err(error).context(path.to_owned()),
+            Err(error @ SubidRangeError::Unusable { .. }) => return Err(error).context(path.to_owned()),
             Err(error) => missing = Some(error),
         }
     }
@@ -128,7 +128,7 @@ fn read_subid_range(path: &str, owners: &[&Owner]) -> anyhow::Result<IdRange> {
     }
 }
 
-fn read(path: &Path) -> anyhow::Result<String> {
+fn read_subid_file(path: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(MAX_SUBID_FILE_BYTES + 1).read_to_end(&mut bytes));
     read.with_context(|| format!("reading {}", path.display()))?;

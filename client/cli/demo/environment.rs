@@ -12,7 +12,7 @@ use berth_sdk::{Endpoint, EngineClient, EtcdClient};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::janitor::{JANITOR_SUBCOMMAND, READY};
+use super::janitor::{JANITOR_SUBCOMMAND, READY_MESSAGE};
 use crate::daemon::config;
 
 /// How long to wait for a server to log that it is ready; an engine's first start has to create the built-in image.
@@ -79,7 +79,7 @@ pub(super) fn isolate_env_and_process_group(command: &mut Command) {
 
 /// A demo server process, which runs as long as its stdin is held open.
 #[derive(Debug)]
-struct Server {
+struct ServerProcess {
     process: Child,
     /// Pipe to the server's stdin. It closes even if the demo is killed, which makes the server exit.
     stdin: Option<ChildStdin>,
@@ -91,8 +91,8 @@ pub(crate) struct DemoEnvironment {
     names: ResourceNames,
     executable: PathBuf,
     ttl: u64,
-    store: Option<Server>,
-    engine: Option<Server>,
+    store: Option<ServerProcess>,
+    engine: Option<ServerProcess>,
     /// An engine was started and has not exited cleanly, so its bridge, nftables table and cgroups may still exist.
     dirty: bool,
     janitor: Child,
@@ -114,7 +114,7 @@ impl DemoEnvironment {
                 .context("every subnet that the demo could use is routed on this host")?,
             directory,
         };
-        let executable = config::executable()?;
+        let executable = config::current_executable_path()?;
         let mut command = Command::new(&executable);
         command
             .arg(JANITOR_SUBCOMMAND)
@@ -123,7 +123,7 @@ impl DemoEnvironment {
             .stdout(Stdio::piped());
         isolate_env_and_process_group(&mut command);
         let mut janitor = command.spawn().context("starting the janitor")?;
-        let mut ready_line = vec![0; READY.len()];
+        let mut ready_line = vec![0; READY_MESSAGE.len()];
         let mut output = janitor.stdout.take().context("the janitor has no output")?;
         let read_result = output.read_exact(&mut ready_line);
         read_result.with_context(|| format!("{} was not created", names.directory.display()))?;
@@ -204,7 +204,7 @@ impl DemoEnvironment {
 
     /// Spawns a server, but holds it back until its PID has been sent to the cleanup process (janitor).
     /// Otherwise the server could outlive the cleanup and recreate its directory.
-    fn spawn(&mut self, command: &Command, name: &str) -> anyhow::Result<Server> {
+    fn spawn(&mut self, command: &Command, name: &str) -> anyhow::Result<ServerProcess> {
         let log = File::options().create(true).append(true).open(self.log_path(name))?;
         let mut waiting = Command::new("/bin/sh");
         waiting
@@ -219,7 +219,7 @@ impl DemoEnvironment {
         let mut stdin = process.stdin.take().context("the server has no input")?;
         self.send_to_janitor(&format!("{name} {}", process.id()))?;
         stdin.write_all(b"begin\n")?;
-        Ok(Server {
+        Ok(ServerProcess {
             process,
             stdin: Some(stdin),
         })
@@ -228,7 +228,7 @@ impl DemoEnvironment {
     /// Waits for the ready line in the log, from byte offset `from`, and returns the value of `field`.
     async fn wait_until_ready(
         &self,
-        server: &mut Server,
+        server: &mut ServerProcess,
         name: &str,
         field: &str,
         from: u64,
@@ -297,7 +297,7 @@ impl DemoEnvironment {
 }
 
 /// Stops a server by closing its stdin; returns whether it exited cleanly.
-async fn stop_server(mut server: Server) -> bool {
+async fn stop_server(mut server: ServerProcess) -> bool {
     drop(server.stdin.take());
     match wait_for_exit(&mut server.process, STOP_TIMEOUT).await {
         Ok(Some(status)) => status.success(),
@@ -336,7 +336,7 @@ fn parse_ready_line_field(line: &str, field: &str) -> Option<String> {
 fn find_free_subnet(routes: &str, seed: u32) -> Option<String> {
     const CANDIDATE_SUBNETS: u32 = 4096;
     const FIRST_SUBNET_ADDRESS: u32 = 0x0ac0_0000; // 10.192.0.0
-    const PREFIX: u32 = 24;
+    const SUBNET_PREFIX_LEN: u32 = 24;
     let routes: Vec<(u32, u32)> = routes
         .lines()
         .skip(1)
@@ -351,14 +351,16 @@ fn find_free_subnet(routes: &str, seed: u32) -> Option<String> {
         .filter(|(_, mask)| *mask != 0)
         .collect();
     (0..CANDIDATE_SUBNETS)
-        .map(|number| FIRST_SUBNET_ADDRESS + (((seed.wrapping_add(number)) % CANDIDATE_SUBNETS) << (32 - PREFIX)))
+        .map(|number| {
+            FIRST_SUBNET_ADDRESS + (((seed.wrapping_add(number)) % CANDIDATE_SUBNETS) << (32 - SUBNET_PREFIX_LEN))
+        })
         .find(|candidate| {
             routes.iter().all(|(destination, mask)| {
-                let both = mask & (u32::MAX << (32 - PREFIX));
+                let both = mask & (u32::MAX << (32 - SUBNET_PREFIX_LEN));
                 candidate & both != destination & both
             })
         })
-        .map(|address| format!("{}/{PREFIX}", Ipv4Addr::from(address)))
+        .map(|address| format!("{}/{SUBNET_PREFIX_LEN}", Ipv4Addr::from(address)))
 }
 
 #[cfg(test)]

@@ -20,13 +20,13 @@ use nix::unistd::Pid;
 
 use super::environment::{POLL_INTERVAL, ResourceNames};
 use crate::daemon::config;
-use crate::terminal::report;
+use crate::terminal::print_diagnostic;
 
 /// The hidden subcommand that runs the janitor.
 pub(crate) const JANITOR_SUBCOMMAND: &str = "__janitor";
 
 /// Written to stdout once the demo directory exists.
-pub(super) const READY: &[u8] = b"ready\n";
+pub(super) const READY_MESSAGE: &[u8] = b"ready\n";
 
 /// Timeout for the whole cleanup.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -38,7 +38,7 @@ pub(crate) fn run() -> ! {
     match wait_and_clean_up(std::env::args_os().nth(2)) {
         Ok(()) => exit(0),
         Err(error) => {
-            report(&format!("the demo could not be cleaned up: {error:#}"));
+            print_diagnostic(&format!("the demo could not be cleaned up: {error:#}"));
             exit(1);
         }
     }
@@ -58,7 +58,7 @@ fn wait_and_clean_up(names: Option<OsString>) -> anyhow::Result<()> {
         .create(&names.directory)
         .with_context(|| names.directory.display().to_string())?;
     // Ignore errors: writing the ready line fails only if the demo has already exited.
-    let _ = std::io::stdout().write_all(READY);
+    let _ = std::io::stdout().write_all(READY_MESSAGE);
     let mut input = String::new();
     std::io::stdin().lock().read_to_string(&mut input)?;
     let deadline = Instant::now() + CLEANUP_TIMEOUT;
@@ -68,7 +68,7 @@ fn wait_and_clean_up(names: Option<OsString>) -> anyhow::Result<()> {
     if !input.lines().any(|line| line == "clean") && names.engine_dir().exists() {
         teardown(&names, deadline)?;
     }
-    remove(&names.directory, deadline)
+    remove_dir_with_retries(&names.directory, deadline)
 }
 
 /// The most recently reported PID for each process name.
@@ -103,7 +103,7 @@ fn is_zombie(pid: i32) -> bool {
 
 /// Restarts the engine, which adopts running containers, sees EOF on stdin, and tears everything down.
 fn teardown(names: &ResourceNames, deadline: Instant) -> anyhow::Result<()> {
-    let executable = config::executable()?;
+    let executable = config::current_executable_path()?;
     loop {
         let status = names
             .engine_command(&executable)
@@ -122,7 +122,7 @@ fn teardown(names: &ResourceNames, deadline: Instant) -> anyhow::Result<()> {
     }
 }
 
-fn remove(directory: &Path, deadline: Instant) -> anyhow::Result<()> {
+fn remove_dir_with_retries(directory: &Path, deadline: Instant) -> anyhow::Result<()> {
     loop {
         match std::fs::remove_dir_all(directory) {
             Ok(()) => return Ok(()),

@@ -12,13 +12,13 @@ use super::environment::{DemoEnvironment, POLL_INTERVAL};
 use super::show;
 
 /// The demo container's name, image and listening port.
-const NAME: &str = "hello";
+const CONTAINER_NAME: &str = "hello";
 const IMAGE: &str = "berth/hello";
-const PORT: &str = "80/tcp";
+const CONTAINER_PORT: &str = "80/tcp";
 
 /// The demo container's service directory and registration key.
-const SERVICE: &str = "/services/hello";
-const KEY: &str = "/services/hello/80-tcp";
+const SERVICE_DIR_KEY: &str = "/services/hello";
+const REGISTRATION_KEY: &str = "/services/hello/80-tcp";
 
 /// Timeout for steps that should complete almost immediately.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ const HTTP_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Result<()> {
     show::heading("a store: one Raft member, every write is on disk before it is acknowledged")?;
     demo.start_store().await?;
-    show::success(&format!(
+    show::print_success(&format!(
         "{} (data in {})",
         demo.store_url(),
         demo.directory().display()
@@ -42,28 +42,28 @@ pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Resul
 
     show::heading("an engine: runs containers and registers them in the store")?;
     demo.start_engine().await?;
-    show::success(&format!("unix://{}", demo.socket().display()))?;
+    show::print_success(&format!("unix://{}", demo.socket().display()))?;
     let engine = demo.engine_client();
-    create(demo, &engine).await?;
-    container_action(demo, &engine, "start").await?;
+    create_demo_container(demo, &engine).await?;
+    change_container_state(demo, &engine, "start").await?;
     let first = wait_until_registered(demo, &store, &engine, None).await?;
     check_responds(&first).await?;
     check_published_port(&engine).await?;
 
     show::heading("a restart: a new address, the same key")?;
-    container_action(demo, &engine, "restart").await?;
+    change_container_state(demo, &engine, "restart").await?;
     let second = wait_until_registered(demo, &store, &engine, Some(&first)).await?;
     check_responds(&second).await?;
 
     show::heading("a stop: no key")?;
-    container_action(demo, &engine, "stop").await?;
+    change_container_state(demo, &engine, "stop").await?;
     wait_until_deregistered(demo, &store, STEP_TIMEOUT).await?;
 
     show::heading("kill -9 of the whole engine: the key expires, the container keeps running")?;
-    container_action(demo, &engine, "start").await?;
+    change_container_state(demo, &engine, "start").await?;
     let third = wait_until_registered(demo, &store, &engine, None).await?;
     let id = demo.engine_pid().context("the engine is gone")?;
-    show::command(&["kill", "-9", &id.to_string()])?;
+    show::print_command(&["kill", "-9", &id.to_string()])?;
     demo.kill_engine()?;
     check_responds(&third).await?;
     wait_until_deregistered(demo, &store, Duration::from_secs(demo.ttl()) + EXPIRY_MARGIN).await?;
@@ -86,66 +86,66 @@ pub(super) async fn run(demo: &mut DemoEnvironment, keep: bool) -> anyhow::Resul
 /// Writes a key and reads it back.
 async fn write_and_read_key(demo: &DemoEnvironment, store: &EtcdClient) -> anyhow::Result<()> {
     let url = format!("{}/v2/keys/message", demo.store_url());
-    show::command(&["curl", "-s", "-X", "PUT", &url, "-d", "value=Hello"])?;
+    show::print_command(&["curl", "-s", "-X", "PUT", &url, "-d", "value=Hello"])?;
     let response = store
         .set("/message", "Hello", &berth_sdk::SetOptions::default())
         .await?;
-    show::response(&response.document)?;
-    show::command(&["curl", "-s", &url])?;
+    show::print_response(&response.document)?;
+    show::print_command(&["curl", "-s", &url])?;
     let response = store.get("/message", GetOptions::default()).await?;
-    show::response(&response.document)?;
+    show::print_response(&response.document)?;
     ensure!(
         response.event.node.value.as_deref() == Some("Hello"),
         "the value that was written should be read"
     );
-    show::success("written and read")?;
+    show::print_success("written and read")?;
     Ok(())
 }
 
-async fn create(demo: &DemoEnvironment, engine: &EngineClient) -> anyhow::Result<()> {
+async fn create_demo_container(demo: &DemoEnvironment, engine: &EngineClient) -> anyhow::Result<()> {
     let document = json!({
         "Image": IMAGE,
-        "ExposedPorts": { PORT: {} },
-        "HostConfig": { "PortBindings": { PORT: [{ "HostIp": "127.0.0.1", "HostPort": "" }] } },
+        "ExposedPorts": { CONTAINER_PORT: {} },
+        "HostConfig": { "PortBindings": { CONTAINER_PORT: [{ "HostIp": "127.0.0.1", "HostPort": "" }] } },
     });
     let socket = demo.socket();
-    show::command(&[
+    show::print_command(&[
         "curl",
         "-s",
         "--unix-socket",
         &socket.to_string_lossy(),
         "-X",
         "POST",
-        &format!("http://localhost/containers/create?name={NAME}"),
+        &format!("http://localhost/containers/create?name={CONTAINER_NAME}"),
         "-H",
         "Content-Type: application/json",
         "-d",
         &document.to_string(),
     ])?;
     let request: CreateRequest = serde_json::from_value(document)?;
-    let created = engine.create(Some(NAME), &request).await?;
-    show::response(&serde_json::to_string(&created)?)?;
+    let created = engine.create(Some(CONTAINER_NAME), &request).await?;
+    show::print_response(&serde_json::to_string(&created)?)?;
     ensure!(created.id.len() == 64, "an id has 64 digits, not {:?}", created.id);
-    show::success(&format!("a container from the built-in image {IMAGE}"))?;
+    show::print_success(&format!("a container from the built-in image {IMAGE}"))?;
     Ok(())
 }
 
 /// Starts, restarts or stops the container, depending on `verb`.
-async fn container_action(demo: &DemoEnvironment, engine: &EngineClient, verb: &str) -> anyhow::Result<()> {
+async fn change_container_state(demo: &DemoEnvironment, engine: &EngineClient, verb: &str) -> anyhow::Result<()> {
     let socket = demo.socket();
-    show::command(&[
+    show::print_command(&[
         "curl",
         "-s",
         "--unix-socket",
         &socket.to_string_lossy(),
         "-X",
         "POST",
-        &format!("http://localhost/containers/{NAME}/{verb}"),
+        &format!("http://localhost/containers/{CONTAINER_NAME}/{verb}"),
     ])?;
     match verb {
-        "start" => engine.start(NAME).await?,
-        "restart" => engine.restart(NAME, None).await?,
-        _ => engine.stop(NAME, None).await?,
+        "start" => engine.start(CONTAINER_NAME).await?,
+        "restart" => engine.restart(CONTAINER_NAME, None).await?,
+        _ => engine.stop(CONTAINER_NAME, None).await?,
     }
     Ok(())
 }
@@ -157,7 +157,7 @@ async fn wait_until_registered(
     engine: &EngineClient,
     old: Option<&str>,
 ) -> anyhow::Result<String> {
-    let inspected = engine.inspect(NAME).await?;
+    let inspected = engine.inspect(CONTAINER_NAME).await?;
     let networks = inspected.network_settings.networks.values();
     let address = networks
         .map(|network| network.ip_address.clone())
@@ -169,20 +169,27 @@ async fn wait_until_registered(
         "a restart should change the address from {expected}"
     );
     let response = wait_for_address(store, &expected).await?;
-    show::command(&[
+    show::print_command(&[
         "curl",
         "-s",
-        &format!("{}/v2/keys{SERVICE}?recursive=true", demo.store_url()),
+        &format!("{}/v2/keys{SERVICE_DIR_KEY}?recursive=true", demo.store_url()),
     ])?;
-    show::response(&response.document)?;
-    let node = response.event.node.nodes.iter().find(|node| node.key == KEY);
+    show::print_response(&response.document)?;
+    let node = response
+        .event
+        .node
+        .nodes
+        .iter()
+        .find(|node| node.key == REGISTRATION_KEY);
     let ttl = node.and_then(|node| node.ttl).context("the key should have a TTL")?;
     let max_ttl = i64::try_from(demo.ttl())?;
     ensure!(
         (1..=max_ttl).contains(&ttl),
         "the TTL should be from 1 to {max_ttl}, not {ttl}"
     );
-    show::success(&format!("{KEY} is {expected}, for {ttl} s unless it is refreshed"))?;
+    show::print_success(&format!(
+        "{REGISTRATION_KEY} is {expected}, for {ttl} s unless it is refreshed"
+    ))?;
     Ok(expected)
 }
 
@@ -193,7 +200,7 @@ async fn wait_for_address(store: &EtcdClient, expected: &str) -> anyhow::Result<
         quorum: false,
     };
     loop {
-        let result = store.get(SERVICE, options).await;
+        let result = store.get(SERVICE_DIR_KEY, options).await;
         if let Ok(response) = &result {
             let values: Vec<&str> = response
                 .event
@@ -208,7 +215,7 @@ async fn wait_for_address(store: &EtcdClient, expected: &str) -> anyhow::Result<
         }
         if Instant::now() > deadline {
             let actual = result.map_or_else(|error| error.chain(), |response| response.document);
-            bail!("{KEY} should be {expected} by now; the store says {actual}");
+            bail!("{REGISTRATION_KEY} should be {expected} by now; the store says {actual}");
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -218,12 +225,14 @@ async fn wait_for_address(store: &EtcdClient, expected: &str) -> anyhow::Result<
 async fn wait_until_deregistered(demo: &DemoEnvironment, store: &EtcdClient, limit: Duration) -> anyhow::Result<()> {
     let started_at = Instant::now();
     loop {
-        let result = store.get(KEY, GetOptions::default()).await;
+        let result = store.get(REGISTRATION_KEY, GetOptions::default()).await;
         match result {
             Err(error) if error.store_code() == Some(100) => {
-                show::command(&["curl", "-s", &format!("{}/v2/keys{KEY}", demo.store_url())])?;
-                show::response(&raw_response(&demo.store_url(), &format!("/v2/keys{KEY}")).await?)?;
-                show::success(&format!(
+                show::print_command(&["curl", "-s", &format!("{}/v2/keys{REGISTRATION_KEY}", demo.store_url())])?;
+                show::print_response(
+                    &fetch_response_body(&demo.store_url(), &format!("/v2/keys{REGISTRATION_KEY}")).await?,
+                )?;
+                show::print_success(&format!(
                     "the key was gone after {:.1} s",
                     started_at.elapsed().as_secs_f64()
                 ))?;
@@ -232,7 +241,7 @@ async fn wait_until_deregistered(demo: &DemoEnvironment, store: &EtcdClient, lim
             Err(error) => return Err(error.into()),
             Ok(response) if started_at.elapsed() > limit => {
                 bail!(
-                    "{KEY} should be gone after {} s; the store says {}",
+                    "{REGISTRATION_KEY} should be gone after {} s; the store says {}",
                     limit.as_secs(),
                     response.document
                 )
@@ -243,7 +252,7 @@ async fn wait_until_deregistered(demo: &DemoEnvironment, store: &EtcdClient, lim
 }
 
 /// The response body as curl would print it, even for an error status.
-async fn raw_response(server: &str, target: &str) -> anyhow::Result<String> {
+async fn fetch_response_body(server: &str, target: &str) -> anyhow::Result<String> {
     let transport = Transport::new(Endpoint::parse(server, None)?);
     let response = transport
         .send(Call::new(Method::GET, target).within(HTTP_TIMEOUT))
@@ -254,25 +263,25 @@ async fn raw_response(server: &str, target: &str) -> anyhow::Result<String> {
 /// Checks that the container responds to HTTP at `address`.
 async fn check_responds(address: &str) -> anyhow::Result<()> {
     let url = format!("http://{address}/");
-    show::command(&["curl", "-s", &url])?;
-    let text = fetch(address).await?;
-    show::response(&text)?;
+    show::print_command(&["curl", "-s", &url])?;
+    let text = http_get_with_retries(address).await?;
+    show::print_response(&text)?;
     ensure!(text.starts_with("hello from "), "{url} should say hello");
-    show::success(&format!("the container responds at {address}"))?;
+    show::print_success(&format!("the container responds at {address}"))?;
     Ok(())
 }
 
 /// Checks that the container responds on its published host port.
 async fn check_published_port(engine: &EngineClient) -> anyhow::Result<()> {
-    let inspected = engine.inspect(NAME).await?;
-    let bindings = inspected.network_settings.ports.get(PORT).cloned().flatten();
+    let inspected = engine.inspect(CONTAINER_NAME).await?;
+    let bindings = inspected.network_settings.ports.get(CONTAINER_PORT).cloned().flatten();
     let binding = bindings.and_then(|bindings| bindings.into_iter().next());
-    let binding = binding.with_context(|| format!("{PORT} should be published"))?;
+    let binding = binding.with_context(|| format!("{CONTAINER_PORT} should be published"))?;
     check_responds(&format!("127.0.0.1:{}", binding.host_port)).await
 }
 
 /// Sends a GET with retries, since a newly started process may not be listening yet.
-async fn fetch(address: &str) -> anyhow::Result<String> {
+async fn http_get_with_retries(address: &str) -> anyhow::Result<String> {
     let transport = Transport::new(Endpoint::parse(address, None)?);
     let deadline = Instant::now() + STEP_TIMEOUT;
     loop {

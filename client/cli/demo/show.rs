@@ -12,24 +12,24 @@ pub(super) fn heading(text: &str) -> io::Result<()> {
     print_line(&format!("\n{text}"))
 }
 
-pub(super) fn success(text: &str) -> io::Result<()> {
+pub(super) fn print_success(text: &str) -> io::Result<()> {
     print_line(&format!("  ✓ {text}"))
 }
 
-pub(super) fn failure(text: &str) -> io::Result<()> {
+pub(super) fn print_failure(text: &str) -> io::Result<()> {
     print_line(&format!("  ✗ {text}"))
 }
 
-pub(super) fn waiting_message(text: &str) -> io::Result<()> {
+pub(super) fn print_waiting(text: &str) -> io::Result<()> {
     print_line(&format!("  … {text}"))
 }
 
 /// Prints a command line that can be pasted into a shell.
-pub(super) fn command(args: &[&str]) -> io::Result<()> {
+pub(super) fn print_command(args: &[&str]) -> io::Result<()> {
     print_line(&format!("  $ {}", shell_line(args)))
 }
 
-pub(super) fn response(text: &str) -> io::Result<()> {
+pub(super) fn print_response(text: &str) -> io::Result<()> {
     for line in text.trim_end().lines() {
         print_line(&format!("    {line}"))?;
     }
@@ -37,7 +37,7 @@ pub(super) fn response(text: &str) -> io::Result<()> {
 }
 
 /// Prints the tail of the store and engine logs.
-pub(super) fn logs(world: &DemoEnvironment) -> io::Result<()> {
+pub(super) fn print_log_tails(world: &DemoEnvironment) -> io::Result<()> {
     for path in world.log_paths() {
         let Ok(text) = std::fs::read_to_string(&path) else {
             continue;

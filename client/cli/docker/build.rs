@@ -10,18 +10,20 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use berth_engine::{Registries, RegistryOptions, encode_map_header};
-use berth_images::{IgnoreRules, MAX_DOCKERFILE_BYTES, PackMode, decode_text, end_archive, pack_directory, pack_text};
+use berth_images::{
+    IgnoreRules, MAX_DOCKERFILE_BYTES, PackMode, decode_text, end_archive, pack_directory, pack_text_file,
+};
 use berth_sdk::{BuildOptions, EngineClient, LineStream};
 use berth_wire::docker::ProgressMessage;
 use serde_json::json;
 use tokio::net::unix::pipe::Receiver;
 
 use crate::args::{BuildArgs, GlobalFlags, Output};
-use crate::docker::containers::client;
+use crate::docker::containers::engine_client;
 use crate::docker::docker_config::all_credentials;
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::terminal::{print_line, write_stderr};
-use contexts::Contexts;
+use contexts::NamedBuildContexts;
 
 /// Archive entry name for a Dockerfile from outside the build context.
 const EXTERNAL_DOCKERFILE_NAME: &str = ".dockerfile.berth";
@@ -66,7 +68,7 @@ pub(crate) struct InlineInputs {
 }
 
 pub(crate) async fn build(global: &GlobalFlags, args: BuildArgs) -> Outcome {
-    let id = build_image(&client(global)?, &args, InlineInputs::default()).await?;
+    let id = build_image(&engine_client(global)?, &args, InlineInputs::default()).await?;
     if let Some(file) = &args.iidfile {
         let written = fs::write(file, &id);
         written.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
@@ -92,13 +94,13 @@ pub(crate) async fn build_image(
         None => "Dockerfile".to_owned(),
     };
     let found = match args.context.to_str().filter(|context| is_remote(context)) {
-        Some(url) => from_url(url, args).await,
+        Some(url) => download_build_context(url, args).await,
         None => local_build_context(args, inputs.dockerfile),
     };
     let (files, dockerfile) = found.map_err(|error| Failure::usage(format!("{error:#}")))?;
     let options = build_options(args, dockerfile, inputs.secrets);
     let options = options.map_err(|error| Failure::usage(format!("{error:#}")))?;
-    let contexts = Contexts::read(&args.build_context);
+    let contexts = NamedBuildContexts::read(&args.build_context);
     let contexts = contexts.map_err(|error| Failure::usage(format!("{error:#}")))?;
     if matches!(files, ContextSource::Archive(..)) && !contexts.is_empty() {
         return Err(Failure::usage(
@@ -164,7 +166,7 @@ async fn show_progress(mut lines: LineStream, quiet: bool) -> Result<String, Fai
 fn local_build_context(args: &BuildArgs, inline: Option<String>) -> anyhow::Result<(ContextSource, String)> {
     let default_name = || "Dockerfile".to_owned();
     if args.context.as_os_str() == "-" {
-        return from_reader(Box::new(io::stdin()), args);
+        return read_build_context(Box::new(io::stdin()), args);
     }
     let directory = &args.context;
     let root = fs::canonicalize(directory).with_context(|| directory.display().to_string())?;
@@ -219,7 +221,7 @@ fn is_remote(context: &str) -> bool {
 }
 
 /// Downloads an archive or a Dockerfile as the build context.
-async fn from_url(url: &str, args: &BuildArgs) -> anyhow::Result<(ContextSource, String)> {
+async fn download_build_context(url: &str, args: &BuildArgs) -> anyhow::Result<(ContextSource, String)> {
     let path = url.split(['#', '?']).next().unwrap_or_default();
     let is_file = url.starts_with("http://") || url.starts_with("https://");
     anyhow::ensure!(
@@ -230,11 +232,11 @@ async fn from_url(url: &str, args: &BuildArgs) -> anyhow::Result<(ContextSource,
     let file = registries.download(url, MAX_REMOTE_CONTEXT_BYTES).await?;
     let (reader, args) = (Box::new(file.into_reader()), args.clone());
     // Use a blocking thread, because reading the download waits on the network.
-    tokio::task::spawn_blocking(move || from_reader(reader, &args)).await?
+    tokio::task::spawn_blocking(move || read_build_context(reader, &args)).await?
 }
 
 /// Reads a build context that is either an archive or a bare Dockerfile.
-fn from_reader(mut reader: Box<dyn Read + Send>, args: &BuildArgs) -> anyhow::Result<(ContextSource, String)> {
+fn read_build_context(mut reader: Box<dyn Read + Send>, args: &BuildArgs) -> anyhow::Result<(ContextSource, String)> {
     let mut first = Vec::new();
     (&mut reader).take(SNIFF_BYTES).read_to_end(&mut first)?;
     let is_archive =
@@ -274,7 +276,7 @@ fn collect_excluded(
 }
 
 impl ContextSource {
-    fn write(self, contexts: &Contexts, writer: &mut dyn Write) -> io::Result<()> {
+    fn write(self, contexts: &NamedBuildContexts, writer: &mut dyn Write) -> io::Result<()> {
         match self {
             Self::Directory {
                 path,
@@ -285,14 +287,14 @@ impl ContextSource {
                 let directory = File::open(path)?;
                 pack_directory(directory.into(), b"", PackMode::Everything, &excluded, None, writer)?;
                 if let Some(text) = dockerfile {
-                    pack_text(EXTERNAL_DOCKERFILE_NAME, &text, writer)?;
+                    pack_text_file(EXTERNAL_DOCKERFILE_NAME, &text, writer)?;
                 }
-                contexts.write(writer)?;
+                contexts.append_to_archive(writer)?;
                 end_archive(writer)
             }
             Self::DockerfileOnly(text) => {
-                pack_text("Dockerfile", &text, writer)?;
-                contexts.write(writer)?;
+                pack_text_file("Dockerfile", &text, writer)?;
+                contexts.append_to_archive(writer)?;
                 end_archive(writer)
             }
             Self::Archive(first, mut rest) => {

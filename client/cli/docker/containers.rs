@@ -12,10 +12,10 @@ use berth_sdk::{Endpoint, EngineClient, ListOptions, SdkError};
 use serde_json::json;
 
 use crate::args::{GlobalFlags, InspectArgs, KillArgs, Output, PsArgs, RestartArgs, RmArgs, StopArgs};
-use crate::docker::output::{self, Width};
+use crate::docker::output::{self, ColumnWidth};
 use crate::exit::{self, Failure, Outcome};
-use crate::format::Format;
-use crate::terminal::{print, print_line, report};
+use crate::format::OutputTemplate;
+use crate::terminal::{print, print_diagnostic, print_line};
 
 /// The standard Docker Engine API ports.
 const PLAIN_PORT: u16 = 2375;
@@ -25,7 +25,7 @@ const TLS_PORT: u16 = 2376;
 const DEFAULT_CLUSTER_SOCKET: &str = "unix:///run/berth/cluster.sock";
 
 /// The client of the engine named on the command line.
-pub(crate) fn client(global: &GlobalFlags) -> Result<EngineClient, Failure> {
+pub(crate) fn engine_client(global: &GlobalFlags) -> Result<EngineClient, Failure> {
     let tls = global.tls.for_client()?;
     let port = if tls.is_some() { TLS_PORT } else { PLAIN_PORT };
     let host = if global.host == "cluster" {
@@ -46,11 +46,13 @@ pub(crate) async fn ps(global: &GlobalFlags, args: PsArgs) -> Outcome {
         limit: args.last.or(args.latest.then_some(1)),
         filters: parse_filters(&args.filter)?,
     };
-    let rows = client(global)?.list(&options).await?;
+    let rows = engine_client(global)?.list(&options).await?;
     let width = column_width_mode(args.no_trunc);
     if let Some(format) = &args.template {
-        let shown = rows.iter().map(|row| output::container_row(row, width, now()));
-        Format::new(format)?.print(&output::CONTAINER_TITLES, shown.collect())?;
+        let shown = rows
+            .iter()
+            .map(|row| output::container_row(row, width, now_unix_seconds()));
+        OutputTemplate::new(format)?.print(&output::CONTAINER_COLUMN_HEADERS, shown.collect())?;
         return Ok(0);
     }
     match global.output {
@@ -60,7 +62,7 @@ pub(crate) async fn ps(global: &GlobalFlags, args: PsArgs) -> Outcome {
                 print_line(&output::format_id(&row.id, width))?;
             }
         }
-        Output::Text => print(&output::container_table(&rows, width, now()))?,
+        Output::Text => print(&output::container_table(&rows, width, now_unix_seconds()))?,
     }
     Ok(0)
 }
@@ -75,32 +77,32 @@ pub(crate) fn parse_filters(args: &[String]) -> Result<Vec<(String, String)>, Fa
     args.iter().map(pair).collect()
 }
 
-pub(crate) fn column_width_mode(full: bool) -> Width {
-    if full { Width::Full } else { Width::Short }
+pub(crate) fn column_width_mode(full: bool) -> ColumnWidth {
+    if full { ColumnWidth::Full } else { ColumnWidth::Short }
 }
 
 /// The time in Unix seconds.
-pub(crate) fn now() -> i64 {
+pub(crate) fn now_unix_seconds() -> i64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since.map_or(0, |since| i64::try_from(since.as_secs()).unwrap_or(i64::MAX))
 }
 
 pub(crate) async fn stop(global: &GlobalFlags, args: StopArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let signal = args.signal.as_deref();
     let stop = async |name: &str| client.stop_by(name, signal, args.timeout).await;
     for_each_name(global, &args.containers, "stopped", stop).await
 }
 
 pub(crate) async fn restart(global: &GlobalFlags, args: RestartArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let signal = args.signal.as_deref();
     let restart = async |name: &str| client.restart_by(name, signal, args.timeout).await;
     for_each_name(global, &args.containers, "restarted", restart).await
 }
 
 pub(crate) async fn kill(global: &GlobalFlags, args: KillArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let kill = async |name: &str| client.kill(name, args.signal.as_deref()).await;
     for_each_name(global, &args.containers, "killed", kill).await
 }
@@ -111,7 +113,7 @@ pub(crate) async fn remove(global: &GlobalFlags, args: RmArgs) -> Outcome {
             "--recursive, --dir, --with-value and --with-index are for keys, which begin with a slash".to_owned(),
         ));
     }
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let remove = async |name: &str| client.remove(name, args.force, args.volumes).await;
     for_each_name(global, &args.names, "removed", remove).await
 }
@@ -133,7 +135,7 @@ pub(crate) async fn for_each_name(
             // Stop on a connection error: the remaining names would fail too.
             Err(error) if error.is_connection() => return Err(error.into()),
             Err(error) => {
-                report(&error.chain());
+                print_diagnostic(&error.chain());
                 code = exit::FAILED;
             }
         }
@@ -142,7 +144,7 @@ pub(crate) async fn for_each_name(
 }
 
 pub(crate) async fn inspect(global: &GlobalFlags, args: InspectArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let mut found = Vec::new();
     let mut code = 0;
     for name in &args.names {
@@ -150,14 +152,14 @@ pub(crate) async fn inspect(global: &GlobalFlags, args: InspectArgs) -> Outcome 
             Ok(document) => found.push(document),
             Err(Some(error)) => return Err(error),
             Err(None) => {
-                report(&format!("no such container or image: {name}"));
+                print_diagnostic(&format!("no such container or image: {name}"));
                 code = exit::FAILED;
             }
         }
     }
     match &args.template {
         Some(format) => {
-            let format = Format::new(format)?;
+            let format = OutputTemplate::new(format)?;
             for document in &found {
                 print(&format.render_object(document)?)?;
             }

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::config_file::read_text_file;
-use crate::terminal::report;
+use crate::terminal::print_diagnostic;
 
 /// Docker's `config.json`, preserving fields written by other tools.
 #[derive(Debug)]
@@ -57,7 +57,8 @@ impl DockerConfig {
     pub(crate) fn credentials(&self, registry: &str) -> anyhow::Result<Option<Credentials>> {
         let key = login_key(registry).to_owned();
         if let Some(helper) = self.credential_helper(&key) {
-            return query_helper(&helper, "get", &key).map(|stored| stored.map(|stored| from_stored(stored, &key)));
+            return query_helper(&helper, "get", &key)
+                .map(|stored| stored.map(|stored| convert_helper_credentials(stored, &key)));
         }
         let all = self.document.get("auths").and_then(Value::as_object);
         let entry = all.into_iter().flatten().find(|(name, _)| login_key(name) == key);
@@ -200,9 +201,11 @@ pub(crate) fn all_credentials() -> BTreeMap<String, Credentials> {
 
 /// Converts a credential error to `None`, warning only once since the cause is usually the same for all registries.
 fn ok_or_warn<T>(read: anyhow::Result<T>) -> Option<T> {
-    static WARNED: Once = Once::new();
-    read.inspect_err(|error| WARNED.call_once(|| report(&format!("warning: continuing without a login: {error:#}"))))
-        .ok()
+    static WARN_ONCE: Once = Once::new();
+    read.inspect_err(|error| {
+        WARN_ONCE.call_once(|| print_diagnostic(&format!("warning: continuing without a login: {error:#}")))
+    })
+    .ok()
 }
 
 fn helper_program(name: &str) -> Option<String> {
@@ -216,7 +219,7 @@ fn helper_registries(program: &str) -> anyhow::Result<BTreeSet<String>> {
     Ok(users.into_keys().collect())
 }
 
-fn from_stored(stored: StoredCredentials, key: &str) -> Credentials {
+fn convert_helper_credentials(stored: StoredCredentials, key: &str) -> Credentials {
     let mut credentials = Credentials {
         serveraddress: key.to_owned(),
         ..Credentials::default()

@@ -14,7 +14,7 @@ use crate::args::{
 use crate::docker::build;
 use crate::docker::containers;
 use crate::docker::containers::{
-    attach, client, column_width_mode, files, for_each_name, operations, parse_filters, run,
+    attach, column_width_mode, engine_client, files, for_each_name, operations, parse_filters, run,
 };
 use crate::docker::images;
 use crate::docker::output;
@@ -23,8 +23,8 @@ use crate::docker::registry;
 use crate::docker::stats;
 use crate::docker::system;
 use crate::exit::{self, Failure, Outcome};
-use crate::format::Format;
-use crate::terminal::{print, print_line, report};
+use crate::format::OutputTemplate;
+use crate::terminal::{print, print_diagnostic, print_line};
 
 pub(crate) async fn dispatch(global: &GlobalFlags, command: DockerCommand) -> Outcome {
     match command {
@@ -100,7 +100,7 @@ async fn run_image_command(global: &GlobalFlags, args: ImageArgs) -> Outcome {
         ImageCommand::Ls(args) => images::images(global, args).await,
         ImageCommand::Import(args) => images::import(global, args).await,
         ImageCommand::Inspect(args) => {
-            let client = client(global)?;
+            let client = engine_client(global)?;
             let fetch = async |name: &str| Ok(serde_json::to_value(client.inspect_image(name).await?));
             let InspectArgs { names, template, .. } = args;
             inspect(&InspectByNameArgs { names, template }, fetch).await
@@ -115,14 +115,14 @@ async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
     match args.command {
         VolumeCommand::Create(args) => create_volume(global, args).await,
         VolumeCommand::Inspect(args) => {
-            let client = client(global)?;
+            let client = engine_client(global)?;
             let fetch = async |name: &str| Ok(serde_json::to_value(client.inspect_volume(name).await?));
             inspect(&args, fetch).await
         }
         VolumeCommand::Ls(args) => list_volumes(global, args).await,
         VolumeCommand::Prune(args) => prune(global, &args, PruneKind::Volumes).await,
         VolumeCommand::Rm(RemoveArgs { names, force }) => {
-            let client = client(global)?;
+            let client = engine_client(global)?;
             let remove = async |name: &str| client.remove_volume(name, force).await;
             for_each_name(global, &names, "removed", remove).await
         }
@@ -130,7 +130,7 @@ async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
 }
 
 async fn run_network_command(global: &GlobalFlags, args: NetworkArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     match args.command {
         NetworkCommand::Connect(args) => {
             let options = ConnectOptions {
@@ -183,13 +183,13 @@ async fn inspect(
             Ok(document) => documents.push(document?),
             Err(error) if error.engine_status().is_none() => return Err(error.into()),
             Err(error) => {
-                report(&error.chain());
+                print_diagnostic(&error.chain());
                 code = exit::FAILED;
             }
         }
     }
     if let Some(template) = &args.template {
-        let format = Format::new(template)?;
+        let format = OutputTemplate::new(template)?;
         for document in &documents {
             print(&format.render_object(document)?)?;
         }
@@ -216,7 +216,7 @@ async fn create_volume(global: &GlobalFlags, args: VolumeCreateArgs) -> Outcome 
         driver_opts: parse_key_values(&options),
         labels: parse_key_values(&args.label),
     };
-    let created = client(global)?.create_volume(&request).await?;
+    let created = engine_client(global)?.create_volume(&request).await?;
     match output {
         Output::Json => print_line(&serde_json::to_string(&created)?)?,
         Output::Text => print_line(&created.name)?,
@@ -225,13 +225,13 @@ async fn create_volume(global: &GlobalFlags, args: VolumeCreateArgs) -> Outcome 
 }
 
 async fn list_volumes(global: &GlobalFlags, args: ListArgs) -> Outcome {
-    let mut rows = client(global)?.volumes(&parse_filters(&args.filter)?).await?;
+    let mut rows = engine_client(global)?.volumes(&parse_filters(&args.filter)?).await?;
     rows.sort_by(|one, other| one.name.cmp(&other.name));
     if let Some(template) = &args.template {
         let fields = rows
             .into_iter()
             .map(|row| vec![("Name", row.name), ("Driver", row.driver)]);
-        Format::new(template)?.print(&[("Name", "VOLUME NAME"), ("Driver", "DRIVER")], fields.collect())?;
+        OutputTemplate::new(template)?.print(&[("Name", "VOLUME NAME"), ("Driver", "DRIVER")], fields.collect())?;
         return Ok(0);
     }
     match global.output {
@@ -269,7 +269,7 @@ async fn create_network(global: &GlobalFlags, args: NetworkCreateArgs) -> Outcom
         options: parse_key_values(&driver_options),
         labels: parse_key_values(&args.label),
     };
-    let id = client(global)?.create_network(&options).await?;
+    let id = engine_client(global)?.create_network(&options).await?;
     match output {
         Output::Json => print_line(&json!({ "Id": id }).to_string())?,
         Output::Text => print_line(&id)?,
@@ -278,11 +278,11 @@ async fn create_network(global: &GlobalFlags, args: NetworkCreateArgs) -> Outcom
 }
 
 async fn list_networks(global: &GlobalFlags, args: ListArgs) -> Outcome {
-    let mut rows = client(global)?.networks(&parse_filters(&args.filter)?).await?;
+    let mut rows = engine_client(global)?.networks(&parse_filters(&args.filter)?).await?;
     rows.sort_by(|one, other| one.name.cmp(&other.name));
     let width = column_width_mode(args.no_trunc);
     if let Some(template) = &args.template {
-        const TITLES: [(&str, &str); 4] = [
+        const NETWORK_COLUMN_HEADERS: [(&str, &str); 4] = [
             ("ID", "NETWORK ID"),
             ("Name", "NAME"),
             ("Driver", "DRIVER"),
@@ -297,7 +297,7 @@ async fn list_networks(global: &GlobalFlags, args: ListArgs) -> Outcome {
                 ("Scope", row.scope),
             ]
         });
-        Format::new(template)?.print(&TITLES, fields.collect())?;
+        OutputTemplate::new(template)?.print(&NETWORK_COLUMN_HEADERS, fields.collect())?;
         return Ok(0);
     }
     match global.output {
@@ -320,7 +320,7 @@ async fn list_networks(global: &GlobalFlags, args: ListArgs) -> Outcome {
 }
 
 async fn disk_usage(global: &GlobalFlags) -> Outcome {
-    let usage = client(global)?.disk_usage().await?;
+    let usage = engine_client(global)?.disk_usage().await?;
     if global.output == Output::Json {
         print_line(&serde_json::to_string(&usage)?)?;
         return Ok(0);

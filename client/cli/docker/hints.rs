@@ -18,13 +18,13 @@ pub(crate) fn with_hint(error: &Error) -> String {
         return format!("{error:#}");
     };
     let text = chain(error.as_ref());
-    match hint(sdk_error) {
+    match connection_error_hint(sdk_error) {
         Some(hint) => format!("{text}: {hint}"),
         None => text,
     }
 }
 
-fn hint(error: &SdkError) -> Option<String> {
+fn connection_error_hint(error: &SdkError) -> Option<String> {
     if let SdkError::NoEndpoint(texts) = error {
         let is_not_listening = |text: &String| NOT_LISTENING_SUFFIXES.iter().any(|end| text.ends_with(end));
         return texts

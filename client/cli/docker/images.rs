@@ -10,21 +10,23 @@ use serde_json::json;
 use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::args::{GlobalFlags, ImagesArgs, ImportArgs, Output, RmiArgs, TagArgs};
-use crate::docker::containers::files::name_and_tag;
-use crate::docker::containers::{client, column_width_mode, now};
+use crate::docker::containers::files::split_name_and_tag;
+use crate::docker::containers::{column_width_mode, engine_client, now_unix_seconds};
 use crate::docker::output;
 use crate::exit::{self, Failure, Outcome};
-use crate::format::Format;
-use crate::terminal::{print, print_line, report};
+use crate::format::OutputTemplate;
+use crate::terminal::{print, print_diagnostic, print_line};
 
 pub(crate) async fn images(global: &GlobalFlags, args: ImagesArgs) -> Outcome {
     let mut filters = crate::docker::containers::parse_filters(&args.filter)?;
     filters.extend(args.reference.map(|reference| ("reference".to_owned(), reference)));
-    let rows = client(global)?.images(&filters).await?;
+    let rows = engine_client(global)?.images(&filters).await?;
     let width = column_width_mode(args.no_trunc);
     if let Some(format) = &args.template {
-        let shown = rows.iter().flat_map(|row| output::image_rows(row, width, now()));
-        Format::new(format)?.print(&output::IMAGE_TITLES, shown.collect())?;
+        let shown = rows
+            .iter()
+            .flat_map(|row| output::image_rows(row, width, now_unix_seconds()));
+        OutputTemplate::new(format)?.print(&output::IMAGE_COLUMN_HEADERS, shown.collect())?;
         return Ok(0);
     }
     match global.output {
@@ -34,7 +36,7 @@ pub(crate) async fn images(global: &GlobalFlags, args: ImagesArgs) -> Outcome {
                 print_line(&output::format_id(&row.id, width))?;
             }
         }
-        Output::Text => print(&output::image_table(&rows, width, args.digests, now()))?,
+        Output::Text => print(&output::image_table(&rows, width, args.digests, now_unix_seconds()))?,
     }
     Ok(0)
 }
@@ -45,7 +47,7 @@ pub(crate) async fn import(global: &GlobalFlags, args: ImportArgs) -> Outcome {
         changes: args.change,
         message: args.message,
     };
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let url = args.archive.to_str().unwrap_or_default();
     if url.starts_with("http://") || url.starts_with("https://") {
         return print_image_id(global, &client.import_url(url, &options).await?);
@@ -106,7 +108,7 @@ impl AsyncRead for CountingReader {
 }
 
 pub(crate) async fn remove(global: &GlobalFlags, args: RmiArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let mut code = 0;
     for image in &args.images {
         match client.remove_image(image, args.force).await {
@@ -123,7 +125,7 @@ pub(crate) async fn remove(global: &GlobalFlags, args: RmiArgs) -> Outcome {
             },
             Err(error) if error.is_connection() => return Err(error.into()),
             Err(error) => {
-                report(&error.chain());
+                print_diagnostic(&error.chain());
                 code = exit::FAILED;
             }
         }
@@ -132,9 +134,9 @@ pub(crate) async fn remove(global: &GlobalFlags, args: RmiArgs) -> Outcome {
 }
 
 pub(crate) async fn tag(global: &GlobalFlags, args: TagArgs) -> Outcome {
-    let (repository, tag) = name_and_tag(&args.reference);
+    let (repository, tag) = split_name_and_tag(&args.reference);
     let tag = tag.unwrap_or_else(|| "latest".to_owned());
-    client(global)?.tag(&args.image, &repository, &tag).await?;
+    engine_client(global)?.tag(&args.image, &repository, &tag).await?;
     if global.output == Output::Json {
         print_line(&json!({ "Name": args.reference, "Action": "tagged" }).to_string())?;
     }

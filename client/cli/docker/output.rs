@@ -13,7 +13,7 @@ const SHORT_COMMAND_LEN: usize = 20;
 
 /// Whether listings truncate long values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Width {
+pub(crate) enum ColumnWidth {
     /// Truncate IDs and commands.
     Short,
     /// No truncation.
@@ -21,7 +21,7 @@ pub(crate) enum Width {
 }
 
 /// Formats the container table; `now` is in Unix seconds.
-pub(crate) fn container_table(rows: &[ContainerSummary], width: Width, now: i64) -> String {
+pub(crate) fn container_table(rows: &[ContainerSummary], width: ColumnWidth, now: i64) -> String {
     let mut table = new_table(&[
         "CONTAINER ID",
         "IMAGE",
@@ -35,7 +35,7 @@ pub(crate) fn container_table(rows: &[ContainerSummary], width: Width, now: i64)
         let names: Vec<&str> = row.names.iter().map(|name| name.trim_start_matches('/')).collect();
         table.add_row([
             format_id(&row.id, width),
-            image_name(&row.image, width),
+            format_image_name(&row.image, width),
             format!("\"{}\"", shorten(&row.command, SHORT_COMMAND_LEN, width)),
             format!("{} ago", format_age(now - row.created)),
             row.status.clone(),
@@ -43,7 +43,7 @@ pub(crate) fn container_table(rows: &[ContainerSummary], width: Width, now: i64)
             names.join(","),
         ]);
     }
-    render(&table)
+    render_table(&table)
 }
 
 /// Formats a Unix timestamp like docker's client.
@@ -55,7 +55,7 @@ fn format_timestamp(seconds: i64) -> String {
 }
 
 /// Field names and column headers for `ps --format`.
-pub(crate) const CONTAINER_TITLES: [(&str, &str); 13] = [
+pub(crate) const CONTAINER_COLUMN_HEADERS: [(&str, &str); 13] = [
     ("ID", "CONTAINER ID"),
     ("Names", "NAMES"),
     ("Image", "IMAGE"),
@@ -72,7 +72,7 @@ pub(crate) const CONTAINER_TITLES: [(&str, &str); 13] = [
 ];
 
 /// A container's template fields, named as in docker; `now` is in Unix seconds.
-pub(crate) fn container_row(row: &ContainerSummary, width: Width, now: i64) -> Row {
+pub(crate) fn container_row(row: &ContainerSummary, width: ColumnWidth, now: i64) -> Row {
     let names = row.names.iter().map(|name| name.trim_start_matches('/'));
     let labels = row.labels.iter().map(|(name, value)| format!("{name}={value}"));
     let mounts = row.mounts.iter().map(|mount| {
@@ -86,7 +86,7 @@ pub(crate) fn container_row(row: &ContainerSummary, width: Width, now: i64) -> R
     vec![
         ("ID", format_id(&row.id, width)),
         ("Names", names.collect::<Vec<_>>().join(",")),
-        ("Image", image_name(&row.image, width)),
+        ("Image", format_image_name(&row.image, width)),
         (
             "Command",
             format!("\"{}\"", shorten(&row.command, SHORT_COMMAND_LEN, width)),
@@ -112,7 +112,7 @@ pub(crate) fn container_row(row: &ContainerSummary, width: Width, now: i64) -> R
 }
 
 /// Field names and column headers for `images --format`.
-pub(crate) const IMAGE_TITLES: [(&str, &str); 7] = [
+pub(crate) const IMAGE_COLUMN_HEADERS: [(&str, &str); 7] = [
     ("ID", "IMAGE ID"),
     ("Repository", "REPOSITORY"),
     ("Tag", "TAG"),
@@ -131,7 +131,7 @@ struct ImageNameRow {
 
 /// One row per tag, with its repository's digest, plus one per untagged digest; always at least one row.
 fn image_name_rows(row: &ImageSummary) -> Vec<ImageNameRow> {
-    const NONE: &str = "<none>";
+    const NONE_PLACEHOLDER: &str = "<none>";
     let digests: Vec<(&str, &str)> = row
         .repo_digests
         .iter()
@@ -140,7 +140,7 @@ fn image_name_rows(row: &ImageSummary) -> Vec<ImageNameRow> {
     let tags: Vec<(&str, &str)> = row.repo_tags.iter().filter_map(|name| name.rsplit_once(':')).collect();
     let digest_of = |repository: &str| {
         let known = digests.iter().find(|(other, _)| *other == repository);
-        known.map_or(NONE, |(_, digest)| digest).to_owned()
+        known.map_or(NONE_PLACEHOLDER, |(_, digest)| digest).to_owned()
     };
     let tagged = tags.iter().map(|(repository, tag)| ImageNameRow {
         repository: (*repository).to_owned(),
@@ -152,22 +152,22 @@ fn image_name_rows(row: &ImageSummary) -> Vec<ImageNameRow> {
         .filter(|(repository, _)| tags.iter().all(|(other, _)| other != repository));
     let untagged = untagged.map(|(repository, digest)| ImageNameRow {
         repository: (*repository).to_owned(),
-        tag: NONE.to_owned(),
+        tag: NONE_PLACEHOLDER.to_owned(),
         digest: (*digest).to_owned(),
     });
     let mut all: Vec<ImageNameRow> = tagged.chain(untagged).collect();
     if all.is_empty() {
         all.push(ImageNameRow {
-            repository: NONE.to_owned(),
-            tag: NONE.to_owned(),
-            digest: NONE.to_owned(),
+            repository: NONE_PLACEHOLDER.to_owned(),
+            tag: NONE_PLACEHOLDER.to_owned(),
+            digest: NONE_PLACEHOLDER.to_owned(),
         });
     }
     all
 }
 
 /// An image's template fields, named as in docker, with one row per image name.
-pub(crate) fn image_rows(row: &ImageSummary, width: Width, now: i64) -> Vec<Row> {
+pub(crate) fn image_rows(row: &ImageSummary, width: ColumnWidth, now: i64) -> Vec<Row> {
     let one = |name: ImageNameRow| {
         vec![
             ("ID", format_id(&row.id, width)),
@@ -183,16 +183,16 @@ pub(crate) fn image_rows(row: &ImageSummary, width: Width, now: i64) -> Vec<Row>
 }
 
 /// Flattens text to one line and truncates it if too long.
-fn single_line(text: &str, width: Width, max_chars: usize) -> String {
+fn single_line(text: &str, width: ColumnWidth, max_chars: usize) -> String {
     let text = text.replace(['\n', '\t'], " ");
-    if width == Width::Full || text.chars().count() <= max_chars {
+    if width == ColumnWidth::Full || text.chars().count() <= max_chars {
         return text;
     }
     text.chars().take(max_chars - 1).chain(['…']).collect()
 }
 
 /// Formats registry search results as a table.
-pub(crate) fn search_results(rows: &[SearchResult], width: Width) -> String {
+pub(crate) fn format_search_results(rows: &[SearchResult], width: ColumnWidth) -> String {
     /// Length of a truncated description.
     const MAX_DESCRIPTION_CHARS: usize = 45;
     let mut table = new_table(&["NAME", "DESCRIPTION", "STARS", "OFFICIAL"]);
@@ -204,11 +204,11 @@ pub(crate) fn search_results(rows: &[SearchResult], width: Width) -> String {
             if row.is_official { "[OK]" } else { "" }.to_owned(),
         ]);
     }
-    render(&table)
+    render_table(&table)
 }
 
 /// Formats an image's build history; `now` is in Unix seconds.
-pub(crate) fn history_table(steps: &[ImageHistoryItem], width: Width, now: i64) -> String {
+pub(crate) fn history_table(steps: &[ImageHistoryItem], width: ColumnWidth, now: i64) -> String {
     /// Length of a truncated instruction.
     const MAX_INSTRUCTION_CHARS: usize = 45;
     let mut table = new_table(&["IMAGE", "CREATED", "CREATED BY", "SIZE", "COMMENT"]);
@@ -227,11 +227,11 @@ pub(crate) fn history_table(steps: &[ImageHistoryItem], width: Width, now: i64) 
             step.comment.clone(),
         ]);
     }
-    render(&table)
+    render_table(&table)
 }
 
 /// Formats the image table, optionally with digests; `now` is in Unix seconds.
-pub(crate) fn image_table(rows: &[ImageSummary], width: Width, digests: bool, now: i64) -> String {
+pub(crate) fn image_table(rows: &[ImageSummary], width: ColumnWidth, digests: bool, now: i64) -> String {
     let mut header = vec!["REPOSITORY", "TAG", "DIGEST", "IMAGE ID", "CREATED", "SIZE"];
     if !digests {
         header.remove(2);
@@ -253,7 +253,7 @@ pub(crate) fn image_table(rows: &[ImageSummary], width: Width, digests: bool, no
             table.add_row(line);
         }
     }
-    render(&table)
+    render_table(&table)
 }
 
 /// Formats rows as a table with a header.
@@ -262,7 +262,7 @@ pub(crate) fn format_table(header: &[&str], lines: impl Iterator<Item = Vec<Stri
     for line in lines {
         table.add_row(line);
     }
-    render(&table)
+    render_table(&table)
 }
 
 /// Formats the engine's system information.
@@ -299,10 +299,10 @@ pub(crate) fn format_info(info: &SystemInfo) -> String {
 }
 
 /// Formats an ID in full or truncated form.
-pub(crate) fn format_id(id: &str, width: Width) -> String {
+pub(crate) fn format_id(id: &str, width: ColumnWidth) -> String {
     match width {
-        Width::Full => id.to_owned(),
-        Width::Short => {
+        ColumnWidth::Full => id.to_owned(),
+        ColumnWidth::Short => {
             let digits = id.strip_prefix("sha256:").unwrap_or(id);
             digits.chars().take(SHORT_ID_LEN).collect()
         }
@@ -310,7 +310,7 @@ pub(crate) fn format_id(id: &str, width: Width) -> String {
 }
 
 /// An untagged image is shown by its ID.
-fn image_name(name: &str, width: Width) -> String {
+fn format_image_name(name: &str, width: ColumnWidth) -> String {
     if name.starts_with("sha256:") {
         format_id(name, width)
     } else {
@@ -318,8 +318,8 @@ fn image_name(name: &str, width: Width) -> String {
     }
 }
 
-fn shorten(text: &str, limit: usize, width: Width) -> String {
-    if width == Width::Full || text.chars().count() <= limit {
+fn shorten(text: &str, limit: usize, width: ColumnWidth) -> String {
+    if width == ColumnWidth::Full || text.chars().count() <= limit {
         return text.to_owned();
     }
     let mut short: String = text.chars().take(limit - 1).collect();
@@ -367,10 +367,10 @@ pub(crate) fn format_age(seconds: i64) -> String {
 
 /// Formats a size in powers of 1000 with three significant digits, like docker's client.
 pub(crate) fn format_size(bytes: i64) -> String {
-    const UNITS: [&str; 6] = ["B", "kB", "MB", "GB", "TB", "PB"];
+    const DECIMAL_SIZE_UNITS: [&str; 6] = ["B", "kB", "MB", "GB", "TB", "PB"];
     let mut unit = 0;
     let mut divisor: i64 = 1;
-    while bytes / divisor >= 1000 && unit + 1 < UNITS.len() {
+    while bytes / divisor >= 1000 && unit + 1 < DECIMAL_SIZE_UNITS.len() {
         divisor *= 1000;
         unit += 1;
     }
@@ -386,7 +386,7 @@ pub(crate) fn format_size(bytes: i64) -> String {
     } else {
         &number
     };
-    format!("{number}{}", UNITS[unit])
+    format!("{number}{}", DECIMAL_SIZE_UNITS[unit])
 }
 
 fn new_table(header: &[&str]) -> Table {
@@ -399,7 +399,7 @@ fn new_table(header: &[&str]) -> Table {
     table
 }
 
-fn render(table: &Table) -> String {
+fn render_table(table: &Table) -> String {
     let mut text = table.trim_fmt();
     text.push('\n');
     text
@@ -434,11 +434,11 @@ mod tests {
             ..ContainerSummary::default()
         };
         assert_eq!(
-            container_table(&[row], Width::Short, 1005),
+            container_table(&[row], ColumnWidth::Short, 1005),
             "CONTAINER ID   IMAGE   COMMAND                  CREATED         STATUS         PORTS                          NAMES\n\
              0123456789ab   app     \"httpd -f -p 80 and …\"   5 seconds ago   Up 5 seconds   0.0.0.0:8000->80/tcp, 53/udp   web\n"
         );
-        assert!(container_table(&[], Width::Short, 0).starts_with("CONTAINER ID   IMAGE   COMMAND"));
+        assert!(container_table(&[], ColumnWidth::Short, 0).starts_with("CONTAINER ID   IMAGE   COMMAND"));
     }
 
     #[test]
@@ -451,7 +451,7 @@ mod tests {
             ..ImageSummary::default()
         };
         assert_eq!(
-            image_table(&[row], Width::Short, false, 3600 * 5),
+            image_table(&[row], ColumnWidth::Short, false, 3600 * 5),
             "REPOSITORY   TAG      IMAGE ID       CREATED       SIZE\n\
              app          latest   0123456789ab   5 hours ago   1.23MB\n\
              r:5000/app   1        0123456789ab   5 hours ago   1.23MB\n"

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::args::{GlobalFlags, Output, PruneArgs, SystemPruneArgs};
-use crate::docker::containers::{client, parse_filters};
+use crate::docker::containers::{engine_client, parse_filters};
 use crate::docker::output;
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{confirm_removal, print_line};
@@ -24,7 +24,7 @@ struct PruneSummary {
 }
 
 async fn remove_unused(global: &GlobalFlags, args: &PruneArgs, kind: PruneKind) -> Result<PruneSummary, Failure> {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let mut prune_filters = parse_filters(&args.filter)?;
     Ok(match kind {
         PruneKind::Containers => {

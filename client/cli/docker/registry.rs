@@ -12,14 +12,14 @@ use tokio::io::AsyncRead;
 use crate::args::{
     GlobalFlags, HistoryArgs, LoadArgs, LoginArgs, LogoutArgs, Output, PullArgs, PushArgs, SaveArgs, SearchArgs,
 };
-use crate::docker::containers::{client, column_width_mode, now, parse_filters};
+use crate::docker::containers::{column_width_mode, engine_client, now_unix_seconds, parse_filters};
 use crate::docker::docker_config;
 use crate::docker::docker_config::DockerConfig;
 use crate::docker::output;
 use crate::exit::{Failure, Outcome};
 use crate::password;
 use crate::progress::Progress;
-use crate::terminal::{eprint_line, print, print_line, report};
+use crate::terminal::{eprint_line, print, print_diagnostic, print_line};
 
 /// A registry's credentials, encoded for the `X-Registry-Auth` header.
 pub(crate) fn credentials_for(registry: &str) -> Option<String> {
@@ -38,7 +38,7 @@ pub(crate) async fn pull(global: &GlobalFlags, args: PullArgs) -> Outcome {
         all_tags: args.all_tags,
         platform: args.platform,
     };
-    let messages = client(global)?.pull(&options).await?;
+    let messages = engine_client(global)?.pull(&options).await?;
     Progress::new(args.quiet).follow(messages).await?;
     print_name(
         global,
@@ -61,12 +61,15 @@ fn print_name(global: &GlobalFlags, name: &str) -> Outcome {
 pub(crate) async fn search(global: &GlobalFlags, args: SearchArgs) -> Outcome {
     let credentials = credentials_for(searched_registry(&args.term));
     let search_filters = parse_filters(&args.filter)?;
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let results = client.search(&args.term, args.limit, &search_filters, credentials.as_deref());
     let results = results.await?;
     match global.output {
         Output::Json => print_line(&serde_json::to_string(&results)?)?,
-        Output::Text => print(&output::search_results(&results, column_width_mode(args.no_trunc)))?,
+        Output::Text => print(&output::format_search_results(
+            &results,
+            column_width_mode(args.no_trunc),
+        ))?,
     }
     Ok(0)
 }
@@ -89,7 +92,7 @@ pub(crate) async fn pull_for_create(client: &EngineClient, image: &str, quiet: b
 pub(crate) async fn push(global: &GlobalFlags, args: PushArgs) -> Outcome {
     let name = parse_reference(&args.image)?;
     let credentials = credentials_for(name.registry());
-    let messages = client(global)?
+    let messages = engine_client(global)?
         .push(&args.image, args.all_tags, credentials.as_deref())
         .await?;
     Progress::new(args.quiet).follow(messages).await?;
@@ -102,7 +105,7 @@ pub(crate) async fn save(global: &GlobalFlags, args: SaveArgs) -> Outcome {
             "cannot write an archive to a terminal: name a file with -o, or use a pipe".to_owned(),
         ));
     }
-    let mut archive = client(global)?.save(&args.images).await?;
+    let mut archive = engine_client(global)?.save(&args.images).await?;
     let mut out: Box<dyn std::io::Write> = match &args.file {
         None => Box::new(std::io::stdout().lock()),
         Some(file) => {
@@ -125,22 +128,22 @@ pub(crate) async fn load(global: &GlobalFlags, args: LoadArgs) -> Outcome {
             ));
         }
         None => Box::new(tokio::io::stdin()),
-        Some(path) => Box::new(open(path).await?),
+        Some(path) => Box::new(open_input_file(path).await?),
     };
-    let messages = client(global)?.load(archive, args.quiet).await?;
+    let messages = engine_client(global)?.load(archive, args.quiet).await?;
     let loaded = Progress::new(args.quiet).follow(messages).await?;
     let lines = loaded.into_iter().filter_map(|message| message.stream);
     print(&lines.collect::<String>())?;
     Ok(0)
 }
 
-async fn open(path: &Path) -> Result<tokio::fs::File, Failure> {
+async fn open_input_file(path: &Path) -> Result<tokio::fs::File, Failure> {
     let file = tokio::fs::File::open(path).await;
     file.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
 }
 
 pub(crate) async fn history(global: &GlobalFlags, args: HistoryArgs) -> Outcome {
-    let steps = client(global)?.history(&args.image).await?;
+    let steps = engine_client(global)?.history(&args.image).await?;
     let shown = column_width_mode(args.no_trunc);
     match global.output {
         Output::Json => print_line(&serde_json::to_string(&steps)?)?,
@@ -149,7 +152,7 @@ pub(crate) async fn history(global: &GlobalFlags, args: HistoryArgs) -> Outcome 
                 print_line(&output::format_id(&step.id, shown))?;
             }
         }
-        Output::Text => print(&output::history_table(&steps, shown, now()))?,
+        Output::Text => print(&output::history_table(&steps, shown, now_unix_seconds()))?,
     }
     Ok(0)
 }
@@ -174,7 +177,7 @@ pub(crate) async fn login(global: &GlobalFlags, args: LoginArgs) -> Outcome {
     }
     let password = match args.password {
         Some(password) => {
-            report("others may see a password on the command line; --password-stdin hides it");
+            print_diagnostic("others may see a password on the command line; --password-stdin hides it");
             password
         }
         None if args.password_stdin => std::io::read_to_string(std::io::stdin())?
@@ -188,13 +191,15 @@ pub(crate) async fn login(global: &GlobalFlags, args: LoginArgs) -> Outcome {
         serveraddress,
         ..Credentials::default()
     };
-    let response = client(global)?.login(&serde_json::to_value(&credentials)?).await?;
+    let response = engine_client(global)?
+        .login(&serde_json::to_value(&credentials)?)
+        .await?;
     credentials.identitytoken = response.identity_token;
     let saved = DockerConfig::read()
         .and_then(|mut config| config.save_credentials(&credentials))
         .context("login succeeded, but the credentials were not saved");
     if let Some(path) = saved.map_err(|error| Failure::usage(format!("{error:#}")))? {
-        report(&format!(
+        print_diagnostic(&format!(
             "the password is stored unencrypted in {}; \"credsStore\" there selects a credential helper instead",
             path.display()
         ));

@@ -7,7 +7,7 @@ mod ports;
 mod tests;
 mod update;
 
-pub(crate) use extra_flags::Streams;
+pub(crate) use extra_flags::AttachedStreams;
 pub(crate) use update::update_request;
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use berth_wire::size;
 use crate::args::RunArgs;
 
 /// Access to the environment variables and files that flags refer to.
-pub(crate) struct Environment<'a> {
+pub(crate) struct ClientEnvironment<'a> {
     /// Reads an environment variable.
     pub(crate) variable: &'a dyn Fn(&str) -> Option<String>,
     /// Reads a file.
@@ -62,7 +62,7 @@ fn flag_error(flag: &'static str, text: &str, reason: impl ToString) -> FlagErro
 ///
 /// # Errors
 /// Fails on the first flag that is invalid or unsupported by this client.
-pub(crate) fn create_request(args: &RunArgs, local_env: &Environment<'_>) -> Result<CreateRequest, FlagError> {
+pub(crate) fn create_request(args: &RunArgs, local_env: &ClientEnvironment<'_>) -> Result<CreateRequest, FlagError> {
     let ports = ports::parse(&args.publish, &args.expose)?;
     let mut config = container_config(args, local_env)?;
     config.exposed_ports = ports.exposed;
@@ -94,11 +94,11 @@ pub(crate) fn create_request(args: &RunArgs, local_env: &Environment<'_>) -> Res
     })
 }
 
-fn container_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<ContainerConfig, FlagError> {
+fn container_config(args: &RunArgs, local_env: &ClientEnvironment<'_>) -> Result<ContainerConfig, FlagError> {
     if args.detach && !args.more.attach.is_empty() {
         return Err(flag_error("--attach", "", "conflicts with --detach"));
     }
-    let streams = Streams::from_args(args);
+    let streams = AttachedStreams::from_args(args);
     Ok(ContainerConfig {
         hostname: args.hostname.clone().unwrap_or_default(),
         domainname: args.domainname.clone().unwrap_or_default(),
@@ -109,7 +109,7 @@ fn container_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<Conta
         attach_stderr: streams.stderr,
         open_stdin: args.interactive,
         stdin_once: streams.stdin && args.interactive,
-        env: environment(&args.env, &args.env_file, local_env)?,
+        env: collect_container_env(&args.env, &args.env_file, local_env)?,
         cmd: Some(args.command().to_vec())
             .filter(|command| !command.is_empty())
             .map(Words),
@@ -124,7 +124,7 @@ fn container_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<Conta
     })
 }
 
-fn host_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<HostConfig, FlagError> {
+fn host_config(args: &RunArgs, local_env: &ClientEnvironment<'_>) -> Result<HostConfig, FlagError> {
     let size = |flag, text: &Option<String>| match text.as_deref() {
         None => Ok(0),
         Some("-1") if flag == "--memory-swap" => Ok(-1),
@@ -138,9 +138,9 @@ fn host_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<HostConfig
         auto_remove: args.rm,
         privileged: args.privileged,
         readonly_rootfs: args.read_only,
-        cap_add: extra_flags::capabilities(&args.cap_add),
-        cap_drop: extra_flags::capabilities(&args.cap_drop),
-        security_opt: non_empty(&security_options(args, local_env)?),
+        cap_add: extra_flags::normalize_capabilities(&args.cap_add),
+        cap_drop: extra_flags::normalize_capabilities(&args.cap_drop),
+        security_opt: non_empty(&resolve_security_options(args, local_env)?),
         group_add: non_empty(&args.group_add),
         devices: parse_devices(&args.device),
         device_cgroup_rules: non_empty(&args.device_cgroup_rule),
@@ -152,7 +152,7 @@ fn host_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<HostConfig
         dns: non_empty(&args.dns),
         dns_search: non_empty(&args.dns_search),
         dns_options: non_empty(&args.dns_option),
-        extra_hosts: non_empty(&extra_flags::extra_hosts(&args.add_host)?),
+        extra_hosts: non_empty(&extra_flags::normalize_extra_hosts(&args.add_host)?),
         tmpfs: parse_tmpfs(&args.tmpfs),
         shm_size: size("--shm-size", &args.shm_size)?,
         memory: size("--memory", &args.memory)?,
@@ -165,11 +165,11 @@ fn host_config(args: &RunArgs, local_env: &Environment<'_>) -> Result<HostConfig
         cpuset_cpus: args.cpuset_cpus.clone().unwrap_or_default(),
         cpuset_mems: args.cpuset_mems.clone().unwrap_or_default(),
         pids_limit: args.pids_limit,
-        ulimits: Some(ulimits(&args.ulimit)?).filter(|limits| !limits.is_empty()),
+        ulimits: Some(parse_ulimits(&args.ulimit)?).filter(|limits| !limits.is_empty()),
         oom_score_adj: args.oom_score_adj.unwrap_or(0),
         sysctls: parse_key_values("--sysctl", &args.sysctl, false)?,
         init: args.init.then_some(true),
-        restart_policy: restart_policy(args.restart.as_deref())?,
+        restart_policy: parse_restart_policy(args.restart.as_deref())?,
         ..HostConfig::default()
     })
 }
@@ -214,10 +214,10 @@ fn non_empty(values: &[String]) -> Option<Vec<String>> {
 }
 
 /// Collects the container's environment: `--env-file` first, so that `--env` overrides it.
-pub(crate) fn environment(
+pub(crate) fn collect_container_env(
     env: &[String],
     files: &[PathBuf],
-    local_env: &Environment<'_>,
+    local_env: &ClientEnvironment<'_>,
 ) -> Result<Vec<String>, FlagError> {
     let mut lines = Vec::new();
     for path in files {
@@ -266,7 +266,7 @@ fn parse_tmpfs(texts: &[String]) -> BTreeMap<String, String> {
     texts.iter().map(pair).collect()
 }
 
-fn ulimits(texts: &[String]) -> Result<Vec<Ulimit>, FlagError> {
+fn parse_ulimits(texts: &[String]) -> Result<Vec<Ulimit>, FlagError> {
     let limit = |text: &String| {
         let (name, limits) = text.split_once('=')?;
         let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
@@ -283,7 +283,7 @@ fn ulimits(texts: &[String]) -> Result<Vec<Ulimit>, FlagError> {
         .collect()
 }
 
-fn restart_policy(text: Option<&str>) -> Result<RestartPolicy, FlagError> {
+fn parse_restart_policy(text: Option<&str>) -> Result<RestartPolicy, FlagError> {
     let text = text.unwrap_or("no");
     let (name, count) = text.split_once(':').unwrap_or((text, "0"));
     let known = matches!(name, "no" | "on-failure" | "always" | "unless-stopped");
@@ -302,7 +302,7 @@ fn restart_policy(text: Option<&str>) -> Result<RestartPolicy, FlagError> {
 }
 
 /// Sends a seccomp profile's contents instead of its path, since the engine may have a different file system.
-fn security_options(args: &RunArgs, local_env: &Environment<'_>) -> Result<Vec<String>, FlagError> {
+fn resolve_security_options(args: &RunArgs, local_env: &ClientEnvironment<'_>) -> Result<Vec<String>, FlagError> {
     let option = |text: &String| match text.split_once('=') {
         Some(("seccomp", name)) if name != "unconfined" && name != "builtin" => {
             let profile =

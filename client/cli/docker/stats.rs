@@ -6,9 +6,9 @@ use berth_sdk::{EngineClient, ListOptions};
 use berth_wire::docker::{BlkioEntry, ContainerStats};
 
 use crate::args::{GlobalFlags, Output, PauseArgs, StatsArgs, TopArgs, UnpauseArgs};
-use crate::docker::containers::{client, for_each_name};
+use crate::docker::containers::{engine_client, for_each_name};
 use crate::exit::{Failure, Outcome};
-use crate::format::{Format, Row};
+use crate::format::{OutputTemplate, Row};
 use crate::terminal::{print, print_line};
 
 /// Interval between the two samples used to compute CPU usage.
@@ -18,46 +18,46 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const COLUMN_GAP: usize = 3;
 
 pub(crate) async fn pause(global: &GlobalFlags, args: PauseArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let pause = async |name: &str| client.pause(name).await;
     for_each_name(global, &args.containers, "paused", pause).await
 }
 
 pub(crate) async fn unpause(global: &GlobalFlags, args: UnpauseArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let unpause = async |name: &str| client.unpause(name).await;
     for_each_name(global, &args.containers, "unpaused", unpause).await
 }
 
 pub(crate) async fn top(global: &GlobalFlags, args: TopArgs) -> Outcome {
     let (container, arguments) = args.container_and_ps_args();
-    let found = client(global)?.top(container, &arguments).await?;
+    let found = engine_client(global)?.top(container, &arguments).await?;
     match global.output {
         Output::Json => print_line(&serde_json::to_string(&found)?)?,
-        Output::Text => print(&table(&found.titles, &found.processes))?,
+        Output::Text => print(&format_table(&found.titles, &found.processes))?,
     }
     Ok(0)
 }
 
 pub(crate) async fn stats(global: &GlobalFlags, args: StatsArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let names = if args.containers.is_empty() {
         let running = client.list(&ListOptions::default()).await?;
         running.into_iter().map(|row| row.id).collect()
     } else {
         args.containers.clone()
     };
-    let before = sample(&client, &names).await?;
+    let before = fetch_container_stats(&client, &names).await?;
     if !names.is_empty() {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
-    let mut now = sample(&client, &names).await?;
+    let mut now = fetch_container_stats(&client, &names).await?;
     for (now, before) in now.iter_mut().zip(before) {
         now.preread = before.read;
         now.precpu_stats = before.cpu_stats;
     }
     if let Some(format) = &args.template {
-        Format::new(format)?.print(&TITLES, now.iter().map(template_row).collect())?;
+        OutputTemplate::new(format)?.print(&STATS_COLUMN_HEADERS, now.iter().map(template_row).collect())?;
         return Ok(0);
     }
     match global.output {
@@ -67,13 +67,13 @@ pub(crate) async fn stats(global: &GlobalFlags, args: StatsArgs) -> Outcome {
                 "NAME", "CPU %", "MEMORY", "LIMIT", "NET IN", "NET OUT", "READ", "WRITTEN", "PIDS",
             ];
             let rows: Vec<Vec<String>> = now.iter().map(|stats| format_stats_row(stats).to_vec()).collect();
-            print(&table(&titles.map(ToOwned::to_owned), &rows))?;
+            print(&format_table(&titles.map(ToOwned::to_owned), &rows))?;
         }
     }
     Ok(0)
 }
 
-async fn sample(client: &EngineClient, names: &[String]) -> Result<Vec<ContainerStats>, Failure> {
+async fn fetch_container_stats(client: &EngineClient, names: &[String]) -> Result<Vec<ContainerStats>, Failure> {
     let mut all = Vec::new();
     for name in names {
         all.push(client.stats(name).await?);
@@ -114,7 +114,7 @@ fn format_stats_row(stats: &ContainerStats) -> [String; 9] {
 }
 
 /// Field names and column headers for `--format`.
-const TITLES: [(&str, &str); 9] = [
+const STATS_COLUMN_HEADERS: [(&str, &str); 9] = [
     ("Container", "CONTAINER"),
     ("ID", "CONTAINER ID"),
     ("Name", "NAME"),
@@ -159,22 +159,22 @@ fn cpu_percent(stats: &ContainerStats) -> String {
 
 /// Formats a byte count in binary units with one decimal.
 fn format_bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
+    const BINARY_SIZE_UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut unit = 0;
     let mut tenths = u128::from(count) * 10;
-    while tenths >= 10_240 && unit + 1 < UNITS.len() {
+    while tenths >= 10_240 && unit + 1 < BINARY_SIZE_UNITS.len() {
         tenths /= 1024;
         unit += 1;
     }
     if unit == 0 {
-        format!("{count}{}", UNITS[unit])
+        format!("{count}{}", BINARY_SIZE_UNITS[unit])
     } else {
-        format!("{}.{}{}", tenths / 10, tenths % 10, UNITS[unit])
+        format!("{}.{}{}", tenths / 10, tenths % 10, BINARY_SIZE_UNITS[unit])
     }
 }
 
 /// Formats rows as aligned columns with headers.
-fn table(titles: &[String], rows: &[Vec<String>]) -> String {
+fn format_table(titles: &[String], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let texts = std::iter::once(titles).chain(rows.iter().map(Vec::as_slice));
         let lengths = texts.filter_map(|texts| Some(texts.get(column)?.chars().count()));
@@ -201,7 +201,7 @@ mod tests {
         assert_eq!(format_bytes(1536), "1.5KiB");
         let titles = ["A", "LONG"].map(ToOwned::to_owned);
         let row = ["value", "x"].map(ToOwned::to_owned).to_vec();
-        assert_eq!(table(&titles, &[row]), "A       LONG\nvalue   x\n");
+        assert_eq!(format_table(&titles, &[row]), "A       LONG\nvalue   x\n");
         let mut stats = ContainerStats::default();
         assert_eq!(cpu_percent(&stats), "0.00");
         stats.cpu_stats.cpu_usage.total_usage = 500;

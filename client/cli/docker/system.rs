@@ -4,25 +4,25 @@ use berth_sdk::EtcdClient;
 use serde_json::json;
 
 use crate::args::{GlobalFlags, InfoArgs, Output};
-use crate::docker::containers::client;
+use crate::docker::containers::engine_client;
 use crate::docker::hints;
 use crate::docker::output;
 use crate::exit::{FAILED, Outcome};
-use crate::format::Format;
-use crate::terminal::{print, print_line, report};
+use crate::format::OutputTemplate;
+use crate::terminal::{print, print_diagnostic, print_line};
 
 /// This program's version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Prints the client, engine and store versions. Fails only if neither the engine nor the store responds.
 pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: InfoArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let (engine, store) = tokio::join!(client.version(), store.version());
     let code = if engine.is_err() && store.is_err() { FAILED } else { 0 };
     if let Some(template) = &args.template {
         // Templates use docker's field names.
         let document = json!({ "Client": { "Version": VERSION }, "Server": engine.ok(), "Store": store.ok() });
-        print(&Format::new(template)?.render_object(&document)?)?;
+        print(&OutputTemplate::new(template)?.render_object(&document)?)?;
         return Ok(code);
     }
     if global.output == Output::Json {
@@ -36,19 +36,19 @@ pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: Info
             "engine: {} (API {}, {} or newer)",
             engine.version, engine.api_version, engine.min_api_version
         ))?,
-        Err(error) => report(&format!("engine: {}", hints::with_hint(&error.into()))),
+        Err(error) => print_diagnostic(&format!("engine: {}", hints::with_hint(&error.into()))),
     }
     match store {
         Ok(store) => print_line(&format!("store: {} (cluster {})", store.etcdserver, store.etcdcluster))?,
-        Err(error) => report(&format!("store: {}", hints::with_hint(&error.into()))),
+        Err(error) => print_diagnostic(&format!("store: {}", hints::with_hint(&error.into()))),
     }
     Ok(code)
 }
 
 pub(crate) async fn info(global: &GlobalFlags, args: InfoArgs) -> Outcome {
-    let info = client(global)?.info().await?;
+    let info = engine_client(global)?.info().await?;
     if let Some(template) = &args.template {
-        print(&Format::new(template)?.render_object(&info)?)?;
+        print(&OutputTemplate::new(template)?.render_object(&info)?)?;
         return Ok(0);
     }
     match global.output {

@@ -9,7 +9,7 @@ struct Block<'a> {
 }
 
 /// Reports an extra or missing `{{end}}` with its line number. Malformed actions are left to the template parser.
-pub(crate) fn check(text: &str) -> Result<(), (usize, String)> {
+pub(crate) fn check_balanced(text: &str) -> Result<(), (usize, String)> {
     let mut open: Vec<Block<'_>> = Vec::new();
     let (mut rest, mut line) = (text, 1);
     while let Some((before, action)) = rest.split_once("{{") {
@@ -97,7 +97,7 @@ fn split_action(text: &str) -> Option<(&str, &str)> {
 
 #[cfg(test)]
 mod tests {
-    use super::check;
+    use super::check_balanced;
 
     #[test]
     fn detects_unbalanced_blocks() {
@@ -111,7 +111,7 @@ mod tests {
             "{{endpoint}}{{ifs}}{{.end}}{{$end}}",
             "{{-end}}{{if",
         ] {
-            assert_eq!(check(text), Ok(()), "{text}");
+            assert_eq!(check_balanced(text), Ok(()), "{text}");
         }
         for (text, line, expected) in [
             ("a\n{{end}}\nb", 2, "{{end}} is unexpected"),
@@ -123,7 +123,7 @@ mod tests {
             ("{{if x}}{{else}}\n{{else}}{{end}}", 2, "{{if}} has an {{else}} already"),
             ("{{if x}}{{break}}{{end}}", 1, "{{break}} is outside of {{range}}"),
         ] {
-            let (at, reason) = check(text).expect_err(text);
+            let (at, reason) = check_balanced(text).expect_err(text);
             assert!(at == line && reason.starts_with(expected), "{text}: {at} {reason}");
         }
     }

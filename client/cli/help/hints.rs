@@ -14,7 +14,7 @@ use crate::args::Cli;
 const MAX_EXAMPLES: usize = 3;
 
 /// A hint to print instead of clap's error message.
-pub(crate) fn hint(error: &Error, args: &[OsString]) -> Option<String> {
+pub(crate) fn usage_error_hint(error: &Error, args: &[OsString]) -> Option<String> {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return misplaced_flag_hint(error, args);
     }
@@ -48,17 +48,17 @@ pub(crate) fn with_short_usage(mut error: Error) -> Error {
     if error.get(ContextKind::Usage).is_some() {
         let mut root = Cli::command();
         root.build();
-        if let Some(usage) = usage(&mut root, &subcommand_path(&error)) {
+        if let Some(usage) = render_subcommand_usage(&mut root, &subcommand_path(&error)) {
             error.insert(ContextKind::Usage, ContextValue::StyledStr(usage));
         }
     }
     error
 }
 
-fn usage(command: &mut Command, path: &[String]) -> Option<StyledStr> {
+fn render_subcommand_usage(command: &mut Command, path: &[String]) -> Option<StyledStr> {
     match path.split_first() {
         None => Some(command.render_usage()),
-        Some((name, rest)) => usage(command.find_subcommand_mut(name)?, rest),
+        Some((name, rest)) => render_subcommand_usage(command.find_subcommand_mut(name)?, rest),
     }
 }
 

@@ -14,10 +14,10 @@ use crate::complete;
 use crate::terminal;
 
 /// The hidden subcommand that generates the packaging files.
-pub(crate) const SUBCOMMAND: &str = "__manual";
+pub(crate) const MANUAL_SUBCOMMAND: &str = "__manual";
 
 /// Line width of comments in the environment file.
-const WIDTH: usize = 90;
+const ENV_FILE_LINE_WIDTH: usize = 90;
 
 /// Variables that differ per service and are set in the systemd units instead.
 const PER_SERVICE_VARIABLES: [&str; 2] = ["BERTH_CONFIG", "BERTH_DATA_DIR"];
@@ -34,14 +34,14 @@ const ENV_FILE_HEADER: &str = "\
 /// Writes all packaging files under the directory given as the next argument, laid out as under `/`.
 pub(crate) fn run() -> ! {
     let root = std::env::args_os().nth(2).unwrap_or_else(|| ".".into());
-    let written = write(root.as_ref());
+    let written = write_packaging_files(root.as_ref());
     if let Err(error) = &written {
-        terminal::report(&format!("{error:#}"));
+        terminal::print_diagnostic(&format!("{error:#}"));
     }
     std::process::exit(i32::from(written.is_err()))
 }
 
-fn write(root: &Path) -> anyhow::Result<()> {
+fn write_packaging_files(root: &Path) -> anyhow::Result<()> {
     let ensure_dir = |subdir: &str| {
         let directory = root.join(subdir);
         fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
@@ -89,7 +89,7 @@ fn render_env_file() -> String {
 fn append_comment(text: &mut String, help: &str) {
     let mut width = 0;
     for word in help.split_whitespace() {
-        if width == 0 || width + 1 + word.len() > WIDTH {
+        if width == 0 || width + 1 + word.len() > ENV_FILE_LINE_WIDTH {
             if width > 0 {
                 text.push('\n');
             }
@@ -132,13 +132,16 @@ mod tests {
             assert_eq!(text.lines().filter(|found| *found == line).count(), 1, "{line}");
         }
         assert!(!text.contains("BERTH_DATA_DIR"));
-        assert!(text.lines().all(|line| line.len() <= WIDTH + 20), "{text}");
+        assert!(
+            text.lines().all(|line| line.len() <= ENV_FILE_LINE_WIDTH + 20),
+            "{text}"
+        );
     }
 
     #[test]
     fn every_command_has_a_man_page() {
         let root = std::env::temp_dir().join(format!("berth-manual-{}", std::process::id()));
-        write(&root).expect("written");
+        write_packaging_files(&root).expect("written");
         let page = fs::read_to_string(root.join("usr/share/man/man1/berth-run.1"));
         fs::remove_dir_all(&root).expect("removed");
         assert!(page.expect("a page").contains("\\-\\-publish"));

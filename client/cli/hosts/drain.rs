@@ -8,7 +8,7 @@ use berth_wire::cluster::{Availability, HostRow, LEFT_DATA, MoveRow, PlacementRo
 use tokio::time::sleep;
 
 use crate::args::{DrainArgs, GlobalFlags, Output, RebalanceArgs};
-use crate::docker::containers::client;
+use crate::docker::containers::engine_client;
 use crate::docker::output;
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::terminal::{confirm, eprint_line, print, print_line};
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_EMPTY_HOST_POLLS: usize = 30;
 
 pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
-    let engine = client(global)?;
+    let engine = engine_client(global)?;
     let change = SettingsChange {
         availability: Some(if args.undo {
             Availability::Active
@@ -64,7 +64,7 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
 
 /// Prints, for each container of a drained host, whether it moved or stays. Returns their IDs.
 async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementRow>) -> Result<Vec<String>, Failure> {
-    let mut pending: BTreeMap<String, Progress> = BTreeMap::new();
+    let mut pending: BTreeMap<String, MoveStatusPrinter> = BTreeMap::new();
     let mut done = Vec::new();
     // Also track containers that an earlier command already started moving off this host.
     let origin = format!("moved from {name},");
@@ -99,7 +99,7 @@ async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementR
             let Some(row) = all.iter().find(|row| row.id == id) else {
                 continue;
             };
-            match reason_to_stay(row, &drained).filter(|_| row.host == name) {
+            match unmovable_reason(row, &drained).filter(|_| row.host == name) {
                 Some(why) => print_line(&format!("{} stays: {why}", row.name))?,
                 None if row.host != name && row.is_settled => {
                     print_line(&format!(
@@ -123,7 +123,7 @@ async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementR
 }
 
 /// Why a container cannot leave a drained host; `None` while it may still move.
-fn reason_to_stay<'a>(row: &'a PlacementRow, drained: &HostRow) -> Option<&'a String> {
+fn unmovable_reason<'a>(row: &'a PlacementRow, drained: &HostRow) -> Option<&'a String> {
     let is_stuck =
         row.waits.contains(" tries again: ") || drained.silent.is_some() && !row.waits.ends_with(" to fetch its image");
     let mut reasons = [&row.stays].into_iter().chain(is_stuck.then_some(&row.waits));
@@ -178,9 +178,9 @@ async fn find_host(engine: &EngineClient, reference: &str) -> Result<HostRow, Fa
 
 /// The last status printed for a container that is moving to another host, kept to avoid repeating it.
 #[derive(Debug, Default)]
-struct Progress(String);
+struct MoveStatusPrinter(String);
 
-impl Progress {
+impl MoveStatusPrinter {
     fn report(&mut self, row: &PlacementRow) {
         if !row.waits.is_empty() && self.0 != row.waits {
             eprint_line(&format!("{} {}", row.name, row.waits));
@@ -190,7 +190,7 @@ impl Progress {
 }
 
 pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Outcome {
-    let engine = client(global)?;
+    let engine = engine_client(global)?;
     let moves = engine.moves().await?;
     let rows = engine.placements(None).await?;
     if global.output == Output::Json {
@@ -221,7 +221,7 @@ pub(super) async fn rebalance(global: &GlobalFlags, args: &RebalanceArgs) -> Out
 /// Asks the scheduler to move containers to another host and waits for the result. Returns false if the move failed.
 async fn execute_move(engine: &EngineClient, planned: &MoveRow, ids: &[&String]) -> Result<bool, Failure> {
     engine.order_move(planned).await?;
-    let (names, mut progress) = (planned.names.join(", "), Progress::default());
+    let (names, mut progress) = (planned.names.join(", "), MoveStatusPrinter::default());
     loop {
         let mut rows = engine.placements(None).await?;
         rows.retain(|row| ids.contains(&&row.id));

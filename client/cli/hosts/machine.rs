@@ -17,14 +17,14 @@ use anyhow::{Context, anyhow, bail};
 use berth_sdk::EngineClient;
 use berth_wire::cluster::{Machine, MachineDriver};
 
-use crate::args::{GlobalFlags, MachineCommand, MachineNames};
-use crate::docker::containers::client;
+use crate::args::{GlobalFlags, MachineCommand, MachineNamesArgs};
+use crate::docker::containers::engine_client;
 use crate::exit::{FAILED, Failure, Outcome};
-use crate::terminal::{confirm, eprint_line, print_line, report};
+use crate::terminal::{confirm, eprint_line, print_diagnostic, print_line};
 use shell::Shell;
 
 pub(super) async fn run(global: &GlobalFlags, command: MachineCommand) -> Outcome {
-    let machines = Machines::read(client(global)?).await;
+    let machines = Machines::read(engine_client(global)?).await;
     let result = async { machines?.execute(global, command).await };
     result.await.map_err(|error| Failure::new(FAILED, error))
 }
@@ -79,8 +79,8 @@ impl Machines {
             MachineCommand::Status(machine) => {
                 print_line(self.state(self.find(&machine.name)?, &self.engine.hosts().await?))?
             }
-            MachineCommand::Active => print_line(&self.active().context("no active machine found")?.name)?,
-            MachineCommand::Url(machine) => print_line(&show::url(self.find(&machine.name)?))?,
+            MachineCommand::Active => print_line(&self.active_machine().context("no active machine found")?.name)?,
+            MachineCommand::Url(machine) => print_line(&show::engine_url(self.find(&machine.name)?))?,
             MachineCommand::Config(machine) => client_files::print_docker_flags(self.find(&machine.name)?)?,
             MachineCommand::Env(args) => client_files::print_docker_env(self, &args)?,
             MachineCommand::Ssh { machine, command } => {
@@ -129,18 +129,18 @@ impl Machines {
     }
 
     /// Applies `action` to each machine, continuing after failures.
-    fn for_each_machine(&self, names: &MachineNames, action: impl Fn(&Machine) -> anyhow::Result<()>) -> u8 {
+    fn for_each_machine(&self, names: &MachineNamesArgs, action: impl Fn(&Machine) -> anyhow::Result<()>) -> u8 {
         let failures = names
             .names
             .iter()
             .filter_map(|name| self.find(name).and_then(&action).err());
         failures.fold(0, |_, error| {
-            report(&format!("{error:#}"));
+            print_diagnostic(&format!("{error:#}"));
             FAILED
         })
     }
 
-    async fn remove_all(&self, names: &MachineNames, force: bool, yes: bool) -> anyhow::Result<u8> {
+    async fn remove_all(&self, names: &MachineNamesArgs, force: bool, yes: bool) -> anyhow::Result<u8> {
         let question = format!(
             "About to remove {}. A local or virtual machine is deleted with its volumes; any other leaves the cluster and keeps its containers.\n",
             names.names.join(", ")
@@ -153,7 +153,7 @@ impl Machines {
             match self.remove(name, force).await {
                 Ok(()) => print_line(&format!("Successfully removed {name}"))?,
                 Err(error) => {
-                    report(&format!("{error:#}"));
+                    print_diagnostic(&format!("{error:#}"));
                     code = FAILED;
                 }
             }
@@ -189,7 +189,7 @@ impl Machines {
             Err(_) => {}
         }
         self.engine.remove_machine(name).await?;
-        client_files::remove(machine)
+        client_files::remove_certificates(machine)
     }
 }
 

@@ -13,12 +13,12 @@ use tokio::time::timeout;
 use crate::args::ElectArgs;
 use crate::child::Signals;
 use crate::exit::{self, Failure, Outcome};
-use crate::keys::kv::Session;
-use crate::keys::store_module::has_module;
-use crate::lease::{Lease, Renewal};
-use crate::terminal::{print_line, report};
-use berth_discovery::follow::{Debounce, Follower, KeyValueMap, StoreBackoff};
-use key_based::KeyCandidate;
+use crate::keys::kv::StoreSession;
+use crate::keys::store_module::supports_module_api;
+use crate::lease::{Lease, RenewalResult};
+use crate::terminal::{print_diagnostic, print_line};
+use berth_discovery::follow::{Debounce, DirectoryWatcher, KeyValueMap, StoreBackoff};
+use key_based::KeyBasedCandidate;
 use module_based::LeaderApiCandidate;
 
 /// Print each new leader immediately.
@@ -33,18 +33,18 @@ trait Candidate {
     async fn campaign(&self) -> Result<Lease, Failure>;
 
     /// Renews the leadership lease.
-    async fn renew(&self, client: &EtcdClient) -> Renewal;
+    async fn renew(&self, client: &EtcdClient) -> RenewalResult;
 
     /// Resigns. On error, leadership is released only when the TTL expires.
     async fn step_down(&self) -> Result<(), String>;
 }
 
-pub(crate) async fn run(session: &Session, args: ElectArgs) -> Outcome {
+pub(crate) async fn run(session: &StoreSession, args: ElectArgs) -> Outcome {
     let mut signals = Signals::new()?;
     let client = session.client();
     let path = key_path("/mod/v2/leader", &args.key);
     let has_module = tokio::select! {
-        has_module = async { has_module(client, &path, &mut StoreBackoff::with_logger(report)).await } => has_module,
+        has_module = async { supports_module_api(client, &path, &mut StoreBackoff::with_logger(print_diagnostic)).await } => has_module,
         received = signals.next() => return Ok(received.map(|_| 0)?),
     };
     // The key or queue directory to watch for leader changes; its first value is the leader's name.
@@ -54,7 +54,7 @@ pub(crate) async fn run(session: &Session, args: ElectArgs) -> Outcome {
         args.key.clone()
     };
     let mut leaders = LeaderPrinter {
-        follower: Follower::new(client, vec![observed], NO_DEBOUNCE).with_logger(report),
+        follower: DirectoryWatcher::new(client, vec![observed], NO_DEBOUNCE).with_logger(print_diagnostic),
         shown: None,
     };
     let Some(name) = args.name.filter(|_| !args.listen) else {
@@ -64,7 +64,7 @@ pub(crate) async fn run(session: &Session, args: ElectArgs) -> Outcome {
         };
     };
     // Silence the leader watcher, because the campaign loop already reports store outages.
-    leaders.follower = leaders.follower.silent();
+    leaders.follower = leaders.follower.without_logging();
     let (name, ttl) = (name.as_str(), args.ttl);
     if has_module {
         let candidate = LeaderApiCandidate {
@@ -75,7 +75,7 @@ pub(crate) async fn run(session: &Session, args: ElectArgs) -> Outcome {
         };
         run_candidate(client, &candidate, (name, ttl), leaders, &mut signals).await
     } else {
-        let candidate = KeyCandidate::new(client, &args.key, name, ttl);
+        let candidate = KeyBasedCandidate::new(client, &args.key, name, ttl);
         run_candidate(client, &candidate, (name, ttl), leaders, &mut signals).await
     }
 }
@@ -100,7 +100,7 @@ async fn run_candidate(
     let stepped_down = stepped_down.unwrap_or_else(|_| Err("the store does not respond".to_owned()));
     // Report a failed resignation only if the campaign itself did not end with an error.
     if let Some(reason) = stepped_down.err().filter(|_| ended.is_ok()) {
-        report(&format!("{name} stays in the election until its TTL expires: {reason}"));
+        print_diagnostic(&format!("{name} stays in the election until its TTL expires: {reason}"));
     }
     ended
 }
@@ -120,13 +120,13 @@ async fn campaign_and_lead(
         let client = client.clone().with_limit(lease.renewal_timeout());
         let loss = lease.keep_alive(async || candidate.renew(&client).await, |_| {}).await;
         leaders.shown = None;
-        report(&format!("{name} is no longer the leader: {loss}"));
+        print_diagnostic(&format!("{name} is no longer the leader: {loss}"));
     }
 }
 
 /// Prints the leaders of an election.
 struct LeaderPrinter {
-    follower: Follower,
+    follower: DirectoryWatcher,
     /// The last leader printed.
     shown: Option<String>,
 }
@@ -138,7 +138,7 @@ impl LeaderPrinter {
         loop {
             let change = self.follower.next().await;
             let change = change.map_err(|failures| exit::store_failure(failures.into_error()))?;
-            let leader = first_value(&change.files);
+            let leader = current_leader_name(&change.files);
             if leader.is_none() || leader != own {
                 self.show(leader)?;
             }
@@ -158,6 +158,6 @@ impl LeaderPrinter {
 }
 
 /// The value at the front of the queue, whose keys sort in queue order.
-fn first_value(files: &KeyValueMap) -> Option<&str> {
+fn current_leader_name(files: &KeyValueMap) -> Option<&str> {
     files.values().next().map(String::as_str)
 }

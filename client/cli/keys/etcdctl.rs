@@ -11,21 +11,21 @@ use std::time::Duration;
 use berth_sdk::TlsFiles;
 use tokio::runtime::Builder;
 
-use self::commands::{CommandSpec, GLOBAL_FLAGS, UNSUPPORTED_COMMANDS, command_help, command_spec, help};
+use self::commands::{CommandSpec, GLOBAL_FLAGS, UNSUPPORTED_COMMANDS, command_help, command_spec, top_level_help};
 use self::flags::{FlagValues, move_flags_to_front, parse};
 use crate::args::{
     DirArgs, GetArgs, HealthArgs, LsArgs, MemberCommand, MkArgs, RmArgs, SetArgs, UpdateArgs, WatchArgs,
 };
 use crate::discover;
 use crate::exit::{Failure, Outcome};
-use crate::keys::kv::{self, ConnectionConfig, DirRequest, KeyFormat, Session};
-use crate::terminal::{eprint_line, print, report};
+use crate::keys::kv::{self, ConnectionConfig, DirWriteMode, KeyFormat, StoreSession};
+use crate::terminal::{eprint_line, print, print_diagnostic};
 
 /// The emulated etcdctl version. Scripts check it to choose flags.
-const VERSION: &str = "3.4.23";
+const EMULATED_ETCDCTL_VERSION: &str = "3.4.23";
 
 /// Exit code for an unknown command.
-const NO_SUCH_COMMAND: u8 = 3;
+const EXIT_UNKNOWN_COMMAND: u8 = 3;
 
 /// Default timeout per member, as in etcdctl.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -67,18 +67,20 @@ fn execute(args: &[OsString]) -> Outcome {
     let (global, rest) = match parse(GLOBAL_FLAGS, &texts) {
         Ok(parsed) => parsed,
         Err(reason) => {
-            print(&format!("Incorrect Usage. {reason}\n\n{}", help()))?;
+            print(&format!("Incorrect Usage. {reason}\n\n{}", top_level_help()))?;
             return Err(Failure::usage(reason));
         }
     };
     if global.is_set("version") {
-        print(&format!("etcdctl version: {VERSION}\nAPI version: 2\n"))?;
+        print(&format!(
+            "etcdctl version: {EMULATED_ETCDCTL_VERSION}\nAPI version: 2\n"
+        ))?;
         return Ok(0);
     }
     match rest.split_first() {
         Some((name, rest)) if !global.is_set("help") => run_command(&global, name, rest),
         Some(_) | None => {
-            print(&help())?;
+            print(&top_level_help())?;
             Ok(0)
         }
     }
@@ -90,13 +92,13 @@ fn unknown_command(name: &str) -> Failure {
     } else {
         format!("No help topic for '{name}'")
     };
-    Failure::new(NO_SUCH_COMMAND, anyhow::Error::msg(text))
+    Failure::new(EXIT_UNKNOWN_COMMAND, anyhow::Error::msg(text))
 }
 
 fn run_command(global: &FlagValues, name: &str, rest: &[String]) -> Outcome {
     if matches!(name, "help" | "h") {
         let text = match rest.first() {
-            None => help(),
+            None => top_level_help(),
             Some(name) => command_help(command_spec(name).ok_or_else(|| unknown_command(name))?),
         };
         print(&text)?;
@@ -115,21 +117,21 @@ fn run_command(global: &FlagValues, name: &str, rest: &[String]) -> Outcome {
         return Ok(0);
     }
     let invocation = Invocation { spec, flags, args };
-    let session = session(global)?;
+    let session = session_from_flags(global)?;
     let sync = !global.is_set("no-sync");
     let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(invocation.execute(session, sync))
 }
 
 /// Builds the store session from the flags and environment variables.
-fn session(global: &FlagValues) -> Result<Session, Failure> {
+fn session_from_flags(global: &FlagValues) -> Result<StoreSession, Failure> {
     let domain = global
         .string_value("discovery-srv")
         .or_else(|| env_var("ETCDCTL_DISCOVERY_SRV"));
     let discovered = domain.map(|domain| {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let dns_server = env_var("BERTH_DNS_SERVER").and_then(|server| server.parse().ok());
-        discover::endpoints(&runtime, domain, dns_server)
+        discover::resolve_srv_endpoints(&runtime, domain, dns_server)
     });
     let discovered = discovered
         .transpose()?
@@ -165,7 +167,7 @@ fn session(global: &FlagValues) -> Result<Session, Failure> {
         Some("json") => KeyFormat::Json,
         Some(name) => KeyFormat::Unknown(name.to_owned()),
     };
-    Session::for_etcdctl(connection, output_format)
+    StoreSession::for_etcdctl(connection, output_format)
 }
 
 /// Drops SRV-discovered endpoints without TLS unless `insecure` is set, because DNS records can be forged.
@@ -173,7 +175,7 @@ fn filter_insecure_endpoints(discovered: &str, insecure: bool) -> String {
     let is_allowed = |url: &&str| {
         let is_allowed = insecure || url.starts_with("https://");
         if !is_allowed {
-            report(&format!("ignoring discovered insecure endpoint {url:?}"));
+            print_diagnostic(&format!("ignoring discovered insecure endpoint {url:?}"));
         }
         is_allowed
     };
@@ -188,30 +190,30 @@ struct Invocation {
 }
 
 impl Invocation {
-    async fn execute(self, mut session: Session, sync: bool) -> Outcome {
+    async fn execute(self, mut session: StoreSession, sync: bool) -> Outcome {
         if matches!(self.spec.name, "user" | "role" | "auth") {
             return users::execute(self, session, sync).await;
         }
         if self.spec.name == "member" {
-            return self.member(session, sync).await;
+            return self.run_member_command(session, sync).await;
         }
         // `cluster-health` fetches the member list itself, as part of the check.
         if sync && self.spec.name != "cluster-health" {
-            session.sync().await?;
+            session.sync_endpoints().await?;
         }
         session.log_endpoints();
         match self.spec.name {
             "cluster-health" => {
                 let forever = self.flags.is_set("forever");
-                kv::members::health(&session, HealthArgs { forever }).await
+                kv::members::run_cluster_health(&session, HealthArgs { forever }).await
             }
             "watch" | "exec-watch" => self.watch(&session).await,
-            "get" | "ls" => self.read(&session).await,
-            _ => self.write(&session).await,
+            "get" | "ls" => self.run_read_command(&session).await,
+            _ => self.run_write_command(&session).await,
         }
     }
 
-    fn key(&self, session: &Session) -> Result<String, Failure> {
+    fn key(&self, session: &StoreSession) -> Result<String, Failure> {
         let key = self.args.first().cloned();
         key.ok_or_else(|| session.usage_error("key required"))
     }
@@ -227,7 +229,7 @@ impl Invocation {
         (index != 0).then_some(index)
     }
 
-    async fn read(&self, session: &Session) -> Outcome {
+    async fn run_read_command(&self, session: &StoreSession) -> Outcome {
         let sort = self.flags.is_set("sort");
         let quorum = self.flags.is_set("quorum");
         if self.spec.name == "get" {
@@ -244,7 +246,7 @@ impl Invocation {
         kv::ls(session, args).await
     }
 
-    async fn write(&self, session: &Session) -> Outcome {
+    async fn run_write_command(&self, session: &StoreSession) -> Outcome {
         let key = self.key(session)?;
         let value = self.args.get(1).cloned();
         let ttl = self.ttl();
@@ -274,15 +276,15 @@ impl Invocation {
                 kv::mk(session, args).await
             }
             "update" => kv::update(session, UpdateArgs { key, value, ttl }).await,
-            "mkdir" => kv::write_directory(session, DirArgs { key, ttl }, DirRequest::Create).await,
-            "setdir" => kv::write_directory(session, DirArgs { key, ttl }, DirRequest::Set).await,
-            "updatedir" => kv::write_directory(session, DirArgs { key, ttl }, DirRequest::Update).await,
+            "mkdir" => kv::write_directory(session, DirArgs { key, ttl }, DirWriteMode::Create).await,
+            "setdir" => kv::write_directory(session, DirArgs { key, ttl }, DirWriteMode::Set).await,
+            "updatedir" => kv::write_directory(session, DirArgs { key, ttl }, DirWriteMode::Update).await,
             "rmdir" => kv::rmdir(session, &key).await,
             _ => self.remove(session, key).await,
         }
     }
 
-    async fn remove(&self, session: &Session, key: String) -> Outcome {
+    async fn remove(&self, session: &StoreSession, key: String) -> Outcome {
         let args = RmArgs {
             names: vec![key],
             force: false,
@@ -295,7 +297,7 @@ impl Invocation {
         kv::remove(session, args).await
     }
 
-    async fn watch(&self, session: &Session) -> Outcome {
+    async fn watch(&self, session: &StoreSession) -> Outcome {
         let recursive = self.flags.is_set("recursive");
         let after_index = self.flags.positive_number("after-index");
         if self.spec.name == "watch" {
@@ -316,7 +318,7 @@ impl Invocation {
         kv::watch::exec_watch(session, changes, &command).await
     }
 
-    async fn member(&self, mut session: Session, sync: bool) -> Outcome {
+    async fn run_member_command(&self, mut session: StoreSession, sync: bool) -> Outcome {
         let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
         let usage_error = |text: &str| Err(Failure::usage(text.to_owned()));
         let command = match args.as_slice() {
@@ -345,9 +347,9 @@ impl Invocation {
             [name, ..] => return Err(unknown_command(name)),
         };
         if sync {
-            session.sync().await?;
+            session.sync_endpoints().await?;
         }
         session.log_endpoints();
-        kv::members::member(&session, command).await
+        kv::members::run_member_command(&session, command).await
     }
 }

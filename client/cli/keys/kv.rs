@@ -20,11 +20,11 @@ use crate::args::{DirArgs, GetArgs, LsArgs, MkArgs, RmArgs, SetArgs, UpdateArgs}
 use crate::exit::{Failure, Outcome};
 use crate::terminal::print;
 
-pub(crate) use session::{CliStyle, ConnectionConfig, KeyFormat, Session};
+pub(crate) use session::{CliStyle, ConnectionConfig, KeyFormat, StoreSession};
 
 /// The kind of directory write: `mkdir`, `setdir` or `updatedir`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DirRequest {
+pub(crate) enum DirWriteMode {
     /// `mkdir`: fails if the directory exists.
     Create,
     /// `setdir`: succeeds even if the directory, or a key with its name, exists.
@@ -33,7 +33,7 @@ pub(crate) enum DirRequest {
     Update,
 }
 
-pub(crate) async fn set(session: &Session, args: SetArgs) -> Outcome {
+pub(crate) async fn set(session: &StoreSession, args: SetArgs) -> Outcome {
     let value = match args.value {
         Some(value) => value,
         None if args.dir || args.refresh => String::new(),
@@ -57,13 +57,13 @@ pub(crate) async fn set(session: &Session, args: SetArgs) -> Outcome {
     let response = session.send(&call).await?;
     // In the simple format, print nothing if the response has no value, as after creating a directory or
     // refreshing a TTL.
-    if response.event.node.value.is_some() || !session.is_simple() {
-        session.show(&response)?;
+    if response.event.node.value.is_some() || !session.is_simple_format() {
+        session.print_response(&response)?;
     }
     Ok(0)
 }
 
-fn read_value(session: &Session) -> Result<String, Failure> {
+fn read_value(session: &StoreSession) -> Result<String, Failure> {
     let mut value = Vec::new();
     io::stdin().lock().read_to_end(&mut value)?;
     if value.is_empty() {
@@ -72,43 +72,43 @@ fn read_value(session: &Session) -> Result<String, Failure> {
     String::from_utf8(value).map_err(|_| session.usage_error("the value is not UTF-8"))
 }
 
-pub(crate) async fn mk(session: &Session, args: MkArgs) -> Outcome {
+pub(crate) async fn mk(session: &StoreSession, args: MkArgs) -> Outcome {
     let value = args.value.map_or_else(|| read_value(session), Ok)?;
     let response = if args.in_order {
         let call = KeysCall::post(&args.key).form("value", value);
         session.send(&call.form_if("ttl", args.ttl)).await?
     } else {
         let call = KeysCall::put(&args.key).query("prevExist", false).form("value", value);
-        session.send_once(&call.form_if("ttl", args.ttl)).await?
+        session.send_with_brief_errors(&call.form_if("ttl", args.ttl)).await?
     };
-    session.show(&response)?;
+    session.print_response(&response)?;
     Ok(0)
 }
 
-pub(crate) async fn update(session: &Session, args: UpdateArgs) -> Outcome {
+pub(crate) async fn update(session: &StoreSession, args: UpdateArgs) -> Outcome {
     let value = args.value.map_or_else(|| read_value(session), Ok)?;
     let call = KeysCall::put(&args.key)
         .query("prevExist", true)
         .form("value", value)
         .form_if("ttl", args.ttl);
-    session.show(&session.send(&call).await?)?;
+    session.print_response(&session.send(&call).await?)?;
     Ok(0)
 }
 
-pub(crate) async fn write_directory(session: &Session, args: DirArgs, request: DirRequest) -> Outcome {
+pub(crate) async fn write_directory(session: &StoreSession, args: DirArgs, request: DirWriteMode) -> Outcome {
     let call = KeysCall::put(&args.key).query("dir", true).form_if("ttl", args.ttl);
     let response = match request {
-        DirRequest::Create => session.send_once(&call.query("prevExist", false)).await?,
-        DirRequest::Set => session.send(&call).await?,
-        DirRequest::Update => session.send(&call.query("prevExist", true)).await?,
+        DirWriteMode::Create => session.send_with_brief_errors(&call.query("prevExist", false)).await?,
+        DirWriteMode::Set => session.send(&call).await?,
+        DirWriteMode::Update => session.send(&call.query("prevExist", true)).await?,
     };
-    if !session.is_simple() {
-        session.show(&response)?;
+    if !session.is_simple_format() {
+        session.print_response(&response)?;
     }
     Ok(0)
 }
 
-pub(crate) async fn get(session: &Session, args: GetArgs) -> Outcome {
+pub(crate) async fn get(session: &StoreSession, args: GetArgs) -> Outcome {
     let sorted = args.sort || session.style() == CliStyle::Berth;
     let call = KeysCall::get(&args.key, false, sorted, args.quorum);
     let response = session.send(&call).await?;
@@ -116,39 +116,39 @@ pub(crate) async fn get(session: &Session, args: GetArgs) -> Outcome {
         let key = &response.event.node.key;
         return Err(Failure::usage(format!("{key}: is a directory")));
     }
-    session.show(&response)?;
+    session.print_response(&response)?;
     Ok(0)
 }
 
-pub(crate) async fn ls(session: &Session, args: LsArgs) -> Outcome {
+pub(crate) async fn ls(session: &StoreSession, args: LsArgs) -> Outcome {
     let sorted = args.sort || session.style() == CliStyle::Berth;
     let call = KeysCall::get(&args.key, args.recursive, sorted, args.quorum);
     let response = session.send(&call).await?;
-    if session.is_simple() {
-        print(&listing(&response.event.node, args.slash))?;
+    if session.is_simple_format() {
+        print(&format_listing(&response.event.node, args.slash))?;
     } else {
-        session.show(&response)?;
+        session.print_response(&response)?;
     }
     Ok(0)
 }
 
 /// Lists a single key, or a directory's contents in the order the store returned them.
-fn listing(node: &Node, slash: bool) -> String {
-    fn list(nodes: &[Node], slash: bool, text: &mut String) {
+fn format_listing(node: &Node, slash: bool) -> String {
+    fn append_keys_recursively(nodes: &[Node], slash: bool, text: &mut String) {
         for node in nodes {
             text.push_str(&node.key);
             if node.dir && slash {
                 text.push('/');
             }
             text.push('\n');
-            list(&node.nodes, slash, text);
+            append_keys_recursively(&node.nodes, slash, text);
         }
     }
     let mut text = String::new();
     if node.dir {
-        list(&node.nodes, slash, &mut text);
+        append_keys_recursively(&node.nodes, slash, &mut text);
     } else {
-        list(std::slice::from_ref(node), slash, &mut text);
+        append_keys_recursively(std::slice::from_ref(node), slash, &mut text);
     }
     text
 }
@@ -158,7 +158,7 @@ pub(crate) fn is_key(name: &str) -> bool {
     name.starts_with('/')
 }
 
-pub(crate) async fn remove(session: &Session, args: RmArgs) -> Outcome {
+pub(crate) async fn remove(session: &StoreSession, args: RmArgs) -> Outcome {
     if args.force || args.volumes {
         return Err(Failure::usage(
             "--force and --volumes are for containers, and a name with a leading slash is a key".to_owned(),
@@ -175,16 +175,16 @@ pub(crate) async fn remove(session: &Session, args: RmArgs) -> Outcome {
     Ok(0)
 }
 
-pub(crate) async fn rmdir(session: &Session, key: &str) -> Outcome {
+pub(crate) async fn rmdir(session: &StoreSession, key: &str) -> Outcome {
     send_delete(session, &KeysCall::delete(key).query("dir", true)).await?;
     Ok(0)
 }
 
-async fn send_delete(session: &Session, call: &KeysCall) -> Result<(), Failure> {
-    let response = session.send_once(call).await?;
+async fn send_delete(session: &StoreSession, call: &KeysCall) -> Result<(), Failure> {
+    let response = session.send_with_brief_errors(call).await?;
     // A directory has no value to print.
-    if !response.event.node.dir || !session.is_simple() {
-        session.show(&response)?;
+    if !response.event.node.dir || !session.is_simple_format() {
+        session.print_response(&response)?;
     }
     Ok(())
 }
@@ -193,19 +193,22 @@ async fn send_delete(session: &Session, call: &KeysCall) -> Result<(), Failure> 
 mod tests {
     use super::*;
 
-    fn node(text: &str) -> Node {
+    fn node_from_json(text: &str) -> Node {
         serde_json::from_str(text).expect("a node")
     }
 
     #[test]
     fn formats_directory_listings() {
-        let tree = node(
+        let tree = node_from_json(
             r#"{"key":"/","dir":true,"nodes":[{"key":"/d","dir":true,"nodes":[{"key":"/d/x","value":"1"}]},{"key":"/f","value":""}]}"#,
         );
-        assert_eq!(listing(&tree, false), "/d\n/d/x\n/f\n");
-        assert_eq!(listing(&tree, true), "/d/\n/d/x\n/f\n");
-        assert_eq!(listing(&node(r#"{"key":"/f","value":"1"}"#), false), "/f\n");
-        assert_eq!(listing(&node(r#"{"dir":true}"#), false), "");
+        assert_eq!(format_listing(&tree, false), "/d\n/d/x\n/f\n");
+        assert_eq!(format_listing(&tree, true), "/d/\n/d/x\n/f\n");
+        assert_eq!(
+            format_listing(&node_from_json(r#"{"key":"/f","value":"1"}"#), false),
+            "/f\n"
+        );
+        assert_eq!(format_listing(&node_from_json(r#"{"dir":true}"#), false), "");
     }
 
     #[test]

@@ -13,12 +13,12 @@ use berth_sdk::{EtcdClient, key_path};
 use crate::args::LockArgs;
 use crate::child::{Child, Signals};
 use crate::exit::{FAILED, Failure, Outcome};
-use crate::keys::kv::Session;
-use crate::keys::store_module::has_module;
-use crate::lease::{Lease, LeaseLoss, Renewal};
-use crate::terminal::{print_line, report};
+use crate::keys::kv::StoreSession;
+use crate::keys::store_module::supports_module_api;
+use crate::lease::{Lease, LeaseLoss, RenewalResult};
+use crate::terminal::{print_diagnostic, print_line};
 use berth_discovery::follow::StoreBackoff;
-use key_based::KeyQueue;
+use key_based::KeyBasedLockQueue;
 use module_based::LockApiQueue;
 
 /// Environment variable that gives the command its lock index (a fencing token). Later holders get larger values.
@@ -30,7 +30,7 @@ trait LockQueue {
     async fn acquire(&self) -> Result<HeldLock, Failure>;
 
     /// Renews the queue entry's TTL.
-    async fn renew(&self, client: &EtcdClient) -> Renewal;
+    async fn renew(&self, client: &EtcdClient) -> RenewalResult;
 
     /// Removes the queue entry, if any. On error, it remains until its TTL expires.
     async fn release(&self) -> Result<(), String>;
@@ -42,13 +42,13 @@ struct HeldLock {
     lease: Lease,
 }
 
-pub(crate) async fn run(session: &Session, args: LockArgs) -> Outcome {
+pub(crate) async fn run(session: &StoreSession, args: LockArgs) -> Outcome {
     let mut signals = Signals::new()?;
     let client = session.client();
     let path = key_path("/mod/v2/lock", &args.key);
     let name = unique_owner_name()?;
     let has_module = tokio::select! {
-        has_module = async { has_module(client, &path, &mut StoreBackoff::with_logger(report)).await } => has_module,
+        has_module = async { supports_module_api(client, &path, &mut StoreBackoff::with_logger(print_diagnostic)).await } => has_module,
         received = signals.next() => return Ok(received?.exit_code()),
     };
     if has_module {
@@ -61,7 +61,7 @@ pub(crate) async fn run(session: &Session, args: LockArgs) -> Outcome {
         };
         run_with_lock(&queue, client, &args, &mut signals).await
     } else {
-        let queue = KeyQueue::new(client, &args.key, name, args.ttl);
+        let queue = KeyBasedLockQueue::new(client, &args.key, name, args.ttl);
         run_with_lock(&queue, client, &args, &mut signals).await
     }
 }
@@ -124,7 +124,7 @@ async fn hold_lock(
     let mut loss = None;
     loop {
         tokio::select! {
-            ended = child.exited() => {
+            ended = child.wait_for_exit() => {
                 let ended = ended?;
                 let late = LeaseLoss::RenewalTimedOut(None);
                 let loss = loss.as_ref().unwrap_or(&late);
@@ -152,7 +152,7 @@ async fn release(queue: &impl LockQueue, signals: &mut Signals, limit: Duration)
         _ = signals.next() => return,
     };
     if let Err(why) = left.unwrap_or_else(|_| Err("the store does not respond".to_owned())) {
-        report(&format!("the lock stays until its TTL expires: {why}"));
+        print_diagnostic(&format!("the lock stays until its TTL expires: {why}"));
     }
 }
 

@@ -8,8 +8,8 @@ use berth_wire::etcd::ErrorBody;
 
 use crate::boot_time::BootTime;
 use crate::exit::{self, Failure, STORE_ERROR};
-use crate::lease::{Lease, Renewal};
-use crate::terminal::report;
+use crate::lease::{Lease, RenewalResult};
+use crate::terminal::print_diagnostic;
 use berth_discovery::error_codes::{FIRST_RAFT_ERROR, KEY_NOT_FOUND};
 use berth_discovery::follow::StoreBackoff;
 
@@ -22,7 +22,7 @@ const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 const BACKOFF_WINDOW: Duration = Duration::from_secs(1);
 
 /// Status shown to the user while the store is unreachable.
-pub(crate) const OUTAGE_STATUS: &str = "waiting";
+pub(crate) const STORE_UNREACHABLE_STATUS: &str = "waiting";
 
 /// A module's response when the acquire timeout expires, which also removes the queue entry.
 const ACQUIRE_TIMED_OUT_MESSAGE: &str = "the lock was not free in time";
@@ -38,7 +38,7 @@ pub(crate) enum LockApiReply {
 }
 
 /// Sends a request to the lock or leader module.
-pub(crate) async fn call_module(client: &EtcdClient, method: Method, path: &str) -> LockApiReply {
+pub(crate) async fn send_lock_api_request(client: &EtcdClient, method: Method, path: &str) -> LockApiReply {
     match client.request(method, path).await {
         Ok(response) => parse_reply(&response),
         Err(failures) => classify_failure(failures),
@@ -54,11 +54,11 @@ pub(crate) async fn acquire(
     ttl: u64,
 ) -> Result<(String, Lease), Failure> {
     let long_poll_client = client.clone().with_limit(ACQUIRE_TIMEOUT);
-    let mut retry = StoreBackoff::with_logger(report);
+    let mut retry = StoreBackoff::with_logger(print_diagnostic);
     let mut last_failure: Option<BootTime> = None;
     loop {
         let sent = BootTime::now();
-        match call_module(&long_poll_client, method.clone(), request).await {
+        match send_lock_api_request(&long_poll_client, method.clone(), request).await {
             LockApiReply::Done(index) => {
                 retry.reset();
                 let lease = Lease::new(ttl, sent);
@@ -73,10 +73,10 @@ pub(crate) async fn acquire(
                 let now = BootTime::now();
                 let last = last_failure.replace(now);
                 if last.is_some_and(|last| now < last + BACKOFF_WINDOW) {
-                    retry.wait_with_reason(OUTAGE_STATUS, &reason).await;
+                    retry.wait_with_reason(STORE_UNREACHABLE_STATUS, &reason).await;
                     // Send a quick GET so that the store's recovery is reported promptly; the lock request
                     // itself may block much longer.
-                    has_module(client, request, &mut retry).await;
+                    supports_module_api(client, request, &mut retry).await;
                 }
             }
             LockApiReply::Rejected(failure) => return Err(failure),
@@ -85,7 +85,7 @@ pub(crate) async fn acquire(
 }
 
 /// Whether the store serves the module at `path`. Retries until the store is reachable.
-pub(crate) async fn has_module(client: &EtcdClient, path: &str, retry: &mut StoreBackoff) -> bool {
+pub(crate) async fn supports_module_api(client: &EtcdClient, path: &str, retry: &mut StoreBackoff) -> bool {
     loop {
         let reply = match client.request(Method::GET, path).await {
             Ok(response) if response.status == StatusCode::NOT_FOUND => {
@@ -96,7 +96,7 @@ pub(crate) async fn has_module(client: &EtcdClient, path: &str, retry: &mut Stor
             Err(failures) => classify_failure(failures),
         };
         match reply {
-            LockApiReply::Unavailable(reason) => retry.wait_with_reason(OUTAGE_STATUS, &reason).await,
+            LockApiReply::Unavailable(reason) => retry.wait_with_reason(STORE_UNREACHABLE_STATUS, &reason).await,
             // A permission error still counts as the lock or leader API being present: a user who may not
             // read may still be allowed to acquire.
             LockApiReply::Done(_) | LockApiReply::Gone | LockApiReply::Rejected(_) => {
@@ -160,7 +160,7 @@ impl LockApiReply {
     }
 }
 
-impl From<LockApiReply> for Renewal {
+impl From<LockApiReply> for RenewalResult {
     fn from(reply: LockApiReply) -> Self {
         match reply {
             LockApiReply::Done(_) => Self::Done,

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 use crate::args::{ExportArgs, ImportCommandArgs};
 use crate::exit::{FAILED, Failure, Outcome};
-use crate::keys::kv::Session;
+use crate::keys::kv::StoreSession;
 use crate::terminal::eprint_line;
 use batch::Batch;
 use berth_discovery::error_codes::{KEY_EXISTS, KEY_NOT_FOUND};
@@ -41,7 +41,7 @@ const MAX_REPORTED_ERRORS: usize = 1000;
 const INPUT_FORMAT_HINT: &str = "`berth import --keys` reads what `berth export` writes, and responses from /v2/keys";
 
 /// Placeholder line number for keys from input that is not line-based.
-const NO_LINE: u64 = 0;
+const NO_LINE_NUMBER: u64 = 0;
 
 /// One line of an export: a key or a directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,7 +128,7 @@ fn progress_spinner(unit: &str) -> ProgressBar {
     bar
 }
 
-pub(crate) async fn export(session: &Session, args: ExportArgs) -> Outcome {
+pub(crate) async fn export(session: &StoreSession, args: ExportArgs) -> Outcome {
     if let Some(name) = args.keys.iter().find(|key| !key.starts_with('/')) {
         return Err(Failure::usage(format!("{name:?}: a key begins with a slash")));
     }
@@ -137,7 +137,7 @@ pub(crate) async fn export(session: &Session, args: ExportArgs) -> Outcome {
         None => Box::new(io::stdout().lock()),
     };
     let session = session.with_keep_alive();
-    let mut export = Export {
+    let mut export = KeyExporter {
         session: &session,
         out: BufWriter::new(out),
         bar: progress_spinner("lines"),
@@ -162,15 +162,15 @@ fn file_error(path: &Path, error: io::Error) -> Failure {
     Failure::usage(format!("{}: {error}", path.display()))
 }
 
-struct Export<'a> {
-    session: &'a Session,
+struct KeyExporter<'a> {
+    session: &'a StoreSession,
     out: BufWriter<Box<dyn Write>>,
     bar: ProgressBar,
     count: u64,
     removed_directories: u64,
 }
 
-impl Export<'_> {
+impl KeyExporter<'_> {
     /// Exports a key recursively, parents before children.
     async fn export_subtree(&mut self, key: &str) -> Result<(), Failure> {
         let root = self
@@ -226,7 +226,7 @@ fn error_code(failures: &Failures) -> Option<u16> {
     failures.refusal()?.store_code()
 }
 
-pub(crate) async fn import(session: &Session, args: ImportCommandArgs) -> Outcome {
+pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> Outcome {
     let path = &args.image.archive;
     let input: Box<dyn Read> = if path.as_os_str() == "-" {
         Box::new(io::stdin().lock())
@@ -244,7 +244,7 @@ pub(crate) async fn import(session: &Session, args: ImportCommandArgs) -> Outcom
         Box::new(input)
     };
     let session = session.with_keep_alive();
-    let mut import = Import {
+    let mut import = KeyImporter {
         session: &session,
         skip_existing: args.skip_existing,
         bar: progress_spinner("lines"),
@@ -289,18 +289,18 @@ impl ImportSummary {
 
 /// The result of importing one line.
 #[derive(Debug)]
-enum LineResult {
+enum LineImportResult {
     Written,
     Skipped,
     Rejected(String),
     Indeterminate(Failures),
 }
 
-struct Import<'a> {
-    session: &'a Session,
+struct KeyImporter<'a> {
+    session: &'a StoreSession,
     skip_existing: bool,
     bar: ProgressBar,
-    writes: JoinSet<Vec<(u64, String, LineResult)>>,
+    writes: JoinSet<Vec<(u64, String, LineImportResult)>>,
     /// Imported keys collected for the next transaction.
     batch: Batch,
     singles_left: usize,
@@ -309,9 +309,9 @@ struct Import<'a> {
     summary: ImportSummary,
 }
 
-impl Import<'_> {
+impl KeyImporter<'_> {
     async fn import_all(&mut self, mut input: impl BufRead, prefix: &str) -> Result<(), Failure> {
-        if documents::is_document(input.fill_buf()?) {
+        if documents::is_whole_json_document(input.fill_buf()?) {
             return self.import_document(input, prefix).await;
         }
         let mut number = 0;
@@ -325,11 +325,11 @@ impl Import<'_> {
                 Err(reason) => Err(reason.to_owned()),
             };
             match line {
-                Ok(line) => self.put(number, line).await?,
+                Ok(line) => self.import_entry(number, line).await?,
                 Err(reason) => self.record_failure(number, &reason),
             }
         }
-        self.finish().await
+        self.flush().await
     }
 
     /// Imports JSON that is not line-based. Writes nothing unless the whole input parses.
@@ -346,17 +346,17 @@ impl Import<'_> {
         for node in nodes {
             self.bar.inc(1);
             match ExportLine::from_node(&node).validate_with_prefix(prefix) {
-                Ok(line) => self.put(NO_LINE, line).await?,
-                Err(reason) => self.record_failure(NO_LINE, &reason),
+                Ok(line) => self.import_entry(NO_LINE_NUMBER, line).await?,
+                Err(reason) => self.record_failure(NO_LINE_NUMBER, &reason),
             }
         }
-        self.finish().await
+        self.flush().await
     }
 
     fn record_failure(&mut self, number: u64, reason: &str) {
         self.summary.failed += 1;
         if self.summary.failed <= MAX_REPORTED_ERRORS {
-            let location = if number == NO_LINE {
+            let location = if number == NO_LINE_NUMBER {
                 String::new()
             } else {
                 format!("line {number}: ")
@@ -365,30 +365,30 @@ impl Import<'_> {
         }
     }
 
-    async fn put(&mut self, number: u64, line: ExportLine) -> Result<(), Failure> {
+    async fn import_entry(&mut self, number: u64, line: ExportLine) -> Result<(), Failure> {
         if line.dir {
             // The directory must exist, with its TTL, before its children are written.
-            self.finish().await?;
+            self.flush().await?;
             let written = write_directory(self.session, &line, self.skip_existing).await;
-            if matches!(written, LineResult::Written) {
+            if matches!(written, LineImportResult::Written) {
                 self.summary.directories += 1;
             }
             return self.record_result(number, &line.key, written);
         }
         if self.pending_keys.contains(&line.key) {
-            self.finish().await?;
+            self.flush().await?;
         }
         self.pending_keys.insert(line.key.clone());
         self.batch.push(number, line);
         self.singles_left = self.singles_left.saturating_sub(1);
         if self.singles_left > 0 || self.batch.is_full() {
-            self.send().await?;
+            self.send_batch().await?;
         }
         Ok(())
     }
 
     /// Starts writing the current batch.
-    async fn send(&mut self) -> Result<(), Failure> {
+    async fn send_batch(&mut self) -> Result<(), Failure> {
         if !self.batch.is_empty() {
             self.wait_for_writes(MAX_CONCURRENT_WRITES - 1).await?;
             let batch = std::mem::take(&mut self.batch);
@@ -398,8 +398,8 @@ impl Import<'_> {
     }
 
     /// Waits until all lines so far are written.
-    async fn finish(&mut self) -> Result<(), Failure> {
-        self.send().await?;
+    async fn flush(&mut self) -> Result<(), Failure> {
+        self.send_batch().await?;
         self.wait_for_writes(0).await
     }
 
@@ -411,7 +411,7 @@ impl Import<'_> {
             };
             for (number, key, written) in ended? {
                 self.pending_keys.remove(&key);
-                if matches!(written, LineResult::Written) {
+                if matches!(written, LineImportResult::Written) {
                     self.summary.keys += 1;
                 }
                 self.record_result(number, &key, written)?;
@@ -420,12 +420,12 @@ impl Import<'_> {
         Ok(())
     }
 
-    fn record_result(&mut self, number: u64, key: &str, written: LineResult) -> Result<(), Failure> {
+    fn record_result(&mut self, number: u64, key: &str, written: LineImportResult) -> Result<(), Failure> {
         match written {
-            LineResult::Written => {}
-            LineResult::Skipped => self.summary.skipped += 1,
-            LineResult::Rejected(reason) => self.record_failure(number, &format!("key {key:?}: {reason}")),
-            LineResult::Indeterminate(failures) => {
+            LineImportResult::Written => {}
+            LineImportResult::Skipped => self.summary.skipped += 1,
+            LineImportResult::Rejected(reason) => self.record_failure(number, &format!("key {key:?}: {reason}")),
+            LineImportResult::Indeterminate(failures) => {
                 self.record_failure(number, &format!("key {key:?} may or may not be written"));
                 return Err(self.session.request_failure(failures, false));
             }
@@ -463,22 +463,22 @@ fn skip_line(input: &mut impl BufRead) -> io::Result<()> {
     }
 }
 
-async fn write_key(session: &Session, line: &ExportLine, skip_existing: bool) -> LineResult {
+async fn write_key(session: &StoreSession, line: &ExportLine, skip_existing: bool) -> LineImportResult {
     let call = KeysCall::put(&line.key)
         .query_if("prevExist", skip_existing.then_some(false))
         .form("value", line.value.as_deref().unwrap_or_default())
         .form_if("ttl", line.ttl);
     match session.client().send(&call).await {
-        Ok(_) => LineResult::Written,
-        Err(failures) if skip_existing && error_code(&failures) == Some(KEY_EXISTS) => LineResult::Skipped,
+        Ok(_) => LineImportResult::Written,
+        Err(failures) if skip_existing && error_code(&failures) == Some(KEY_EXISTS) => LineImportResult::Skipped,
         Err(failures) => classify_write_failure(failures),
     }
 }
 
-async fn write_directory(session: &Session, line: &ExportLine, skip_existing: bool) -> LineResult {
+async fn write_directory(session: &StoreSession, line: &ExportLine, skip_existing: bool) -> LineImportResult {
     let call = KeysCall::put(&line.key).query("dir", true).form_if("ttl", line.ttl);
     match session.client().send(&call.clone().query("prevExist", false)).await {
-        Ok(_) => return LineResult::Written,
+        Ok(_) => return LineImportResult::Written,
         Err(failures) if error_code(&failures) == Some(KEY_EXISTS) => {}
         Err(failures) => return classify_write_failure(failures),
     }
@@ -488,25 +488,25 @@ async fn write_directory(session: &Session, line: &ExportLine, skip_existing: bo
         .await
     {
         Ok(response) if !response.event.node.dir => {
-            return LineResult::Rejected("a key already exists at the directory's path".to_owned());
+            return LineImportResult::Rejected("a key already exists at the directory's path".to_owned());
         }
         Ok(_) => {}
         Err(failures) => return classify_write_failure(failures),
     }
     // The directory exists. Update it even if the line has no TTL, to clear an existing one.
     if skip_existing {
-        return LineResult::Skipped;
+        return LineImportResult::Skipped;
     }
     match session.client().send(&call.query("prevExist", true)).await {
-        Ok(_) => LineResult::Written,
+        Ok(_) => LineImportResult::Written,
         Err(failures) => classify_write_failure(failures),
     }
 }
 
-fn classify_write_failure(failures: Failures) -> LineResult {
+fn classify_write_failure(failures: Failures) -> LineImportResult {
     match failures.refusal() {
-        Some(store_error) if store_error.is_store_refusal() => LineResult::Rejected(store_error.to_string()),
-        Some(_) | None => LineResult::Indeterminate(failures),
+        Some(store_error) if store_error.is_store_refusal() => LineImportResult::Rejected(store_error.to_string()),
+        Some(_) | None => LineImportResult::Indeterminate(failures),
     }
 }
 

@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::NotifyArgs;
 use crate::exit::Outcome;
-use crate::keys::kv::Session;
-use crate::terminal::{StopSignals, report};
-use berth_discovery::announce::{CHANGES, services_directory};
+use crate::keys::kv::StoreSession;
+use crate::terminal::{StopSignals, print_diagnostic};
+use berth_discovery::announce::{CHANGE_LOG_SUBDIR, services_directory};
 use berth_discovery::endpoints::INSTANCES_DIR;
-use berth_discovery::follow::{Debounce, Follower};
+use berth_discovery::follow::{Debounce, DirectoryWatcher};
 use berth_discovery::services::check_quorum;
 use departures::{LostInstance, LostInstanceTracker};
 
@@ -29,7 +29,7 @@ const DEBOUNCE: Debounce = Debounce {
 };
 
 /// Maximum number of events listed in one notification; for any more, only a count is sent.
-const MAX_NOTICES: usize = 100;
+const MAX_EVENTS_PER_NOTIFICATION: usize = 100;
 
 /// Maximum number of payloads queued for an unresponsive receiver. Later events accumulate in the next payload.
 const MAX_QUEUED_BATCHES: usize = 16;
@@ -48,15 +48,15 @@ const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One timestamped event in a notification.
 #[derive(Debug, Serialize)]
-struct Notice<'a> {
+struct TimestampedEvent<'a> {
     time: String,
     #[serde(flatten)]
-    what: &'a NoticeEvent,
+    what: &'a NotificationEvent,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "what", rename_all = "lowercase")]
-enum NoticeEvent {
+enum NotificationEvent {
     Instance(LostInstance),
     Store { reason: String },
 }
@@ -65,33 +65,33 @@ enum NoticeEvent {
 #[derive(Debug, Serialize)]
 struct NotifyPayload<'a> {
     text: String,
-    notices: Vec<Notice<'a>>,
+    notices: Vec<TimestampedEvent<'a>>,
     /// Number of further events omitted from this payload.
-    #[serde(skip_serializing_if = "is_none")]
+    #[serde(skip_serializing_if = "is_zero")]
     more: usize,
     /// Number of earlier notices that could not be delivered.
-    #[serde(skip_serializing_if = "is_none")]
+    #[serde(skip_serializing_if = "is_zero")]
     lost: usize,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde wants")]
-fn is_none(count: &usize) -> bool {
+fn is_zero(count: &usize) -> bool {
     *count == 0
 }
 
 /// The events for one notification.
 #[derive(Debug, Default)]
-struct NoticeBatch {
-    events: Vec<NoticeEvent>,
+struct NotificationBatch {
+    events: Vec<NotificationEvent>,
     more: usize,
 }
 
-pub(crate) async fn run(session: &Session, args: NotifyArgs) -> Outcome {
+pub(crate) async fn run(session: &StoreSession, args: NotifyArgs) -> Outcome {
     let mut stop_signals = StopSignals::new()?;
     let directory = services_directory(&args.prefix);
     let below = |name: &str| format!("{directory}/{name}");
-    let directories = vec![directory.clone(), below(INSTANCES_DIR), below(CHANGES)];
-    let mut follower = Follower::new(session.client(), directories, DEBOUNCE).with_logger(report);
+    let directories = vec![directory.clone(), below(INSTANCES_DIR), below(CHANGE_LOG_SUBDIR)];
+    let mut follower = DirectoryWatcher::new(session.client(), directories, DEBOUNCE).with_logger(print_diagnostic);
     let mut tracker = LostInstanceTracker::new(&directory, args.service.clone());
     let (sender, waiting) = mpsc::channel(MAX_QUEUED_BATCHES);
     let mut receiver = tokio::spawn(receiver::deliver(args, waiting));
@@ -101,15 +101,15 @@ pub(crate) async fn run(session: &Session, args: NotifyArgs) -> Outcome {
         _ = stop_signals.next() => return Ok(0),
     };
     tracker.update(first);
-    report(&format!("{} services are followed", tracker.service_count()));
-    let mut batch = NoticeBatch::default();
+    print_diagnostic(&format!("{} services are followed", tracker.service_count()));
+    let mut batch = NotificationBatch::default();
     loop {
         tokio::select! {
             change = follower.next() => {
                 let change = change.map_err(|failures| session.request_failure(failures, false))?;
-                tracker.update(change).into_iter().for_each(|gone| batch.add(NoticeEvent::Instance(gone)));
+                tracker.update(change).into_iter().for_each(|gone| batch.add(NotificationEvent::Instance(gone)));
             }
-            reason = quorum.wait_for_quorum_loss() => batch.add(NoticeEvent::Store { reason }),
+            reason = quorum.wait_for_quorum_loss() => batch.add(NotificationEvent::Store { reason }),
             Ok(permit) = sender.reserve(), if !batch.events.is_empty() => permit.send(std::mem::take(&mut batch)),
             _ = stop_signals.next() => break,
         }
@@ -128,14 +128,14 @@ pub(crate) async fn run(session: &Session, args: NotifyArgs) -> Outcome {
     };
     if !delivered {
         receiver.abort();
-        report("notices are lost: the receiver did not accept them");
+        print_diagnostic("notices are lost: the receiver did not accept them");
     }
     Ok(0)
 }
 
-impl NoticeBatch {
-    fn add(&mut self, event: NoticeEvent) {
-        if self.events.len() < MAX_NOTICES {
+impl NotificationBatch {
+    fn add(&mut self, event: NotificationEvent) {
+        if self.events.len() < MAX_EVENTS_PER_NOTIFICATION {
             self.events.push(event);
         } else {
             self.more += 1;
@@ -151,14 +151,14 @@ impl NoticeBatch {
         let now = OffsetDateTime::now_utc();
         let now = now.replace_nanosecond(0).unwrap_or(now);
         let time = now.format(&Rfc3339).unwrap_or_default();
-        let mut lines: Vec<String> = self.events.iter().map(NoticeEvent::summary_text).collect();
+        let mut lines: Vec<String> = self.events.iter().map(NotificationEvent::summary_text).collect();
         if self.more > 0 {
             lines.push(format!("and {} more", self.more));
         }
         if lost > 0 {
             lines.push(format!("{lost} earlier notices were lost: nobody took them"));
         }
-        let notices = self.events.iter().map(|what| Notice {
+        let notices = self.events.iter().map(|what| TimestampedEvent {
             time: time.clone(),
             what,
         });
@@ -173,7 +173,7 @@ impl NoticeBatch {
     }
 }
 
-impl NoticeEvent {
+impl NotificationEvent {
     fn summary_text(&self) -> String {
         match self {
             Self::Store { reason } => format!("the store has no majority: {reason}"),
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn batches_notices_into_one_payload() {
         let gone = |at: usize| {
-            NoticeEvent::Instance(LostInstance {
+            NotificationEvent::Instance(LostInstance {
                 services: [("web".to_owned(), 1)].into(),
                 addresses: [format!("10.0.0.2:{at}")].into(),
                 reason: "unhealthy".to_owned(),
@@ -244,7 +244,7 @@ mod tests {
             })
         };
         let payload = |count: usize, lost: usize| {
-            let mut batch = NoticeBatch::default();
+            let mut batch = NotificationBatch::default();
             (0..count).for_each(|at| batch.add(gone(80 + at)));
             assert_eq!(batch.count(), count);
             serde_json::from_str::<serde_json::Value>(&batch.to_json_payload(lost)).expect("a document")
@@ -259,7 +259,10 @@ mod tests {
         );
         let many = payload(120, 0);
         assert_eq!(many["more"], 20);
-        assert_eq!(many["notices"].as_array().map(Vec::len), Some(MAX_NOTICES));
+        assert_eq!(
+            many["notices"].as_array().map(Vec::len),
+            Some(MAX_EVENTS_PER_NOTIFICATION)
+        );
         assert!(many["text"].as_str().is_some_and(|text| text.ends_with("and 20 more")));
         let late = payload(1, 3);
         assert_eq!(late["lost"], 3);

@@ -21,8 +21,8 @@ use crate::args::{RegisterArgs, ServiceFlags};
 use crate::child::{Child, Signals};
 use crate::daemon::log;
 use crate::exit::{Failure, Outcome};
-use crate::keys::kv::Session;
-use crate::terminal::{StopSignals, report};
+use crate::keys::kv::StoreSession;
+use crate::terminal::{StopSignals, print_diagnostic};
 use berth_discovery::announce::{Announcer, KeysAtShutdown, RegisteredKeys};
 use registry::LocalRegistry;
 
@@ -32,7 +32,7 @@ const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Poll interval for the services file.
 const FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
+pub(crate) async fn run(session: &StoreSession, args: RegisterArgs) -> Outcome {
     let services = load_services(&args).map_err(Failure::usage)?;
     // When wrapping a command, log only warnings and errors alongside its output.
     log::init_stderr_with_level(if args.command.is_empty() {
@@ -59,7 +59,7 @@ pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
     registry.replace(services);
     loop {
         tokio::select! {
-            ended = child.exited() => {
+            ended = child.wait_for_exit() => {
                 if let Some(keys) = keys.take() {
                     keys.deregister().await;
                 }
@@ -80,7 +80,7 @@ pub(crate) async fn run(session: &Session, args: RegisterArgs) -> Outcome {
             failure = watch_health_and_file(&mut registry, args.file.as_deref()), if keys.is_some() => {
                 // Only report the error: the wrapped command keeps running and stays registered.
                 if let Err(Failure { error: Some(error), .. }) = failure {
-                    report(&format!("{error:#}"));
+                    print_diagnostic(&format!("{error:#}"));
                 }
             }
         }
@@ -113,7 +113,7 @@ async fn watch_health_and_file(registry: &mut LocalRegistry, file: Option<&Path>
         last_stamp = read_file_stamp(file);
         match file::load(file) {
             Ok(services) => registry.replace(services),
-            Err(why) => report(&format!("keeping the current services: {why}")),
+            Err(why) => print_diagnostic(&format!("keeping the current services: {why}")),
         }
     }
 }
@@ -140,7 +140,7 @@ struct AnnouncerHandle {
 
 impl AnnouncerHandle {
     fn spawn(
-        session: &Session,
+        session: &StoreSession,
         args: &RegisterArgs,
         registrations: watch::Receiver<berth_wire::registration::Registrations>,
     ) -> Self {
@@ -162,7 +162,7 @@ impl AnnouncerHandle {
         // Sending fails only if the registration task has already exited, leaving no keys to delete.
         let _ = stop.send(KeysAtShutdown::Delete);
         if timeout(DEREGISTER_TIMEOUT, announcer).await.is_err() {
-            report("the store does not respond, the keys are left to expire");
+            print_diagnostic("the store does not respond, the keys are left to expire");
         }
     }
 }

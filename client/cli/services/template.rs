@@ -27,13 +27,13 @@ use tokio::time::sleep;
 
 use crate::args::TemplateArgs;
 use crate::exit::{self, Failure, Outcome};
-use crate::keys::kv::Session;
-use crate::terminal::{StopSignals, print, report};
+use crate::keys::kv::StoreSession;
+use crate::terminal::{StopSignals, print, print_diagnostic};
 use crate::{config_file, shell};
-use atomic_file::{StagedFile, is_up_to_date};
+use atomic_file::{TempFile, is_up_to_date};
 use berth_discovery::announce::services_directory;
 use berth_discovery::follow::{RELIST_INTERVAL, StoreBackoff, Watches};
-use jobs::{Job, jobs};
+use jobs::{RenderJob, collect_render_jobs};
 use reader::StoreReader;
 use source::ParsedTemplate;
 
@@ -50,7 +50,7 @@ enum RenderError {
 
 /// A template job and its last result.
 struct JobState {
-    job: Job,
+    job: RenderJob,
     /// The last output rejected by the check command.
     rejected_output: Option<String>,
     /// The last error reported, to suppress repeats.
@@ -67,8 +67,8 @@ struct TemplateRunner {
     retry: StoreBackoff,
 }
 
-pub(crate) async fn run(session: &Session, args: TemplateArgs) -> Outcome {
-    let jobs = jobs(&args).map_err(Failure::usage)?;
+pub(crate) async fn run(session: &StoreSession, args: TemplateArgs) -> Outcome {
+    let jobs = collect_render_jobs(&args).map_err(Failure::usage)?;
     let printed = jobs.iter().filter(|job| job.target.is_none()).count();
     let once = args.once || printed == jobs.len();
     if printed > 0 && !once {
@@ -85,7 +85,7 @@ pub(crate) async fn run(session: &Session, args: TemplateArgs) -> Outcome {
         directory: services_directory(&args.prefix),
         job_states: job_states.collect(),
         reloads: Vec::new(),
-        retry: StoreBackoff::with_logger(report),
+        retry: StoreBackoff::with_logger(print_diagnostic),
         args,
     };
     let mut stop_signals = StopSignals::new()?;
@@ -108,7 +108,11 @@ impl TemplateRunner {
             };
             match &job.target {
                 None => print(&text)?,
-                Some(target) => drop(self.install(at, target, &text).await.map_err(Failure::usage)?),
+                Some(target) => drop(
+                    self.update_target_file(at, target, &text)
+                        .await
+                        .map_err(Failure::usage)?,
+                ),
             }
         }
         self.reload().await.map_err(Failure::usage)?;
@@ -141,7 +145,7 @@ impl TemplateRunner {
     /// Fails fast if a template cannot be parsed at startup; that is a user error, not a transient one.
     fn read_templates(&self) -> Result<(), Failure> {
         for state in &self.job_states {
-            read(&state.job, &self.reader(), &self.directory).map_err(Failure::usage)?;
+            load_template(&state.job, &self.reader(), &self.directory).map_err(Failure::usage)?;
         }
         Ok(())
     }
@@ -162,7 +166,7 @@ impl TemplateRunner {
                     if was_rejected && !by_change {
                         continue;
                     }
-                    self.install(at, &target, &text).await
+                    self.update_target_file(at, &target, &text).await
                 }
                 (Ok(_), None) => Ok(()),
                 (Err(RenderError::Invalid(why)), _) => Err(why),
@@ -171,7 +175,7 @@ impl TemplateRunner {
             self.job_states[at].report_if_new(put.err());
         }
         if let Err(why) = self.reload().await {
-            report(&why);
+            print_diagnostic(&why);
         }
         Ok(all)
     }
@@ -181,10 +185,10 @@ impl TemplateRunner {
     }
 
     /// Renders a template. Returns the output and the keys it read.
-    async fn render(&self, job: &Job) -> (Result<String, RenderError>, BTreeMap<String, u64>) {
+    async fn render(&self, job: &RenderJob) -> (Result<String, RenderError>, BTreeMap<String, u64>) {
         let reader = self.reader();
         let (job, directory, keys) = (job.clone(), self.directory.clone(), Arc::clone(&reader));
-        let rendered = tokio::task::spawn_blocking(move || read(&job, &keys, &directory)?.render()).await;
+        let rendered = tokio::task::spawn_blocking(move || load_template(&job, &keys, &directory)?.render()).await;
         let mut read_state = reader.cache();
         let text = match (read_state.failure.take(), rendered) {
             (Some(error), _) => Err(RenderError::StoreUnavailable(error)),
@@ -195,8 +199,8 @@ impl TemplateRunner {
     }
 
     /// Replaces the target file if the output differs and passes the check command.
-    async fn install(&mut self, at: usize, target: &Path, text: &str) -> Result<(), String> {
-        let Job {
+    async fn update_target_file(&mut self, at: usize, target: &Path, text: &str) -> Result<(), String> {
+        let RenderJob {
             ownership,
             check,
             reload,
@@ -207,7 +211,7 @@ impl TemplateRunner {
             return Ok(());
         }
         let path = target.display();
-        let staged = StagedFile::write(target, text, ownership).map_err(|error| format!("{path}: {error}"))?;
+        let staged = TempFile::write(target, text, ownership).map_err(|error| format!("{path}: {error}"))?;
         if let Some(check) = check {
             let line = commands::expand_placeholders(&check, staged.path(), target)?;
             if let Err(why) = shell::run_captured(&line, Vec::new(), COMMAND_TIMEOUT).await {
@@ -216,7 +220,7 @@ impl TemplateRunner {
             }
         }
         staged.commit().map_err(|error| format!("{path}: {error}"))?;
-        report(&format!("{path} is written"));
+        print_diagnostic(&format!("{path} is written"));
         if let Some(reload) = reload {
             let line = commands::expand_placeholders(&reload, target, target)?;
             // Run an identical reload command only once for all files.
@@ -245,15 +249,15 @@ impl TemplateRunner {
 impl JobState {
     fn report_if_new(&mut self, error: Option<String>) {
         if let Some(error) = error.as_ref().filter(|_| self.last_error != error) {
-            report(error);
+            print_diagnostic(error);
         }
         self.last_error = error;
     }
 }
 
 /// Reads and parses a template file, normalizing its line endings.
-fn read(job: &Job, reader: &Arc<StoreReader>, directory: &str) -> Result<ParsedTemplate, String> {
-    let Job { file, scope, .. } = job;
+fn load_template(job: &RenderJob, reader: &Arc<StoreReader>, directory: &str) -> Result<ParsedTemplate, String> {
+    let RenderJob { file, scope, .. } = job;
     let text = config_file::read(file)?;
     // An empty template file is probably half-saved or damaged, so fail and keep the previous output.
     if text.trim().is_empty() {

@@ -15,9 +15,11 @@ use berth_wire::etcd::Node;
 
 use crate::args::{GlobalFlags, WhyArgs};
 use crate::exit::{self, FAILED, Failure, Outcome};
-use crate::keys::kv::Session;
+use crate::keys::kv::StoreSession;
 use crate::terminal::{eprint_line, print, print_line};
-use berth_discovery::announce::{CHANGES, Change, INSTANCES, InstanceDocument, key_segment_error, services_directory};
+use berth_discovery::announce::{
+    CHANGE_LOG_SUBDIR, ChangeLogEntry, INSTANCES_SUBDIR, InstanceDocument, key_segment_error, services_directory,
+};
 use berth_discovery::reachability::{Reachability, bridge_reachability};
 use explain::{DiscoveryEvidence, explain};
 
@@ -25,8 +27,8 @@ use explain::{DiscoveryEvidence, explain};
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `berth why`. Exits with 0 if anything is discoverable under the name, otherwise 1.
-pub(crate) async fn why(global: &GlobalFlags, session: &Session, args: WhyArgs) -> Outcome {
-    let placed = placement::fetch(global, &args.service).await;
+pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyArgs) -> Outcome {
+    let placed = placement::fetch_placement(global, &args.service).await;
     if let Some(placed) = placed.as_ref().filter(|_| !session.is_json()) {
         print(&placement::format_placement(placed))?;
     }
@@ -53,7 +55,7 @@ async fn has_quorum(store: &EtcdClient, prefix: &str) -> bool {
         ..GetOptions::default()
     };
     // The read only tests for quorum, so the key need not exist.
-    let key = format!("{prefix}/{CHANGES}/-");
+    let key = format!("{prefix}/{CHANGE_LOG_SUBDIR}/-");
     let read = tokio::time::timeout(QUORUM_TIMEOUT, store.get(&key, quorum)).await;
     matches!(read, Ok(Ok(_) | Err(SdkError::Store { status: ..500, .. })))
 }
@@ -73,21 +75,21 @@ async fn collect_evidence(
     // Also match by ID: the cluster socket resolves additional container names, such as `NAME.HOST`.
     let is_found = |instance: &InstanceDocument| matches!(&container, engine::ContainerLookup::Found(found) if found.id == instance.id);
     let prefix = services_directory(&args.prefix);
-    let all = list(store, &format!("{prefix}/{INSTANCES}")).await?;
+    let all = list_leaf_nodes(store, &format!("{prefix}/{INSTANCES_SUBDIR}")).await?;
     let documents: Vec<InstanceDocument> = all.iter().filter_map(parse_json_value).collect();
     let instances: Vec<InstanceDocument> = documents
         .into_iter()
         .filter(|instance| explain::matches_name(instance, &args.service) || is_found(instance))
         .collect();
-    let routes = reachability(&instances);
+    let routes = check_instance_reachability(&instances);
     let mut services: BTreeSet<&str> = instances.iter().map(|instance| instance.service.as_str()).collect();
     services.insert(&args.service);
     services.retain(|service| key_segment_error(service).is_none());
-    let (mut keys, mut changes) = (Vec::new(), Vec::<Change>::new());
+    let (mut keys, mut changes) = (Vec::new(), Vec::<ChangeLogEntry>::new());
     for service in services {
-        keys.extend(list(store, &format!("{prefix}/{service}")).await?);
-        let lists = list(store, &format!("{prefix}/{CHANGES}/{service}")).await?;
-        let lists = lists.iter().filter_map(parse_json_value::<Vec<Change>>);
+        keys.extend(list_leaf_nodes(store, &format!("{prefix}/{service}")).await?);
+        let lists = list_leaf_nodes(store, &format!("{prefix}/{CHANGE_LOG_SUBDIR}/{service}")).await?;
+        let lists = lists.iter().filter_map(parse_json_value::<Vec<ChangeLogEntry>>);
         changes.extend(lists.flatten());
     }
     changes.sort_by(|one, other| other.time.cmp(&one.time));
@@ -109,7 +111,7 @@ async fn collect_evidence(
 
 /// For each instance's container IP address, whether connecting to it from this host would reach that
 /// instance. Keyed by instance ID and address; queries the kernel once per network.
-fn reachability(instances: &[InstanceDocument]) -> BTreeMap<(String, String), Reachability> {
+fn check_instance_reachability(instances: &[InstanceDocument]) -> BTreeMap<(String, String), Reachability> {
     let mut networks: BTreeMap<&str, Vec<(&str, &str, Ipv4Addr)>> = BTreeMap::new();
     for instance in instances {
         let endpoints = networks.entry(&instance.network).or_default();
@@ -133,10 +135,10 @@ fn parse_json_value<T: serde::de::DeserializeOwned>(node: &Node) -> Option<T> {
 }
 
 /// All leaf keys at and below a key; empty if it does not exist.
-async fn list(store: &EtcdClient, key: &str) -> Result<Vec<Node>, Failure> {
-    fn collect(node: Node, files: &mut Vec<Node>) {
+async fn list_leaf_nodes(store: &EtcdClient, key: &str) -> Result<Vec<Node>, Failure> {
+    fn collect_leaf_nodes(node: Node, files: &mut Vec<Node>) {
         if node.dir {
-            node.nodes.into_iter().for_each(|node| collect(node, files));
+            node.nodes.into_iter().for_each(|node| collect_leaf_nodes(node, files));
         } else {
             files.push(node);
         }
@@ -148,7 +150,7 @@ async fn list(store: &EtcdClient, key: &str) -> Result<Vec<Node>, Failure> {
     match store.get(key, options).await {
         Ok(response) => {
             let mut files = Vec::new();
-            collect(response.event.node, &mut files);
+            collect_leaf_nodes(response.event.node, &mut files);
             Ok(files)
         }
         Err(SdkError::Store { status: 404, .. }) => Ok(Vec::new()),

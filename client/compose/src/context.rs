@@ -8,7 +8,7 @@ use crate::interpolate::Warnings;
 use crate::load::{FileVariables, LoadEnvironment};
 
 /// Project-level data needed to parse a service.
-pub(crate) struct Context<'a> {
+pub(crate) struct ServiceParseContext<'a> {
     pub(crate) environment: &'a dyn LoadEnvironment,
     pub(crate) warnings: &'a Warnings,
     pub(crate) file_vars: &'a FileVariables,

@@ -12,7 +12,7 @@ const INDENT: usize = 2;
 impl Project {
     /// The merged Compose files as one JSON document.
     #[must_use]
-    pub fn document(&self) -> Json {
+    pub fn to_json(&self) -> Json {
         let mut top = map_to_json(&self.top);
         top.insert("name".to_owned(), Json::String(self.name.clone()));
         top.remove("version");
@@ -24,9 +24,9 @@ impl Project {
 
     /// The merged Compose files as YAML.
     #[must_use]
-    pub fn yaml(&self) -> String {
+    pub fn to_yaml(&self) -> String {
         let mut text = String::new();
-        write(&self.document(), 0, &mut text);
+        write_yaml(&self.to_json(), 0, &mut text);
         text
     }
 }
@@ -63,7 +63,7 @@ fn is_safe_unquoted(text: &str) -> bool {
     begins && text.chars().all(is_safe) && !text.ends_with(' ') && parse_bool(text).is_none() && !is_null
 }
 
-fn quoted(text: &str) -> String {
+fn yaml_quote_if_needed(text: &str) -> String {
     if is_safe_unquoted(text) {
         text.to_owned()
     } else {
@@ -72,12 +72,12 @@ fn quoted(text: &str) -> String {
     }
 }
 
-fn write(value: &Json, depth: usize, out: &mut String) {
+fn write_yaml(value: &Json, depth: usize, out: &mut String) {
     let indent = " ".repeat(depth * INDENT);
     match value {
         Json::Object(object) => {
             for (name, value) in object {
-                out.push_str(&format!("{indent}{}:", quoted(name)));
+                out.push_str(&format!("{indent}{}:", yaml_quote_if_needed(name)));
                 write_nested(value, depth, out);
             }
         }
@@ -89,13 +89,13 @@ fn write(value: &Json, depth: usize, out: &mut String) {
                     write_nested(value, depth, out);
                     continue;
                 }
-                write(value, depth + 1, &mut item);
+                write_yaml(value, depth + 1, &mut item);
                 // The mapping's first entry shares a line with the dash.
                 out.push_str(&format!("{indent}- {}", item.trim_start()));
             }
         }
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) => {
-            out.push_str(&format!("{indent}{}\n", scalar(value)));
+            out.push_str(&format!("{indent}{}\n", format_yaml_scalar(value)));
         }
     }
 }
@@ -107,17 +107,17 @@ fn write_nested(value: &Json, depth: usize, out: &mut String) {
         Json::Array(list) if list.is_empty() => out.push_str(" []\n"),
         Json::Object(_) | Json::Array(_) => {
             out.push('\n');
-            write(value, depth + 1, out);
+            write_yaml(value, depth + 1, out);
         }
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) => {
-            out.push_str(&format!(" {}\n", scalar(value)));
+            out.push_str(&format!(" {}\n", format_yaml_scalar(value)));
         }
     }
 }
 
-fn scalar(value: &Json) -> String {
+fn format_yaml_scalar(value: &Json) -> String {
     match value {
-        Json::String(text) => quoted(text),
+        Json::String(text) => yaml_quote_if_needed(text),
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Array(_) | Json::Object(_) => value.to_string(),
     }
 }

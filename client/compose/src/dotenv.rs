@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::error::{Result, SourceLocation};
-use crate::interpolate::{InterpolationError, Variables, Warnings, substitute};
+use crate::interpolate::{InterpolationError, VariableLookup, Warnings, substitute};
 
 /// A variable's name and value. A missing value is taken from the environment.
 pub(crate) type Variable = (String, Option<String>);
@@ -16,7 +16,7 @@ struct DotenvParser<'a> {
     file: &'a Arc<str>,
     rest: &'a str,
     line: usize,
-    variables: Variables<'a>,
+    variables: VariableLookup<'a>,
     warnings: &'a Warnings,
     parsed: &'a mut BTreeMap<String, String>,
 }
@@ -26,7 +26,7 @@ struct DotenvParser<'a> {
 pub(crate) fn parse(
     file: &Arc<str>,
     text: &str,
-    variables: Variables<'_>,
+    variables: VariableLookup<'_>,
     parsed: &mut BTreeMap<String, String>,
     warnings: &Warnings,
 ) -> Result<()> {
@@ -38,7 +38,7 @@ pub(crate) fn parse(
         warnings,
         parsed,
     };
-    while lines.next()? {}
+    while lines.parse_next_entry()? {}
     Ok(())
 }
 
@@ -73,7 +73,7 @@ impl DotenvParser<'_> {
     }
 
     /// Parses one variable or skips a comment. Returns false at EOF.
-    fn next(&mut self) -> Result<bool> {
+    fn parse_next_entry(&mut self) -> Result<bool> {
         self.skip(self.rest.len() - self.rest.trim_start().len());
         if self.rest.is_empty() {
             return Ok(false);
@@ -216,7 +216,7 @@ fn unescape(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> String {
+    fn parse_to_string(text: &str) -> String {
         let variables = |name: &str| (name == "OUT").then(|| "o".to_owned());
         let mut parsed = BTreeMap::from([("BEFORE".to_owned(), "b".to_owned())]);
         if let Err(error) = parse(&Arc::from("f"), text, &variables, &mut parsed, &Warnings::default()) {
@@ -253,7 +253,7 @@ mod tests {
             ("A='1", "f line 1: A: unterminated quote"),
             ("A=${B:?set it}", "f line 1: A: the variable B is required: set it"),
         ] {
-            assert_eq!(read(text), expected, "{text}");
+            assert_eq!(parse_to_string(text), expected, "{text}");
         }
         assert_eq!(
             parse_raw("A='1'\n# no\nB=$x #y\nC\n"),
@@ -267,7 +267,7 @@ mod tests {
         let sample = "A=1\r\nexport B = \"x\\\n$A ü\" # y\nC='\n'\n: D\n";
         for (start, _) in sample.char_indices() {
             for (end, _) in sample.char_indices().filter(|(end, _)| *end >= start) {
-                drop(read(&sample[start..end]));
+                drop(parse_to_string(&sample[start..end]));
             }
         }
     }

@@ -265,7 +265,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Warns about all remaining keys as unknown, except `x-` extensions.
-    pub(crate) fn finish(self) {
+    pub(crate) fn warn_unknown_keys(self) {
         for (key, node) in &self.map {
             if !key.starts_with("x-") {
                 let message = format!("{}: unknown key, ignored", self.key_path(key));

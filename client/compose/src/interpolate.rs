@@ -46,13 +46,13 @@ impl fmt::Display for InterpolationError {
 }
 
 /// A function that looks up a variable's value.
-pub(crate) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+pub(crate) type VariableLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Interpolates all strings in a YAML tree. `path` is the node's dotted path, for error messages.
 pub(crate) fn interpolate_tree(
     node: &mut Node,
     path: &str,
-    variables: Variables<'_>,
+    variables: VariableLookup<'_>,
     warnings: &Warnings,
 ) -> Result<()> {
     let location = &node.location;
@@ -90,14 +90,14 @@ pub(crate) fn interpolate_tree(
 /// Interpolates a string. Calls `missing` for each unset variable that has no default.
 pub(crate) fn substitute(
     text: &str,
-    variables: Variables<'_>,
+    variables: VariableLookup<'_>,
     missing: &dyn Fn(&str),
 ) -> std::result::Result<String, InterpolationError> {
     Interpolator { variables, missing }.expand_text(text, 0)
 }
 
 struct Interpolator<'a> {
-    variables: Variables<'a>,
+    variables: VariableLookup<'a>,
     missing: &'a dyn Fn(&str),
 }
 

@@ -30,14 +30,14 @@ mod yaml;
 pub use definitions::{Network, Volume};
 pub use error::{ComposeError, SourceLocation};
 pub use load::{LoadEnvironment, LoadOptions};
-pub use mounts::Upload;
+pub use mounts::FileUpload;
 pub use plan::{
-    Call, ContainerAction, DownOptions, ExistingResources, ImageRemoval, OneOffOptions, Plan, Recreate, Step,
-    UpOptions, has_unknown_state, replica_number, service_name_of,
+    ContainerAction, DownOptions, EngineCall, ExistingResources, ImageRemoval, OneOffOptions, Plan, RecreatePolicy,
+    Step, UpOptions, has_unknown_state, replica_number, service_name_of,
 };
 pub use project::Project;
 pub use service::{
-    Build, BuildSecret, BuildSecretSource, Condition, Dependency, PullPolicy, SERVICE_CONTEXT_PREFIX, Service,
+    BuildConfig, BuildSecret, BuildSecretSource, Condition, Dependency, PullPolicy, SERVICE_CONTEXT_PREFIX, Service,
     shell_split,
 };
 pub use yaml::{MAX_FILE_BYTES, YamlParser};

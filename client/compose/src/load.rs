@@ -132,7 +132,7 @@ impl<'a> Loader<'a> {
             [] => self.env_files(&options.current_dir),
             files => files.iter().map(resolve).collect(),
         };
-        let mut file_vars = self.variables(&dir, &env_files, &FileVariables::default())?;
+        let mut file_vars = self.load_env_file_variables(&dir, &env_files, &FileVariables::default())?;
         let files = match given {
             given if given.is_empty() => {
                 let start = options.directory.as_ref().map_or(&options.current_dir, |_| &dir);
@@ -146,7 +146,7 @@ impl<'a> Loader<'a> {
             .filter(|_| options.files.is_empty());
         let directory = match (&options.directory, found) {
             (None, Some(found)) if found != dir => {
-                file_vars = self.variables(found, &env_files, &file_vars)?;
+                file_vars = self.load_env_file_variables(found, &env_files, &file_vars)?;
                 found.to_owned()
             }
             _ => dir,
@@ -170,7 +170,7 @@ impl<'a> Loader<'a> {
             separator: if compatibility || options.compatibility {
                 names::LEGACY_SEPARATOR
             } else {
-                names::SEPARATOR
+                names::NAME_SEPARATOR
             },
             top: self.apply_legacy_defaults(top),
             name,
@@ -234,7 +234,7 @@ impl<'a> Loader<'a> {
         let explicit = options.name.clone();
         let explicit = explicit.or_else(|| file_vars.get(self.environment, "COMPOSE_PROJECT_NAME"));
         if let Some(name) = explicit.filter(|name| !name.is_empty()) {
-            return match project_name(&name) {
+            return match sanitize_project_name(&name) {
                 usable if usable == name => Ok(name),
                 _ => Err(ComposeError::Usage(format!(
                     "the project name {name:?} must consist of lowercase letters, digits, - and _, and begin with a letter or digit"
@@ -247,14 +247,14 @@ impl<'a> Loader<'a> {
             };
             let lookup = |name: &str| file_vars.get(self.environment, name);
             interpolate::interpolate_tree(&mut node, "name", &lookup, self.warnings)?;
-            let name = project_name(node.as_text().unwrap_or_default());
+            let name = sanitize_project_name(node.as_text().unwrap_or_default());
             if name.is_empty() {
                 return Err(node.error("name: it must contain a letter or digit"));
             }
             return Ok(name);
         }
         let dir = directory.file_name().unwrap_or_default().to_string_lossy();
-        match project_name(&dir) {
+        match sanitize_project_name(&dir) {
             name if name.is_empty() => Err(ComposeError::Usage(
                 "cannot derive a project name from the directory name: give one with -p".to_owned(),
             )),
@@ -277,7 +277,7 @@ impl<'a> Loader<'a> {
                 *services = self.resolve_extends(services, file_vars)?;
             }
             if let Some(included) = top.remove("include") {
-                self.include(included, &mut top, base, file_vars, include_stack)?;
+                self.resolve_includes(included, &mut top, base, file_vars, include_stack)?;
             }
             merge::merge_maps(&mut all, top, "");
         }
@@ -304,7 +304,7 @@ impl<'a> Loader<'a> {
         };
         for (name, node) in top.get_mut("services").and_then(Node::as_map_mut).into_iter().flatten() {
             if let Value::Map(service) = &mut node.value {
-                normalize::service(service, &base);
+                normalize::normalize_service(service, &base);
             } else if node.merge_mode != MergeMode::Reset {
                 return Err(node.error(format!(
                     "services.{name}: a service must be a mapping, such as image: redis"
@@ -330,7 +330,7 @@ impl<'a> Loader<'a> {
             .into_iter()
             .flat_map(Map::values_mut)
         {
-            normalize::volume(volume, &base);
+            normalize::resolve_volume_device_path(volume, &base);
         }
         Ok(top)
     }
@@ -365,7 +365,7 @@ impl<'a> Loader<'a> {
 }
 
 /// Sanitizes a project name: lower-cases it and drops invalid characters.
-pub(crate) fn project_name(text: &str) -> String {
+pub(crate) fn sanitize_project_name(text: &str) -> String {
     let small = text.to_lowercase();
     let letters = small
         .chars()

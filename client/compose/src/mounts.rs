@@ -10,15 +10,15 @@ use crate::definitions::{ConfigOrSecretSource, Volume};
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
 use crate::interpolate::Warnings;
-use crate::paths::{clean_path, is_path};
+use crate::paths::{clean_path, is_host_path};
 use crate::tree::{Map, Node, Value};
 
 /// Mount propagation modes.
-const PROPAGATIONS: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
+const MOUNT_PROPAGATION_MODES: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
 
 /// A file to copy into a container before it starts.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-pub struct Upload {
+pub struct FileUpload {
     /// The path in the container.
     pub path: String,
     /// The file's content.
@@ -37,7 +37,7 @@ pub(crate) struct Mounts {
     pub(crate) binds: Vec<String>,
     pub(crate) mounts: Vec<Mount>,
     pub(crate) anonymous: PathSet,
-    pub(crate) uploads: Vec<Upload>,
+    pub(crate) uploads: Vec<FileUpload>,
     /// The project volumes that the service uses.
     pub(crate) volumes: BTreeSet<String>,
 }
@@ -49,7 +49,7 @@ pub(crate) fn volume_names(service: &Map) -> Vec<(String, SourceLocation)> {
     };
     let name = |item: &Node| {
         let (source, _) = item.as_text()?.split_once(':')?;
-        (!is_path(source)).then(|| (source.to_owned(), item.location.clone()))
+        (!is_host_path(source)).then(|| (source.to_owned(), item.location.clone()))
     };
     list.iter().filter_map(name).collect()
 }
@@ -107,10 +107,10 @@ impl Mounts {
             return Err("the container path must be absolute".to_owned());
         }
         let source = match source {
-            Some(source) if !is_path(source) => Some(self.resolve_volume(source, declared)?),
+            Some(source) if !is_host_path(source) => Some(self.resolve_volume(source, declared)?),
             source => source.map(ToOwned::to_owned),
         };
-        let is_bind = source.as_deref().is_some_and(is_path);
+        let is_bind = source.as_deref().is_some_and(is_host_path);
         let mut mount = Mount {
             kind: if is_bind { "bind" } else { "volume" }.to_owned(),
             source: source.unwrap_or_default(),
@@ -124,7 +124,7 @@ impl Mounts {
                 "rw" => mount.read_only = false,
                 "z" | "Z" => label = Some(option),
                 "nocopy" => no_copy = true,
-                option if PROPAGATIONS.contains(&option) => option.clone_into(&mut propagation),
+                option if MOUNT_PROPAGATION_MODES.contains(&option) => option.clone_into(&mut propagation),
                 // Ignore the remaining mount options, which only apply to Docker Desktop's VMs.
                 _ => {}
             }
@@ -216,7 +216,7 @@ impl Mounts {
                         labels: volume.take_string_map("labels")?,
                         ..VolumeOptions::default()
                     });
-                    volume.finish();
+                    volume.warn_unknown_keys();
                 }
             }
             "tmpfs" => {
@@ -225,18 +225,18 @@ impl Mounts {
                         size_bytes: tmpfs.take_parsed("size", size::bytes)?.unwrap_or_default(),
                         mode: tmpfs.take_file_mode("mode")?.unwrap_or_default(),
                     });
-                    tmpfs.finish();
+                    tmpfs.warn_unknown_keys();
                 }
             }
             other => return Err(error(&format!("not supported: a mount of the type {other:?}"))),
         }
-        fields.finish();
+        fields.warn_unknown_keys();
         self.add(mount, label.as_deref());
         Ok(())
     }
 
     /// Parses `configs` or `secrets`. Relative targets resolve against `base_dir`.
-    pub(crate) fn configs_or_secrets(
+    pub(crate) fn parse_configs_or_secrets(
         &mut self,
         fields: &mut Fields<'_>,
         key: &str,
@@ -264,7 +264,7 @@ impl Mounts {
             };
             let (uid, gid) = (fields.take_number("uid")?, fields.take_number("gid")?);
             let bits = fields.take_file_mode("mode")?;
-            fields.finish();
+            fields.warn_unknown_keys();
             match content {
                 ConfigOrSecretSource::Missing(why) => return Err(location.error(format!("{path}.{source}: {why}"))),
                 ConfigOrSecretSource::File(file) => {
@@ -275,7 +275,7 @@ impl Mounts {
                     }
                     self.binds.push(format!("{file}:{target}:ro"));
                 }
-                ConfigOrSecretSource::Text(text) => self.uploads.push(Upload {
+                ConfigOrSecretSource::Text(text) => self.uploads.push(FileUpload {
                     path: target,
                     text: text.clone(),
                     uid: uid.unwrap_or_default(),
@@ -298,6 +298,6 @@ fn bind_options(mut fields: Fields<'_>) -> Result<BindOptions> {
         read_only_non_recursive: is("writable"),
         read_only_force_recursive: is("readonly"),
     };
-    fields.finish();
+    fields.warn_unknown_keys();
     Ok(options)
 }

@@ -24,7 +24,7 @@ pub const WORKING_DIR_LABEL: &str = "com.docker.compose.project.working_dir";
 /// Label: the project's Compose files, comma-separated.
 pub const CONFIG_FILES_LABEL: &str = "com.docker.compose.project.config_files";
 /// Label: the unique ID of a `compose run` container.
-pub const SLUG_LABEL: &str = "com.docker.compose.slug";
+pub const ONE_OFF_ID_LABEL: &str = "com.docker.compose.slug";
 /// Label: a network's name in the Compose files.
 const NETWORK_LABEL: &str = "com.docker.compose.network";
 /// Label: a volume's name in the Compose files.
@@ -35,21 +35,21 @@ const VERSION_LABEL: &str = "com.docker.compose.version";
 /// Value of the version label. docker-compose checks it and rejects resources from some early versions.
 const COMPOSE_VERSION: &str = "2.0.0";
 
-fn labels<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
+fn labels_with_version<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
     let all = pairs.into_iter().chain([(VERSION_LABEL, COMPOSE_VERSION)]);
     all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 pub(crate) fn network_labels(project: &str, key: &str) -> BTreeMap<String, String> {
-    labels([(PROJECT_LABEL, project), (NETWORK_LABEL, key)])
+    labels_with_version([(PROJECT_LABEL, project), (NETWORK_LABEL, key)])
 }
 
 pub(crate) fn volume_labels(project: &str, key: &str) -> BTreeMap<String, String> {
-    labels([(PROJECT_LABEL, project), (VOLUME_LABEL, key)])
+    labels_with_version([(PROJECT_LABEL, project), (VOLUME_LABEL, key)])
 }
 
 pub(crate) fn container_labels(project: &str, service: &str) -> BTreeMap<String, String> {
-    labels([
+    labels_with_version([
         (PROJECT_LABEL, project),
         (SERVICE_LABEL, service),
         (ONE_OFF_LABEL, "False"),
@@ -57,7 +57,7 @@ pub(crate) fn container_labels(project: &str, service: &str) -> BTreeMap<String,
 }
 
 /// Separator in generated container and image names.
-pub(crate) const SEPARATOR: char = '-';
+pub(crate) const NAME_SEPARATOR: char = '-';
 
 /// The separator of the Python docker-compose (v1), selected by `--compatibility`.
 pub(crate) const LEGACY_SEPARATOR: char = '_';

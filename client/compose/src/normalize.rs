@@ -22,8 +22,8 @@ const STRING_OR_LIST_KEYS: [&str; 7] = [
 ];
 
 /// Normalizes a service's entries.
-pub(crate) fn service(service: &mut Map, base: &PathResolver) {
-    legacy_keys(service);
+pub(crate) fn normalize_service(service: &mut Map, base: &PathResolver) {
+    convert_legacy_keys(service);
     for key in NAME_VALUE_KEYS {
         update_entry(service, key, name_value_list_to_mapping);
     }
@@ -45,8 +45,8 @@ pub(crate) fn service(service: &mut Map, base: &PathResolver) {
     update_entry(service, "label_file", |node| {
         map_list_strings(node, |text| base.resolve_to_string(text));
     });
-    update_entry(service, "env_file", |node| env_files(node, base));
-    update_entry(service, "volumes", |node| volumes(node, base));
+    update_entry(service, "env_file", |node| normalize_env_files(node, base));
+    update_entry(service, "volumes", |node| resolve_bind_mount_paths(node, base));
     update_entry(service, "deploy", |node| {
         if let Some(deploy) = node.as_map_mut() {
             update_entry(deploy, "labels", name_value_list_to_mapping);
@@ -72,7 +72,7 @@ pub(crate) fn default_build_context(service: &mut Node, directory: &Path) {
 }
 
 /// Makes the `device` path of a local bind volume absolute.
-pub(crate) fn volume(node: &mut Node, base: &PathResolver) {
+pub(crate) fn resolve_volume_device_path(node: &mut Node, base: &PathResolver) {
     let is = |node: Option<&Node>, text: &str| node.and_then(Node::as_text) == Some(text);
     let options = node.get("driver_opts");
     let is_bind = is(node.get("driver"), "local") && is(options.and_then(|options| options.get("o")), "bind");
@@ -91,7 +91,7 @@ fn update_entry(map: &mut Map, key: &str, change: impl Fn(&mut Node)) {
 }
 
 /// Converts Compose version 1 keys to their current equivalents.
-fn legacy_keys(service: &mut Map) {
+fn convert_legacy_keys(service: &mut Map) {
     if let Some(net) = service.remove("net") {
         service.entry("network_mode".to_owned()).or_insert(net);
     }
@@ -213,7 +213,7 @@ fn normalize_build(node: &mut Node, base: &PathResolver) {
     update_entry(build, "tags", string_to_list);
 }
 
-fn env_files(node: &mut Node, base: &PathResolver) {
+fn normalize_env_files(node: &mut Node, base: &PathResolver) {
     let Value::List(list) = &mut node.value else {
         return;
     };
@@ -227,7 +227,7 @@ fn env_files(node: &mut Node, base: &PathResolver) {
     }
 }
 
-fn volumes(node: &mut Node, base: &PathResolver) {
+fn resolve_bind_mount_paths(node: &mut Node, base: &PathResolver) {
     let Value::List(list) = &mut node.value else {
         return;
     };

@@ -25,7 +25,7 @@ pub(crate) fn clean_path(path: &Path) -> PathBuf {
 }
 
 /// Whether a volume source is a host path rather than a volume name.
-pub(crate) fn is_path(source: &str) -> bool {
+pub(crate) fn is_host_path(source: &str) -> bool {
     source.starts_with(['/', '.', '~'])
 }
 
@@ -56,7 +56,7 @@ impl PathResolver {
     /// Makes the source of `SOURCE:TARGET[:MODE]` absolute if it is a host path.
     pub(crate) fn resolve_volume_source(&self, text: &str) -> String {
         match text.split_once(':') {
-            Some((source, rest)) if is_path(source) => format!("{}:{rest}", self.resolve_to_string(source)),
+            Some((source, rest)) if is_host_path(source) => format!("{}:{rest}", self.resolve_to_string(source)),
             Some(_) | None => text.to_owned(),
         }
     }

@@ -13,9 +13,9 @@ use berth_wire::docker::{CreateRequest, NetworkCreate, VolumeCreate};
 pub use engine_state::{ExistingResources, has_unknown_state, replica_number, service_name_of};
 pub use existing::{ContainerAction, DownOptions, ImageRemoval};
 pub use one_off::OneOffOptions;
-pub use up::{Recreate, UpOptions};
+pub use up::{RecreatePolicy, UpOptions};
 
-use crate::mounts::Upload;
+use crate::mounts::FileUpload;
 
 /// The steps to execute, topologically sorted so that they can also run sequentially.
 #[derive(Debug, Clone, Default)]
@@ -32,7 +32,7 @@ pub struct Step {
     /// The resource that this step affects, as shown in progress output, such as `Container shop-web-1`.
     pub subject: String,
     /// The API call to make.
-    pub call: Call,
+    pub call: EngineCall,
     /// Indexes of the steps that must complete first.
     pub after: Vec<usize>,
     /// If set, a failure is reported but does not abort the plan.
@@ -41,7 +41,7 @@ pub struct Step {
 
 /// An Engine API call, or a wait for a container state.
 #[derive(Debug, Clone)]
-pub enum Call {
+pub enum EngineCall {
     /// Creates a network.
     CreateNetwork(Box<NetworkCreate>),
     /// Creates a volume.
@@ -58,7 +58,7 @@ pub enum Call {
         /// The container name.
         container: String,
         /// The file to copy.
-        file: Box<Upload>,
+        file: Box<FileUpload>,
     },
     /// Starts a container.
     Start(String),
@@ -96,7 +96,7 @@ pub enum Call {
     RemoveImage(String),
 }
 
-impl Call {
+impl EngineCall {
     /// The status labels shown while the call runs and after it completes.
     #[must_use]
     pub fn status_labels(&self) -> (&'static str, &'static str) {
@@ -119,7 +119,7 @@ impl Call {
 
 impl Plan {
     /// Adds a step and returns its index.
-    pub(crate) fn add(&mut self, subject: impl Into<String>, call: Call, after: Vec<usize>) -> usize {
+    pub(crate) fn add(&mut self, subject: impl Into<String>, call: EngineCall, after: Vec<usize>) -> usize {
         self.steps.push(Step {
             subject: subject.into(),
             call,

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use crate::context::Context;
+use crate::context::ServiceParseContext;
 use crate::definitions::{Network, Volume};
 use crate::error::{ComposeError, Result, SourceLocation};
 use crate::fields::Fields;
 use crate::interpolate::Warnings;
 use crate::load::{LoadEnvironment, LoadOptions, LoadedFiles, Loader};
 use crate::service::Service;
-use crate::top_level::{configs_or_secrets, networks, volumes};
+use crate::top_level::{parse_configs_or_secrets, parse_networks, parse_volumes};
 use crate::tree::{Map, Node, Value};
 
 /// A project as defined by its Compose files.
@@ -79,20 +79,20 @@ impl Project {
             line: 0,
         };
         let mut fields = Fields::new(Node::map(&location, top.clone()), "", &warnings)?;
-        let networks = networks(&mut fields, &name)?;
-        let volumes = volumes(&mut fields, &name)?;
-        let configs = configs_or_secrets(&mut fields, "configs", environment, &file_vars)?;
-        let secrets = configs_or_secrets(&mut fields, "secrets", environment, &file_vars)?;
+        let networks = parse_networks(&mut fields, &name)?;
+        let volumes = parse_volumes(&mut fields, &name)?;
+        let configs = parse_configs_or_secrets(&mut fields, "configs", environment, &file_vars)?;
+        let secrets = parse_configs_or_secrets(&mut fields, "secrets", environment, &file_vars)?;
         let services = fields.take("services");
         for key in ["name", "version"] {
             fields.take(key);
         }
         fields.reject_unsupported(&[("models", "language models (models)")])?;
-        fields.finish();
+        fields.warn_unknown_keys();
         let nodes = service_nodes(services, &top)?;
         let (enabled, others) = split_profiles(nodes, &profiles, &options.services);
         let names: BTreeSet<String> = enabled.keys().chain(&others).cloned().collect();
-        let context = Context {
+        let context = ServiceParseContext {
             environment,
             warnings: &warnings,
             file_vars: &file_vars,

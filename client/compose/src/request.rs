@@ -8,7 +8,7 @@ use crate::project::Project;
 use crate::service::{ContainerRef, Service};
 
 /// Docker's default network, where containers can find each other only through links.
-const BRIDGE: &str = "bridge";
+const DEFAULT_BRIDGE_NETWORK: &str = "bridge";
 
 /// Returns a service's current or planned container names.
 pub(crate) type ContainerNameLookup<'a> = &'a dyn Fn(&str) -> Vec<String>;
@@ -69,13 +69,13 @@ impl Project {
         host.volumes_from = Some(volumes.collect::<Vec<String>>()).filter(|list| !list.is_empty());
         let mut networking = NetworkingConfig::default();
         if service.networks.is_empty() {
-            if ["", BRIDGE, "default"].contains(&host.network_mode.as_str()) {
+            if ["", DEFAULT_BRIDGE_NETWORK, "default"].contains(&host.network_mode.as_str()) {
                 host.links = Some(self.legacy_links(service, names_of)).filter(|links| !links.is_empty());
             }
         } else {
             for (key, settings) in &service.networks {
                 let name = self.networks.get(key).map_or(key, |network| &network.create.name);
-                let settings = self.endpoint(service, key, settings, names_of);
+                let settings = self.network_endpoint_settings(service, key, settings, names_of);
                 networking.endpoints_config.insert(name.clone(), Some(settings));
             }
         }
@@ -88,7 +88,7 @@ impl Project {
 
     /// A service's endpoint settings for one network: its name as an alias, and links to containers on the
     /// same network.
-    fn endpoint(
+    fn network_endpoint_settings(
         &self,
         service: &Service,
         key: &str,
@@ -152,7 +152,7 @@ impl Project {
     }
 
     /// The create request for one container, with all Compose labels.
-    pub(crate) fn request(
+    pub(crate) fn build_create_request(
         &self,
         service: &Service,
         number: u32,

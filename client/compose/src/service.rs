@@ -10,16 +10,16 @@ use std::collections::BTreeMap;
 
 use berth_wire::docker::{ContainerConfig, EndpointIpam, EndpointSettings, HostConfig};
 
-pub use build::{Build, BuildSecret, BuildSecretSource, SERVICE_CONTEXT_PREFIX};
+pub use build::{BuildConfig, BuildSecret, BuildSecretSource, SERVICE_CONTEXT_PREFIX};
 pub(crate) use dependencies::ContainerRef;
 pub use dependencies::{Condition, Dependency};
 pub use process::shell_split;
 
-use crate::context::Context;
+use crate::context::ServiceParseContext;
 use crate::definitions::DEFAULT_NETWORK;
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
-use crate::mounts::{Mounts, Upload};
+use crate::mounts::{FileUpload, Mounts};
 use crate::tree::Node;
 
 /// A service of a project.
@@ -32,7 +32,7 @@ pub struct Service {
     /// The image name; generated if the service only has a `build`.
     pub image: String,
     /// How the image is built.
-    pub build: Option<Build>,
+    pub build: Option<BuildConfig>,
     /// When to pull the image.
     pub pull: PullPolicy,
     /// The image platform.
@@ -46,7 +46,7 @@ pub struct Service {
     /// The services that must reach a condition before this one starts.
     pub depends_on: BTreeMap<String, Dependency>,
     /// Files to copy into the service's containers.
-    pub uploads: Vec<Upload>,
+    pub uploads: Vec<FileUpload>,
     /// The project volumes that the service uses.
     pub(crate) volumes: Vec<String>,
     /// The project networks that the service joins. The first is used as its network mode.
@@ -96,11 +96,11 @@ const UNSUPPORTED_KEYS: [(&str, &str); 13] = [
 
 impl Service {
     /// Parses a normalized service definition.
-    pub(crate) fn read(name: &str, node: Node, context: &Context<'_>) -> Result<Self> {
+    pub(crate) fn read(name: &str, node: Node, context: &ServiceParseContext<'_>) -> Result<Self> {
         let location = node.location.clone();
         let mut fields = Fields::new(node, format!("services.{name}"), context.warnings)?;
         fields.reject_unsupported(&UNSUPPORTED_KEYS)?;
-        let build = Build::read(&mut fields, context)?;
+        let build = BuildConfig::read(&mut fields, context)?;
         let image = match (fields.take_string("image")?, &build) {
             (Some(image), _) => image,
             (None, Some(_)) => format!("{}{}{name}", context.project, context.separator),
@@ -108,20 +108,20 @@ impl Service {
                 return Err(location.error(format!("services.{name}: it needs an image or a build")));
             }
         };
-        let mut config = process::read(&mut fields, context)?;
+        let mut config = process::parse_container_config(&mut fields, context)?;
         config.image.clone_from(&image);
-        let mut host = host::read(&mut fields, context)?;
-        let ports = host::ports(&mut fields)?;
+        let mut host = host::parse_host_config(&mut fields, context)?;
+        let ports = host::parse_ports(&mut fields)?;
         config.exposed_ports = ports.exposed;
         host.port_bindings = ports.bindings;
-        let deployed = resources::read(&mut fields, &mut host)?;
-        let mounts = mounts(&mut fields, context)?;
+        let deployed = resources::parse_resource_limits(&mut fields, &mut host)?;
+        let mounts = parse_mounts(&mut fields, context)?;
         host.binds = Some(mounts.binds).filter(|binds| !binds.is_empty());
         host.mounts = Some(mounts.mounts).filter(|mounts| !mounts.is_empty());
         config.volumes = mounts.anonymous;
-        let mut depends_on = dependencies::read(&mut fields)?;
+        let mut depends_on = dependencies::parse_depends_on(&mut fields)?;
         let shares = dependencies::SharedResources::read(&mut fields, &mut host, &mut depends_on, context)?;
-        let networks = networks(&mut fields, &mut host, context)?;
+        let networks = parse_networks(&mut fields, &mut host, context)?;
         let container_name = fields.take_string("container_name")?;
         let scale = fields.take_number("scale")?.or(deployed.replicas).unwrap_or(1);
         if let Some(container) = container_name.as_ref().filter(|_| scale > 1) {
@@ -134,7 +134,9 @@ impl Service {
             location,
             image,
             build,
-            pull: fields.take_parsed("pull_policy", pull_policy)?.unwrap_or_default(),
+            pull: fields
+                .take_parsed("pull_policy", parse_pull_policy)?
+                .unwrap_or_default(),
             platform: fields.take_string("platform")?,
             scale,
             container_name,
@@ -150,12 +152,12 @@ impl Service {
         for known in ["profiles", "develop"] {
             fields.take(known);
         }
-        fields.finish();
+        fields.warn_unknown_keys();
         Ok(service)
     }
 }
 
-fn pull_policy(text: &str) -> std::result::Result<PullPolicy, &'static str> {
+fn parse_pull_policy(text: &str) -> std::result::Result<PullPolicy, &'static str> {
     match text {
         // docker-compose treats `refresh` without a duration as `missing`.
         "" | "missing" | "if_not_present" | "refresh" => Ok(PullPolicy::Missing),
@@ -192,19 +194,19 @@ fn parse_duration_seconds(text: &str) -> Option<u64> {
     (!text.is_empty()).then_some(sum)
 }
 
-fn mounts(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Mounts> {
+fn parse_mounts(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<Mounts> {
     let mut mounts = Mounts::default();
     mounts.parse_volumes(fields, context.volumes, context.warnings)?;
-    mounts.configs_or_secrets(fields, "configs", "/", context.configs, context.warnings)?;
-    mounts.configs_or_secrets(fields, "secrets", "/run/secrets/", context.secrets, context.warnings)?;
+    mounts.parse_configs_or_secrets(fields, "configs", "/", context.configs, context.warnings)?;
+    mounts.parse_configs_or_secrets(fields, "secrets", "/run/secrets/", context.secrets, context.warnings)?;
     Ok(mounts)
 }
 
 /// Parses a service's networks. A service with `network_mode` joins no project network.
-fn networks(
+fn parse_networks(
     fields: &mut Fields<'_>,
     host: &mut HostConfig,
-    context: &Context<'_>,
+    context: &ServiceParseContext<'_>,
 ) -> Result<Vec<(String, EndpointSettings)>> {
     let location = fields.location.clone();
     let requested = fields.take_named_mappings("networks")?;
@@ -236,7 +238,7 @@ fn networks(
             ..EndpointSettings::default()
         };
         fields.reject_unsupported(&[("interface_name", "interface names (interface_name)")])?;
-        fields.finish();
+        fields.warn_unknown_keys();
         found.push((-priority, name, settings));
     }
     if found.is_empty() {

@@ -37,7 +37,7 @@ fn resource_name(fields: &mut Fields<'_>, project: &str, key: &str) -> Result<(b
     Ok((external, name.unwrap_or(default_name)))
 }
 
-pub(crate) fn networks(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<String, Network>> {
+pub(crate) fn parse_networks(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<String, Network>> {
     let mut all = BTreeMap::new();
     for (key, mut fields) in top.take_named_mappings("networks")? {
         let (external, name) = resource_name(&mut fields, project, &key)?;
@@ -49,13 +49,13 @@ pub(crate) fn networks(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<S
             attachable: fields.take_bool_or_false("attachable")?,
             enable_ipv4: fields.take_bool("enable_ipv4")?,
             enable_ipv6: fields.take_bool("enable_ipv6")?,
-            labels: labels(&mut fields)?,
+            labels: parse_labels(&mut fields)?,
             ..NetworkCreate::default()
         };
         if let Some(ipam) = fields.take_mapping("ipam")? {
             create.ipam = parse_ipam(ipam)?;
         }
-        fields.finish();
+        fields.warn_unknown_keys();
         create.labels.extend(names::network_labels(project, &key));
         all.insert(key, Network { external, create });
     }
@@ -82,11 +82,11 @@ fn parse_ipam(mut fields: Fields<'_>) -> Result<Option<NetworkIpam>> {
             gateway: subnet.take_string("gateway")?.unwrap_or_default(),
             auxiliary_addresses: subnet.take_string_map("aux_addresses")?,
         });
-        subnet.finish();
+        subnet.warn_unknown_keys();
     }
     let driver = fields.take_string("driver")?;
     let options = fields.take_string_map("options")?;
-    fields.finish();
+    fields.warn_unknown_keys();
     if driver.is_none() && options.is_empty() && config.is_empty() {
         return Ok(None);
     }
@@ -97,7 +97,7 @@ fn parse_ipam(mut fields: Fields<'_>) -> Result<Option<NetworkIpam>> {
     }))
 }
 
-pub(crate) fn volumes(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<String, Volume>> {
+pub(crate) fn parse_volumes(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<String, Volume>> {
     let mut all = BTreeMap::new();
     for (key, mut fields) in top.take_named_mappings("volumes")? {
         let (external, name) = resource_name(&mut fields, project, &key)?;
@@ -105,9 +105,9 @@ pub(crate) fn volumes(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<St
             name,
             driver: fields.take_string("driver")?.unwrap_or_default(),
             driver_opts: fields.take_string_map("driver_opts")?,
-            labels: labels(&mut fields)?,
+            labels: parse_labels(&mut fields)?,
         };
-        fields.finish();
+        fields.warn_unknown_keys();
         create.labels.extend(names::volume_labels(project, &key));
         all.insert(key, Volume { external, create });
     }
@@ -115,12 +115,12 @@ pub(crate) fn volumes(top: &mut Fields<'_>, project: &str) -> Result<BTreeMap<St
 }
 
 /// Labels as a mapping or a list of `NAME=VALUE`.
-fn labels(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
+fn parse_labels(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
     fields.transform("labels", crate::normalize::name_value_list_to_mapping);
     fields.take_string_map("labels")
 }
 
-pub(crate) fn configs_or_secrets(
+pub(crate) fn parse_configs_or_secrets(
     top: &mut Fields<'_>,
     kind: &str,
     environment: &dyn LoadEnvironment,
@@ -140,7 +140,7 @@ pub(crate) fn configs_or_secrets(
         let text = fields.take_parsed("content", |text| Ok(text.to_owned()))?;
         let file = fields.take_string("file")?;
         let variable = fields.take_string("environment")?;
-        fields.finish();
+        fields.warn_unknown_keys();
         let content = match (file, text, variable) {
             // Defer the error until a service uses this config or secret.
             _ if external => {

@@ -104,7 +104,7 @@ fn one_based_line(line: u64) -> usize {
 }
 
 /// Recognizes common YAML mistakes in a line, to give a clearer message than the parser's.
-fn common_mistake(line: &str) -> Option<&'static str> {
+fn detect_common_mistake(line: &str) -> Option<&'static str> {
     let indent = &line[..line.len() - line.trim_start().len()];
     if indent.contains('\t') {
         Some("the line begins with a tab; YAML must be indented with spaces")
@@ -120,7 +120,7 @@ fn common_mistake(line: &str) -> Option<&'static str> {
 /// The line and message for a parse error, preferring a common mistake found nearby.
 fn explain_parse_error(text: &str, line: usize, info: &str) -> (usize, String) {
     let mut near = text.lines().enumerate().skip(line.saturating_sub(2)).take(3);
-    let found = near.find_map(|(at, line)| Some((at + 1, common_mistake(line)?.to_owned())));
+    let found = near.find_map(|(at, line)| Some((at + 1, detect_common_mistake(line)?.to_owned())));
     found.unwrap_or_else(|| (line, info.to_owned()))
 }
 
@@ -172,7 +172,7 @@ impl Builder<'_> {
                 self.start_collection(&location, Value::Map(Map::new()), anchor, tag.as_deref())
             }
             EventData::SequenceEnd | EventData::MappingEnd => self.end_collection(),
-            EventData::Alias { anchor } => self.alias(&anchor, location),
+            EventData::Alias { anchor } => self.expand_alias(&anchor, location),
             EventData::StreamStart { .. }
             | EventData::StreamEnd
             | EventData::DocumentStart { .. }
@@ -181,7 +181,7 @@ impl Builder<'_> {
     }
 
     /// Expands an alias.
-    fn alias(&mut self, anchor: &str, location: SourceLocation) -> Result<()> {
+    fn expand_alias(&mut self, anchor: &str, location: SourceLocation) -> Result<()> {
         if self.open.iter().any(|open| open.anchor.as_deref() == Some(anchor)) {
             return Err(location.error("the alias refers to a node that contains it"));
         }
@@ -317,7 +317,7 @@ mod tests {
         }
     }
 
-    fn read(text: &str) -> String {
+    fn parse_and_format(text: &str) -> String {
         match parse(&Arc::from("f"), text) {
             Ok(documents) => documents.iter().map(format_tree).collect::<Vec<_>>().join(" --- "),
             Err(error) => error.to_string(),
@@ -358,7 +358,7 @@ mod tests {
                 "{a@1:{k@1:1} b@2:{k@2:2 m@2:3} c@3:{k@1:1 m@2:3}}",
             ),
         ] {
-            assert_eq!(read(text), expected, "{text}");
+            assert_eq!(parse_and_format(text), expected, "{text}");
         }
     }
 
@@ -383,10 +383,14 @@ mod tests {
                 "f line 2: the line begins with a tab; YAML must be indented with spaces",
             ),
         ] {
-            assert_eq!(read(text), expected, "{text}");
+            assert_eq!(parse_and_format(text), expected, "{text}");
         }
         for text in ["a: \"b", "a: b: c", "a:\n  - b\n c: d"] {
-            assert!(read(text).starts_with("f line "), "{text}: {}", read(text));
+            assert!(
+                parse_and_format(text).starts_with("f line "),
+                "{text}: {}",
+                parse_and_format(text)
+            );
         }
     }
 
@@ -398,16 +402,20 @@ mod tests {
             text += &format!("a{level}: &a{level} [{}]\n", vec![below; 10].join(", "));
         }
         assert!(
-            read(&text).ends_with("more than 100000 values after expanding aliases"),
+            parse_and_format(&text).ends_with("more than 100000 values after expanding aliases"),
             "{}",
-            read(&text)
+            parse_and_format(&text)
         );
         let deep = format!("a: {}", "[".repeat(20_000));
-        assert!(read(&deep).starts_with("f line 1: "), "{}", read(&deep));
+        assert!(
+            parse_and_format(&deep).starts_with("f line 1: "),
+            "{}",
+            parse_and_format(&deep)
+        );
         let chain: String = (1..200).map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1)).collect();
-        assert!(read(&format!("a0: &a0 x\n{chain}")).contains("are nested"));
+        assert!(parse_and_format(&format!("a0: &a0 x\n{chain}")).contains("are nested"));
         let long = " ".repeat(MAX_FILE_BYTES + 1);
-        assert!(read(&long).starts_with("f: 4194305 bytes exceed the limit"));
+        assert!(parse_and_format(&long).starts_with("f: 4194305 bytes exceed the limit"));
     }
 
     #[test]
@@ -415,7 +423,7 @@ mod tests {
         let sample = "a: &x 'b'\nc: [*x, \"y\", {z: 1}]\n<<: {d: e}\n? f\n: |\n  g\n\th: i\n";
         for start in 0..sample.len() {
             for end in start..=sample.len() {
-                drop(read(&sample[start..end]));
+                drop(parse_and_format(&sample[start..end]));
             }
         }
     }

@@ -6,14 +6,14 @@ use std::io;
 use std::path::Path;
 
 use berth_compose::{
-    Call, ContainerAction, DownOptions, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project, Recreate,
-    UpOptions, replica_number, service_name_of,
+    ContainerAction, DownOptions, EngineCall, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project,
+    RecreatePolicy, UpOptions, replica_number, service_name_of,
 };
 use berth_wire::docker::{ContainerSummary, MountPoint, NetworkResource, VolumeResource};
 
-struct File(&'static str);
+struct InMemoryComposeFile(&'static str);
 
-impl LoadEnvironment for File {
+impl LoadEnvironment for InMemoryComposeFile {
     fn variable(&self, _name: &str) -> Option<String> {
         None
     }
@@ -27,12 +27,12 @@ impl LoadEnvironment for File {
     }
 }
 
-fn project(text: &'static str) -> Project {
+fn load_project(text: &'static str) -> Project {
     let options = LoadOptions {
         current_dir: "/srv/shop".into(),
         ..LoadOptions::default()
     };
-    Project::load(&options, &File(text)).expect("a project")
+    Project::load(&options, &InMemoryComposeFile(text)).expect("a project")
 }
 
 /// An in-memory engine that executes a plan's calls sequentially.
@@ -76,18 +76,18 @@ impl FakeEngine {
             self.call_count += 1;
             let id = format!("{0:012x}{0:052x}", self.call_count);
             match &step.call {
-                Call::CreateNetwork(network) => self.resources.networks.push(NetworkResource {
+                EngineCall::CreateNetwork(network) => self.resources.networks.push(NetworkResource {
                     name: network.name.clone(),
                     id,
                     labels: network.labels.clone(),
                     ..NetworkResource::default()
                 }),
-                Call::CreateVolume(volume) => self.resources.volumes.push(VolumeResource {
+                EngineCall::CreateVolume(volume) => self.resources.volumes.push(VolumeResource {
                     name: volume.name.clone(),
                     labels: Some(volume.labels.clone()),
                     ..VolumeResource::default()
                 }),
-                Call::CreateContainer { name, request } => {
+                EngineCall::CreateContainer { name, request } => {
                     let is_taken = self
                         .resources
                         .containers
@@ -111,31 +111,31 @@ impl FakeEngine {
                         ..ContainerSummary::default()
                     });
                 }
-                Call::Start(container) | Call::Restart(container) => {
+                EngineCall::Start(container) | EngineCall::Restart(container) => {
                     assert!(!self.has_running_duplicate_replica(container), "{container}:\n{plan}");
                     "running".clone_into(&mut self.container(container).state);
                 }
-                Call::Stop(container) | Call::Kill(container) => {
+                EngineCall::Stop(container) | EngineCall::Kill(container) => {
                     "exited".clone_into(&mut self.container(container).state);
                 }
-                Call::Rename { from, to } => self.container(from).names = vec![format!("/{to}")],
-                Call::Remove { container, .. } => {
+                EngineCall::Rename { from, to } => self.container(from).names = vec![format!("/{to}")],
+                EngineCall::Remove { container, .. } => {
                     let id = self.container(container).id.clone();
                     self.resources.containers.retain(|row| row.id != id);
                 }
-                Call::RemoveNetwork(id) => self.resources.networks.retain(|row| row.id != *id),
-                Call::RemoveVolume(name) => self.resources.volumes.retain(|row| row.name != *name),
-                Call::Upload { container, .. }
-                | Call::AwaitHealthy(container)
-                | Call::AwaitRunning(container)
-                | Call::AwaitCompleted(container) => drop(self.container(container)),
-                Call::RemoveImage(_) => {}
+                EngineCall::RemoveNetwork(id) => self.resources.networks.retain(|row| row.id != *id),
+                EngineCall::RemoveVolume(name) => self.resources.volumes.retain(|row| row.name != *name),
+                EngineCall::Upload { container, .. }
+                | EngineCall::AwaitHealthy(container)
+                | EngineCall::AwaitRunning(container)
+                | EngineCall::AwaitCompleted(container) => drop(self.container(container)),
+                EngineCall::RemoveImage(_) => {}
             }
         }
     }
 }
 
-const SHOP: &str = "services:\n  web:\n    image: web\n    depends_on: {db: {condition: service_started, restart: true}}\n  \
+const SHOP_COMPOSE_FILE: &str = "services:\n  web:\n    image: web\n    depends_on: {db: {condition: service_started, restart: true}}\n  \
                     db:\n    image: db\n    volumes: [\"data:/data\", /cache]\n  side:\n    image: side\n    \
                     network_mode: service:web\nvolumes: {data: {}}\n";
 
@@ -149,10 +149,10 @@ fn format_steps(plan: &Plan) -> String {
 
 /// The steps that `up` plans for this file and options while the `shop` project is running.
 fn up_steps_after_change(text: &'static str, options: &UpOptions) -> String {
-    let shop = project(SHOP);
+    let shop = load_project(SHOP_COMPOSE_FILE);
     let mut engine = FakeEngine::with_images(&shop);
-    engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
-    let plan = project(text).up(&engine.resources, options).expect("a plan");
+    engine.execute(&shop.plan_up(&engine.resources, &UpOptions::default()).expect("a plan"));
+    let plan = load_project(text).plan_up(&engine.resources, options).expect("a plan");
     engine.execute(&plan);
     format_steps(&plan)
 }
@@ -163,11 +163,13 @@ fn recreate_steps(name: &str) -> String {
 
 #[test]
 fn changes_recreate_only_affected_containers() {
-    let changed = SHOP.replace("image: web\n", "image: web\n    user: me\n").leak();
+    let changed = SHOP_COMPOSE_FILE
+        .replace("image: web\n", "image: web\n    user: me\n")
+        .leak();
     let without = "services:\n  db:\n    image: db\n    volumes: [\"data:/data\", /cache]\nvolumes: {data: {}}\n";
     let plain = UpOptions::default();
     // A second `up` changes nothing, and orphans are kept by default.
-    assert_eq!(up_steps_after_change(SHOP, &plain), "");
+    assert_eq!(up_steps_after_change(SHOP_COMPOSE_FILE, &plain), "");
     assert_eq!(up_steps_after_change(without, &plain), "");
     // A container that shares a recreated container's network namespace is recreated too.
     assert_eq!(
@@ -175,7 +177,7 @@ fn changes_recreate_only_affected_containers() {
         format!("{}, {}", recreate_steps("web-1"), recreate_steps("side-1"))
     );
     let never = UpOptions {
-        recreate: Recreate::Never,
+        recreate: RecreatePolicy::Never,
         ..UpOptions::default()
     };
     assert_eq!(up_steps_after_change(changed, &never), "");
@@ -200,27 +202,31 @@ fn scale_sets_replica_count() {
             scale: BTreeMap::from([(service.to_owned(), number)]),
             ..UpOptions::default()
         };
-        assert_eq!(up_steps_after_change(SHOP, &options), expected, "{service}={number}");
+        assert_eq!(
+            up_steps_after_change(SHOP_COMPOSE_FILE, &options),
+            expected,
+            "{service}={number}"
+        );
     }
 }
 
 #[test]
 fn recreated_container_inherits_anonymous_volumes() {
-    let shop = project(SHOP);
+    let shop = load_project(SHOP_COMPOSE_FILE);
     let mut engine = FakeEngine::with_images(&shop);
-    engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
+    engine.execute(&shop.plan_up(&engine.resources, &UpOptions::default()).expect("a plan"));
     let cache = engine.container("shop-db-1").mounts[0].name.clone();
     let mut options = UpOptions {
-        recreate: Recreate::Always,
+        recreate: RecreatePolicy::Always,
         services: vec!["db".to_owned()],
         ..UpOptions::default()
     };
     for (new_volumes, expected) in [(false, true), (true, false)] {
         options.new_volumes = new_volumes;
-        let plan = shop.up(&engine.resources, &options).expect("a plan");
+        let plan = shop.plan_up(&engine.resources, &options).expect("a plan");
         assert_eq!(format_steps(&plan), recreate_steps("db-1"));
         let requests = plan.steps.iter().filter_map(|step| {
-            if let Call::CreateContainer { request, .. } = &step.call {
+            if let EngineCall::CreateContainer { request, .. } = &step.call {
                 request.host_config.binds.clone()
             } else {
                 None
@@ -233,15 +239,15 @@ fn recreated_container_inherits_anonymous_volumes() {
 
 #[test]
 fn down_removes_all_selected_resources() {
-    let shop = project(SHOP);
+    let shop = load_project(SHOP_COMPOSE_FILE);
     let mut engine = FakeEngine::with_images(&shop);
-    engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
+    engine.execute(&shop.plan_up(&engine.resources, &UpOptions::default()).expect("a plan"));
     // Stopping needs no Compose files: the dependency order comes from container labels.
     let stop = Plan::for_existing_containers(&engine.resources, None, &[], ContainerAction::Stop);
     assert_eq!(format_steps(&stop), "Stopping side-1, Stopping web-1, Stopping db-1");
     let start = Plan::for_existing_containers(&engine.resources, None, &[], ContainerAction::Start);
     assert_eq!(format_steps(&start), "");
-    let down = Plan::down(&engine.resources, "shop", None, &DownOptions::default());
+    let down = Plan::for_compose_down(&engine.resources, "shop", None, &DownOptions::default());
     engine.execute(&down);
     assert!(engine.resources.containers.is_empty() && engine.resources.networks.is_empty());
     assert_eq!(engine.resources.volumes.len(), 1);
@@ -249,15 +255,20 @@ fn down_removes_all_selected_resources() {
         volumes: true,
         ..DownOptions::default()
     };
-    engine.execute(&Plan::down(&engine.resources, "shop", Some(&shop), &options));
+    engine.execute(&Plan::for_compose_down(
+        &engine.resources,
+        "shop",
+        Some(&shop),
+        &options,
+    ));
     assert!(engine.resources.volumes.is_empty());
 }
 
 #[test]
 fn container_on_unresponsive_host_is_treated_as_possibly_running() {
-    let shop = project(SHOP);
+    let shop = load_project(SHOP_COMPOSE_FILE);
     let mut engine = FakeEngine::with_images(&shop);
-    engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
+    engine.execute(&shop.plan_up(&engine.resources, &UpOptions::default()).expect("a plan"));
     for container in &mut engine.resources.containers {
         "unknown".clone_into(&mut container.state);
     }
@@ -281,16 +292,18 @@ fn container_on_unresponsive_host_is_treated_as_possibly_running() {
 
 #[test]
 fn up_rejects_same_project_name_on_two_hosts() {
-    let shop = project(SHOP);
+    let shop = load_project(SHOP_COMPOSE_FILE);
     let mut engine = FakeEngine::with_images(&shop);
-    engine.execute(&shop.up(&engine.resources, &UpOptions::default()).expect("a plan"));
+    engine.execute(&shop.plan_up(&engine.resources, &UpOptions::default()).expect("a plan"));
     let db = engine.container("shop-db-1");
     let mut twin = db.clone();
     db.labels.insert("berth.host".to_owned(), "a".to_owned());
     twin.labels.insert("berth.host".to_owned(), "b".to_owned());
     twin.names = vec!["/shop-db-1.b".to_owned()];
     engine.resources.containers.push(twin);
-    let error = shop.up(&engine.resources, &UpOptions::default()).expect_err("no plan");
+    let error = shop
+        .plan_up(&engine.resources, &UpOptions::default())
+        .expect_err("no plan");
     assert!(
         error.to_string().starts_with("a and b each have a project shop"),
         "{error}"
@@ -299,15 +312,15 @@ fn up_rejects_same_project_name_on_two_hosts() {
 
 #[test]
 fn up_recovers_from_interruption_at_any_step() {
-    let (shop, defaults) = (project(SHOP), UpOptions::default());
+    let (shop, defaults) = (load_project(SHOP_COMPOSE_FILE), UpOptions::default());
     let forced = UpOptions {
-        recreate: Recreate::Always,
+        recreate: RecreatePolicy::Always,
         ..UpOptions::default()
     };
     for (done, starts) in (0..=15).flat_map(|done| [(done, false), (done, true)]) {
         let mut engine = FakeEngine::with_images(&shop);
-        engine.execute(&shop.up(&engine.resources, &defaults).expect("a plan"));
-        let mut plan = shop.up(&engine.resources, &forced).expect("a plan");
+        engine.execute(&shop.plan_up(&engine.resources, &defaults).expect("a plan"));
+        let mut plan = shop.plan_up(&engine.resources, &forced).expect("a plan");
         assert_eq!(plan.steps.len(), 15);
         plan.steps.truncate(done);
         engine.execute(&plan);
@@ -321,7 +334,7 @@ fn up_recovers_from_interruption_at_any_step() {
                 ContainerAction::Start,
             ));
         }
-        engine.execute(&shop.up(&engine.resources, &defaults).expect("a plan"));
+        engine.execute(&shop.plan_up(&engine.resources, &defaults).expect("a plan"));
         assert_eq!(engine.resources.containers.len(), 3, "after {done} steps");
         let [web, side] = ["shop-web-1", "shop-side-1"].map(|name| engine.container(name).created);
         assert!(web < side, "after {done} steps");
@@ -333,13 +346,13 @@ fn up_recovers_from_interruption_at_any_step() {
 
 #[test]
 fn replacement_with_possibly_missing_uploads_is_recreated() {
-    let shop = project("services: {web: {image: web, configs: [site]}}\nconfigs: {site: {content: x}}\n");
+    let shop = load_project("services: {web: {image: web, configs: [site]}}\nconfigs: {site: {content: x}}\n");
     let mut engine = FakeEngine::with_images(&shop);
-    let mut plan = shop.up(&engine.resources, &UpOptions::default()).expect("a plan");
+    let mut plan = shop.plan_up(&engine.resources, &UpOptions::default()).expect("a plan");
     plan.steps.truncate(plan.steps.len() - 2);
     engine.execute(&plan);
     engine.container("shop-web-1").names = vec!["/0123456789ab_shop-web-1".to_owned()];
-    let plan = shop.up(&engine.resources, &UpOptions::default()).expect("a plan");
+    let plan = shop.plan_up(&engine.resources, &UpOptions::default()).expect("a plan");
     assert!(
         format_steps(&plan).starts_with("Creating web-1, Copying web-1, Removing"),
         "{plan}"
@@ -349,56 +362,57 @@ fn replacement_with_possibly_missing_uploads_is_recreated() {
 #[test]
 fn recreate_keeps_anonymous_volume_with_options_or_fails() {
     let shop =
-        project("services: {db: {image: db, volumes: [{type: volume, target: /data, volume: {nocopy: true}}]}}\n");
+        load_project("services: {db: {image: db, volumes: [{type: volume, target: /data, volume: {nocopy: true}}]}}\n");
     let forced = UpOptions {
-        recreate: Recreate::Always,
+        recreate: RecreatePolicy::Always,
         ..UpOptions::default()
     };
     let mut engine = FakeEngine::with_images(&shop);
-    engine.execute(&shop.up(&engine.resources, &forced).expect("a plan"));
+    engine.execute(&shop.plan_up(&engine.resources, &forced).expect("a plan"));
     engine.container("shop-db-1").mounts.push(MountPoint {
         kind: "volume".to_owned(),
         name: "a".repeat(64),
         destination: "/data".to_owned(),
         ..MountPoint::default()
     });
-    let plan = shop.up(&engine.resources, &forced).expect("a plan");
-    let Call::CreateContainer { request, .. } = &plan.steps[0].call else {
+    let plan = shop.plan_up(&engine.resources, &forced).expect("a plan");
+    let EngineCall::CreateContainer { request, .. } = &plan.steps[0].call else {
         panic!("{plan}")
     };
     let mounts = request.host_config.mounts.as_ref().expect("mounts");
     assert_eq!(mounts[0].source, "a".repeat(64));
 
     "unknown".clone_into(&mut engine.container("shop-db-1").state);
-    let error = shop.up(&engine.resources, &forced).expect_err("an error");
+    let error = shop.plan_up(&engine.resources, &forced).expect_err("an error");
     assert!(error.to_string().contains("does not respond"), "{error}");
 }
 
 #[test]
 fn recreate_leaves_other_containers_volumes_alone() {
-    let shop = project("services: {db: {image: db, volumes: [/data]}, backup: {image: db, volumes_from: ['db:ro']}}\n");
+    let shop =
+        load_project("services: {db: {image: db, volumes: [/data]}, backup: {image: db, volumes_from: ['db:ro']}}\n");
     let mut options = UpOptions {
-        recreate: Recreate::Always,
+        recreate: RecreatePolicy::Always,
         ..UpOptions::default()
     };
     let mut engine = FakeEngine::with_images(&shop);
-    engine.execute(&shop.up(&engine.resources, &options).expect("a plan"));
+    engine.execute(&shop.plan_up(&engine.resources, &options).expect("a plan"));
     let mounts = engine.container("shop-db-1").mounts.clone();
     engine.container("shop-backup-1").mounts = mounts;
-    for step in shop.up(&engine.resources, &options).expect("a plan").steps {
-        if let Call::CreateContainer { name, request } = step.call {
+    for step in shop.plan_up(&engine.resources, &options).expect("a plan").steps {
+        if let EngineCall::CreateContainer { name, request } = step.call {
             assert_eq!(request.host_config.binds.is_some(), name.ends_with("db-1"), "{name}");
         }
     }
 
     (options.new_volumes, options.remove_orphans) = (true, true);
     options.scale.insert("db".to_owned(), 0);
-    let plan = project("services: {db: {image: db}}\n")
-        .up(&engine.resources, &options)
+    let plan = load_project("services: {db: {image: db}}\n")
+        .plan_up(&engine.resources, &options)
         .expect("a plan");
     let removals = plan
         .steps
         .iter()
-        .filter(|step| matches!(step.call, Call::Remove { volumes: false, .. }));
+        .filter(|step| matches!(step.call, EngineCall::Remove { volumes: false, .. }));
     assert_eq!(removals.count(), 2, "{plan}");
 }

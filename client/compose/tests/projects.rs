@@ -13,18 +13,18 @@ use std::path::{Path, PathBuf};
 use case::Case;
 
 fn run_case(case: &Case) -> Result<String, String> {
-    let project = case.project()?;
+    let project = case.load_project()?;
     let mut lines: Vec<String> = project.warnings.iter().map(|note| format!("note: {note}")).collect();
     if project.name != "app" {
         lines.push(format!("project: {}", project.name));
     }
     let calls = case.planned_engine_calls(&project)?;
     // The output of `compose config` must parse back to the same project.
-    let printed = case.with_config_output(project.yaml());
+    let printed = case.with_config_output(project.to_yaml());
     let again = printed
-        .project()
+        .load_project()
         .and_then(|project| printed.planned_engine_calls(&project));
-    assert_eq!(again.as_ref(), Ok(&calls), "{}", project.yaml());
+    assert_eq!(again.as_ref(), Ok(&calls), "{}", project.to_yaml());
     lines.extend(calls);
     Ok(lines.join("\n"))
 }

@@ -20,8 +20,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::services::{SharedServices, sync_service_cache};
-pub use balancer::{PortRule, Target};
+use crate::services::{SharedServiceCache, sync_service_cache};
+pub use balancer::{PortRule, TargetService};
 pub use route::{Route, RouteTimeouts};
 
 /// Grace period for open connections at shutdown, after which they are closed.
@@ -46,7 +46,7 @@ impl Ambassador {
     /// Fails if the handler for SIGUSR1, which logs statistics, cannot be installed.
     pub fn start(
         store: EtcdClient,
-        services: SharedServices,
+        services: SharedServiceCache,
         ports: Vec<(Port, Route)>,
         metrics: Vec<TcpListener>,
     ) -> io::Result<Self> {
@@ -84,12 +84,12 @@ impl Ambassador {
         if timeout(SHUTDOWN_GRACE_PERIOD, ended).await.is_err() {
             tracing::info!("closing connections that are still open");
         }
-        stats::log(self.routes.iter().map(Arc::as_ref));
+        stats::log_route_stats(self.routes.iter().map(Arc::as_ref));
     }
 }
 
 /// Proxies one port to a service until the future is dropped. The caller keeps the route's service cache up to date.
-pub async fn proxy_link(port: Port, route: Route) {
+pub async fn proxy_port_until_dropped(port: Port, route: Route) {
     let route = Arc::new(route);
     let (_stop_sender, stopped) = watch::channel(false);
     tokio::select! {
@@ -108,6 +108,6 @@ async fn proxy_port(port: Port, route: Arc<Route>, stopped: watch::Receiver<bool
 
 async fn log_stats_on_signal(mut sigusr1: tokio::signal::unix::Signal, routes: Vec<Arc<Route>>) {
     while sigusr1.recv().await.is_some() {
-        stats::log(routes.iter().map(Arc::as_ref));
+        stats::log_route_stats(routes.iter().map(Arc::as_ref));
     }
 }

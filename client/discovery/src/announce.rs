@@ -54,13 +54,15 @@ use crate::follow::{RELIST_INTERVAL, ResumableWatch};
 use crate::layout::RegistryLayout;
 use diff::{DesiredKeys, plan_writes, released_primary_keys};
 use documents::instance_documents;
-pub use documents::{CHANGES, Change, HEALTHY, INSTANCES, InstanceDocument, PortDocument};
-pub use fencing::{Fences, Fencing};
+pub use documents::{
+    CHANGE_LOG_SUBDIR, ChangeLogEntry, INSTANCES_SUBDIR, InstanceDocument, PortDocument, STATE_HEALTHY,
+};
+pub use fencing::{Fencing, FencingConditions};
 pub use host::{engine_url, hostname};
 use instances::desired_instances;
 pub use instances::{SHORT_ID_LEN, parse_endpoint_key, why_unreachable};
 use key_cache::{ContainerKeys, DesiredKeyCache};
-use known_keys::{KnownKeys, Write, directory_of};
+use known_keys::{KeyWrite, KnownKeys, directory_of};
 use layouts::{HostSettings, single_writer_keys};
 pub use registered_keys::RegisteredKeys;
 pub use renewal_schedule::LEASE_HEARTBEAT_INTERVAL;
@@ -182,7 +184,7 @@ impl Announcer {
         mut registered: RegisteredKeys,
     ) -> Self {
         let known = KnownKeys {
-            ours: registered.take(),
+            ours: registered.take_loaded_keys(),
             ..KnownKeys::default()
         };
         let limit = Duration::from_secs(ttl) / REFRESHES_PER_TTL;
@@ -269,7 +271,11 @@ impl Announcer {
                         tracing::info!("the store is back, all keys are up to date");
                     }
                     backoff = INITIAL_BACKOFF;
-                    if settled { self.until_renewal() } else { INITIAL_BACKOFF }
+                    if settled {
+                        self.time_until_renewal()
+                    } else {
+                        INITIAL_BACKOFF
+                    }
                 }
                 Err(StoreUnavailable(error)) => {
                     if !std::mem::replace(&mut is_unreachable, true) {
@@ -345,7 +351,7 @@ impl Announcer {
         Duration::from_secs(self.ttl) / REFRESHES_PER_TTL
     }
 
-    fn until_renewal(&self) -> Duration {
+    fn time_until_renewal(&self) -> Duration {
         let since = self.renewed.map(|renewed| renewed.elapsed());
         since.map_or(Duration::ZERO, |since| {
             aligned_delay(self.refresh_interval().saturating_sub(since), self.refresh_interval())
@@ -374,7 +380,7 @@ impl Announcer {
             ContainerKeys { instances, own }
         };
         self.key_cache.update(running, leases, build_keys);
-        self.key_cache.desired()
+        self.key_cache.keys_to_sync()
     }
 
     /// Deletes stale keys, writes missing ones and renews all when due. Returns false if every attempt lost a
@@ -394,7 +400,7 @@ impl Announcer {
                 .apply_diff(&desired)
                 .await
                 .inspect_err(|_| self.key_cache.mark_all_dirty())?;
-            if self.until_renewal().is_zero() {
+            if self.time_until_renewal().is_zero() {
                 self.renew().await?;
             } else if is_settled {
                 if desired.scope.is_none() {
@@ -430,8 +436,8 @@ impl Announcer {
         }
         match self.write_mode {
             WriteMode::Unknown => {}
-            WriteMode::Transactions => self.transact(batches).await?,
-            WriteMode::SingleWrites => self.write_singly(batches).await?,
+            WriteMode::Transactions => self.write_in_transactions(batches).await?,
+            WriteMode::SingleWrites => self.write_without_transactions(batches).await?,
         }
         Ok(false)
     }
@@ -472,7 +478,7 @@ impl Announcer {
                     self.write_mode = WriteMode::Unknown;
                     return Ok(());
                 }
-                self.renew_singly().await?;
+                self.renew_keys_individually().await?;
             }
         }
         self.renewed = Some(Instant::now());
@@ -486,8 +492,8 @@ impl Announcer {
     }
 
     /// Logs a successful write and updates the bookkeeping.
-    fn record_write(&mut self, write: &Write) {
-        let Write { key, to, container, .. } = write;
+    fn record_write(&mut self, write: &KeyWrite) {
+        let KeyWrite { key, to, container, .. } = write;
         // Do not log renewals, or instance documents, which repeat the same information.
         let should_log = write.from != write.to && !key.contains("/_");
         match (to, container) {

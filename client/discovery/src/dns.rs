@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::announce::services_directory;
-use crate::services::{SharedServices, sync_service_cache};
+use crate::services::{SharedServiceCache, sync_service_cache};
 use answer::{QueryContext, QueryOutcome, answer_query};
 use forwarder::Forwarder;
 use hosts::HostnameCache;
@@ -53,7 +53,7 @@ pub struct DnsServer {
 #[derive(Debug, Clone)]
 struct ContainerResolver {
     zone: Arc<Zone>,
-    services: SharedServices,
+    services: SharedServiceCache,
     hosts: Arc<HostnameCache>,
 }
 
@@ -70,7 +70,7 @@ impl ServiceNameResolver for ContainerResolver {
         };
         let reply = self
             .services
-            .inspect(|services| answer_query(services, question, &context));
+            .with_cached_services(|services| answer_query(services, question, &context));
         match reply {
             QueryOutcome::Answer(answer) => ServiceAnswer::Message(answer),
             QueryOutcome::ResolveHosts(names) => ServiceAnswer::Later(Box::pin(Arc::clone(&self.hosts).look_up(names))),
@@ -102,7 +102,7 @@ impl DnsListeners {
     /// Starts serving the registrations under `prefix` (none without a store). Requires a Tokio runtime. With
     /// `for_containers`, they are loaded immediately instead of on the first query.
     pub fn serve(self, store: Option<EtcdClient>, prefix: &str, for_containers: bool) -> anyhow::Result<DnsServer> {
-        let services = SharedServices::new(&services_directory(prefix));
+        let services = SharedServiceCache::new(&services_directory(prefix));
         let mut server = DnsServer {
             names: None,
             containers: Arc::default(),
@@ -121,7 +121,7 @@ impl DnsListeners {
                 LazyCacheSync::synced_externally()
             }
             (None, _) => {
-                services.replace(None);
+                services.replace_from_listing(None);
                 LazyCacheSync::synced_externally()
             }
         };
@@ -165,7 +165,7 @@ impl DnsServer {
     }
 
     /// The service cache behind the containers' resolver; `None` if service names are disabled.
-    pub fn services(&self) -> Option<SharedServices> {
+    pub fn services(&self) -> Option<SharedServiceCache> {
         self.names.as_ref().map(|names| names.services.clone())
     }
 

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::Deserialize;
 
 use crate::announce::parse_endpoint_key;
-use crate::reachability::{Reachability, bridge_reachability, is_host_local};
+use crate::reachability::{Reachability, bridge_reachability, is_local_or_bridge_address};
 
 /// Subdirectory of the services directory that holds instance documents.
 pub const INSTANCES_DIR: &str = "_instances";
@@ -67,7 +67,7 @@ impl ServiceEndpoint {
         let (port, protocol, id) = parse_endpoint_key(name).filter(|_| !name.contains('/'))?;
         let (host, host_port) = value.rsplit_once(':')?;
         let host_port: u16 = host_port.parse().ok()?;
-        is_host(host).then(|| Self {
+        is_valid_hostname_or_ip(host).then(|| Self {
             port,
             protocol: protocol.to_owned(),
             address: format!("{host}:{host_port}"),
@@ -177,11 +177,11 @@ impl<'a> EndpointOwners<'a> {
     /// Whether more instance documents must be read to tell if an endpoint is another host's bridge address
     /// that collides with a local subnet. Documents are stored by service name, so a lookup by container name
     /// finds none.
-    pub fn needs_more_documents(&self, endpoints: &[ServiceEndpoint]) -> bool {
+    pub fn needs_instance_metadata(&self, endpoints: &[ServiceEndpoint]) -> bool {
         let mut unknown = endpoints.iter().filter(|endpoint| self.owner_of(endpoint).is_none());
         unknown.any(|endpoint| {
             let address = endpoint.address.parse::<SocketAddr>();
-            matches!(address, Ok(SocketAddr::V4(found)) if is_host_local(*found.ip()))
+            matches!(address, Ok(SocketAddr::V4(found)) if is_local_or_bridge_address(*found.ip()))
         })
     }
 }
@@ -229,7 +229,7 @@ pub fn sanitize(text: &str) -> String {
 }
 
 /// Whether the string is an IP address or contains only hostname characters.
-pub fn is_host(host: &str) -> bool {
+pub fn is_valid_hostname_or_ip(host: &str) -> bool {
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     if let Some(address) = bare {
         return address.parse::<IpAddr>().is_ok();

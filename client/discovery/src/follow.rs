@@ -20,7 +20,7 @@ use berth_sdk::{EtcdClient, Failures, KeysCall, SdkError};
 use berth_wire::etcd::Node;
 use tokio::time::sleep;
 
-pub use events::{EventOrGap, ResumableWatch, not_found_index, store_error_code};
+pub use events::{EventOrGap, ResumableWatch, index_from_not_found_error, store_error_code};
 pub use watches::Watches;
 
 /// Relist after this long without a change, because a member that dies silently does not close its watches.
@@ -51,7 +51,7 @@ pub struct Debounce {
 /// Time until the wall clock reaches a multiple of `period`. Aligning all hosts this way lets the store batch
 /// their requests.
 #[must_use]
-pub fn until_multiple_of(period: Duration) -> Duration {
+pub fn time_until_aligned_tick(period: Duration) -> Duration {
     // Treat a system clock before 1970 as zero; it only affects the alignment of the delay.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let into = u64::try_from(now.as_millis() % period.as_millis().max(1)).unwrap_or(0);
@@ -116,7 +116,7 @@ impl StoreBackoff {
 
 /// Lists and watches a set of store directories.
 #[derive(Debug)]
-pub struct Follower {
+pub struct DirectoryWatcher {
     store: EtcdClient,
     directories: Vec<String>,
     debounce: Debounce,
@@ -128,14 +128,14 @@ pub struct Follower {
 
 /// The current contents, and the keys that expired since the previous listing.
 #[derive(Debug)]
-pub struct Change {
+pub struct DirectorySnapshot {
     /// The current keys and values.
     pub files: KeyValueMap,
     /// Keys whose TTL expired since the previous listing.
     pub expired: Vec<String>,
 }
 
-impl Follower {
+impl DirectoryWatcher {
     /// Creates a follower for these directories.
     pub fn new(store: &EtcdClient, directories: Vec<String>, debounce: Debounce) -> Self {
         Self {
@@ -150,7 +150,7 @@ impl Follower {
 
     /// Disables logging of store outages.
     #[must_use]
-    pub fn silent(mut self) -> Self {
+    pub fn without_logging(mut self) -> Self {
         self.backoff = StoreBackoff::default();
         self
     }
@@ -165,7 +165,7 @@ impl Follower {
     /// Returns all keys: immediately on the first call, then after a change or after [`RELIST_INTERVAL`].
     /// Blocks while the store is unreachable. Cancel-safe. A rejected request is an error on the first call;
     /// later it is retried, since access may be restored.
-    pub async fn next(&mut self) -> Result<Change, Failures> {
+    pub async fn next(&mut self) -> Result<DirectorySnapshot, Failures> {
         if let Some(watches) = self.watches.as_ref().filter(|_| !self.needs_relist) {
             let has_changed = tokio::select! {
                 () = watches.wait_for_change() => true,
@@ -185,7 +185,7 @@ impl Follower {
                     let watches = Watches::new(&self.store, read);
                     let old = self.watches.replace(watches);
                     let expired = old.map(|old| old.take_expired_keys()).unwrap_or_default();
-                    return Ok(Change { files, expired });
+                    return Ok(DirectorySnapshot { files, expired });
                 }
                 Err(failures) if self.watches.is_none() && !failures.may_pass() => return Err(failures),
                 Err(failures) => {
@@ -220,7 +220,9 @@ pub async fn list(store: &EtcdClient, key: &str) -> Result<(KeyValueMap, u64), F
             collect_values(response.event.node, &mut files);
             Ok((files, response.index))
         }
-        Err(failures) => not_found_index(&failures).map(|index| (files, index)).ok_or(failures),
+        Err(failures) => index_from_not_found_error(&failures)
+            .map(|index| (files, index))
+            .ok_or(failures),
     }
 }
 

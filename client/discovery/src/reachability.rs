@@ -27,8 +27,8 @@ pub enum Reachability {
 
 /// Globally unique ID of this process's network namespace, as `BOOT_ID:INODE`; empty if `/proc` is unavailable.
 pub fn own_network_namespace_id() -> &'static str {
-    static OWN: OnceLock<String> = OnceLock::new();
-    OWN.get_or_init(|| {
+    static OWN_NAMESPACE_ID: OnceLock<String> = OnceLock::new();
+    OWN_NAMESPACE_ID.get_or_init(|| {
         let kernel = std::fs::read_to_string(BOOT_ID_PATH).ok();
         let namespace = std::fs::metadata(NETNS_PATH).ok();
         kernel.zip(namespace).map_or_else(String::new, |(kernel, namespace)| {
@@ -56,7 +56,7 @@ pub fn bridge_reachability(network: &str, addresses: &[Ipv4Addr]) -> Vec<Reachab
 }
 
 /// Whether an address belongs to this host or to one of its container bridges.
-pub fn is_host_local(address: Ipv4Addr) -> bool {
+pub fn is_local_or_bridge_address(address: Ipv4Addr) -> bool {
     routes_to(&[address]).is_ok_and(|routes| matches!(routes.as_slice(), [RouteKind::Bridge | RouteKind::Local]))
 }
 

@@ -6,7 +6,7 @@ mod claims;
 mod follow;
 mod instances;
 
-pub use cache::{Endpoint, Host, RoundRobinCounters, Service, Services, SharedServices};
+pub use cache::{Endpoint, Host, RoundRobinCounters, Service, Services, SharedServiceCache};
 pub use claims::{ContainerByAddress, LocalContainers};
-pub use follow::{check_quorum, read_once, sync_service_cache};
+pub use follow::{check_quorum, load_services_once, sync_service_cache};
 pub use instances::Instance;

@@ -18,7 +18,7 @@ pub enum QueryDropReason {
 
 impl QueryDropReason {
     /// Adds to the drop counter for this reason.
-    pub fn count(self, queries: u64) {
+    pub fn record_drops(self, queries: u64) {
         if queries > 0 {
             DROPPED_QUERIES[self as usize].fetch_add(queries, Ordering::Relaxed);
         }

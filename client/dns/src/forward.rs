@@ -8,7 +8,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use crate::framing::{read_message, write_message};
-use crate::message::{matches_query, max_response_size_raw, should_retry_over_tcp};
+use crate::message::{matches_query, response_limit_for_raw_query, should_retry_over_tcp};
 
 /// Timeout per upstream server before trying the next.
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(4);
@@ -25,7 +25,7 @@ const MAX_RESPONSE_BYTES: usize = 65_535;
 /// Tries each server in order; `None` if none responds in time. A truncated response is retried over TCP if
 /// the client accepts larger messages.
 pub async fn forward_query(servers: &[IpAddr], question: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
-    let max_size = max_response_size_raw(question, is_tcp);
+    let max_size = response_limit_for_raw_query(question, is_tcp);
     for server in servers.iter().take(MAX_SERVERS) {
         let server = SocketAddr::new(*server, DNS_PORT);
         let attempt = async {

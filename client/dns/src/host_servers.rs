@@ -28,7 +28,7 @@ pub fn resolv_conf(uses_host_network: bool) -> String {
 
 /// The `resolv.conf` for a container with `server` as its only name server.
 #[must_use]
-pub fn resolv_conf_with(server: IpAddr) -> String {
+pub fn resolv_conf_with_server(server: IpAddr) -> String {
     format!(
         "nameserver {server}\n{}",
         select_resolv_conf_lines(&resolv_conf(false), false)
@@ -58,13 +58,13 @@ const CACHE_TTL: Duration = Duration::from_secs(5);
 
 /// The name servers currently listed in the host's `resolv.conf`.
 #[derive(Debug)]
-pub struct HostServers {
+pub struct HostNameServers {
     /// Use systemd-resolved's upstream servers instead of its stub.
     bypass_stub: bool,
     cached: Mutex<Option<(Instant, Arc<[IpAddr]>)>>,
 }
 
-impl HostServers {
+impl HostNameServers {
     /// Uses the same servers as other programs on the host.
     #[must_use]
     pub fn system() -> Self {

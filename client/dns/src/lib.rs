@@ -14,9 +14,10 @@ mod udp;
 pub use dropped::{QueryDropReason, write_dropped_query_metrics};
 pub use forward::forward_query;
 pub use framing::{read_message, write_message};
-pub use host_servers::{HostServers, replace_name_servers, resolv_conf, resolv_conf_with};
+pub use host_servers::{HostNameServers, replace_name_servers, resolv_conf, resolv_conf_with_server};
 pub use message::{
-    empty_response, error_response, local_ptr_nxdomain, max_response_size, reverse_lookup_address, truncate_forwarded,
+    empty_response, error_response, max_response_size, nxdomain_for_local_ptr_query, reverse_lookup_address,
+    truncate_forwarded,
 };
 pub use service_names::{AddressTranslator, ServiceAnswer, ServiceNameResolver};
 pub use truncate::encode_within_limit;

@@ -51,7 +51,7 @@ pub fn max_response_size(question: &Message, is_tcp: bool) -> usize {
 }
 
 /// Like `max_response_size`, for an unparsed query.
-pub(crate) fn max_response_size_raw(question: &[u8], is_tcp: bool) -> usize {
+pub(crate) fn response_limit_for_raw_query(question: &[u8], is_tcp: bool) -> usize {
     Message::from_vec(question).map_or(DEFAULT_UDP_BYTES, |question| max_response_size(&question, is_tcp))
 }
 
@@ -65,7 +65,7 @@ pub fn reverse_lookup_address(query: &Query) -> Option<IpAddr> {
 
 /// Returns NXDOMAIN for a PTR query of an address matching `is_local`, since upstream servers cannot know it.
 #[must_use]
-pub fn local_ptr_nxdomain(question: &[u8], is_local: impl Fn(IpAddr) -> bool) -> Option<Vec<u8>> {
+pub fn nxdomain_for_local_ptr_query(question: &[u8], is_local: impl Fn(IpAddr) -> bool) -> Option<Vec<u8>> {
     let message = Message::from_vec(question).ok()?;
     let [query] = message.queries.as_slice() else {
         return None;
@@ -88,7 +88,7 @@ pub(crate) fn matches_query(question: &[u8], reply: &[u8]) -> bool {
 /// Truncates an upstream response if it exceeds the client's size limit.
 #[must_use]
 pub fn truncate_forwarded(reply: Vec<u8>, question: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
-    let max_size = max_response_size_raw(question, is_tcp);
+    let max_size = response_limit_for_raw_query(question, is_tcp);
     if reply.len() <= max_size {
         return Some(reply);
     }
@@ -123,7 +123,7 @@ mod tests {
             ("9.0.0.11.in-addr.arpa.", RecordType::PTR, false),
             ("web.", RecordType::PTR, false),
         ] {
-            let reply = local_ptr_nxdomain(&build_query(name, kind), is_ours);
+            let reply = nxdomain_for_local_ptr_query(&build_query(name, kind), is_ours);
             assert_eq!(reply.is_some(), wanted, "{name} {kind}");
             if let Some(reply) = reply {
                 let message = Message::from_vec(&reply).expect("an answer");

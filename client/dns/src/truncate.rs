@@ -69,7 +69,7 @@ mod tests {
 
     use super::*;
 
-    fn message(count: u32, edns: bool) -> Message {
+    fn response_with_records(count: u32, edns: bool) -> Message {
         let name = Name::from_ascii("web.berth.").expect("a name");
         let mut message = Message::response(7, OpCode::Query);
         message.add_query(Query::query(name.clone(), RecordType::A));
@@ -91,7 +91,7 @@ mod tests {
             (31, true, 1232, false, (false, 31, 1)),
             (3, false, 30, false, (true, 0, 0)),
         ] {
-            let bytes = encode_within_limit(message(count, edns), max_size, is_tcp).expect("an answer");
+            let bytes = encode_within_limit(response_with_records(count, edns), max_size, is_tcp).expect("an answer");
             assert!(bytes.len() <= max_size);
             let found = Message::from_vec(&bytes).expect("a message");
             assert_eq!(found.metadata.message_type, MessageType::Response);
@@ -99,9 +99,9 @@ mod tests {
             let found = (found.metadata.truncation, found.answers.len(), found.additionals.len());
             assert_eq!(found, wanted, "{count} in {max_size}");
         }
-        assert_eq!(encode_within_limit(message(3, false), 20, false), None);
+        assert_eq!(encode_within_limit(response_with_records(3, false), 20, false), None);
         // Over TCP, with more records than fit in one message.
-        let bytes = encode_within_limit(message(6000, true), usize::MAX, true).expect("an answer");
+        let bytes = encode_within_limit(response_with_records(6000, true), usize::MAX, true).expect("an answer");
         let found = Message::from_vec(&bytes).expect("a message");
         assert!(!found.metadata.truncation && (2000..6000).contains(&found.answers.len()));
     }

@@ -88,7 +88,7 @@ impl PacketInfo {
 
     /// The control message to pass to `sendmsg`.
     #[must_use]
-    pub fn message(&self) -> ControlMessage<'_> {
+    pub fn control_message(&self) -> ControlMessage<'_> {
         match self {
             Self::V4(info) => ControlMessage::Ipv4PacketInfo(info),
             Self::V6(info) => ControlMessage::Ipv6PacketInfo(info),
@@ -102,7 +102,7 @@ impl PacketInfo {
 /// If `sendmsg` fails.
 pub fn send_from(socket: &impl AsRawFd, bytes: &[u8], from: Option<IpAddr>, to: SocketAddr) -> io::Result<()> {
     let source = from.map(PacketInfo::new);
-    let source: Vec<ControlMessage<'_>> = source.iter().map(PacketInfo::message).collect();
+    let source: Vec<ControlMessage<'_>> = source.iter().map(PacketInfo::control_message).collect();
     let (bytes, to) = ([IoSlice::new(bytes)], SockaddrStorage::from(to));
     sendmsg(socket.as_raw_fd(), &bytes, &source, MsgFlags::empty(), Some(&to))?;
     Ok(())

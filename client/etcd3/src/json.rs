@@ -8,11 +8,11 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 use std::fmt::Write as _;
 
-const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
+const LENIENT_BASE64_CONFIG: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_padding_mode(DecodePaddingMode::Indifferent)
     .with_decode_allow_trailing_bits(true);
-const STANDARD: GeneralPurpose = GeneralPurpose::new(&base64::alphabet::STANDARD, LENIENT);
-const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&base64::alphabet::URL_SAFE, LENIENT);
+const STANDARD_BASE64: GeneralPurpose = GeneralPurpose::new(&base64::alphabet::STANDARD, LENIENT_BASE64_CONFIG);
+const URL_SAFE_BASE64: GeneralPurpose = GeneralPurpose::new(&base64::alphabet::URL_SAFE, LENIENT_BASE64_CONFIG);
 
 /// JSON conversion for a message or field. `names` lists an enum's value names and is empty for other types.
 pub trait Json: Default {
@@ -144,7 +144,7 @@ impl Json for Bytes {
         let text = value.as_str().ok_or("expected a string in base64")?;
         // Ignore line breaks, which the `base64` command inserts into long output.
         let text = text.replace(['\r', '\n'], "");
-        let bytes = STANDARD.decode(&text).or_else(|_| URL_SAFE.decode(&text));
+        let bytes = STANDARD_BASE64.decode(&text).or_else(|_| URL_SAFE_BASE64.decode(&text));
         Ok(bytes.map_err(|_| "illegal base64 data")?.into())
     }
 

@@ -32,7 +32,7 @@ const MESSAGE_HEADER: &str = "grpc-message";
 const DETAILS_HEADER: &str = "grpc-status-details-bin";
 
 /// Body type of outgoing requests and responses.
-pub type OutBody = UnsyncBoxBody<Bytes, Infallible>;
+pub type OutgoingBody = UnsyncBoxBody<Bytes, Infallible>;
 
 /// The gRPC status codes that Berth uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,33 +148,33 @@ impl From<RpcStatus> for Status {
 
 /// The gRPC prefix for a message of this length.
 #[must_use]
-pub fn prefix(length: usize) -> [u8; PREFIX_LEN] {
+pub fn encode_length_prefix(length: usize) -> [u8; PREFIX_LEN] {
     let [a, b, c, d] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
     [0, a, b, c, d]
 }
 
 /// Appends a length-prefixed message.
-pub fn append(message: &impl Message, out: &mut Vec<u8>) {
+pub fn append_framed_message(message: &impl Message, out: &mut Vec<u8>) {
     let length = message.encoded_len();
     out.reserve(PREFIX_LEN + length);
-    out.extend_from_slice(&prefix(length));
+    out.extend_from_slice(&encode_length_prefix(length));
     // Encoding cannot fail, since a `Vec` grows as needed.
     let _ = message.encode(out);
 }
 
 /// Like `append`, but lets the caller encode additional trailing fields.
-pub fn append_with(message: &impl Message, out: &mut Vec<u8>, more: impl FnOnce(&mut Vec<u8>)) {
+pub fn append_with_extra_fields(message: &impl Message, out: &mut Vec<u8>, more: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
-    append(message, out);
+    append_framed_message(message, out);
     more(out);
     let length = out.len() - start - PREFIX_LEN;
-    out[start..start + PREFIX_LEN].copy_from_slice(&prefix(length));
+    out[start..start + PREFIX_LEN].copy_from_slice(&encode_length_prefix(length));
 }
 
 /// Encodes a length-prefixed message.
-pub fn framed(message: &impl Message) -> Bytes {
+pub fn encode_framed_message(message: &impl Message) -> Bytes {
     let mut bytes = Vec::new();
-    append(message, &mut bytes);
+    append_framed_message(message, &mut bytes);
     bytes.into()
 }
 
@@ -220,7 +220,7 @@ where
                     Status::new(Code::InvalidArgument, format!("a message cannot be read: {error}"))
                 })?));
             }
-            if !self.read().await? {
+            if !self.read_body_frame().await? {
                 return Ok(None);
             }
         }
@@ -231,17 +231,17 @@ where
     /// # Errors
     /// When the connection fails.
     pub async fn next_length(&mut self) -> Result<Option<usize>, Status> {
-        while self.peek_prefix().is_none() && self.read().await? {}
+        while self.peek_prefix().is_none() && self.read_body_frame().await? {}
         Ok(self.peek_prefix().map(|(_, length)| length))
     }
 
     /// The buffered bytes of the next message, possibly followed by later messages.
-    pub fn buffered(&self) -> &[u8] {
+    pub fn buffered_payload(&self) -> &[u8] {
         self.buffer.get(PREFIX_LEN..).unwrap_or_default()
     }
 
     /// Whether the read buffer is empty.
-    pub fn is_drained(&self) -> bool {
+    pub fn is_buffer_empty(&self) -> bool {
         self.buffer.is_empty()
     }
 
@@ -249,7 +249,7 @@ where
     ///
     /// # Errors
     /// When the connection fails.
-    pub async fn read(&mut self) -> Result<bool, Status> {
+    pub async fn read_body_frame(&mut self) -> Result<bool, Status> {
         let Some(frame) = self.body.frame().await else {
             return Ok(false);
         };
@@ -318,7 +318,7 @@ pub fn check_header_status(headers: &HeaderMap) -> Result<(), Status> {
 }
 
 /// Builds a response from a stream of chunks, followed by status trailers.
-fn build_response(chunks: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response<OutBody> {
+fn build_response(chunks: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response<OutgoingBody> {
     let frames = stream::unfold(Some(Box::pin(chunks)), |chunks| async move {
         let mut chunks = chunks?;
         let mut trailers = HeaderMap::new();
@@ -336,15 +336,15 @@ fn build_response(chunks: impl Stream<Item = Result<Bytes, Status>> + Send + 'st
 }
 
 /// Builds a unary response from a message or an error.
-pub fn unary_response<M: Message>(result: Result<M, Status>) -> Response<OutBody> {
-    build_response(stream::iter([result.map(|message| framed(&message))]))
+pub fn unary_response<M: Message>(result: Result<M, Status>) -> Response<OutgoingBody> {
+    build_response(stream::iter([result.map(|message| encode_framed_message(&message))]))
 }
 
 /// Builds a server-streaming response.
-pub fn streaming_response<M: Message + 'static>(messages: mpsc::Receiver<M>) -> Response<OutBody> {
+pub fn streaming_response<M: Message + 'static>(messages: mpsc::Receiver<M>) -> Response<OutgoingBody> {
     build_response(stream::unfold(messages, |mut messages| async move {
         let message = messages.recv().await?;
-        Some((Ok(framed(&message)), messages))
+        Some((Ok(encode_framed_message(&message)), messages))
     }))
 }
 
@@ -361,7 +361,7 @@ mod tests {
     }
 
     /// Decodes messages from a body delivered one byte at a time.
-    async fn read(bytes: &[u8]) -> Vec<Result<String, Status>> {
+    async fn decode_byte_by_byte(bytes: &[u8]) -> Vec<Result<String, Status>> {
         let frames = bytes.iter().map(|byte| Ok(Frame::data(Bytes::from(vec![*byte]))));
         let frames: Vec<Result<_, Infallible>> = frames.collect();
         let mut messages = MessageReader::new(StreamBody::new(stream::iter(frames)));
@@ -381,15 +381,19 @@ mod tests {
         let message = |reference: &str| StatusRequest {
             reference: reference.to_owned(),
         };
-        let bytes = [framed(&message("first")), framed(&message(""))].concat();
-        let found = read(&bytes).await;
+        let bytes = [
+            encode_framed_message(&message("first")),
+            encode_framed_message(&message("")),
+        ]
+        .concat();
+        let found = decode_byte_by_byte(&bytes).await;
         assert_eq!(found, [Ok("first".to_owned()), Ok(String::new())]);
         for (bytes, expected) in [
             (&[0, 0x7f, 0, 0, 0][..], "the limit is"),
             (&[1, 0, 0, 0, 0], "compressed"),
             (&[0, 0, 0, 0, 1, 0xff], "cannot be read"),
         ] {
-            let error = read(bytes).await.pop().unwrap().unwrap_err();
+            let error = decode_byte_by_byte(bytes).await.pop().unwrap().unwrap_err();
             assert!(error.message().contains(expected), "{error}");
         }
     }

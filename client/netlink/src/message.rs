@@ -10,10 +10,10 @@ const ATTRIBUTE_HEADER_LEN: usize = 4;
 const ALIGNMENT: usize = 4;
 
 /// `NLA_F_NESTED`: the attribute contains other attributes.
-const NESTED: u16 = 0x8000;
+const NESTED_ATTRIBUTE_FLAG: u16 = 0x8000;
 
 /// The two top bits of an attribute's type are flags.
-const TYPE_MASK: u16 = 0x3fff;
+const ATTRIBUTE_TYPE_MASK: u16 = 0x3fff;
 
 /// A message under construction.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ impl Message {
         let mut bytes = Vec::with_capacity(256);
         bytes.extend_from_slice(&0_u32.to_ne_bytes());
         bytes.extend_from_slice(&kind.to_ne_bytes());
-        bytes.extend_from_slice(&(flags | REQUEST).to_ne_bytes());
+        bytes.extend_from_slice(&(flags | REQUEST_FLAG).to_ne_bytes());
         bytes.extend_from_slice(&0_u32.to_ne_bytes());
         bytes.extend_from_slice(&0_u32.to_ne_bytes());
         Self { bytes }
@@ -35,7 +35,7 @@ impl Message {
 
     /// Appends the protocol-specific fixed header that follows `nlmsghdr`.
     pub fn fixed_header(mut self, bytes: &[u8]) -> Self {
-        self.put(bytes);
+        self.append_padded(bytes);
         self
     }
 
@@ -45,7 +45,7 @@ impl Message {
         // Record the attribute's length without the alignment padding that `put` adds, because the kernel
         // checks the exact length.
         self.set_attribute_length(start, start + ATTRIBUTE_HEADER_LEN + payload.len());
-        self.put(payload);
+        self.append_padded(payload);
         self
     }
 
@@ -59,7 +59,7 @@ impl Message {
 
     /// Appends a nested attribute whose contents `fill` writes.
     pub fn nested(mut self, kind: u16, fill: impl FnOnce(Self) -> Self) -> Self {
-        let start = self.start_attribute(kind | NESTED);
+        let start = self.start_attribute(kind | NESTED_ATTRIBUTE_FLAG);
         let mut filled = fill(self);
         filled.set_attribute_length(start, filled.bytes.len());
         filled
@@ -75,7 +75,7 @@ impl Message {
         self.bytes
     }
 
-    fn put(&mut self, bytes: &[u8]) {
+    fn append_padded(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
         self.bytes.resize(self.bytes.len().next_multiple_of(ALIGNMENT), 0);
     }
@@ -104,7 +104,7 @@ pub(crate) struct ReceivedMessage<'a> {
 }
 
 /// Iterates over the messages in a datagram, stopping at the first invalid length.
-pub(crate) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = ReceivedMessage<'_>> {
+pub(crate) fn parse_messages(mut bytes: &[u8]) -> impl Iterator<Item = ReceivedMessage<'_>> {
     std::iter::from_fn(move || {
         let length = usize::try_from(read_u32(bytes, 0)?).ok()?;
         let message = ReceivedMessage {
@@ -122,7 +122,7 @@ pub(crate) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = ReceivedMessage
 pub fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let length = usize::from(read_u16(bytes, 0)?);
-        let kind = read_u16(bytes, 2)? & TYPE_MASK;
+        let kind = read_u16(bytes, 2)? & ATTRIBUTE_TYPE_MASK;
         let payload = bytes.get(ATTRIBUTE_HEADER_LEN..length)?;
         bytes = bytes.get(length.next_multiple_of(ALIGNMENT)..).unwrap_or_default();
         Some((kind, payload))
@@ -130,7 +130,7 @@ pub fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
 }
 
 /// The first attribute of this type.
-pub fn attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
+pub fn find_attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
     attributes(bytes)
         .find(|(kind, _)| *kind == wanted)
         .map(|(_, payload)| payload)
@@ -153,11 +153,11 @@ fn read_u16(bytes: &[u8], offset: usize) -> Option<u16> {
     Some(u16::from_ne_bytes(bytes.try_into().ok()?))
 }
 
-const REQUEST: u16 = 1;
+const REQUEST_FLAG: u16 = 1;
 
 #[cfg(test)]
 mod tests {
-    use super::{HEADER_LEN, Message, attribute, attributes, messages, read_string};
+    use super::{HEADER_LEN, Message, attributes, find_attribute, parse_messages, read_string};
 
     #[test]
     fn message_round_trips() {
@@ -166,12 +166,12 @@ mod tests {
             .string_attribute(3, "eth0")
             .nested(18, |inner| inner.attribute(1, &[9]).string_attribute(2, "veth"))
             .finish(7, 2);
-        let read: Vec<_> = messages(&message).collect();
+        let read: Vec<_> = parse_messages(&message).collect();
         assert_eq!(read.len(), 1);
         assert_eq!((read[0].kind, read[0].flags, read[0].sequence), (16, 7, 7));
         let body = &read[0].payload[4..];
-        assert_eq!(read_string(attribute(body, 3).unwrap()), "eth0");
-        let inner = attribute(body, 18).unwrap();
+        assert_eq!(read_string(find_attribute(body, 3).unwrap()), "eth0");
+        let inner = find_attribute(body, 18).unwrap();
         assert_eq!(
             attributes(inner).collect::<Vec<_>>(),
             [(1, &[9_u8][..]), (2, &b"veth\0"[..])]
@@ -184,7 +184,7 @@ mod tests {
         for length in [0_u32, 1, 15, 17, 4096, u32::MAX] {
             let mut bad = message.clone();
             bad[0..4].copy_from_slice(&length.to_ne_bytes());
-            for received in messages(&bad) {
+            for received in parse_messages(&bad) {
                 assert!(received.payload.len() <= bad.len() - HEADER_LEN);
                 attributes(received.payload).for_each(drop);
             }

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use crate::message::{Message, attribute, read_string, read_u32};
+use crate::message::{Message, find_attribute, read_string, read_u32};
 use crate::socket::{Family, Reply, Socket};
 
 /// Message type of a route description.
@@ -79,8 +79,8 @@ fn is_bridge(socket: &mut Socket, interface: u32) -> std::io::Result<bool> {
         replies => replies?,
     };
     let kind = replies.iter().find_map(|reply| {
-        let info = attribute(reply.payload.get(fixed.len()..)?, IFLA_LINKINFO)?;
-        attribute(info, IFLA_INFO_KIND).map(read_string)
+        let info = find_attribute(reply.payload.get(fixed.len()..)?, IFLA_LINKINFO)?;
+        find_attribute(info, IFLA_INFO_KIND).map(read_string)
     });
     Ok(kind.is_some_and(|kind| kind == "bridge"))
 }
@@ -92,12 +92,12 @@ fn parse_route(reply: &Reply) -> Option<(RouteKind, u32)> {
     }
     let (length, protocol, kind) = (*reply.payload.get(1)?, *reply.payload.get(5)?, *reply.payload.get(7)?);
     let parts = reply.payload.get(12..)?;
-    let interface = attribute(parts, RTA_OIF).and_then(|interface| read_u32(interface, 0));
+    let interface = find_attribute(parts, RTA_OIF).and_then(|interface| read_u32(interface, 0));
     let route = if kind == RTN_LOCAL {
         RouteKind::Local
     } else if length == 0 {
         RouteKind::Default
-    } else if protocol == RTPROT_KERNEL && attribute(parts, RTA_GATEWAY).is_none() {
+    } else if protocol == RTPROT_KERNEL && find_attribute(parts, RTA_GATEWAY).is_none() {
         RouteKind::OnLink
     } else {
         RouteKind::Explicit

@@ -13,7 +13,7 @@ use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, bind, netlink, recv, send, socket_with, sockopt,
 };
 
-use crate::message::{HEADER_LEN, Message, messages, read_u32};
+use crate::message::{HEADER_LEN, Message, parse_messages, read_u32};
 
 /// Timeout for a netlink response. The kernel responds synchronously, so this only stops a bug from hanging a
 /// thread forever.
@@ -109,7 +109,7 @@ impl Socket {
         let mut failed: Option<(usize, io::Error)> = None;
         let mut acked = 0;
         while acked < count {
-            let replies = self.acknowledgements().map_err(|error| (acked, error))?;
+            let replies = self.receive_acks().map_err(|error| (acked, error))?;
             for (sequence, outcome) in replies {
                 let index = usize::try_from(sequence.wrapping_sub(first)).unwrap_or(count);
                 if index < count {
@@ -141,7 +141,7 @@ impl Socket {
     }
 
     /// Sends messages as one atomic nftables transaction.
-    pub fn batch(&mut self, begin: Message, requests: Vec<Message>, end: Message) -> io::Result<()> {
+    pub fn send_nftables_batch(&mut self, begin: Message, requests: Vec<Message>, end: Message) -> io::Result<()> {
         let count = u32::try_from(requests.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
         let first = self.sequence.wrapping_add(1);
         let mut bytes = begin.finish(self.next_sequence(), 0);
@@ -154,7 +154,7 @@ impl Socket {
         bytes.extend_from_slice(&end.finish(self.next_sequence(), 0));
         self.send(&bytes)?;
         loop {
-            for (sequence, outcome) in self.acknowledgements()? {
+            for (sequence, outcome) in self.receive_acks()? {
                 let index = sequence.wrapping_sub(first);
                 if let Err(error) = outcome.or_else(|error| if index > count { Ok(()) } else { Err(error) }) {
                     self.drain();
@@ -174,7 +174,7 @@ impl Socket {
         let mut interrupted = false;
         loop {
             let length = self.receive()?;
-            for message in messages(&self.buffer[..length]).filter(|message| message.sequence == sequence) {
+            for message in parse_messages(&self.buffer[..length]).filter(|message| message.sequence == sequence) {
                 interrupted |= message.flags & NLM_F_DUMP_INTR != 0;
                 match message.kind {
                     NLMSG_ERROR | NLMSG_DONE => {
@@ -194,9 +194,9 @@ impl Socket {
         }
     }
 
-    fn acknowledgements(&mut self) -> io::Result<Vec<(u32, io::Result<()>)>> {
+    fn receive_acks(&mut self) -> io::Result<Vec<(u32, io::Result<()>)>> {
         let length = self.receive()?;
-        Ok(messages(&self.buffer[..length])
+        Ok(parse_messages(&self.buffer[..length])
             .filter(|message| message.kind == NLMSG_ERROR)
             .map(|message| (message.sequence, parse_ack(message.payload)))
             .collect())
@@ -265,16 +265,16 @@ impl InterfaceMonitor {
 
     /// Whether anything changed since the last call.
     pub fn has_changes(&mut self) -> bool {
-        self.take().is_none_or(|changes| !changes.is_empty())
+        self.take_notifications().is_none_or(|changes| !changes.is_empty())
     }
 
     /// Notifications since the last call; `None` if the kernel's buffer overflowed.
-    pub fn take(&mut self) -> Option<Vec<Reply>> {
+    pub fn take_notifications(&mut self) -> Option<Vec<Reply>> {
         let Socket { fd, buffer, .. } = &mut self.0;
         let (mut changes, mut is_complete) = (Vec::new(), true);
         loop {
             match recv(&*fd, &mut buffer[..], RecvFlags::DONTWAIT) {
-                Ok((length, _)) => changes.extend(messages(&buffer[..length]).map(|message| Reply {
+                Ok((length, _)) => changes.extend(parse_messages(&buffer[..length]).map(|message| Reply {
                     kind: message.kind,
                     payload: message.payload.to_vec(),
                 })),

@@ -70,7 +70,7 @@ impl Clients {
     }
 
     /// Returns an existing client's upstream socket and updates its activity time.
-    pub(crate) fn socket(&mut self, peer: UdpPeer) -> Option<Arc<UdpSocket>> {
+    pub(crate) fn upstream_socket(&mut self, peer: UdpPeer) -> Option<Arc<UdpSocket>> {
         let (_, client) = self.sessions.get(&peer)?;
         if client.response_task.is_finished() {
             // The response task has exited, so the session is unusable.

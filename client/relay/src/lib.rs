@@ -13,8 +13,8 @@ use std::time::Duration;
 
 pub use port::Port;
 pub use slots::{RelaySlots, SlotPool};
-pub use tcp::{accept_streams, prepare_stream, relay_bidirectional};
-pub use udp::{DatagramService, connect_datagrams, relay_datagrams};
+pub use tcp::{accept_streams, relay_bidirectional, set_nodelay_and_keepalive};
+pub use udp::{DatagramService, connect_upstream_udp, relay_datagrams};
 
 /// Delay after a socket error, so that a persistent error does not cause a busy loop.
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);

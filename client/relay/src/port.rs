@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, UdpSocket};
 
 use crate::slots::RelaySlots;
 use crate::tcp;
-use crate::udp::{FixedAddress, relay_datagrams};
+use crate::udp::{FixedAddressBackend, relay_datagrams};
 
 /// A bound TCP or UDP port.
 #[derive(Debug)]
@@ -24,9 +24,9 @@ impl Port {
     /// Relays all clients to one address until `stopped` completes, then closes their connections.
     pub async fn relay_to(self, to: SocketAddr, slots: &RelaySlots, stopped: impl Future<Output = ()>) {
         match self {
-            Self::Tcp(listener) => tcp::relay(listener, to, &slots.tcp.for_port(), stopped).await,
+            Self::Tcp(listener) => tcp::relay_connections(listener, to, &slots.tcp.for_port(), stopped).await,
             Self::Udp(port) => {
-                relay_datagrams(port, Arc::new(FixedAddress(to)), &slots.udp.for_port(), stopped).await;
+                relay_datagrams(port, Arc::new(FixedAddressBackend(to)), &slots.udp.for_port(), stopped).await;
             }
         }
     }

@@ -71,7 +71,7 @@ pub async fn accept_streams<A: Future<Output = ()> + Send + 'static>(
 ///
 /// # Errors
 /// If `setsockopt` fails.
-pub fn prepare_stream(stream: &TcpStream) -> io::Result<()> {
+pub fn set_nodelay_and_keepalive(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     setsockopt(stream, sockopt::KeepAlive, &true)?;
     setsockopt(stream, sockopt::TcpKeepIdle, &KEEPALIVE_IDLE_SECS)?;
@@ -123,19 +123,24 @@ async fn copy_one_way(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut on_copi
 }
 
 /// Accepts connections and relays them to this address until `stopped` completes, then closes them.
-pub(crate) async fn relay(listener: TcpListener, to: SocketAddr, slots: &SlotPool, stopped: impl Future<Output = ()>) {
+pub(crate) async fn relay_connections(
+    listener: TcpListener,
+    to: SocketAddr,
+    slots: &SlotPool,
+    stopped: impl Future<Output = ()>,
+) {
     let handle = |client| async move {
-        if let Err(error) = relay_one(client, to).await {
+        if let Err(error) = relay_connection(client, to).await {
             tracing::debug!(%to, %error, "a relayed connection ended");
         }
     };
     drop(accept_streams(listener, slots, stopped, handle).await);
 }
 
-async fn relay_one(mut client: TcpStream, to: SocketAddr) -> io::Result<()> {
-    prepare_stream(&client)?;
+async fn relay_connection(mut client: TcpStream, to: SocketAddr) -> io::Result<()> {
+    set_nodelay_and_keepalive(&client)?;
     let mut container = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await??;
-    prepare_stream(&container)?;
+    set_nodelay_and_keepalive(&container)?;
     relay_bidirectional(&mut client, &mut container, |_| {}, |_| {}).await
 }
 
@@ -151,7 +156,7 @@ mod tests {
     use crate::slots::RelaySlots;
 
     /// Starts a relay. Returns the upstream listener, the relay's address, its stop channel and its task.
-    async fn start(slots: SlotPool) -> (TcpListener, SocketAddr, oneshot::Sender<()>, JoinHandle<()>) {
+    async fn start_test_relay(slots: SlotPool) -> (TcpListener, SocketAddr, oneshot::Sender<()>, JoinHandle<()>) {
         let upstream = TcpListener::bind("127.0.0.1:0").await.expect("bound");
         let listener = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.expect("bound");
         let (to, at) = (
@@ -159,13 +164,14 @@ mod tests {
             listener.local_addr().expect("an address"),
         );
         let (stop, stopped) = oneshot::channel::<()>();
-        let task = tokio::spawn(async move { relay(listener, to, &slots, async { drop(stopped.await) }).await });
+        let task =
+            tokio::spawn(async move { relay_connections(listener, to, &slots, async { drop(stopped.await) }).await });
         (upstream, at, stop, task)
     }
 
     #[tokio::test]
     async fn half_close_is_relayed_and_port_is_released() {
-        let (upstream, at, stop, task) = start(RelaySlots::new(8).tcp).await;
+        let (upstream, at, stop, task) = start_test_relay(RelaySlots::new(8).tcp).await;
         let mut client = TcpStream::connect(at).await.expect("connected");
         let (mut container, _) = upstream.accept().await.expect("accepted");
         client.write_all(b"question").await.expect("written");
@@ -187,7 +193,7 @@ mod tests {
     #[tokio::test]
     async fn connection_waits_for_a_free_slot() {
         let slots = RelaySlots::new(4).tcp;
-        let (upstream, at, _stop, _task) = start(slots.clone()).await;
+        let (upstream, at, _stop, _task) = start_test_relay(slots.clone()).await;
         let first = TcpStream::connect(at).await.expect("connected");
         let (container, _) = upstream.accept().await.expect("accepted");
         let mut second = TcpStream::connect(at).await.expect("connected");
@@ -207,7 +213,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
         let at = listener.local_addr().expect("an address");
         let stream = TcpStream::connect(at).await.expect("connected");
-        prepare_stream(&stream).expect("prepared");
+        set_nodelay_and_keepalive(&stream).expect("prepared");
         assert!(getsockopt(&stream, sockopt::KeepAlive).expect("getsockopt"));
         assert_eq!(
             getsockopt(&stream, sockopt::TcpKeepIdle).expect("getsockopt"),

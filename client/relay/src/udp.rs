@@ -23,13 +23,13 @@ const MAX_DATAGRAM_BYTES: usize = 65_535;
 /// The backend that receives a port's datagrams.
 pub trait DatagramService: Send + Sync + 'static {
     /// Per-client state held for the duration of a session.
-    type Lease: Send + Sync + 'static;
+    type SessionState: Send + Sync + 'static;
 
     /// Opens an upstream socket for a new client; `None` if no backend is available.
-    fn connect(&self) -> impl Future<Output = Option<(UdpSocket, Self::Lease)>> + Send;
+    fn connect(&self) -> impl Future<Output = Option<(UdpSocket, Self::SessionState)>> + Send;
 
     /// Completes when the session must be closed, so that the client gets a new backend.
-    fn backend_removed(&self, _lease: &Self::Lease) -> impl Future<Output = ()> + Send {
+    fn backend_removed(&self, _lease: &Self::SessionState) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }
 
@@ -40,7 +40,7 @@ pub trait DatagramService: Send + Sync + 'static {
     fn on_response(&self, _length: usize, _first: Option<Duration>) {}
 
     /// Called when a client's upstream socket fails.
-    fn on_error(&self, _lease: &Self::Lease, _error: &io::Error) {}
+    fn on_error(&self, _lease: &Self::SessionState, _error: &io::Error) {}
 }
 
 /// Relays datagrams until `stopped` completes. If no slot is free for a new client, this port's least
@@ -78,7 +78,7 @@ pub async fn relay_datagrams<S: DatagramService>(
                 continue;
             }
         };
-        let upstream = match clients.socket(peer) {
+        let upstream = match clients.upstream_socket(peer) {
             Some(upstream) => upstream,
             None => {
                 let Some(slot) = slots.try_acquire().or_else(|| clients.evict_oldest()) else {
@@ -89,7 +89,7 @@ pub async fn relay_datagrams<S: DatagramService>(
                     continue;
                 };
                 let (upstream, last_activity) = (Arc::new(upstream), clients.last_activity());
-                let return_path = ReturnPath {
+                let return_path = ResponseRelay {
                     port: Arc::clone(&port),
                     upstream: Arc::clone(&upstream),
                     peer,
@@ -115,17 +115,17 @@ pub async fn relay_datagrams<S: DatagramService>(
 }
 
 /// The state needed to relay responses back to one client.
-struct ReturnPath {
+struct ResponseRelay {
     port: Arc<UdpResponder>,
     upstream: Arc<UdpSocket>,
     peer: UdpPeer,
     last_activity: LastActivity,
 }
 
-impl ReturnPath {
+impl ResponseRelay {
     /// Relays responses until the idle timeout. A closed upstream port causes a socket error, which ends the
     /// session so that the client can retry.
-    async fn relay_responses<S: DatagramService>(self, service: Arc<S>, lease: S::Lease) -> UdpPeer {
+    async fn relay_responses<S: DatagramService>(self, service: Arc<S>, lease: S::SessionState) -> UdpPeer {
         let started = Instant::now();
         let mut first = true;
         let mut removed = std::pin::pin!(service.backend_removed(&lease));
@@ -170,7 +170,7 @@ async fn receive(socket: &UdpSocket) -> io::Result<Vec<u8>> {
 ///
 /// # Errors
 /// If the socket cannot be created or there is no route to the address.
-pub async fn connect_datagrams(to: SocketAddr) -> io::Result<UdpSocket> {
+pub async fn connect_upstream_udp(to: SocketAddr) -> io::Result<UdpSocket> {
     let own = match to {
         SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         SocketAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -182,13 +182,13 @@ pub async fn connect_datagrams(to: SocketAddr) -> io::Result<UdpSocket> {
 
 /// A backend that sends all clients' datagrams to one address.
 #[derive(Debug)]
-pub(crate) struct FixedAddress(pub(crate) SocketAddr);
+pub(crate) struct FixedAddressBackend(pub(crate) SocketAddr);
 
-impl DatagramService for FixedAddress {
-    type Lease = ();
+impl DatagramService for FixedAddressBackend {
+    type SessionState = ();
 
     async fn connect(&self) -> Option<(UdpSocket, ())> {
-        let upstream = connect_datagrams(self.0).await.inspect_err(|error| {
+        let upstream = connect_upstream_udp(self.0).await.inspect_err(|error| {
             tracing::debug!(to = %self.0, %error, "relayed datagrams are lost");
         });
         Some((upstream.ok()?, ()))
@@ -214,7 +214,7 @@ mod tests {
         async fn new(slots: SlotPool) -> Self {
             let upstream = UdpSocket::bind("127.0.0.1:0").await.expect("bound");
             let outside = UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).await.expect("bound");
-            let to = FixedAddress(upstream.local_addr().expect("an address"));
+            let to = FixedAddressBackend(upstream.local_addr().expect("an address"));
             let at = outside.local_addr().expect("an address");
             let outside = UdpResponder::new(outside).expect("a port");
             let (stop, stopped) = oneshot::channel::<()>();

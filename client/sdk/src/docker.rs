@@ -47,7 +47,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Upload chunk size, and the number of chunks that can be queued for the connection.
 const UPLOAD_CHUNK_BYTES: usize = 64 * 1024;
-const UPLOAD_QUEUE: usize = 4;
+const UPLOAD_QUEUE_CAPACITY: usize = 4;
 
 /// Characters to percent-encode in a path. Slashes, colons and `@` in image references are kept.
 const NAME_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
@@ -167,7 +167,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn start(&self, container: &str) -> Result<(), SdkError> {
-        self.container_action(container, "/start", &Query::new()).await
+        self.post_container_action(container, "/start", &Query::new()).await
     }
 
     /// Stops a container, killing it `grace` seconds after the stop signal.
@@ -186,7 +186,7 @@ impl EngineClient {
         let mut query = Query::new();
         query.add_optional("signal", signal);
         query.add_optional("t", grace);
-        self.container_action(container, "/stop", &query).await
+        self.post_container_action(container, "/stop", &query).await
     }
 
     /// Restarts a container, or starts it if it is not running.
@@ -205,7 +205,7 @@ impl EngineClient {
         let mut query = Query::new();
         query.add_optional("signal", signal);
         query.add_optional("t", grace);
-        self.container_action(container, "/restart", &query).await
+        self.post_container_action(container, "/restart", &query).await
     }
 
     /// Sends a signal by number or name; defaults to SIGKILL.
@@ -215,7 +215,7 @@ impl EngineClient {
     pub async fn kill(&self, container: &str, signal: Option<&str>) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.add_optional("signal", signal);
-        self.container_action(container, "/kill", &query).await
+        self.post_container_action(container, "/kill", &query).await
     }
 
     /// Removes a container. `force` allows removing a running one.
@@ -226,7 +226,7 @@ impl EngineClient {
         let mut query = Query::new();
         query.add_flag("force", force);
         query.add_flag("v", volumes);
-        let path = query.append_to(&format!("{API_PREFIX}/containers/{}", escape(container)));
+        let path = query.append_to(&format!("{API_PREFIX}/containers/{}", percent_encode_name(container)));
         let reply = self.transport.send(Call::new(Method::DELETE, path)).await?;
         check_status(&self.transport, &reply)
     }
@@ -248,8 +248,11 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 404 if the container does not exist.
     pub async fn inspect(&self, container: &str) -> Result<ContainerInspect, SdkError> {
-        self.get(&format!("/containers/{}/json", escape(container)), &Query::new())
-            .await
+        self.get(
+            &format!("/containers/{}/json", percent_encode_name(container)),
+            &Query::new(),
+        )
+        .await
     }
 
     /// Reads the log of a container.
@@ -266,8 +269,11 @@ impl EngineClient {
         query.add_optional("tail", options.tail);
         query.add_optional("since", options.since.as_deref());
         query.add_optional("until", options.until.as_deref());
-        let path = query.append_to(&format!("{API_PREFIX}/containers/{}/logs", escape(container)));
-        let response = self.stream(Call::new(Method::GET, path)).await?;
+        let path = query.append_to(&format!(
+            "{API_PREFIX}/containers/{}/logs",
+            percent_encode_name(container)
+        ));
+        let response = self.open_response_stream(Call::new(Method::GET, path)).await?;
         Ok(FrameStream::new(response))
     }
 
@@ -287,7 +293,10 @@ impl EngineClient {
         query.add_flag("stdout", streams.stdout);
         query.add_flag("stderr", streams.stderr);
         query.add_optional("detachKeys", keys);
-        let path = query.append_to(&format!("{API_PREFIX}/containers/{}/attach", escape(container)));
+        let path = query.append_to(&format!(
+            "{API_PREFIX}/containers/{}/attach",
+            percent_encode_name(container)
+        ));
         self.upgrade(Call::new(Method::POST, path)).await
     }
 
@@ -322,8 +331,11 @@ impl EngineClient {
                 WaitCondition::Removed => "removed",
             },
         );
-        let path = query.append_to(&format!("{API_PREFIX}/containers/{}/wait", escape(container)));
-        let response = self.stream(Call::new(Method::POST, path)).await?;
+        let path = query.append_to(&format!(
+            "{API_PREFIX}/containers/{}/wait",
+            percent_encode_name(container)
+        ));
+        let response = self.open_response_stream(Call::new(Method::POST, path)).await?;
         Ok(PendingExit {
             transport: self.transport.clone(),
             response,
@@ -352,7 +364,9 @@ impl EngineClient {
         query.add_optional("since", options.since.as_deref());
         query.add_optional("until", options.until.as_deref());
         let path = query.append_to(&format!("{API_PREFIX}/events"));
-        self.stream(Call::new(Method::GET, path)).await.map(LineStream::new)
+        self.open_response_stream(Call::new(Method::GET, path))
+            .await
+            .map(LineStream::new)
     }
 
     /// Sends a request whose body is an archive.
@@ -360,7 +374,7 @@ impl EngineClient {
     where
         R: AsyncRead + Send + Unpin + 'static,
     {
-        let (sender, body) = Channel::<Bytes, std::io::Error>::new(UPLOAD_QUEUE);
+        let (sender, body) = Channel::<Bytes, std::io::Error>::new(UPLOAD_QUEUE_CAPACITY);
         let upload = tokio::spawn(upload(archive, sender));
         let response = self
             .transport
@@ -385,9 +399,11 @@ impl EngineClient {
     where
         R: AsyncRead + Send + Unpin + 'static,
     {
-        let (sender, body) = Channel::<Bytes, std::io::Error>::new(UPLOAD_QUEUE);
+        let (sender, body) = Channel::<Bytes, std::io::Error>::new(UPLOAD_QUEUE_CAPACITY);
         let upload = tokio::spawn(upload(archive, sender));
-        let reply = self.stream(call.stream("application/x-tar", body.boxed_unsync())).await;
+        let reply = self
+            .open_response_stream(call.stream("application/x-tar", body.boxed_unsync()))
+            .await;
         if reply.is_err()
             && let Ok(Err(error)) = upload.await
         {
@@ -407,13 +423,16 @@ impl EngineClient {
         parse_json(&self.transport, &reply)
     }
 
-    async fn container_action(&self, container: &str, verb: &str, query: &Query) -> Result<(), SdkError> {
-        let path = query.append_to(&format!("{API_PREFIX}/containers/{}{verb}", escape(container)));
+    async fn post_container_action(&self, container: &str, verb: &str, query: &Query) -> Result<(), SdkError> {
+        let path = query.append_to(&format!(
+            "{API_PREFIX}/containers/{}{verb}",
+            percent_encode_name(container)
+        ));
         let reply = self.transport.send(Call::new(Method::POST, path)).await?;
         check_status(&self.transport, &reply)
     }
 
-    async fn stream(&self, call: Call) -> Result<Response<Incoming>, SdkError> {
+    async fn open_response_stream(&self, call: Call) -> Result<Response<Incoming>, SdkError> {
         let response = self.transport.open(call).await?;
         if response.status().is_success() {
             return Ok(response);
@@ -486,6 +505,6 @@ fn encode_filters(wanted: &[(String, String)]) -> Result<Option<String>, SdkErro
     to_json(&map).map(Some)
 }
 
-fn escape(name: &str) -> String {
+fn percent_encode_name(name: &str) -> String {
     utf8_percent_encode(name, NAME_ENCODE_SET).to_string()
 }

@@ -114,11 +114,11 @@ pub struct KeyAnswer {
 
 /// Callback invoked before each request with its method, URL and form body.
 #[derive(Clone)]
-struct Observer(Arc<ObserverFn>);
+struct RequestObserver(Arc<ObserverFn>);
 
 type ObserverFn = dyn Fn(&Method, &str, Option<&str>) + Send + Sync;
 
-impl fmt::Debug for Observer {
+impl fmt::Debug for RequestObserver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Observer")
     }
@@ -135,7 +135,7 @@ pub struct EtcdClient {
     /// An extra header added to every request.
     extra_header: Option<(HeaderName, Arc<RwLock<HeaderValue>>)>,
     tls: Option<ClientTls>,
-    observer: Option<Observer>,
+    observer: Option<RequestObserver>,
 }
 
 /// A request, independent of the member it is sent to.
@@ -223,7 +223,7 @@ impl EtcdClient {
     /// Calls `observer` before each request with its method, URL and form body.
     #[must_use]
     pub fn with_observer(mut self, observer: impl Fn(&Method, &str, Option<&str>) + Send + Sync + 'static) -> Self {
-        self.observer = Some(Observer(Arc::new(observer)));
+        self.observer = Some(RequestObserver(Arc::new(observer)));
         self
     }
 
@@ -238,7 +238,11 @@ impl EtcdClient {
     #[must_use]
     pub fn keeping_connections_for(mut self, idle_timeout: Duration) -> Self {
         let members = self.members.iter().cloned();
-        self.members = Arc::new(members.map(|member| member.keeping_connections(idle_timeout)).collect());
+        self.members = Arc::new(
+            members
+                .map(|member| member.with_connection_pool(idle_timeout))
+                .collect(),
+        );
         self
     }
 
@@ -311,7 +315,7 @@ impl EtcdClient {
         query.add_optional("waitIndex", options.wait_index);
         loop {
             let reply = self
-                .exchange(&Method::GET, &build_url_path("/v2/keys", key, &query), None)
+                .send_form_request(&Method::GET, &build_url_path("/v2/keys", key, &query), None)
                 .await?;
             // An empty response means that the server closed the long poll without an event, so retry.
             if !(reply.status.is_success() && reply.body.is_empty()) {
@@ -325,7 +329,7 @@ impl EtcdClient {
     /// # Errors
     /// If no member responds.
     pub async fn version(&self) -> Result<Version, SdkError> {
-        let reply = self.exchange(&Method::GET, "/version", None).await?;
+        let reply = self.send_form_request(&Method::GET, "/version", None).await?;
         serde_json::from_slice(&reply.body).map_err(|_| self.unexpected_response_error(&reply))
     }
 
@@ -335,7 +339,7 @@ impl EtcdClient {
     /// # Errors
     /// If no member responds.
     pub async fn raw(&self, method: Method, path: &str, form: Option<String>) -> Result<Answer, SdkError> {
-        self.exchange(&method, path, form).await
+        self.send_form_request(&method, path, form).await
     }
 
     async fn keys_request(
@@ -346,7 +350,9 @@ impl EtcdClient {
         form: Option<Query>,
     ) -> Result<KeyAnswer, SdkError> {
         let path = build_url_path("/v2/keys", key, query);
-        let reply = self.exchange(&method, &path, form.map(|form| form.text)).await?;
+        let reply = self
+            .send_form_request(&method, &path, form.map(|form| form.text))
+            .await?;
         self.parse_key_response(&reply)
     }
 
@@ -380,15 +386,15 @@ impl EtcdClient {
 
     /// Builds the error for a response that is not valid for the API.
     fn unexpected_response_error(&self, reply: &Answer) -> SdkError {
-        self.member(self.preferred.load(Ordering::Relaxed))
+        self.member_transport(self.preferred.load(Ordering::Relaxed))
             .unexpected_response_error(reply)
     }
 
-    fn member(&self, at: usize) -> &Transport {
+    fn member_transport(&self, at: usize) -> &Transport {
         &self.members[at % self.members.len()]
     }
 
-    async fn exchange(&self, method: &Method, path: &str, form: Option<String>) -> Result<Answer, SdkError> {
+    async fn send_form_request(&self, method: &Method, path: &str, form: Option<String>) -> Result<Answer, SdkError> {
         let outgoing = OutgoingRequest {
             method,
             path,
@@ -406,7 +412,7 @@ impl EtcdClient {
         let read = outgoing.method.is_safe();
         let mut failures = Failures::default();
         for at in first..first + self.members.len() {
-            let member = self.member(at);
+            let member = self.member_transport(at);
             let has_next = at + 1 < first + self.members.len();
             let error = match member.send(self.build_call(member, outgoing)).await {
                 Ok(reply) if read && is_unavailable_status(reply.status) && has_next => {
@@ -437,7 +443,7 @@ impl EtcdClient {
     }
 
     fn build_call(&self, member: &Transport, outgoing: &OutgoingRequest<'_>) -> Call {
-        if let Some(Observer(observer)) = &self.observer {
+        if let Some(RequestObserver(observer)) = &self.observer {
             let url = format!("{}{}", member.endpoint(), outgoing.path);
             observer(outgoing.method, &url, outgoing.body.map(|(_, text)| text));
         }

@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use berth_tls::{
-    CaServerVerifier, FileError, InsecureVerifier, Pem, TlsIdentity, TlsIdentityError, TrustedCas, VERSIONS, provider,
-    system_ca_bundle,
+    CaServerVerifier, FileError, InsecureVerifier, Pem, SUPPORTED_TLS_VERSIONS, TlsIdentity, TlsIdentityError,
+    TrustedCas, provider, system_ca_bundle,
 };
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
@@ -193,7 +193,7 @@ impl ClientTls {
             Arc::new(CaServerVerifier::new(Arc::new(trusted)))
         };
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(VERSIONS)
+            .with_protocol_versions(SUPPORTED_TLS_VERSIONS)
             .map_err(TlsFilesError::Setup)?
             .dangerous()
             .with_custom_certificate_verifier(verifier);
@@ -213,8 +213,8 @@ impl ClientTls {
 
     /// The default configuration: system CAs and no client certificate. Loaded once.
     fn system_default() -> Result<Self, TlsProblem> {
-        static DEFAULT: OnceLock<Result<ClientTls, Arc<TlsFilesError>>> = OnceLock::new();
-        let usual = DEFAULT.get_or_init(|| Self::new(&TlsFiles::default()).map_err(Arc::new));
+        static DEFAULT_CLIENT_TLS: OnceLock<Result<ClientTls, Arc<TlsFilesError>>> = OnceLock::new();
+        let usual = DEFAULT_CLIENT_TLS.get_or_init(|| Self::new(&TlsFiles::default()).map_err(Arc::new));
         usual.clone().map_err(TlsProblem::Files)
     }
 }

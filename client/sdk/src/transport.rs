@@ -161,7 +161,7 @@ impl Transport {
 
     /// Reuses connections that have been idle for less than `idle_timeout`.
     #[must_use]
-    pub(crate) fn keeping_connections(self, idle_timeout: Duration) -> Self {
+    pub(crate) fn with_connection_pool(self, idle_timeout: Duration) -> Self {
         Self {
             pool: Some(ConnectionPool::new(idle_timeout)),
             ..self

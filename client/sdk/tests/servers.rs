@@ -72,13 +72,14 @@ fn http_response(status: &str, body: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-const HELLO: &str = r#"{"action":"get","node":{"key":"/m","value":"Hello","modifiedIndex":4,"createdIndex":4}}"#;
+const GET_RESPONSE_JSON: &str =
+    r#"{"action":"get","node":{"key":"/m","value":"Hello","modifiedIndex":4,"createdIndex":4}}"#;
 
 #[tokio::test]
 async fn a_value_is_read_and_written() {
     let (address, served) = start_mock_server(vec![
-        http_response("200 OK", HELLO),
-        http_response("201 Created", HELLO),
+        http_response("200 OK", GET_RESPONSE_JSON),
+        http_response("201 Created", GET_RESPONSE_JSON),
     ])
     .await;
     let client = EtcdClient::from_list(&address.to_string()).expect("a client");
@@ -87,7 +88,7 @@ async fn a_value_is_read_and_written() {
         (response.event.node.value.as_deref(), response.index),
         (Some("Hello"), 7)
     );
-    assert_eq!(response.document, HELLO);
+    assert_eq!(response.document, GET_RESPONSE_JSON);
     let options = SetOptions {
         ttl: Some(5),
         prev_exist: Some(false),
@@ -117,7 +118,7 @@ async fn fails_over_when_a_member_is_down() {
     let down = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let closed_address = down.local_addr().expect("an address");
     drop(down);
-    let (address, _served) = start_mock_server(vec![http_response("200 OK", HELLO)]).await;
+    let (address, _served) = start_mock_server(vec![http_response("200 OK", GET_RESPONSE_JSON)]).await;
     let client = EtcdClient::from_list(&format!("{closed_address},{address}")).expect("a client");
     client
         .get("/m", GetOptions::default())
@@ -138,7 +139,7 @@ async fn fails_over_when_a_member_is_down() {
 async fn a_write_is_not_sent_twice() {
     // The first member receives the write but never responds, so it may have been applied.
     let (silent, _first) = start_mock_server(vec![Vec::new()]).await;
-    let (second, _second) = start_mock_server(vec![http_response("200 OK", HELLO)]).await;
+    let (second, _second) = start_mock_server(vec![http_response("200 OK", GET_RESPONSE_JSON)]).await;
     let client = EtcdClient::from_list(&format!("{silent},{second}")).expect("a client");
     let error = client
         .set("/m", "x", &SetOptions::default())
@@ -149,7 +150,11 @@ async fn a_write_is_not_sent_twice() {
 
 #[tokio::test]
 async fn watch_retries_after_empty_response() {
-    let (address, served) = start_mock_server(vec![http_response("200 OK", ""), http_response("200 OK", HELLO)]).await;
+    let (address, served) = start_mock_server(vec![
+        http_response("200 OK", ""),
+        http_response("200 OK", GET_RESPONSE_JSON),
+    ])
+    .await;
     let client = EtcdClient::from_list(&address.to_string()).expect("a client");
     let options = WatchOptions {
         recursive: true,
@@ -164,7 +169,7 @@ async fn watch_retries_after_empty_response() {
     );
 }
 
-fn engine(address: SocketAddr) -> EngineClient {
+fn engine_client(address: SocketAddr) -> EngineClient {
     EngineClient::new(Endpoint::parse(&address.to_string(), None).expect("an address"))
 }
 
@@ -176,14 +181,14 @@ async fn engine_error_has_message() {
         http_response("304 Not Modified", ""),
     ])
     .await;
-    let error = engine(address).inspect("web").await.expect_err("an error");
+    let error = engine_client(address).inspect("web").await.expect_err("an error");
     assert_eq!(
         (error.engine_status(), error.to_string().as_str()),
         (Some(404), "No such container: web")
     );
-    let error = engine(address).version().await.expect_err("an error");
+    let error = engine_client(address).version().await.expect_err("an error");
     assert_eq!(error.to_string(), "client version 1.11 is too old");
-    engine(address).start("web").await.expect("it runs already");
+    engine_client(address).start("web").await.expect("it runs already");
 }
 
 #[tokio::test]
@@ -201,9 +206,14 @@ async fn import_uploads_archive_and_reports_errors() {
         changes: vec!["CMD a b".to_owned()],
         message: None,
     };
-    let id = engine(address).import(&b"archive"[..], &options).await.expect("an id");
+    let id = engine_client(address)
+        .import(&b"archive"[..], &options)
+        .await
+        .expect("an id");
     assert_eq!(id, "sha256:12");
-    let error = engine(address).import(&b"x"[..], &ImportOptions::default()).await;
+    let error = engine_client(address)
+        .import(&b"x"[..], &ImportOptions::default())
+        .await;
     assert_eq!(error.expect_err("a failure").to_string(), "no tar");
     let requests = served.await.expect("requests");
     assert_eq!(
@@ -218,7 +228,7 @@ async fn logs_are_demultiplexed() {
     encode_frame(Stream::Stdout, b"out\n", &mut body);
     encode_frame(Stream::Stderr, b"err\n", &mut body);
     let (address, _served) = start_mock_server(vec![body]).await;
-    let mut frames = engine(address)
+    let mut frames = engine_client(address)
         .logs("web", &LogsOptions::default())
         .await
         .expect("logs");
@@ -238,7 +248,7 @@ async fn logs_are_demultiplexed() {
 #[tokio::test]
 async fn wait_returns_exit_code() {
     let (address, _served) = start_mock_server(vec![http_response("200 OK", r#"{"StatusCode":3}"#)]).await;
-    let wait = engine(address)
+    let wait = engine_client(address)
         .wait("web", WaitCondition::NextExit)
         .await
         .expect("a wait");
@@ -269,7 +279,10 @@ async fn attach_reads_output_after_stdin_is_closed() {
         stdout: true,
         stderr: true,
     };
-    let mut attached = engine(address).attach("web", streams, None).await.expect("an attach");
+    let mut attached = engine_client(address)
+        .attach("web", streams, None)
+        .await
+        .expect("an attach");
     let mut input = attached.take_input().expect("the input");
     input.write_all(b"piped").await.expect("a write");
     input.shutdown().await.expect("a half close");

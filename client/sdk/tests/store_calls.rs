@@ -32,7 +32,7 @@ async fn start_mock_server(replies: Vec<(&'static str, &'static str)>) -> (Socke
     (address, served)
 }
 
-fn client(addresses: &[SocketAddr]) -> EtcdClient {
+fn store_client(addresses: &[SocketAddr]) -> EtcdClient {
     let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     EtcdClient::from_list(&list.join(",")).expect("a client")
 }
@@ -43,14 +43,15 @@ async fn closed_address() -> SocketAddr {
     listener.local_addr().expect("an address")
 }
 
-const NODE: &str = r#"{"action":"set","node":{"key":"/a","value":"1","modifiedIndex":7,"createdIndex":7}}"#;
+const SET_RESPONSE_JSON: &str =
+    r#"{"action":"set","node":{"key":"/a","value":"1","modifiedIndex":7,"createdIndex":7}}"#;
 
 #[tokio::test]
 async fn request_has_credentials_and_is_passed_to_observer() {
-    let (address, served) = start_mock_server(vec![("201 Created", NODE)]).await;
+    let (address, served) = start_mock_server(vec![("201 Created", SET_RESPONSE_JSON)]).await;
     let observed = Arc::new(Mutex::new(Vec::new()));
     let recorder = Arc::clone(&observed);
-    let client = client(&[address])
+    let client = store_client(&[address])
         .with_user("root", "x")
         .with_observer(move |method, url, form| {
             let line = format!("{method} {url} {}", form.unwrap_or_default());
@@ -71,7 +72,7 @@ async fn request_has_credentials_and_is_passed_to_observer() {
 #[tokio::test]
 async fn every_member_that_was_tried_is_reported() {
     let (one, two) = (closed_address().await, closed_address().await);
-    let failures = client(&[one, two])
+    let failures = store_client(&[one, two])
         .send(&KeysCall::get("/a", false, false, false))
         .await
         .expect_err("a connection error");
@@ -84,7 +85,7 @@ async fn every_member_that_was_tried_is_reported() {
 async fn store_error_is_not_retried() {
     let body = r#"{"errorCode":105,"message":"Key already exists","cause":"/a","index":9}"#;
     let (address, _served) = start_mock_server(vec![("412 Precondition Failed", body)]).await;
-    let failures = client(&[address, closed_address().await])
+    let failures = store_client(&[address, closed_address().await])
         .send(&KeysCall::put("/a").query("prevExist", false))
         .await
         .expect_err("an error");
@@ -97,8 +98,12 @@ async fn store_error_is_not_retried() {
 async fn unavailable_member_is_not_tried_first_again() {
     let no_leader = r#"{"errorCode":300,"message":"Raft Internal Error","cause":"no leader","index":0}"#;
     let (one, _served) = start_mock_server(vec![("503 Service Unavailable", no_leader)]).await;
-    let (two, _served) = start_mock_server(vec![("200 OK", NODE), ("500 Internal Server Error", no_leader)]).await;
-    let client = client(&[one, two]);
+    let (two, _served) = start_mock_server(vec![
+        ("200 OK", SET_RESPONSE_JSON),
+        ("500 Internal Server Error", no_leader),
+    ])
+    .await;
+    let client = store_client(&[one, two]);
     let call = KeysCall::put("/a").form("value", 1);
     let refused = client.send(&call).await.expect_err("no leader there");
     assert!(refused.may_pass());
@@ -114,7 +119,7 @@ async fn members_and_member_errors_are_parsed() {
     let list = r#"{"members":[{"id":"a1","name":"one","peerURLs":["http://p:1"],"clientURLs":["http://c:1"]}]}"#;
     let error_body = r#"{"message":"No such member: zz"}"#;
     let (address, served) = start_mock_server(vec![("200 OK", list), ("404 Not Found", error_body)]).await;
-    let client = client(&[address]);
+    let client = store_client(&[address]);
     let members = client.members().await.expect("members");
     assert_eq!((members.len(), members[0].client_urls[0].as_str()), (1, "http://c:1"));
     let refused = client.remove_member("z/z").await.expect_err("an error");
@@ -135,7 +140,7 @@ async fn health_accepts_string_or_boolean() {
         ("200 OK", "fine"),
     ];
     let (address, _served) = start_mock_server(replies).await;
-    let client = client(&[address]);
+    let client = store_client(&[address]);
     let endpoint = client.endpoints().next().expect("an endpoint").clone();
     assert!(client.health(&endpoint).await.expect("a string"));
     assert!(client.health(&endpoint).await.expect("a boolean"));

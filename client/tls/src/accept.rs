@@ -38,14 +38,14 @@ pub enum TlsAcceptError {
 ///
 /// # Errors
 /// If the client disconnects or sends plain HTTP.
-pub async fn await_hello(socket: TcpStream) -> Result<TcpStream, TlsAcceptError> {
+pub async fn reject_plain_http(socket: TcpStream) -> Result<TcpStream, TlsAcceptError> {
     let mut first = [0];
     if socket.peek(&mut first).await? == 0 {
         return Err(TlsAcceptError::Io(io::ErrorKind::UnexpectedEof.into()));
     }
     // An HTTP request starts with an uppercase method name, a TLS handshake with byte 22.
     if first[0].is_ascii_uppercase() {
-        linger(socket, PLAIN_HTTP_RESPONSE).await;
+        send_and_drain(socket, PLAIN_HTTP_RESPONSE).await;
         return Err(TlsAcceptError::Plain);
     }
     Ok(socket)
@@ -59,14 +59,14 @@ pub async fn accept_tls(socket: TcpStream, config: Arc<ServerConfig>) -> Result<
     match TlsAcceptor::from(config).accept(socket).into_fallible().await {
         Ok(stream) => Ok(stream),
         Err((error, socket)) => {
-            linger(socket, &[]).await;
+            send_and_drain(socket, &[]).await;
             Err(TlsAcceptError::Handshake(error))
         }
     }
 }
 
 /// Sends a final message, then drains the connection before closing so that the message is delivered.
-async fn linger(mut socket: TcpStream, message: &[u8]) {
+async fn send_and_drain(mut socket: TcpStream, message: &[u8]) {
     let drain = async {
         socket.write_all(message).await?;
         socket.shutdown().await?;

@@ -174,7 +174,7 @@ impl ChainSearch<'_> {
         if !is_ca || uses.is_some_and(|uses| !uses.value.key_cert_sign()) {
             return Err(CertificateError::UnknownIssuer);
         }
-        let signed = self.is_signed(
+        let signed = self.is_valid_signature(
             issuer.public_key(),
             &certificate.signature_algorithm,
             certificate.tbs_certificate.as_ref(),
@@ -186,7 +186,7 @@ impl ChainSearch<'_> {
         self.check_revocation(issuer, certificate)
     }
 
-    fn is_signed(
+    fn is_valid_signature(
         &mut self,
         key: &SubjectPublicKeyInfo<'_>,
         algorithm: &AlgorithmIdentifier<'_>,
@@ -247,7 +247,7 @@ impl ChainSearch<'_> {
             let current = list.next_update().is_some_and(|next| self.now < next.timestamp());
             let is_complete = !list.extensions().iter().any(|extension| extension.critical);
             let signed = of_issuer
-                && self.is_signed(
+                && self.is_valid_signature(
                     issuer.public_key(),
                     &list.signature_algorithm,
                     list.tbs_cert_list.as_ref(),

@@ -29,7 +29,7 @@ static P521_SHA256: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P521, alg_id::ECDSA_SH
 static P384_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P384, alg_id::ECDSA_SHA512, sha512, verify_p384);
 static P256_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P256, alg_id::ECDSA_SHA512, sha512, verify_p256);
 
-type Hash = fn(&[u8]) -> Vec<u8>;
+type HashFn = fn(&[u8]) -> Vec<u8>;
 /// Verifies a signature, given the public key, digest and signature.
 type VerifySignatureFn = fn(&[u8], &[u8], &[u8]) -> Option<()>;
 
@@ -37,14 +37,14 @@ type VerifySignatureFn = fn(&[u8], &[u8], &[u8]) -> Option<()>;
 struct Ecdsa {
     key: AlgorithmIdentifier,
     signature: AlgorithmIdentifier,
-    hash: Hash,
+    hash: HashFn,
     verify: VerifySignatureFn,
 }
 
 const fn ecdsa_algorithm(
     key: AlgorithmIdentifier,
     signature: AlgorithmIdentifier,
-    hash: Hash,
+    hash: HashFn,
     verify: VerifySignatureFn,
 ) -> Ecdsa {
     Ecdsa {
@@ -91,9 +91,9 @@ fn sha512(message: &[u8]) -> Vec<u8> {
 
 fn verify_p521(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
     /// P-521 field size in bytes. Digests are padded to it because the library rejects any shorter than half of it.
-    const FIELD_BYTES: usize = 66;
-    let mut padded = [0; FIELD_BYTES];
-    padded[FIELD_BYTES.checked_sub(hash.len())?..].copy_from_slice(hash);
+    const P521_FIELD_BYTES: usize = 66;
+    let mut padded = [0; P521_FIELD_BYTES];
+    padded[P521_FIELD_BYTES.checked_sub(hash.len())?..].copy_from_slice(hash);
     let key = p521::ecdsa::VerifyingKey::from_sec1_bytes(key).ok()?;
     let signature = p521::ecdsa::Signature::from_der(signature).ok()?;
     key.verify_prehash(&padded, &signature).ok()

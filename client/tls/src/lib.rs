@@ -17,13 +17,13 @@ mod system;
 mod unauthenticated;
 mod verify;
 
-pub use accept::{TlsAcceptError, accept_tls, await_hello};
+pub use accept::{TlsAcceptError, accept_tls, reject_plain_http};
 pub use expiry::CertificateExpiry;
 pub use files::{FileError, MAX_FILE_BYTES, NamedFileError, Pem};
 pub use identity::{TlsIdentity, TlsIdentityError};
-pub use names::{SubjectAltNames, common_name, matches_host, public_key, subject_alt_names, validity};
+pub use names::{SubjectAltNames, common_name, matches_host, public_key, subject_alt_names, validity_period};
 pub use provider::provider;
-pub use reload::{Reload, Stamp, stamps};
+pub use reload::{FileStamp, Reloadable, read_file_stamps};
 pub use system::{CA_BUNDLE_ENV, system_ca_bundle};
 pub use unauthenticated::{PendingAuth, UnauthenticatedConnections};
 pub use verify::{CaClientVerifier, CaServerVerifier, InsecureVerifier, TrustedCas};
@@ -32,4 +32,4 @@ use rustls::SupportedProtocolVersion;
 use rustls::version::{TLS12, TLS13};
 
 /// The supported TLS versions.
-pub const VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
+pub const SUPPORTED_TLS_VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];

@@ -26,7 +26,7 @@ pub(crate) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certi
 
 /// A certificate's validity period, in Unix seconds.
 #[must_use]
-pub fn validity(certificate: &CertificateDer<'_>) -> Option<Range<u64>> {
+pub fn validity_period(certificate: &CertificateDer<'_>) -> Option<Range<u64>> {
     let parsed = parse(certificate)?;
     let seconds = |time: i64| u64::try_from(time).unwrap_or(0);
     let validity = parsed.validity();

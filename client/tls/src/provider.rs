@@ -9,7 +9,7 @@ use rustls_pki_types::{PrivateKeyDer, SignatureVerificationAlgorithm};
 
 use crate::curves::{self, EXTRA_ALGORITHMS};
 
-type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
+type SignatureAlgorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
 
 /// All signature verification algorithms: those of `ring` plus our own.
 static ALL_ALGORITHMS: LazyLock<Vec<&'static dyn SignatureVerificationAlgorithm>> = LazyLock::new(|| {
@@ -22,7 +22,7 @@ static ALL_ALGORITHMS: LazyLock<Vec<&'static dyn SignatureVerificationAlgorithm>
 });
 
 /// Maps TLS signature schemes to algorithms. In TLS 1.2 a scheme specifies the hash but not the curve.
-static ALGORITHMS_BY_SCHEME: LazyLock<Vec<(SignatureScheme, Algorithms)>> = LazyLock::new(|| {
+static ALGORITHMS_BY_SCHEME: LazyLock<Vec<(SignatureScheme, SignatureAlgorithms)>> = LazyLock::new(|| {
     let from_ring = ring::default_provider().signature_verification_algorithms.mapping;
     let own = (SignatureScheme::ECDSA_NISTP521_SHA512, curves::SHA512_ALGORITHMS);
     from_ring.iter().copied().chain([own]).collect()

@@ -13,14 +13,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A file's inode, size and mtime, for change detection; `None` if the file is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp(Option<(u64, u64, i64, i64)>);
+pub struct FileStamp(Option<(u64, u64, i64, i64)>);
 
 /// The current change-detection stamps of these files.
 #[must_use]
-pub fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
+pub fn read_file_stamps(files: &[PathBuf]) -> Vec<FileStamp> {
     let stamp = |path: &PathBuf| {
         let metadata = std::fs::metadata(path).ok();
-        Stamp(metadata.map(|metadata| (metadata.ino(), metadata.size(), metadata.mtime(), metadata.mtime_nsec())))
+        FileStamp(metadata.map(|metadata| (metadata.ino(), metadata.size(), metadata.mtime(), metadata.mtime_nsec())))
     };
     files.iter().map(stamp).collect()
 }
@@ -28,45 +28,45 @@ pub fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
 #[derive(Debug)]
 struct FileStamps {
     at: Instant,
-    stamps: Vec<Stamp>,
+    stamps: Vec<FileStamp>,
 }
 
 /// A reloadable value loaded from files.
 #[derive(Debug)]
-pub struct Reload<T> {
+pub struct Reloadable<T> {
     files: Vec<PathBuf>,
     value: ArcSwap<T>,
     last_check: Mutex<FileStamps>,
 }
 
-impl<T: Send + Sync + 'static> Reload<T> {
+impl<T: Send + Sync + 'static> Reloadable<T> {
     /// Loads the initial value.
     ///
     /// # Errors
     /// Any error from `load`.
-    pub fn new<E>(files: Vec<PathBuf>, load: impl FnOnce() -> Result<T, E>) -> Result<Reload<T>, E> {
+    pub fn new<E>(files: Vec<PathBuf>, load: impl FnOnce() -> Result<T, E>) -> Result<Reloadable<T>, E> {
         // Stat before reading, so that a concurrent change triggers a reload.
-        let stamps = stamps(&files);
+        let stamps = read_file_stamps(&files);
         let value = ArcSwap::from_pointee(load()?);
         let last_check = Mutex::new(FileStamps {
             at: Instant::now(),
             stamps,
         });
-        Ok(Reload {
+        Ok(Reloadable {
             files,
             value,
             last_check,
         })
     }
 
-    /// A value without backing files, which only [`Reload::set`] changes.
+    /// A value without backing files, which only [`Reloadable::set`] changes.
     #[must_use]
-    pub fn fixed(value: T) -> Reload<T> {
+    pub fn fixed(value: T) -> Reloadable<T> {
         let never = FileStamps {
             at: Instant::now(),
             stamps: Vec::new(),
         };
-        Reload {
+        Reloadable {
             files: Vec::new(),
             value: ArcSwap::from_pointee(value),
             last_check: Mutex::new(never),
@@ -98,7 +98,7 @@ impl<T: Send + Sync + 'static> Reload<T> {
             return None;
         }
         last_check.at = Instant::now();
-        let stamps = stamps(&self.files);
+        let stamps = read_file_stamps(&self.files);
         if stamps == last_check.stamps {
             return None;
         }
@@ -124,7 +124,7 @@ mod tests {
         let path = dir.path().join("number");
         fs::write(&path, "1").expect("written");
         let read = || fs::read_to_string(&path).expect("read").parse::<u32>();
-        let value = Reload::new(vec![path.clone()], read).expect("a number");
+        let value = Reloadable::new(vec![path.clone()], read).expect("a number");
         for (text, loaded, wanted) in [
             ("12", Some(true), 12),
             ("odd", Some(false), 12),

@@ -96,7 +96,7 @@ impl TrustedCas {
         (roots, unchanged_period)
     }
 
-    fn trust(&self) -> TrustConfig<'_> {
+    fn trust_config(&self) -> TrustConfig<'_> {
         TrustConfig {
             roots: &self.certificates,
             revoked: &self.revoked,
@@ -122,7 +122,7 @@ impl TrustedCas {
             return Err(reason);
         }
         let unknown = matches!(reason, Error::InvalidCertificate(CertificateError::UnknownIssuer));
-        let Err(other) = chain::verify_chain(self.trust(), end_entity, intermediates, purpose, now) else {
+        let Err(other) = chain::verify_chain(self.trust_config(), end_entity, intermediates, purpose, now) else {
             return Ok(());
         };
         // The fallback also sees expired and not-yet-valid CAs, so it can give a better error than "unknown issuer".
@@ -232,7 +232,7 @@ impl ClientCertVerifier for CaClientVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        schemes(&self.cas.provider)
+        supported_signature_schemes(&self.cas.provider)
     }
 }
 
@@ -309,7 +309,7 @@ impl ServerCertVerifier for CaServerVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        schemes(&self.cas.provider)
+        supported_signature_schemes(&self.cas.provider)
     }
 }
 
@@ -348,11 +348,11 @@ impl ServerCertVerifier for InsecureVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        schemes(&self.0)
+        supported_signature_schemes(&self.0)
     }
 }
 
-fn schemes(provider: &CryptoProvider) -> Vec<SignatureScheme> {
+fn supported_signature_schemes(provider: &CryptoProvider) -> Vec<SignatureScheme> {
     provider.signature_verification_algorithms.supported_schemes()
 }
 

@@ -117,9 +117,9 @@ impl Index {
 /// Whether a string is a supported digest: `sha256:` followed by 64 lowercase hex digits.
 #[must_use]
 pub fn is_digest(text: &str) -> bool {
-    const DIGITS: usize = 64;
+    const SHA256_HEX_DIGITS: usize = 64;
     let digits = text.strip_prefix("sha256:").unwrap_or_default();
-    digits.len() == DIGITS && digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    digits.len() == SHA256_HEX_DIGITS && digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ impl Ports {
     /// If the port specification is invalid.
     pub fn expose(&mut self, text: &str) -> Result<(), &'static str> {
         let (range, protocol) = split_protocol(text)?;
-        for port in self::range(range)? {
+        for port in self::parse_port_range(range)? {
             self.exposed.insert(format!("{port}/{protocol}"), Empty);
         }
         Ok(())
@@ -44,16 +44,16 @@ impl Ports {
         if !address.is_empty() && address.parse::<IpAddr>().is_err() {
             return Err("the host address is not an IP address");
         }
-        let container = range(container)?;
+        let container = parse_port_range(container)?;
         let host: Vec<String> = match host {
             "" => container.clone().map(|_| String::new()).collect(),
             // A single container port is published on any free host port in the range.
             host if container.clone().count() == 1 => {
-                range(host)?;
+                parse_port_range(host)?;
                 vec![host.to_owned()]
             }
             host => {
-                let found = range(host)?;
+                let found = parse_port_range(host)?;
                 if found.clone().count() != container.clone().count() {
                     return Err("the port ranges have different lengths");
                 }
@@ -81,7 +81,7 @@ fn split_protocol(text: &str) -> Result<(&str, &str), &'static str> {
     }
 }
 
-fn range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
+fn parse_port_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
     let port = |text: &str| {
         let port: u16 = text.parse().map_err(|_| "a port is a number from 1 to 65535")?;
         if port == 0 {

@@ -118,11 +118,14 @@ impl RequestLines {
 /// for other responses.
 #[must_use]
 pub fn with_words(response: &[u8]) -> Option<Vec<u8>> {
-    const EMPTY: &[u8] = b"\r\ncontent-length: 0\r\n";
+    const ZERO_CONTENT_LENGTH: &[u8] = b"\r\ncontent-length: 0\r\n";
     let status = response.strip_prefix(b"HTTP/1.1 4")?;
     let status = std::str::from_utf8(status.get(..status.iter().position(|byte| *byte == b'\r')?)?).ok()?;
     let lower = response.to_ascii_lowercase();
-    let empty = lower.ends_with(b"\r\n\r\n") && lower.windows(EMPTY.len()).any(|part| part == EMPTY);
+    let empty = lower.ends_with(b"\r\n\r\n")
+        && lower
+            .windows(ZERO_CONTENT_LENGTH.len())
+            .any(|part| part == ZERO_CONTENT_LENGTH);
     let text = format!("4{status}");
     let length = text.len();
     empty.then(|| {
@@ -138,7 +141,7 @@ mod tests {
     use super::*;
 
     /// Escapes the input, asserting that the result does not depend on chunk size.
-    fn escaped(text: &str) -> String {
+    fn escape_in_chunks(text: &str) -> String {
         let with_chunk_size = |size: usize| {
             let (mut lines, mut out) = (RequestLines::default(), Vec::new());
             for chunk in text.as_bytes().chunks(size) {
@@ -155,14 +158,20 @@ mod tests {
     fn only_request_lines_are_escaped() {
         let filter = "GET /images/json?filters={\"a\":[\"<b>\"]} HTTP/1.1\r\nX: \"\r\n\r\n";
         let expected = "GET /images/json?filters={%22a%22:[%22%3Cb%3E%22]} HTTP/1.1\r\nX: \"\r\n\r\n";
-        assert_eq!(escaped(filter), expected);
-        assert_eq!(escaped("GET /a#é HTTP/1.1\r\n"), "GET /a%23%C3%A9 HTTP/1.1\r\n");
+        assert_eq!(escape_in_chunks(filter), expected);
+        assert_eq!(
+            escape_in_chunks("GET /a#é HTTP/1.1\r\n"),
+            "GET /a%23%C3%A9 HTTP/1.1\r\n"
+        );
         let body = format!("POST / HTTP/1.1\r\nContent-Length: {}\r\n\r\n{filter}", filter.len());
-        assert_eq!(escaped(&body), body);
-        assert_eq!(escaped(&format!("{body}\r\n{filter}")), format!("{body}\r\n{expected}"));
+        assert_eq!(escape_in_chunks(&body), body);
+        assert_eq!(
+            escape_in_chunks(&format!("{body}\r\n{filter}")),
+            format!("{body}\r\n{expected}")
+        );
         for header in ["Transfer-Encoding: chunked", "Upgrade: tcp", "Content-Length: x"] {
             let text = format!("POST / HTTP/1.1\r\n{header}\r\n\r\n{filter}");
-            assert_eq!(escaped(&text), text);
+            assert_eq!(escape_in_chunks(&text), text);
         }
     }
 

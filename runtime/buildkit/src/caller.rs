@@ -17,7 +17,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use prost::Message;
 use tokio::sync::mpsc;
 
-use berth_grpc::{Code, MessageReader, OutBody, Status, check_header_status, framed};
+use berth_grpc::{Code, MessageReader, OutgoingBody, Status, check_header_status, encode_framed_message};
 
 /// Capacity of the outgoing message queue. The sender waits when it is full.
 const SEND_QUEUE_CAPACITY: usize = 16;
@@ -26,12 +26,12 @@ const SEND_QUEUE_CAPACITY: usize = 16;
 /// password prompt.
 #[derive(Debug, Clone)]
 pub(crate) struct SessionCaller {
-    sender: SendRequest<OutBody>,
+    sender: SendRequest<OutgoingBody>,
     stall_timeout: StallPolicy,
 }
 
 impl SessionCaller {
-    pub(crate) fn new(sender: SendRequest<OutBody>, stall_timeout: StallPolicy) -> Self {
+    pub(crate) fn new(sender: SendRequest<OutgoingBody>, stall_timeout: StallPolicy) -> Self {
         Self { sender, stall_timeout }
     }
 
@@ -121,7 +121,10 @@ impl StreamingCall {
     pub(crate) async fn send(&mut self, message: &impl Message) -> Result<(), Status> {
         let closed = || Status::new(Code::Unavailable, "the client has ended the call");
         let sender = self.sender.as_ref().ok_or_else(closed)?;
-        let sent = self.stall_timeout.wait(sender.send(framed(message))).await;
+        let sent = self
+            .stall_timeout
+            .wait(sender.send(encode_framed_message(message)))
+            .await;
         sent.map_err(deadline_exceeded)?.map_err(|_| closed())
     }
 

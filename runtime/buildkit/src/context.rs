@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use crate::caller::{SessionCaller, add_metadata};
 use crate::progress::Step;
-use crate::proto::session::Piece;
+use crate::proto::session::BytesChunk;
 use archive::Archive;
 pub(crate) use archive::to_go_file_mode;
 use berth_grpc::{Code, Status};
@@ -40,7 +40,7 @@ pub(crate) struct FileSelection {
     pub(crate) exclude: Vec<String>,
 }
 
-fn open(caller: &SessionCaller, selection: &FileSelection) -> FileReceiver {
+fn open_file_transfer(caller: &SessionCaller, selection: &FileSelection) -> FileReceiver {
     let mut metadata = HeaderMap::new();
     add_metadata(&mut metadata, "dir-name", std::slice::from_ref(&selection.directory));
     add_metadata(
@@ -57,7 +57,7 @@ pub(crate) async fn read_small_files(
     caller: &SessionCaller,
     selection: &FileSelection,
 ) -> Result<BTreeMap<String, Vec<u8>>, Status> {
-    let mut files = open(caller, selection);
+    let mut files = open_file_transfer(caller, selection);
     let mut texts: BTreeMap<String, Vec<u8>> = BTreeMap::new();
     let mut links = BTreeMap::new();
     let mut last = String::new();
@@ -134,7 +134,7 @@ async fn forward_error(sender: ArchiveSender, result: Result<(), Status>) -> Res
 
 /// Files from one client directory, and their location in the archive.
 #[derive(Debug)]
-pub(crate) struct Directory {
+pub(crate) struct ContextDirectory {
     pub(crate) caller: SessionCaller,
     pub(crate) selection: FileSelection,
     /// The destination directory in the archive; empty for the root.
@@ -143,7 +143,7 @@ pub(crate) struct Directory {
 
 /// Streams the files as one tar archive and reports transfer progress.
 pub(crate) async fn send_files(
-    directories: &[Directory],
+    directories: &[ContextDirectory],
     sender: ArchiveSender,
     step: &mut Step<'_>,
 ) -> Result<(), Status> {
@@ -152,11 +152,11 @@ pub(crate) async fn send_files(
         let mut count = 0;
         let selection = directories.iter();
         for directory in selection.filter(|one| one.selection.paths.as_ref().is_none_or(|paths| !paths.is_empty())) {
-            let mut files = open(&directory.caller, &directory.selection);
+            let mut files = open_file_transfer(&directory.caller, &directory.selection);
             while let Some(received) = files.next().await? {
                 let chunk = match received {
-                    TransferItem::Entry(stat) => archive.entry(&stat.with_prefix(&directory.prefix))?,
-                    TransferItem::Data(data) => archive.data(data),
+                    TransferItem::Entry(stat) => archive.begin_entry(&stat.with_prefix(&directory.prefix))?,
+                    TransferItem::Data(data) => archive.accept_file_chunk(data),
                 };
                 if let Some(chunk) = chunk {
                     count += chunk.len() as u64;
@@ -177,7 +177,7 @@ pub(crate) async fn send_files(
 }
 
 /// Streams a ready-made archive uploaded by the client, unchanged.
-pub(crate) async fn send_upload(
+pub(crate) async fn stream_uploaded_archive(
     caller: &SessionCaller,
     path: &str,
     sender: ArchiveSender,
@@ -189,7 +189,7 @@ pub(crate) async fn send_upload(
         add_metadata(&mut metadata, "urlhost", &["buildkit-session".to_owned()]);
         let mut call = caller.open_stream(UPLOAD_PULL_METHOD, metadata);
         let mut count = 0;
-        while let Some(chunk) = call.receive::<Piece>().await? {
+        while let Some(chunk) = call.receive::<BytesChunk>().await? {
             count += chunk.data.len() as u64;
             if !chunk.data.is_empty() && sender.send(Ok(chunk.data)).await.is_err() {
                 return Ok(());

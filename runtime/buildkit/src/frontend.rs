@@ -8,16 +8,16 @@ use berth_wire::docker::{HostConfig, Ulimit};
 use berth_grpc::{Code, Status};
 
 /// The only supported frontend, implemented by the engine's own Dockerfile parser.
-pub(crate) const FRONTEND: &str = "dockerfile.v0";
+pub(crate) const DOCKERFILE_FRONTEND: &str = "dockerfile.v0";
 
 /// URL prefix of a build context that the client uploads as an archive through its session.
 const UPLOAD_URL_PREFIX: &str = "http://buildkit-session/";
 
 /// Prefix of a named context that is a directory on the client.
-const LOCAL_PREFIX: &str = "local:";
+const LOCAL_CONTEXT_PREFIX: &str = "local:";
 
 /// Prefix of a named context that is the result of another build.
-const INPUT_PREFIX: &str = "input:";
+const BUILD_INPUT_CONTEXT_PREFIX: &str = "input:";
 
 const DEFAULT_DOCKERFILE: &str = "Dockerfile";
 
@@ -36,14 +36,14 @@ pub(crate) struct BuildSpec {
 /// Prefix of the option that names the session serving a directory shared by several builds.
 const LOCAL_SESSION_PREFIX: &str = "local-sessionid:";
 
-fn unsupported(feature: &str) -> Status {
+fn unsupported_feature_error(feature: &str) -> Status {
     Status::new(
         Code::Unimplemented,
         format!("{feature} is not supported by this engine"),
     )
 }
 
-fn invalid_value(name: &str, value: &str) -> Status {
+fn invalid_value_error(name: &str, value: &str) -> Status {
     Status::new(Code::InvalidArgument, format!("{name}: {value} is not a valid value"))
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn parse_options(
     DEFAULT_DOCKERFILE.clone_into(&mut request.dockerfile);
     for (name, value) in options {
         if let Some(argument) = name.strip_prefix("build-arg:") {
-            add_argument(request, argument, value)?;
+            add_build_arg(request, argument, value)?;
             continue;
         }
         if let Some(label) = name.strip_prefix("label:") {
@@ -69,10 +69,10 @@ pub(crate) fn parse_options(
         }
         if let Some(context) = name.strip_prefix("context:") {
             let number = spec.context_dirs.len().to_string();
-            let Some((context, source)) = named_context(context, value, (&number, inputs))? else {
+            let Some((context, source)) = parse_named_context(context, value, (&number, inputs))? else {
                 continue;
             };
-            if let (NamedContext::Folder(_), Some(directory)) = (&source, value.strip_prefix(LOCAL_PREFIX)) {
+            if let (NamedContext::Folder(_), Some(directory)) = (&source, value.strip_prefix(LOCAL_CONTEXT_PREFIX)) {
                 spec.context_dirs.insert(number, directory.to_owned());
             }
             request.contexts.insert(context, source);
@@ -89,13 +89,13 @@ pub(crate) fn parse_options(
             "image-resolve-mode" => request.pull = value == "pull",
             "force-network-mode" => request.host_config.network_mode.clone_from(value),
             "cgroup-parent" => request.host_config.cgroup_parent.clone_from(value),
-            "shm-size" => request.host_config.shm_size = value.parse().map_err(|_| invalid_value(name, value))?,
+            "shm-size" => request.host_config.shm_size = value.parse().map_err(|_| invalid_value_error(name, value))?,
             "add-hosts" => request.host_config.extra_hosts = Some(parse_extra_hosts(value)),
             "ulimit" => add_ulimits(&mut request.host_config, value)?,
             "platform" => check_platform(value)?,
             "context" => {
                 let upload = value.strip_prefix(UPLOAD_URL_PREFIX);
-                let upload = upload.ok_or_else(|| unsupported("a remote build context"))?;
+                let upload = upload.ok_or_else(|| unsupported_feature_error("a remote build context"))?;
                 spec.upload = Some(upload.to_owned());
             }
             // Safe to ignore: cache imports only save time, and the other options are metadata.
@@ -103,19 +103,19 @@ pub(crate) fn parse_options(
             name if ["vcs:", "sharedkey:", "input-metadata:"]
                 .iter()
                 .any(|known| name.starts_with(known)) => {}
-            "no-cache" => return Err(unsupported("--no-cache-filter")),
-            "requestid" => return Err(unsupported(&format!("the request {value}"))),
+            "no-cache" => return Err(unsupported_feature_error("--no-cache-filter")),
+            "requestid" => return Err(unsupported_feature_error(&format!("the request {value}"))),
             name if name.starts_with("attest:") => {
-                return Err(unsupported("--attest, --provenance and --sbom"));
+                return Err(unsupported_feature_error("--attest, --provenance and --sbom"));
             }
-            name => return Err(unsupported(&format!("the option {name}"))),
+            name => return Err(unsupported_feature_error(&format!("the option {name}"))),
         }
     }
     Ok(spec)
 }
 
 /// Parses a named context and strips the platform from its name. Returns `None` if it is for another platform.
-fn named_context(
+fn parse_named_context(
     name: &str,
     value: &str,
     (directory, inputs): (&str, &BTreeMap<String, String>),
@@ -126,12 +126,15 @@ fn named_context(
     }
     let source = if let Some(image) = value.strip_prefix("docker-image://") {
         NamedContext::Image(image.to_owned())
-    } else if let Some(image) = value.strip_prefix(INPUT_PREFIX).and_then(|input| inputs.get(input)) {
+    } else if let Some(image) = value
+        .strip_prefix(BUILD_INPUT_CONTEXT_PREFIX)
+        .and_then(|input| inputs.get(input))
+    {
         NamedContext::Image(image.clone())
-    } else if value.starts_with(LOCAL_PREFIX) {
+    } else if value.starts_with(LOCAL_CONTEXT_PREFIX) {
         NamedContext::Folder(directory.to_owned())
     } else {
-        return Err(unsupported(&format!(
+        return Err(unsupported_feature_error(&format!(
             "an additional context that is neither a directory nor an image ({name}={value})"
         )));
     };
@@ -139,9 +142,9 @@ fn named_context(
 }
 
 /// Adds a build argument, unless it configures BuildKit itself rather than the Dockerfile.
-fn add_argument(request: &mut BuildRequest, name: &str, value: &str) -> Result<(), Status> {
+fn add_build_arg(request: &mut BuildRequest, name: &str, value: &str) -> Result<(), Status> {
     match name {
-        "BUILDKIT_SYNTAX" => return Err(unsupported(&format!("the frontend {value}"))),
+        "BUILDKIT_SYNTAX" => return Err(unsupported_feature_error(&format!("the frontend {value}"))),
         "BUILDKIT_INLINE_CACHE" | "BUILDKIT_MULTI_PLATFORM" | "BUILDKIT_CONTEXT_KEEP_GIT_DIR" => {}
         name => drop(request.arguments.insert(name.to_owned(), Some(value.to_owned()))),
     }
@@ -166,12 +169,12 @@ fn add_ulimits(config: &mut HostConfig, text: &str) -> Result<(), Status> {
         })
     });
     let limits: Option<Vec<_>> = limits.collect();
-    config.ulimits = Some(limits.ok_or_else(|| invalid_value("ulimit", text))?);
+    config.ulimits = Some(limits.ok_or_else(|| invalid_value_error("ulimit", text))?);
     Ok(())
 }
 
 /// The host's CPU architecture, under its OCI name.
-pub(crate) fn architecture() -> &'static str {
+pub(crate) fn host_architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -184,7 +187,7 @@ fn check_platform(platform: &str) -> Result<(), Status> {
     if is_host_platform(platform) {
         return Ok(());
     }
-    let own = architecture();
+    let own = host_architecture();
     let reason = format!("only linux/{own} can be built here, not {platform}");
     Err(Status::new(Code::InvalidArgument, reason))
 }

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::BuildServerState;
 use crate::caller::SessionCaller;
-use crate::context::{self, Directory, FileSelection, IncomingArchive};
+use crate::context::{self, ContextDirectory, FileSelection, IncomingArchive};
 use crate::frontend::{self, BuildSpec};
 use crate::output::{self, ExportFormat};
 use crate::progress::Progress;
@@ -48,7 +48,7 @@ const BUILD_START_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_SECRETS_BYTES: usize = 64 << 10;
 
 /// Removes an image but keeps its parent images, which the build does not own.
-const KEEP_PARENTS: RemoveImageOptions = RemoveImageOptions {
+const KEEP_PARENT_IMAGES: RemoveImageOptions = RemoveImageOptions {
     force: false,
     keep_parents: true,
 };
@@ -111,7 +111,7 @@ impl SolveOptions {
     }
 
     /// Lists the existing images before a file export, so that only a newly built image is removed afterwards.
-    pub(crate) async fn images_before(&self, shared: &BuildServerState) -> Result<BTreeSet<String>, Status> {
+    pub(crate) async fn list_preexisting_images(&self, shared: &BuildServerState) -> Result<BTreeSet<String>, Status> {
         if self.files.is_none() {
             return Ok(BTreeSet::new());
         }
@@ -179,13 +179,13 @@ impl Job {
         if let [context, ..] = directories.as_mut_slice()
             && upload.is_none()
         {
-            context.selection.exclude = self.load_definition(&definition, &context.caller, &mut request).await?;
+            context.selection.exclude = self.load_dockerfile(&definition, &context.caller, &mut request).await?;
             let needs = request.requirements();
             let source = DockerfileSource::from_request(&request);
             let needs = needs.map_err(|error| source.to_grpc_status(&error.into()))?;
             context.selection.paths = required_files(shared, &request, &needs).await;
             let images = images_to_pull(shared, &request, needs.images).await;
-            request.credentials = self.credentials(&caller, images).await;
+            request.credentials = self.fetch_registry_credentials(&caller, images).await;
             request.secrets = fetch_secrets(&caller, needs.secrets).await?;
         }
         let source = DockerfileSource::from_request(&request);
@@ -194,7 +194,7 @@ impl Job {
         let feeding = async {
             let mut step = self.progress.start_step("[internal] load build context").await;
             let fed = match &upload {
-                Some(path) => context::send_upload(&caller, path, feed, &mut step).await,
+                Some(path) => context::stream_uploaded_archive(&caller, path, feed, &mut step).await,
                 None => context::send_files(&directories, feed, &mut step).await,
             };
             step.finish(fed.as_ref().err().map(Status::message)).await;
@@ -228,10 +228,10 @@ impl Job {
         let caller = shared.sessions.find(&plan.session).await?;
         let permit = shared.acquire_transfer_permit().await?;
         let mut step = self.progress.start_step("exporting to client").await;
-        let sent = output::send(&shared.engine, id, files, (&caller, permit), &mut step).await;
+        let sent = output::export_image_files(&shared.engine, id, files, (&caller, permit), &mut step).await;
         step.finish(sent.as_ref().err().map(Status::message)).await;
         if !before.contains(id) {
-            let removed = shared.engine.images().remove(id, KEEP_PARENTS).await;
+            let removed = shared.engine.images().remove(id, KEEP_PARENT_IMAGES).await;
             if let Err(error) = removed {
                 tracing::debug!(%error, id, "cannot remove the temporary image of a file export");
             }
@@ -241,7 +241,11 @@ impl Job {
 
     /// Asks the client for credentials for the registries of `images`. If that fails, e.g. because its
     /// credential helper is missing, the build continues anonymously: most images are public.
-    async fn credentials(&self, caller: &SessionCaller, images: BTreeSet<String>) -> BTreeMap<String, Credentials> {
+    async fn fetch_registry_credentials(
+        &self,
+        caller: &SessionCaller,
+        images: BTreeSet<String>,
+    ) -> BTreeMap<String, Credentials> {
         let images = images.iter().filter_map(|image| Reference::parse(image).ok());
         let hosts: BTreeSet<String> = images.map(|image| login_key(image.registry()).to_owned()).collect();
         let mut found = BTreeMap::new();
@@ -271,7 +275,7 @@ impl Job {
     }
 
     /// Fetches the Dockerfile and returns the `.dockerignore` patterns.
-    async fn load_definition(
+    async fn load_dockerfile(
         &self,
         caller: &SessionCaller,
         files: &SessionCaller,
@@ -325,7 +329,7 @@ async fn context_directories(
     shared: &BuildServerState,
     caller: &SessionCaller,
     spec: &BuildSpec,
-) -> Result<Vec<Directory>, Status> {
+) -> Result<Vec<ContextDirectory>, Status> {
     let own = [(String::new(), CONTEXT_DIR_NAME.to_owned())];
     let additional = spec.context_dirs.iter();
     let additional =
@@ -343,7 +347,7 @@ async fn context_directories(
         if !below.is_empty() {
             wanted.exclude = fetch_ignore_patterns(&caller, &wanted.directory).await?;
         }
-        found.push(Directory {
+        found.push(ContextDirectory {
             caller,
             selection: wanted,
             prefix: below,

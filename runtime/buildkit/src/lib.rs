@@ -41,7 +41,7 @@ pub const SESSION_ID_HEADER: &str = "x-docker-expose-session-uuid";
 const MAX_CONTEXT_TRANSFERS: usize = 32;
 
 /// Maximum concurrent RPCs per connection. Compose builds a project's images in parallel, with a few RPCs each.
-const MAX_CALLS: u32 = 1024;
+const MAX_CONCURRENT_RPCS: u32 = 1024;
 
 /// The BuildKit API server.
 #[derive(Debug, Clone)]
@@ -97,7 +97,7 @@ impl BuildKit {
         let state = Arc::new(Connection::new(Arc::clone(&self.0), image_source));
         let service = service_fn(move |request| services::handle_rpc(Arc::clone(&state), request));
         let served = http2::Builder::new(TokioExecutor::new())
-            .max_concurrent_streams(MAX_CALLS)
+            .max_concurrent_streams(MAX_CONCURRENT_RPCS)
             .serve_connection(TokioIo::new(connection), service)
             .await;
         if let Err(error) = served {

@@ -13,7 +13,9 @@ use tokio::task::JoinHandle;
 use crate::caller::{SessionCaller, StreamingCall, add_metadata};
 use crate::context::{ArchiveSender, IncomingArchive, to_go_file_mode};
 use crate::progress::Step;
-use crate::proto::session::{DATA, ERROR, FINISH, Packet, Piece, REQUEST, STAT, Stat};
+use crate::proto::session::{
+    BytesChunk, FileTransferPacket, PACKET_DATA, PACKET_ERROR, PACKET_FINISH, PACKET_REQUEST, PACKET_STAT, Stat,
+};
 use berth_grpc::{Code, Status};
 
 const FILE_SEND_URL: &str = "http://client/moby.filesync.v1.FileSend/DiffCopy";
@@ -66,7 +68,7 @@ async fn join_writer(writing: WriterTask) -> Result<(), Status> {
 }
 
 /// Sends the files of an image to a client.
-pub(crate) async fn send(
+pub(crate) async fn export_image_files(
     engine: &EngineHandle,
     id: &str,
     files: ExportFormat,
@@ -93,13 +95,13 @@ async fn send_archive(
     let mut count = 0;
     while let Some(Ok(data)) = chunks.recv().await {
         count += data.len() as u64;
-        stream.send(&Piece { data }).await?;
+        stream.send(&BytesChunk { data }).await?;
         step.report_transfer("sending tarball", count, false).await;
     }
     // Check for errors first: the client treats the end of the stream as a complete archive.
     join_writer(writing).await?;
     stream.close_send();
-    while stream.receive::<Piece>().await?.is_some() {}
+    while stream.receive::<BytesChunk>().await?.is_some() {}
     step.report_transfer("sending tarball", count, true).await;
     Ok(())
 }
@@ -122,11 +124,13 @@ async fn send_directory(
     let (mut parts, first) = read_archive(engine, id, false, permit);
     while let Some(part) = parts.recv().await {
         if let ArchiveItem::Entry(stat) = part {
-            stream.send(&packet(STAT, 0, Some(stat), Bytes::new())).await?;
+            stream
+                .send(&build_packet(PACKET_STAT, 0, Some(stat), Bytes::new()))
+                .await?;
         }
     }
     let permit = join_archive_tasks(first).await?;
-    stream.send(&packet(STAT, 0, None, Bytes::new())).await?;
+    stream.send(&build_packet(PACKET_STAT, 0, None, Bytes::new())).await?;
 
     let (mut parts, second) = read_archive(engine, id, true, permit);
     let mut requested = BTreeSet::new();
@@ -134,7 +138,7 @@ async fn send_directory(
     while let Some(part) = parts.recv().await {
         match part {
             ArchiveItem::Entry(stat) => {
-                end_file(&mut stream, open.take()).await?;
+                send_end_of_file(&mut stream, open.take()).await?;
                 if stat.is_file() {
                     wait_for_request(&mut stream, &mut requested, number).await?;
                     open = Some(number);
@@ -143,33 +147,33 @@ async fn send_directory(
             }
             ArchiveItem::Data(data) => {
                 count += data.len() as u64;
-                stream.send(&packet(DATA, number - 1, None, data)).await?;
+                stream.send(&build_packet(PACKET_DATA, number - 1, None, data)).await?;
                 step.report_transfer("copying files", count, false).await;
             }
         }
     }
-    end_file(&mut stream, open).await?;
+    send_end_of_file(&mut stream, open).await?;
     drop(join_archive_tasks(second).await?);
     while stream
-        .receive::<Packet>()
+        .receive::<FileTransferPacket>()
         .await?
-        .is_some_and(|packet| packet.kind != FINISH)
+        .is_some_and(|packet| packet.kind != PACKET_FINISH)
     {}
-    stream.send(&packet(FINISH, 0, None, Bytes::new())).await?;
+    stream.send(&build_packet(PACKET_FINISH, 0, None, Bytes::new())).await?;
     stream.close_send();
-    while stream.receive::<Packet>().await?.is_some() {}
+    while stream.receive::<FileTransferPacket>().await?.is_some() {}
     step.report_transfer("copying files", count, true).await;
     Ok(())
 }
 
-fn packet(kind: i32, id: u32, stat: Option<Stat>, data: Bytes) -> Packet {
-    Packet { kind, stat, id, data }
+fn build_packet(kind: i32, id: u32, stat: Option<Stat>, data: Bytes) -> FileTransferPacket {
+    FileTransferPacket { kind, stat, id, data }
 }
 
 /// Sends the empty `DATA` packet that marks the end of a file.
-async fn end_file(stream: &mut StreamingCall, open: Option<u32>) -> Result<(), Status> {
+async fn send_end_of_file(stream: &mut StreamingCall, open: Option<u32>) -> Result<(), Status> {
     match open {
-        Some(id) => stream.send(&packet(DATA, id, None, Bytes::new())).await,
+        Some(id) => stream.send(&build_packet(PACKET_DATA, id, None, Bytes::new())).await,
         None => Ok(()),
     }
 }
@@ -177,9 +181,9 @@ async fn end_file(stream: &mut StreamingCall, open: Option<u32>) -> Result<(), S
 /// Waits until the client requests file `id`. Clients request every file, roughly in the order listed.
 async fn wait_for_request(stream: &mut StreamingCall, requested: &mut BTreeSet<u32>, id: u32) -> Result<(), Status> {
     while !requested.remove(&id) {
-        match stream.receive::<Packet>().await? {
-            Some(packet) if packet.kind == REQUEST => drop(requested.insert(packet.id)),
-            Some(packet) if packet.kind == ERROR => {
+        match stream.receive::<FileTransferPacket>().await? {
+            Some(packet) if packet.kind == PACKET_REQUEST => drop(requested.insert(packet.id)),
+            Some(packet) if packet.kind == PACKET_ERROR => {
                 let reason = String::from_utf8_lossy(&packet.data).into_owned();
                 return Err(Status::new(Code::Unknown, reason));
             }

@@ -9,17 +9,17 @@ use hyper::body::Incoming;
 use prost::Message;
 use tokio::sync::mpsc;
 
-use crate::frontend::{self, FRONTEND, architecture};
+use crate::frontend::{self, DOCKERFILE_FRONTEND, host_architecture};
 use crate::job::{Job, SolveOptions};
 use crate::proto::Empty;
 use crate::proto::control::{
     BuildkitVersion, Definition, DiskUsageResponse, InfoResponse, ListWorkersResponse, Platform, PruneRequest,
     SolveRequest, SolveResponse, StatusRequest, StatusResponse, UsageRecord, WorkerRecord,
 };
-use crate::proto::gateway::{self, BuildResult, Capability, Made, PongResponse, Reference, ReturnRequest};
+use crate::proto::gateway::{self, BuildResult, BuildResultRef, Capability, PongResponse, Reference, ReturnRequest};
 use crate::proto::health::{HealthResponse, SERVING};
 use crate::{BuildServerState, SESSION_ID_HEADER, tunnel};
-use berth_grpc::{Code, MessageReader, OutBody, Status, streaming_response, unary_response};
+use berth_grpc::{Code, MessageReader, OutgoingBody, Status, streaming_response, unary_response};
 
 /// Header that identifies the build in a gateway RPC.
 const BUILD_ID_HEADER: &str = "buildkit-controlapi-buildid";
@@ -55,7 +55,7 @@ pub(crate) struct Connection {
 pub(crate) async fn handle_rpc(
     connection: Arc<Connection>,
     request: Request<Incoming>,
-) -> Result<Response<OutBody>, Infallible> {
+) -> Result<Response<OutgoingBody>, Infallible> {
     let path = request.uri().path().to_owned();
     let header = |name| {
         let value = request.headers().get(name);
@@ -68,7 +68,7 @@ pub(crate) async fn handle_rpc(
     Ok(match (service, method) {
         ("grpc.health.v1.Health", "Check") => unary_response(Ok(HealthResponse { status: SERVING })),
 
-        ("moby.buildkit.v1.Control", "ListWorkers") => unary_response(Ok(connection.workers().await)),
+        ("moby.buildkit.v1.Control", "ListWorkers") => unary_response(Ok(connection.list_workers().await)),
         ("moby.buildkit.v1.Control", "Info") => unary_response(Ok(InfoResponse {
             version: Some(connection.version()),
         })),
@@ -123,7 +123,7 @@ fn check_supported(definition: Option<&Definition>, frontend: &str) -> Result<()
         return unsupported("a build by LLB");
     }
     match frontend {
-        "" | FRONTEND => Ok(()),
+        "" | DOCKERFILE_FRONTEND => Ok(()),
         other => unsupported(&format!("the frontend {other}")),
     }
 }
@@ -140,7 +140,7 @@ fn input_images(inputs: &BTreeMap<String, Definition>) -> Result<BTreeMap<String
     images.collect()
 }
 
-fn to_status(failure: berth_engine::Failure) -> Status {
+fn failure_to_grpc_status(failure: berth_engine::Failure) -> Status {
     Status::new(Code::Unknown, failure.to_string())
 }
 
@@ -203,11 +203,11 @@ impl Connection {
         }
     }
 
-    async fn workers(&self) -> ListWorkersResponse {
+    async fn list_workers(&self) -> ListWorkersResponse {
         let bridge = self.shared.engine.networks().find("bridge").await;
         let host = bridge.map(|bridge| (HOST_GATEWAY_LABEL.to_owned(), bridge.network.gateway.to_string()));
         let platform = Platform {
-            architecture: architecture().to_owned(),
+            architecture: host_architecture().to_owned(),
             os: "linux".to_owned(),
         };
         ListWorkersResponse {
@@ -229,7 +229,7 @@ impl Connection {
         };
         check_supported(request.definition.as_ref(), &request.frontend)?;
         let plan = SolveOptions::new(&request)?;
-        let before = plan.images_before(&self.shared).await?;
+        let before = plan.list_preexisting_images(&self.shared).await?;
         let image = if request.frontend.is_empty() {
             guard.job.wait_for_gateway_result(plan.clone()).await?
         } else {
@@ -271,7 +271,13 @@ impl Connection {
 
     /// Reports the build cache as a single record, because its entries depend on each other.
     async fn disk_usage(&self) -> Result<DiskUsageResponse, Status> {
-        let entries = self.shared.engine.images().build_cache().await.map_err(to_status)?;
+        let entries = self
+            .shared
+            .engine
+            .images()
+            .build_cache()
+            .await
+            .map_err(failure_to_grpc_status)?;
         let record = UsageRecord {
             id: CACHE_RECORD_ID.to_owned(),
             size: entries.iter().map(|entry| entry.size).sum(),
@@ -296,7 +302,7 @@ impl Connection {
             .images()
             .prune_build_cache()
             .await
-            .map_err(to_status)?;
+            .map_err(failure_to_grpc_status)?;
         let (sender, records) = mpsc::channel(1);
         if !steps.is_empty() || size > 0 {
             // Cannot fail: the channel has capacity for one record.
@@ -319,7 +325,7 @@ impl Connection {
         Ok(PongResponse {
             frontend: capabilities.into(),
             operations: Vec::new(),
-            workers: self.workers().await.workers,
+            workers: self.list_workers().await.workers,
         })
     }
 
@@ -344,7 +350,7 @@ impl Connection {
         let id = built.await.inspect_err(|status| job.fail(status))?;
         Ok(gateway::SolveResponse {
             result: Some(BuildResult {
-                made: Some(Made::Reference(Reference {
+                made: Some(BuildResultRef::Reference(Reference {
                     definition: Some(Definition::from_image(&id)),
                     id,
                 })),
@@ -356,7 +362,7 @@ impl Connection {
         let request = request?;
         let made = request.result.and_then(|result| result.made);
         let id = made.map(|made| match made {
-            Made::Name(id) | Made::Reference(Reference { id, .. }) => id,
+            BuildResultRef::Name(id) | BuildResultRef::Reference(Reference { id, .. }) => id,
         });
         let returned = match request.error {
             Some(error) => Err(error.into()),

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, split};
 use tokio::sync::mpsc;
 
 use crate::BuildServerState;
-use crate::proto::session::Piece;
+use crate::proto::session::BytesChunk;
 use berth_grpc::MessageReader;
 
 /// Buffer size in each direction.
@@ -20,12 +20,12 @@ pub(crate) fn open(
     shared: Arc<BuildServerState>,
     id: String,
     mut messages: MessageReader<Incoming>,
-) -> mpsc::Receiver<Piece> {
+) -> mpsc::Receiver<BytesChunk> {
     let (sender, chunks) = mpsc::channel(1);
     let (ours, theirs) = duplex(BUFFER_BYTES);
     let (mut from, mut to) = split(ours);
     let inbound = async move {
-        while let Ok(Some(Piece { data })) = messages.next().await {
+        while let Ok(Some(BytesChunk { data })) = messages.next().await {
             if to.write_all(&data).await.is_err() {
                 break;
             }
@@ -38,7 +38,7 @@ pub(crate) fn open(
             let mut data = BytesMut::with_capacity(BUFFER_BYTES);
             let is_end = from.read_buf(&mut data).await.map_or(true, |count| count == 0);
             let data = data.freeze();
-            if is_end || sender.send(Piece { data }).await.is_err() {
+            if is_end || sender.send(BytesChunk { data }).await.is_err() {
                 break;
             }
         }

@@ -1,10 +1,10 @@
 //! A simulated host's announcer: registers the cluster containers running on that host, under its own lease.
 
-use berth_scheduler::{Placement, fence, is_superseded, keys};
+use berth_scheduler::{Placement, is_superseded, keys, placement_precondition};
 use berth_wire::transaction::{Condition, SetWrite, Transaction, Write};
 
 use crate::keyspace::SERVICES_PREFIX;
-use crate::network::{Body, RequestOrigin, Response};
+use crate::network::{RequestOrigin, StoreRequestBody, StoreResponse};
 use crate::process::{set_with_ttl, unconditional_txn};
 use crate::world::{DaemonEvent, World};
 
@@ -36,45 +36,50 @@ fn set_with_lease(key: String, value: String, host: usize) -> Write {
 }
 
 impl World {
-    pub(crate) fn acquire_announcer_lease(&mut self, host: usize) {
+    pub(crate) fn acquire_registration_lease(&mut self, host: usize) {
         let marker_key = keys::document_key("registrations", &self.hosts[host].document.id);
-        let process = self.process(host);
+        let process = self.daemon_mut(host);
         process.announcer.pending += 1;
         let writes = vec![
             set_with_ttl(lease_key(host), &process.lease, LEASE_TTL_SECS),
             set_with_lease(marker_key, lease_key(host), host),
         ];
-        self.write(host, RequestOrigin::AnnouncerLease, unconditional_txn(writes));
+        self.send_transaction(host, RequestOrigin::AnnouncerLease, unconditional_txn(writes));
     }
 
-    pub(crate) fn renew_announcer_lease(&mut self, host: usize) {
-        self.check_announcer_lease(host);
-        self.wake(host, RENEWAL_INTERVAL_MS, DaemonEvent::RenewAnnouncer);
+    pub(crate) fn renew_registration_lease(&mut self, host: usize) {
+        self.send_registration_renewal(host);
+        self.schedule_daemon_event(host, RENEWAL_INTERVAL_MS, DaemonEvent::RenewAnnouncer);
     }
 
-    fn check_announcer_lease(&mut self, host: usize) {
-        let body = Body::Renewal(lease_key(host), self.process(host).lease.clone(), LEASE_TTL_SECS);
-        self.send(host, RequestOrigin::AnnouncerRenewal, body);
+    fn send_registration_renewal(&mut self, host: usize) {
+        let body = StoreRequestBody::Renewal(lease_key(host), self.daemon_mut(host).lease.clone(), LEASE_TTL_SECS);
+        self.send_store_request(host, RequestOrigin::AnnouncerRenewal, body);
     }
 
-    pub(crate) fn receive_as_announcer(&mut self, host: usize, purpose: &RequestOrigin, response: Response) {
+    pub(crate) fn handle_registration_response(
+        &mut self,
+        host: usize,
+        purpose: &RequestOrigin,
+        response: StoreResponse,
+    ) {
         if *purpose == RequestOrigin::AnnouncerRenewal {
-            if response == Response::Rejected {
-                self.acquire_announcer_lease(host);
+            if response == StoreResponse::Rejected {
+                self.acquire_registration_lease(host);
             }
             return;
         }
-        self.process(host).announcer.pending -= 1;
-        if !matches!(response, Response::Applied(..)) {
-            self.process(host).announcer.paused_until = self.now + RETRY_INTERVAL;
+        self.daemon_mut(host).announcer.pending -= 1;
+        if !matches!(response, StoreResponse::Applied(..)) {
+            self.daemon_mut(host).announcer.paused_until = self.now + RETRY_INTERVAL;
             self.schedule_poll(host, RETRY_INTERVAL);
-            self.check_announcer_lease(host);
+            self.send_registration_renewal(host);
         }
-        self.announce(host);
+        self.sync_registrations(host);
     }
 
     /// Reconciles the host's registrations in the store with its running containers.
-    pub(crate) fn announce(&mut self, host: usize) {
+    pub(crate) fn sync_registrations(&mut self, host: usize) {
         let machine = &self.hosts[host];
         let process = machine.process.as_ref().expect("a process");
         if process.announcer.pending > 0 || self.now < process.announcer.paused_until {
@@ -114,16 +119,20 @@ impl World {
                 prev_value: Some(process.lease.clone()),
                 ..Condition::default()
             }];
-            conditions.extend(placement.as_ref().map(|placement| fence(id, placement)));
+            conditions.extend(
+                placement
+                    .as_ref()
+                    .map(|placement| placement_precondition(id, placement)),
+            );
             let writes = vec![match placement {
                 Some(placement) => set_with_lease(key, placement.generation.to_string(), host),
                 None => Write::delete(key),
             }];
             transactions.push(Transaction { conditions, writes });
         }
-        self.process(host).announcer.pending = transactions.len();
+        self.daemon_mut(host).announcer.pending = transactions.len();
         for transaction in transactions {
-            self.write(host, RequestOrigin::Announcer, transaction);
+            self.send_transaction(host, RequestOrigin::Announcer, transaction);
         }
     }
 }

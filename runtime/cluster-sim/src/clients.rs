@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use berth_scheduler::{
-    LocalResource, Pin, Request, ReschedulePolicy, Rule, State, force_remove_container, keys, move_order, rebalance,
-    submit, withdraw_request,
+    LocalResource, Request, ReschedulePolicy, ResourceLocation, Rule, State, force_remove_container, keys,
+    propose_rebalance, submit_create_request, submit_move_order, withdraw_request,
 };
 use berth_wire::cluster::{Availability, HostSettings};
 use berth_wire::transaction::Write;
@@ -18,7 +18,7 @@ const CLIENT_TIMEOUT: u64 = 5_000;
 
 /// The container that a client requested, and its currently expected state.
 #[derive(Debug, Default)]
-pub(crate) struct Expectation {
+pub(crate) struct ExpectedContainer {
     pub(crate) restarts: bool,
     /// The container must never run on two hosts at once.
     pub(crate) is_at_most_once: bool,
@@ -68,7 +68,7 @@ impl World {
             let Some(host) = self.random_live_host() else {
                 continue;
             };
-            let state = Rc::clone(&self.process(host).state);
+            let state = Rc::clone(&self.daemon_mut(host).state);
             match self.rng.u32(..100) {
                 _ if is_first => self.request_container(host, &state, false),
                 0..45 => self.request_container(host, &state, false),
@@ -79,10 +79,10 @@ impl World {
             }
         }
         if let Some(host) = self.random_live_host().filter(|_| is_first) {
-            let state = Rc::clone(&self.process(host).state);
+            let state = Rc::clone(&self.daemon_mut(host).state);
             (0..self.scenario.large_group_size).for_each(|_| self.request_container(host, &state, true));
         }
-        let max_delay = if self.chance(self.scenario.rapid_action_percent) {
+        let max_delay = if self.percent_chance(self.scenario.rapid_action_percent) {
             60
         } else {
             4_000
@@ -95,9 +95,9 @@ impl World {
 
     /// Creates a container through a host whose cached cluster state does not yet show that another container
     /// has just moved, to provoke a race.
-    pub(crate) fn request_during_move(&mut self, host: usize) {
+    pub(crate) fn race_create_with_move(&mut self, host: usize) {
         if self.is_up(host) {
-            let state = Rc::clone(&self.process(host).state);
+            let state = Rc::clone(&self.daemon_mut(host).state);
             self.request_container(host, &state, false);
         }
     }
@@ -105,14 +105,14 @@ impl World {
     fn request_container(&mut self, host: usize, state: &State, in_large_group: bool) {
         let number = self.expectations.len();
         let id = format!("c{number}");
-        let mut expectation = Expectation {
-            restarts: self.chance(80),
+        let mut expectation = ExpectedContainer {
+            restarts: self.percent_chance(80),
             is_at_most_once: number % 3 == 1,
             origin_host: host,
             since: self.now,
-            ..Expectation::default()
+            ..ExpectedContainer::default()
         };
-        let name = if self.chance(12) {
+        let name = if self.percent_chance(12) {
             self.rng.usize(..=number)
         } else {
             number
@@ -131,7 +131,7 @@ impl World {
             self.randomize_requirements(&mut request, &mut expectation);
             self.randomize_colocation(&mut request, &mut expectation, state);
         }
-        self.record(
+        self.count_and_trace_event(
             "requests",
             format_args!(
                 "{id} {} {:?} {:?} {expectation:?}",
@@ -139,15 +139,15 @@ impl World {
             ),
         );
         self.expectations.insert(id.clone(), expectation);
-        self.write(host, RequestOrigin::Other, submit(&id, &request));
+        self.send_transaction(host, RequestOrigin::Other, submit_create_request(&id, &request));
         self.schedule_event(100, Event::Poll(id));
     }
 
-    fn randomize_requirements(&mut self, request: &mut Request, expectation: &mut Expectation) {
+    fn randomize_requirements(&mut self, request: &mut Request, expectation: &mut ExpectedContainer) {
         let reserved = &mut request.requirements.reserved;
         reserved.memory = [0, 0, 1, 2][self.rng.usize(..4)] * GIB;
         reserved.nano_cpus = [0, 0, 0, 1_500_000_000][self.rng.usize(..4)];
-        if self.chance(25) {
+        if self.percent_chance(25) {
             reserved.ports.insert(format!("{}/tcp", self.rng.u32(80..82)));
         }
         match self.rng.u32(..20) {
@@ -163,7 +163,7 @@ impl World {
             .extend(expectation.disk.map(|disk| parse_rule(&format!("disk=={disk}"))));
     }
 
-    fn randomize_colocation(&mut self, request: &mut Request, expectation: &mut Expectation, state: &State) {
+    fn randomize_colocation(&mut self, request: &mut Request, expectation: &mut ExpectedContainer, state: &State) {
         let networks = if self.scenario.is_large { 60 } else { 2 };
         let kind = self.rng.u32(..20);
         if kind < 6 {
@@ -177,7 +177,7 @@ impl World {
             let is_created = state
                 .containers
                 .get(&id)
-                .is_some_and(|container| container.is_settled());
+                .is_some_and(|container| container.is_created_on_assigned_host());
             if is_created && !self.expectations[&id].has_anti_affinity {
                 add_colocation_constraint(request, state, LocalResource::Container(id));
             }
@@ -186,7 +186,7 @@ impl World {
             request.create = serde_json::json!({"Labels": {"apart": "yes"}});
             request.affinities.push(parse_rule("apart!=yes"));
         }
-        if self.chance(8) {
+        if self.percent_chance(8) {
             request.requirements.bound = Some("volume data".to_owned());
         }
     }
@@ -195,52 +195,55 @@ impl World {
     pub(crate) fn start_when_created(&mut self, id: &str) {
         let (state, expectation) = (Rc::clone(&self.keyspace.head), &self.expectations[id]);
         let (origin_host, waited) = (expectation.origin_host, self.now - expectation.since);
-        let created = state.containers.get(id).filter(|container| container.is_settled());
+        let created = state
+            .containers
+            .get(id)
+            .filter(|container| container.is_created_on_assigned_host());
         if let Some(host) = created.and_then(|container| container.host()).map(host_index) {
-            if self.is_up(host) && !self.expectations[id].is_stopped && self.start(host, id) {
-                self.record("starts", id);
+            if self.is_up(host) && !self.expectations[id].is_stopped && self.start_container(host, id) {
+                self.count_and_trace_event("starts", id);
                 self.schedule_poll(host, 1);
             }
         } else if waited > CLIENT_TIMEOUT {
-            self.record("withdrawals", id);
-            self.expectation(id).may_be_gone = true;
-            self.write(origin_host, RequestOrigin::Other, withdraw_request(id));
+            self.count_and_trace_event("withdrawals", id);
+            self.expected_container(id).may_be_gone = true;
+            self.send_transaction(origin_host, RequestOrigin::Other, withdraw_request(id));
         } else if !state.rejections.contains_key(id) {
             self.schedule_event(100 + waited / 2, Event::Poll(id.to_owned()));
         }
     }
 
-    pub(crate) fn expectation(&mut self, id: &str) -> &mut Expectation {
+    pub(crate) fn expected_container(&mut self, id: &str) -> &mut ExpectedContainer {
         self.expectations.get_mut(id).expect("a known container")
     }
 
     /// Simulates a client running `docker stop` or `docker rm -f` on a random container.
     fn stop_or_remove_container(&mut self, origin_host: usize, state: &State) {
         let id = format!("c{}", self.rng.usize(..self.expectations.len()));
-        let Some(container) = state.containers.get(&id).filter(|one| one.observed().is_some()) else {
+        let Some(container) = state.containers.get(&id).filter(|one| one.reported_status().is_some()) else {
             return;
         };
         let Some(host) = container.host().map(host_index) else {
             return;
         };
         let is_unreachable = !self.is_up(host) || host != origin_host && self.now < self.hosts[host].partitioned_until;
-        let removes = is_unreachable || self.chance(60);
-        let expectation = self.expectation(&id);
+        let removes = is_unreachable || self.percent_chance(60);
+        let expectation = self.expected_container(&id);
         (expectation.must_run, expectation.is_stopped) = (false, true);
         expectation.may_be_gone |= removes;
         if is_unreachable {
-            self.record("removals from silent hosts", &id);
-            return self.write(
+            self.count_and_trace_event("removals from silent hosts", &id);
+            return self.send_transaction(
                 origin_host,
                 RequestOrigin::Other,
                 force_remove_container(state, &id, false).expect("a container"),
             );
         }
-        self.record(
+        self.count_and_trace_event(
             if removes { "removals" } else { "stops" },
             format_args!("{id} on h{host}"),
         );
-        self.stop(host, &id);
+        self.stop_container(host, &id);
         if let Some(instance) = self.hosts[host].local.instances.get_mut(&id).filter(|_| removes) {
             instance.observed = None;
         }
@@ -251,10 +254,10 @@ impl World {
         let mut settings = state.settings.iter();
         let closed = settings.find(|(_, settings)| settings.host.availability != Availability::Active);
         let (host, availability) = match closed {
-            Some((host, _)) if self.chance(50) => (host.clone(), Availability::Active),
+            Some((host, _)) if self.percent_chance(50) => (host.clone(), Availability::Active),
             Some(_) | None => (
                 format!("h{}", self.pick_fault_target()),
-                if self.chance(80) {
+                if self.percent_chance(80) {
                     Availability::Drain
                 } else {
                     Availability::Pause
@@ -270,7 +273,7 @@ impl World {
             ..HostSettings::default()
         };
         let text = serde_json::to_string(&settings).expect("settings");
-        self.write(
+        self.send_transaction(
             origin_host,
             RequestOrigin::Other,
             unconditional_txn(vec![Write::set(keys::document_key("settings", host), text)]),
@@ -278,15 +281,15 @@ impl World {
     }
 
     fn request_move(&mut self, origin_host: usize, state: &State) {
-        if self.scenario.is_large && !self.chance(10) {
+        if self.scenario.is_large && !self.percent_chance(10) {
             return;
         }
-        if let Some(row) = rebalance(state).first() {
-            self.record("orders", &row.id);
-            self.write(
+        if let Some(row) = propose_rebalance(state).first() {
+            self.count_and_trace_event("orders", &row.id);
+            self.send_transaction(
                 origin_host,
                 RequestOrigin::Other,
-                move_order(&row.id, &state.containers[&row.id], &row.to),
+                submit_move_order(&row.id, &state.containers[&row.id], &row.to),
             );
         }
     }
@@ -299,7 +302,7 @@ fn add_colocation_constraint(request: &mut Request, state: &State, tie: LocalRes
         let is_named = matches!(&tie, LocalResource::Container(named) if named == *id);
         is_named
             || container
-                .observed()
+                .reported_status()
                 .is_some_and(|observed| observed.requirements.ties.contains(&tie))
     });
     let mut hosts: Vec<String> = users
@@ -312,7 +315,7 @@ fn add_colocation_constraint(request: &mut Request, state: &State, tie: LocalRes
         hosts.push(request.asked.clone());
     }
     request.requirements.ties.insert(tie.clone());
-    request.pins.push(Pin {
+    request.pins.push(ResourceLocation {
         description: format!("{tie:?}"),
         tie,
         hosts,

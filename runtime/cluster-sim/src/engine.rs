@@ -5,16 +5,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use berth_scheduler::{
-    Agent, Container, ContainerStatus, Failure, Instance, ReconcileStep, RunState, may_run, pinned_containers_on,
+    Agent, Container, ContainerStatus, Instance, PlacementFailure, ReconcileStep, RunState, may_run_on_host,
+    pinned_containers_on,
 };
 
-use crate::network::{RequestOrigin, Response};
+use crate::network::{RequestOrigin, StoreResponse};
 use crate::process::RETRY_INTERVAL;
 use crate::world::{DaemonEvent, Host, World};
 
 /// A reconciliation step in progress, with the container's cluster state from when the step started.
 #[derive(Debug)]
-pub(crate) struct Task {
+pub(crate) struct ReconcileTask {
     /// The step for the simulated engine to execute; `None` if the step is a store write.
     step: Option<ReconcileStep>,
     container: Container,
@@ -30,7 +31,7 @@ impl World {
             lease: &process.lease,
         };
         let instances = &machine.local.instances;
-        let allowed = |id: &String| may_run(&state, agent, id, instances[id].generation);
+        let allowed = |id: &String| may_run_on_host(&state, agent, id, instances[id].generation);
         let started: Vec<String> = machine.waiting.iter().filter(|id| allowed(id)).cloned().collect();
         let mut steps = agent.reconcile(&state, &machine.local);
         let registered = self.keyspace.registered_by.get(agent.host);
@@ -43,12 +44,14 @@ impl World {
             !process.tasks.contains_key(id) && !is_early
         });
         for id in started {
-            self.launch(host, &id);
+            self.launch_container_process(host, &id);
         }
         for (id, step) in steps {
             let container = state.containers.get(&id).cloned().unwrap_or_default();
             let step = self.start_step(host, &id, step);
-            self.process(host).tasks.insert(id, Task { step, container });
+            self.daemon_mut(host)
+                .tasks
+                .insert(id, ReconcileTask { step, container });
         }
     }
 
@@ -57,7 +60,7 @@ impl World {
         | ReconcileStep::Release(transaction)
         | ReconcileStep::Confirm(transaction) = step
         {
-            self.write(host, RequestOrigin::Agent(id.to_owned()), transaction);
+            self.send_transaction(host, RequestOrigin::Agent(id.to_owned()), transaction);
             return None;
         }
         self.trace_line(|| format!("step starts: h{host} {id} {step:?}"));
@@ -76,28 +79,28 @@ impl World {
         if self.should_inject_fault(self.scenario.message_fault_percent) {
             delay += self.fault_duration(1..10_000);
         }
-        self.wake(host, delay, DaemonEvent::Done(id.to_owned()));
+        self.schedule_daemon_event(host, delay, DaemonEvent::Done(id.to_owned()));
         Some(step)
     }
 
-    pub(crate) fn receive_as_agent(&mut self, host: usize, id: String, response: Response) {
-        let max_delay = if response == Response::Rejected {
+    pub(crate) fn handle_agent_response(&mut self, host: usize, id: String, response: StoreResponse) {
+        let max_delay = if response == StoreResponse::Rejected {
             RETRY_INTERVAL
         } else {
             20
         };
         let delay = self.rng.u64(max_delay / 2..max_delay);
-        self.wake(host, delay, DaemonEvent::Done(id));
+        self.schedule_daemon_event(host, delay, DaemonEvent::Done(id));
     }
 
     pub(crate) fn finish_task(&mut self, host: usize, id: &str) {
-        if let Some(task) = self.process(host).tasks.remove(id) {
+        if let Some(task) = self.daemon_mut(host).tasks.remove(id) {
             self.execute_task(host, id, &task);
         }
         self.run_control_loops(host);
     }
 
-    pub(crate) fn execute_task(&mut self, host: usize, id: &str, task: &Task) {
+    pub(crate) fn execute_task(&mut self, host: usize, id: &str, task: &ReconcileTask) {
         let (container, Some(step)) = (&task.container, &task.step) else {
             return;
         };
@@ -115,19 +118,21 @@ impl World {
             }
             ReconcileStep::Stop => {
                 if let Some(process) = &mut self.hosts[host].process {
-                    process.lease_clock.release(id);
+                    process.lease_clock.forget_container(id);
                 }
                 if let Some(instance) = self.hosts[host].local.instances.get_mut(id) {
                     instance.stopped_for = container.placement.as_ref().map(|placement| placement.index);
                 }
-                self.stop(host, id);
+                self.stop_container(host, id);
                 true
             }
             ReconcileStep::Fetch | ReconcileStep::Prefetch(_) => works && self.fetch_image(host, image),
-            ReconcileStep::Create => works && self.fetch_image(host, image) && self.create(host, id, container),
-            ReconcileStep::Start => works && self.start(host, id),
+            ReconcileStep::Create => {
+                works && self.fetch_image(host, image) && self.create_container(host, id, container)
+            }
+            ReconcileStep::Start => works && self.start_container(host, id),
             ReconcileStep::Remove => {
-                self.stop(host, id);
+                self.stop_container(host, id);
                 self.hosts[host].local.instances.remove(id);
                 true
             }
@@ -141,10 +146,10 @@ impl World {
         }
         let has_failed = !is_done && !matches!(step, ReconcileStep::Prefetch(_));
         if let Some(placement) = container.placement.as_ref().filter(|_| has_failed) {
-            self.record("steps failed", format_args!("h{host} {id} {step:?}"));
-            let failure = Failure {
+            self.count_and_trace_event("steps failed", format_args!("h{host} {id} {step:?}"));
+            let failure = PlacementFailure {
                 placement: placement.index,
-                status: if self.chance(20) { 400 } else { 500 },
+                status: if self.percent_chance(20) { 400 } else { 500 },
                 message: "the engine fails".to_owned(),
                 is_soft: false,
             };
@@ -169,11 +174,11 @@ impl World {
     pub(crate) fn add_image(&mut self, host: usize, image: &str) {
         if self.hosts[host].local.images.insert(image.to_owned()) {
             let delay = self.rng.u64(10..700);
-            self.wake(host, delay, DaemonEvent::Publish);
+            self.schedule_daemon_event(host, delay, DaemonEvent::Publish);
         }
     }
 
-    fn create(&mut self, host: usize, id: &str, container: &Container) -> bool {
+    fn create_container(&mut self, host: usize, id: &str, container: &Container) -> bool {
         let (Some(request), Some(placement), Some(expectation)) =
             (&container.request, &container.placement, self.expectations.get(id))
         else {
@@ -193,7 +198,7 @@ impl World {
             staged: container.is_handing_over().then_some(placement.index),
             stopped_for: None,
         };
-        self.record_check(self.check_create(host, id, &request.name));
+        self.record_if_violated(self.check_create(host, id, &request.name));
         self.hosts[host].local.instances.insert(id.to_owned(), instance);
         true
     }
@@ -202,16 +207,16 @@ impl World {
         self.hosts[host].local.instances.get_mut(id)?.observed.as_mut()
     }
 
-    pub(crate) fn start(&mut self, host: usize, id: &str) -> bool {
-        if self.observed_status_mut(host, id).is_none() || !self.launch(host, id) {
+    pub(crate) fn start_container(&mut self, host: usize, id: &str) -> bool {
+        if self.observed_status_mut(host, id).is_none() || !self.launch_container_process(host, id) {
             return false;
         }
         self.observed_status_mut(host, id).expect("an instance").run_state = RunState::Running;
-        self.record_check(self.check_ports(host, id));
+        self.record_if_violated(self.check_ports(host, id));
         true
     }
 
-    pub(crate) fn stop(&mut self, host: usize, id: &str) {
+    pub(crate) fn stop_container(&mut self, host: usize, id: &str) {
         self.hosts[host].waiting.remove(id);
         self.hosts[host].running.remove(id);
         if let Some(observed) = self
@@ -228,7 +233,7 @@ impl World {
             self.hosts[host].running.remove(&id);
             self.hosts[host].waiting.insert(id);
         } else {
-            self.stop(host, &id);
+            self.stop_container(host, &id);
         }
     }
 

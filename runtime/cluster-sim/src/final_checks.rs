@@ -3,12 +3,12 @@
 use berth_scheduler::{Container, RunState, Scheduler, State};
 use berth_wire::cluster::Availability;
 
-use crate::invariants::{CheckResult, colocation_group, is_pinned, require};
+use crate::invariants::{CheckResult, check_invariant, colocation_group, is_pinned};
 use crate::world::{World, host_index};
 
 impl World {
     /// The scheduler must decide the same on a state built from watch events as on one built from a full read.
-    pub(crate) fn check_equal_decisions(&mut self) {
+    pub(crate) fn check_scheduler_determinism(&mut self) {
         let followed = &self.keyspace.head;
         let Some(role) = &followed.scheduler else {
             return;
@@ -18,26 +18,26 @@ impl World {
             [0, 5_000].map(|now| scheduler.decide(state, now))
         };
         let are_equal = decide(followed) == decide(&self.keyspace.read_full_state());
-        self.record_check(require(are_equal, 5, || {
+        self.record_if_violated(check_invariant(are_equal, 5, || {
             "equal states give different decisions".to_owned()
         }));
     }
 
-    pub(crate) fn check_outcome(&mut self) {
+    pub(crate) fn check_final_state(&mut self) {
         if self.violation.is_some() {
             return;
         }
         let containers = self.expectations.keys().try_for_each(|id| self.check_container(id));
-        let hosts = (0..self.hosts.len()).try_for_each(|host| self.check_host(host));
-        self.record_check(containers.and(hosts));
+        let hosts = (0..self.hosts.len()).try_for_each(|host| self.check_host_containers(host));
+        self.record_if_violated(containers.and(hosts));
     }
 
     fn check_container(&self, id: &str) -> CheckResult {
         let (state, expectation) = (&self.keyspace.head, &self.expectations[id]);
         let Some(container) = state.containers.get(id) else {
-            require(!expectation.must_run, 8, || format!("{id} ran, and is gone"))?;
+            check_invariant(!expectation.must_run, 8, || format!("{id} ran, and is gone"))?;
             let is_explained = !expectation.is_accepted || expectation.may_be_gone || state.rejections.contains_key(id);
-            return require(is_explained, 6, || format!("{id} is gone without a rejection"));
+            return check_invariant(is_explained, 6, || format!("{id} is gone without a rejection"));
         };
         let group = colocation_group(state, id);
         let mut hosts = group.iter().filter_map(|(_, entry)| entry.host());
@@ -48,28 +48,28 @@ impl World {
         if hosts
             .clone()
             .chain(reports.map(|report| report.placement.host.as_str()))
-            .any(|host| self.hosts[host_index(host)].is_gone && !state.is_lost(host))
+            .any(|host| self.hosts[host_index(host)].is_gone && !state.is_host_lost(host))
         {
             return Ok(());
         }
         let waits = container.plan.as_ref().map_or("", |plan| &plan.waits);
-        let Some(host) = container.host().filter(|_| container.observed().is_some()) else {
-            return require(!waits.is_empty(), 6, || {
+        let Some(host) = container.host().filter(|_| container.reported_status().is_some()) else {
+            return check_invariant(!waits.is_empty(), 6, || {
                 format!("{id} is not created and has no wait reason")
             });
         };
         let bound = group.iter().filter(|(_, entry)| is_pinned(entry));
         let is_held = bound.count() > 0;
         let is_split = hosts.any(|other| other != host);
-        require(!is_split || !waits.is_empty(), 4, || {
+        check_invariant(!is_split || !waits.is_empty(), 4, || {
             format!("the group of {id} is split across hosts")
         })?;
-        if state.is_lost(host) {
+        if state.is_host_lost(host) {
             let moves = expectation.restarts && container.run_state() == RunState::Running && !is_held;
             let is_explained = !waits.is_empty() && (!moves || waits.contains("no host fits"));
-            return require(is_explained, 8, || format!("{id} stays on the lost {host}: {waits:?}"));
+            return check_invariant(is_explained, 8, || format!("{id} stays on the lost {host}: {waits:?}"));
         }
-        require(is_split || waits.is_empty(), 8, || format!("{id} still {waits}"))?;
+        check_invariant(is_split || waits.is_empty(), 8, || format!("{id} still {waits}"))?;
         self.check_instance(id, container, host, is_split)
     }
 
@@ -82,25 +82,25 @@ impl World {
             .instances
             .get(id)
             .and_then(|instance| instance.observed.as_ref());
-        require(container.is_settled() && instance.is_some(), 8, || {
+        check_invariant(container.is_created_on_assigned_host() && instance.is_some(), 8, || {
             describe("is not created")
         })?;
         let runs = machine.running.contains(id);
-        require(runs || !self.expectations[id].must_run, 8, || describe("does not run"))?;
-        require(runs == (container.run_state() == RunState::Running), 8, || {
+        check_invariant(runs || !self.expectations[id].must_run, 8, || describe("does not run"))?;
+        check_invariant(runs == (container.run_state() == RunState::Running), 8, || {
             describe("has a wrong report")
         })?;
         let instances = self.keyspace.registered.get(id);
-        require(
+        check_invariant(
             runs == instances.is_some_and(|instances| instances.contains_key(host)),
             8,
             || describe("is wrongly registered"),
         )?;
-        require(is_split || container.order.is_none(), 8, || {
+        check_invariant(is_split || container.order.is_none(), 8, || {
             describe("still has a pending move request")
         })?;
         let is_explained = is_split || container.plan.as_ref().is_some_and(|plan| !plan.stays.is_empty());
-        require(
+        check_invariant(
             is_explained || state.availability(host) != Availability::Drain,
             8,
             || describe("is not drained"),
@@ -108,25 +108,26 @@ impl World {
     }
 
     /// Checks that a live host has exactly the containers that the store assigns to it.
-    fn check_host(&self, host: usize) -> CheckResult {
+    fn check_host_containers(&self, host: usize) -> CheckResult {
         let (state, machine) = (&self.keyspace.head, &self.hosts[host]);
         let name = machine.document.id.as_str();
         if machine.is_gone {
-            let is_void =
-                |(host, _): &(String, String)| host == name && !state.hosts.contains_key(name) && state.is_lost(name);
-            return require(!state.evictions.keys().any(is_void), 8, || {
+            let is_void = |(host, _): &(String, String)| {
+                host == name && !state.hosts.contains_key(name) && state.is_host_lost(name)
+            };
+            return check_invariant(!state.evictions.keys().any(is_void), 8, || {
                 format!("the removed {name} has evictions")
             });
         }
         let is_evicted = state.evictions.keys().any(|(host, _)| host == name);
-        require(!is_evicted, 8, || format!("{name} still has an eviction"))?;
+        check_invariant(!is_evicted, 8, || format!("{name} still has an eviction"))?;
         let registered = self.keyspace.registered_by.get(name).into_iter().flatten();
         machine.local.instances.keys().chain(registered).try_for_each(|id| {
             let placement = state.containers.get(id).and_then(|entry| entry.placement.as_deref());
             let generation = machine.local.instances.get(id).map(|instance| instance.generation);
             let is_placed =
                 placement.is_some_and(|placement| placement.host == name && Some(placement.generation) == generation);
-            require(is_placed, 8, || format!("{name} has a superseded instance of {id}"))
+            check_invariant(is_placed, 8, || format!("{name} has a superseded instance of {id}"))
         })
     }
 }

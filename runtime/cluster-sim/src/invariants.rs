@@ -9,7 +9,7 @@ use berth_wire::cluster::{Availability, DIRECTORY};
 use berth_wire::transaction::Transaction;
 
 use crate::keyspace::SERVICES_PREFIX;
-use crate::network::{Message, RequestOrigin};
+use crate::network::{RequestOrigin, StoreRequest};
 use crate::process::lease_value;
 use crate::world::{World, host_index};
 
@@ -40,7 +40,7 @@ impl fmt::Display for Violation {
 /// On failure, the number of the violated invariant and a description.
 pub(crate) type CheckResult = Result<(), (u8, String)>;
 
-pub(crate) fn require(holds: bool, invariant: u8, description: impl FnOnce() -> String) -> CheckResult {
+pub(crate) fn check_invariant(holds: bool, invariant: u8, description: impl FnOnce() -> String) -> CheckResult {
     if holds { Ok(()) } else { Err((invariant, description())) }
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn colocation_group<'a>(state: &'a State, id: &'a str) -> Vec<(&'a st
                     .any(|tie| matches!(tie, LocalResource::Container(named) if named == id))
             };
             let is_tied = entry
-                .observed()
+                .reported_status()
                 .is_some_and(|observed| is_named() || !observed.requirements.ties.is_disjoint(&ties));
             if is_tied && group.iter().all(|(known, _)| known != id) {
                 group.push((id, entry));
@@ -91,7 +91,7 @@ impl World {
         });
     }
 
-    pub(crate) fn record_check(&mut self, checked: CheckResult) {
+    pub(crate) fn record_if_violated(&mut self, checked: CheckResult) {
         if let Err((invariant, description)) = checked {
             self.record_violation(invariant, description);
         }
@@ -103,7 +103,7 @@ impl World {
         self.keyspace.epoch > 0
     }
 
-    pub(crate) fn check_sent(&mut self, purpose: &RequestOrigin, transaction: &Transaction) {
+    pub(crate) fn check_sent_transaction(&mut self, purpose: &RequestOrigin, transaction: &Transaction) {
         let parts = transaction.conditions.len() + transaction.writes.len();
         if parts > MAX_TXN_OPS || transaction.writes.is_empty() {
             self.record_violation(
@@ -153,7 +153,7 @@ impl World {
             .values()
             .filter_map(|instance| Some(&instance.observed.as_ref()?.name));
         let is_free = !instances.contains_key(id) && (self.is_restored() || names.all(|other| other != name));
-        require(is_free, 3, || {
+        check_invariant(is_free, 3, || {
             format!("h{host} creates {id} with a duplicate ID or name")
         })
     }
@@ -165,10 +165,10 @@ impl World {
         let ports = |id: &str| &machine.local.instances[id].request.requirements.reserved.ports;
         let mut others = machine.running.iter().filter(|other| *other != id);
         let are_free = self.is_restored() || others.all(|other| ports(other).is_disjoint(ports(id)));
-        require(are_free, 3, || format!("h{host} starts {id}, whose port is in use"))
+        check_invariant(are_free, 3, || format!("h{host} starts {id}, whose port is in use"))
     }
 
-    pub(crate) fn check_applied(&mut self, message: &Message, before: &State, changed: &[String]) {
+    pub(crate) fn check_applied_write(&mut self, message: &StoreRequest, before: &State, changed: &[String]) {
         let head = Rc::clone(&self.keyspace.head);
         let mut ids = BTreeSet::new();
         for key in changed {
@@ -178,20 +178,20 @@ impl World {
             } else if let Some(rest) = path.strip_prefix("/evictions/") {
                 ids.extend(rest.split('.').nth(1));
             } else if let Some(host) = path.strip_prefix("/registrations/") {
-                self.inject_announcer_race(message, host_index(host));
+                self.inject_registration_race(message, host_index(host));
             }
         }
         if !self.is_restored() {
-            self.record_check(check_writer(message, before, changed));
+            self.record_if_violated(check_writer_not_stale(message, before, changed));
         }
         for id in ids {
             if !self.is_restored() {
-                self.record_check(self.check_registrations(id));
+                self.record_if_violated(self.check_registrations(id));
             }
             match (before.containers.get(id), head.containers.get(id)) {
-                (Some(old), None) => self.on_removal(message, before, id, old),
+                (Some(old), None) => self.check_container_removal(message, before, id, old),
                 (Some(old), Some(new)) if old.host() != new.host() && message.purpose == RequestOrigin::Scheduler => {
-                    self.on_placement(message, before, id, new);
+                    self.check_new_placement(message, before, id, new);
                 }
                 (_, Some(new)) => self.on_container_update(message, id, new),
                 (None, None) => {}
@@ -201,9 +201,9 @@ impl World {
 
     /// Updates what the simulator expects of a container: it must exist once the store has accepted it, and
     /// keep running once recorded as running.
-    fn on_container_update(&mut self, message: &Message, id: &str, container: &Container) {
+    fn on_container_update(&mut self, message: &StoreRequest, id: &str, container: &Container) {
         let is_restored = self.is_restored();
-        let expectation = self.expectation(id);
+        let expectation = self.expected_container(id);
         expectation.is_accepted = true;
         let is_reported =
             container.run_state() == RunState::Running && matches!(message.purpose, RequestOrigin::Agent(_));
@@ -211,60 +211,64 @@ impl World {
         expectation.must_run |= is_reported && expectation.restarts && is_certain;
     }
 
-    fn on_removal(&mut self, message: &Message, before: &State, id: &str, old: &Container) {
+    fn check_container_removal(&mut self, message: &StoreRequest, before: &State, id: &str, old: &Container) {
         if message.purpose != RequestOrigin::Scheduler {
             return;
         }
-        if old.observed().is_none() {
-            return self.count("rejections");
+        if old.reported_status().is_none() {
+            return self.count_event("rejections");
         }
-        self.count("gone with a removed host");
+        self.count_event("gone with a removed host");
         let group = colocation_group(&message.view, id);
         let is_left = group
             .iter()
             .any(|(_, entry)| entry.host().is_some_and(|host| !before.hosts.contains_key(host)));
         let is_own = old.host().is_some_and(|host| self.hosts[host_index(host)].is_gone);
-        self.record_check(require(is_left && is_own, 7, || {
+        self.record_if_violated(check_invariant(is_left && is_own, 7, || {
             format!("the scheduler removes {id}, whose host still exists")
         }));
         let stays = group.iter().any(|(_, entry)| is_pinned(entry));
-        let expectation = self.expectation(id);
+        let expectation = self.expected_container(id);
         expectation.may_be_gone = true;
         expectation.must_run &= !stays;
     }
 
-    fn on_placement(&mut self, message: &Message, before: &State, id: &str, new: &Container) {
+    fn check_new_placement(&mut self, message: &StoreRequest, before: &State, id: &str, new: &Container) {
         let old = &before.containers[id];
         if !self.is_restored() && !old.is_handing_over() {
-            self.record_check(self.check_placement_constraints(before, id, new));
+            self.record_if_violated(self.check_placement_constraints(before, id, new));
         }
         let (Some(from), Some(to)) = (old.host(), new.host()) else {
-            return self.count("placements");
+            return self.count_event("placements");
         };
-        if old.observed().is_some() {
+        if old.reported_status().is_some() {
             let label = if old.is_handing_over() {
                 "aborted hand-overs"
-            } else if new.is_claimed() {
+            } else if new.is_accepted_by_host() {
                 "returns"
-            } else if before.is_lost(from) {
+            } else if before.is_host_lost(from) {
                 "fail-overs"
             } else {
                 "hand-overs"
             };
-            self.count(label);
-            self.record_check(require(!is_pinned(old), 4, || {
+            self.count_event(label);
+            self.record_if_violated(check_invariant(!is_pinned(old), 4, || {
                 format!("{id} moves although it is pinned to {from}")
             }));
-            self.record_check(require(!self.scenario.quorum_loss_only, 7, || {
+            self.record_if_violated(check_invariant(!self.scenario.quorum_loss_only, 7, || {
                 format!("{id} moves for a lost quorum")
             }));
-            let is_gone =
-                !before.is_lost(from) || !before.registrations.contains_key(from) || !message.view.is_lost(from);
-            self.record_check(require(is_gone, 1, || {
+            let is_gone = !before.is_host_lost(from)
+                || !before.registrations.contains_key(from)
+                || !message.view.is_host_lost(from);
+            self.record_if_violated(check_invariant(is_gone, 1, || {
                 format!("{id} leaves the lost {from}, whose announcer is still registered")
             }));
-            let has_cause = new.is_claimed() || before.is_lost(from) || has_move_reason(&message.view, id, from);
-            self.record_check(require(has_cause, 5, || format!("{id} leaves {from} for no reason")));
+            let has_cause =
+                new.is_accepted_by_host() || before.is_host_lost(from) || is_move_justified(&message.view, id, from);
+            self.record_if_violated(check_invariant(has_cause, 5, || {
+                format!("{id} leaves {from} for no reason")
+            }));
         }
         self.inject_move_fault(host_index(from), host_index(to));
     }
@@ -274,7 +278,7 @@ impl World {
         let Some(instances) = self.keyspace.registered.get(id) else {
             return Ok(());
         };
-        require(instances.len() <= 1, 1, || {
+        check_invariant(instances.len() <= 1, 1, || {
             format!("{id} is registered as {instances:?}")
         })?;
         let placement = state.containers.get(id).and_then(|entry| entry.placement.as_deref());
@@ -288,7 +292,7 @@ impl World {
                 .containers
                 .get(id)
                 .is_some_and(|entry| entry.is_handing_over() && entry.instance_host() == Some(host));
-            require(
+            check_invariant(
                 is_placed || is_old || is_removed || state.eviction(host, id).is_some(),
                 1,
                 || format!("{id} is registered by {host}, but its placement is {placement:?}"),
@@ -302,17 +306,17 @@ impl World {
         let host = new.host().expect("a placement");
         let machine = &self.hosts[host_index(host)];
         let describe = |label: &str| format!("{id} is placed on {host}: {label}");
-        require(before.is_ready(host), 3, || describe("it has no lease"))?;
-        let is_open = new.is_claimed() || before.availability(host) == Availability::Active;
-        require(is_open, 3, || describe("it is drained or paused"))?;
+        check_invariant(before.is_host_ready(host), 3, || describe("it has no lease"))?;
+        let is_open = new.is_accepted_by_host() || before.availability(host) == Availability::Active;
+        check_invariant(is_open, 3, || describe("it is drained or paused"))?;
         let disk = &machine.document.labels["disk"];
-        require(expectation.disk.is_none_or(|wanted| wanted == disk), 3, || {
+        check_invariant(expectation.disk.is_none_or(|wanted| wanted == disk), 3, || {
             describe("a constraint fails")
         })?;
         let (mut memory, mut cpus, mut ports) = (0, 0, BTreeSet::new());
         for (other, entry) in &state.containers {
             let is_other = other != id && entry.host().is_some();
-            require(!is_other || entry.name() != new.name(), 3, || {
+            check_invariant(!is_other || entry.name() != new.name(), 3, || {
                 describe("its name is taken")
             })?;
             if entry.host() != Some(host) {
@@ -320,21 +324,21 @@ impl World {
             }
             let violates_anti_affinity =
                 is_other && expectation.has_anti_affinity && self.expectations[other].has_anti_affinity;
-            require(!violates_anti_affinity, 3, || describe("an affinity fails"))?;
+            check_invariant(!violates_anti_affinity, 3, || describe("an affinity fails"))?;
             let Some(requirements) = entry.requirements().filter(|_| entry.run_state() != RunState::Ended) else {
                 continue;
             };
             memory += requirements.reserved.memory;
             cpus += requirements.reserved.nano_cpus;
             let are_free = requirements.reserved.ports.iter().all(|port| ports.insert(port));
-            require(are_free, 3, || describe("a port is allocated twice"))?;
+            check_invariant(are_free, 3, || describe("a port is allocated twice"))?;
         }
-        require(
+        check_invariant(
             machine.local_reserved_memory + memory <= machine.document.memory,
             3,
             || describe("too little memory"),
         )?;
-        require(cpus <= u64::from(machine.document.cpus) * 1_000_000_000, 3, || {
+        check_invariant(cpus <= u64::from(machine.document.cpus) * 1_000_000_000, 3, || {
             describe("not enough CPUs")
         })
     }
@@ -342,19 +346,20 @@ impl World {
 
 /// Whether the scheduler's cached cluster state justifies moving a container off a host that still holds its
 /// lease, for example because the host is being drained.
-fn has_move_reason(view: &State, id: &str, from: &str) -> bool {
-    let is_drained = !view.is_lost(from) && view.availability(from) == Availability::Drain;
+fn is_move_justified(view: &State, id: &str, from: &str) -> bool {
+    let is_drained = !view.is_host_lost(from) && view.availability(from) == Availability::Drain;
     let mut group = colocation_group(view, id).into_iter();
     is_drained
-        || group.any(|(_, entry)| entry.order.is_some() || entry.failed().is_some() || entry.host() != Some(from))
+        || group
+            .any(|(_, entry)| entry.order.is_some() || entry.current_failure().is_some() || entry.host() != Some(from))
 }
 
 /// Checks that no write was applied whose sender had an outdated scheduler term, host lease or container assignment.
-fn check_writer(message: &Message, before: &State, changed: &[String]) -> CheckResult {
+fn check_writer_not_stale(message: &StoreRequest, before: &State, changed: &[String]) -> CheckResult {
     let host = format!("h{}", message.host);
     if message.purpose == RequestOrigin::Scheduler {
         let term = |state: &State| state.scheduler.as_ref().map(|role| role.index);
-        return require(term(before) == term(&message.view), 2, || {
+        return check_invariant(term(before) == term(&message.view), 2, || {
             format!("{host} schedules in a stale term")
         });
     }
@@ -365,9 +370,9 @@ fn check_writer(message: &Message, before: &State, changed: &[String]) -> CheckR
         return Ok(());
     }
     let has_lease = before.leases.get(&host) == Some(&lease_value(message.process));
-    require(has_lease, 2, || format!("{host} updates {id} under an expired lease"))?;
+    check_invariant(has_lease, 2, || format!("{host} updates {id} under an expired lease"))?;
     let placement = |state: &State| Some(state.containers.get(id)?.placement.as_ref()?.index);
-    require(placement(before) == placement(&message.view), 2, || {
+    check_invariant(placement(before) == placement(&message.view), 2, || {
         format!("{host} updates {id} under a stale placement")
     })
 }

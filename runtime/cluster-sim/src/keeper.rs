@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_scheduler::{Agent, LeaseWrite};
 
 use crate::injected_bug::InjectedBug;
-use crate::invariants::{CheckResult, require};
+use crate::invariants::{CheckResult, check_invariant};
 use crate::process::LEASE_TTL_SECS;
 use crate::world::{Event, World};
 
@@ -15,7 +15,7 @@ const POLL_INTERVAL_MS: u64 = 50;
 
 impl World {
     /// A host's local clock. On even-numbered hosts it runs 1 % slower than the store's.
-    pub(crate) fn clock(&self, host: usize) -> Duration {
+    pub(crate) fn host_clock(&self, host: usize) -> Duration {
         Duration::from_micros(self.now * if host.is_multiple_of(2) { 990 } else { 1_000 })
     }
 
@@ -38,60 +38,62 @@ impl World {
         };
         process
             .lease_clock
-            .deadline(&process.state, agent, id, instance.generation)
+            .kill_deadline(&process.state, agent, id, instance.generation)
     }
 
     /// Starts a container's process, unless its fencing deadline has passed.
-    pub(crate) fn launch(&mut self, host: usize, id: &str) -> bool {
+    pub(crate) fn launch_container_process(&mut self, host: usize, id: &str) -> bool {
         if self.is_at_most_once(id) {
             let deadline = self.fencing_deadline(host, id);
-            if deadline <= self.clock(host) {
+            if deadline <= self.host_clock(host) {
                 return false;
             }
-            self.set_deadline(host, id, deadline);
-            self.record_check(self.check_at_most_once(host, id));
+            self.set_kill_deadline(host, id, deadline);
+            self.record_if_violated(self.check_at_most_once(host, id));
         }
         self.hosts[host].waiting.remove(id);
         self.hosts[host].running.insert(id.to_owned());
         true
     }
 
-    fn set_deadline(&mut self, host: usize, id: &str, deadline: Duration) {
-        let rest = deadline.saturating_sub(self.clock(host)).as_millis();
+    fn set_kill_deadline(&mut self, host: usize, id: &str, deadline: Duration) {
+        let rest = deadline.saturating_sub(self.host_clock(host)).as_millis();
         let known = self.hosts[host].deadlines.entry(id.to_owned()).or_default();
         *known = deadline.max(*known);
         let delay = u64::try_from(rest * 100 / 99).expect("a few seconds") + POLL_INTERVAL_MS;
         self.schedule_event(delay, Event::Deadline(host));
     }
 
-    pub(crate) fn confirm_lease(&mut self, host: usize, write: LeaseWrite, index: u64) {
+    pub(crate) fn confirm_lease_write(&mut self, host: usize, write: LeaseWrite, index: u64) {
         let index = if self.injected_bug == Some(InjectedBug::LeaseClock) {
             0
         } else {
             index
         };
-        let (now, lease) = (self.clock(host), Duration::from_secs(LEASE_TTL_SECS));
-        self.process(host).lease_clock.confirm(write, lease, index, now);
+        let (now, lease) = (self.host_clock(host), Duration::from_secs(LEASE_TTL_SECS));
+        self.daemon_mut(host)
+            .lease_clock
+            .confirm_write(write, lease, index, now);
         let running = self.hosts[host].running.iter();
         let singles: Vec<String> = running.filter(|id| self.is_at_most_once(id)).cloned().collect();
         for id in singles {
             let deadline = self.fencing_deadline(host, &id);
-            self.set_deadline(host, &id, deadline);
+            self.set_kill_deadline(host, &id, deadline);
         }
         if !self.hosts[host].waiting.is_empty() {
             self.run_control_loops(host);
         }
     }
 
-    pub(crate) fn kill_overdue(&mut self, host: usize) {
+    pub(crate) fn kill_overdue_containers(&mut self, host: usize) {
         if self.injected_bug == Some(InjectedBug::Keeper) {
             return;
         }
-        let (now, machine) = (self.clock(host), &self.hosts[host]);
+        let (now, machine) = (self.host_clock(host), &self.hosts[host]);
         let is_overdue = |id: &&String| machine.deadlines.get(*id).is_some_and(|end| *end <= now);
         let overdue: Vec<String> = machine.running.iter().filter(is_overdue).cloned().collect();
         for id in overdue {
-            self.record("kills at a deadline", format_args!("h{host} {id}"));
+            self.count_and_trace_event("kills at a deadline", format_args!("h{host} {id}"));
             self.kill_container(host, id);
             self.schedule_poll(host, 1);
         }
@@ -99,7 +101,7 @@ impl World {
 
     fn check_at_most_once(&self, host: usize, id: &str) -> CheckResult {
         let other = (0..self.hosts.len()).find(|other| *other != host && self.hosts[*other].running.contains(id));
-        require(self.is_restored() || other.is_none(), 9, || {
+        check_invariant(self.is_restored() || other.is_none(), 9, || {
             format!("h{host} starts {id}, which runs on h{}", other.unwrap_or_default())
         })
     }

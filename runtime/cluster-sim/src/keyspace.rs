@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use berth_scheduler::State;
-use berth_store::{Command, Condition, HISTORY_EVENTS, Key, Kind, NodeView, Put, Requirement, Store};
+use berth_store::{Command, Condition, Key, Kind, MAX_HISTORY_EVENTS, NodeView, Precondition, Put, Store};
 use berth_wire::cluster::DIRECTORY;
 use berth_wire::transaction::{Transaction, Write};
 
@@ -40,7 +40,7 @@ fn as_utf8(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).expect("text")
 }
 
-fn condition(value: Option<&String>, index: Option<u64>) -> Condition {
+fn build_compare_condition(value: Option<&String>, index: Option<u64>) -> Condition {
     Condition {
         prev_value: value.map(|value| value.as_bytes().into()),
         prev_index: index.unwrap_or(0),
@@ -49,10 +49,10 @@ fn condition(value: Option<&String>, index: Option<u64>) -> Condition {
 
 /// Converts a transaction to a store command, as the HTTP API does.
 pub(crate) fn transaction_command(transaction: &Transaction) -> Kind {
-    let conditions = transaction.conditions.iter().map(|entry| Requirement {
+    let conditions = transaction.conditions.iter().map(|entry| Precondition {
         key: parse_key(&entry.key),
         exists: entry.prev_exist,
-        condition: condition(entry.prev_value.as_ref(), entry.prev_index),
+        condition: build_compare_condition(entry.prev_value.as_ref(), entry.prev_index),
     });
     let writes = transaction.writes.iter().map(|write| match write {
         Write::Set(set) => Kind::Set(Put {
@@ -80,7 +80,7 @@ pub(crate) fn lease_renewal_command(lease: &str, value: &String, seconds: u64) -
         refresh: true,
         ..Put::file(parse_key(lease), &[][..])
     };
-    Kind::CompareAndSwap(put, condition(Some(value), None))
+    Kind::CompareAndSwap(put, build_compare_condition(Some(value), None))
 }
 
 fn apply_listing(node: &NodeView, state: &mut State) {
@@ -112,18 +112,18 @@ impl Keyspace {
                 event.node.value.as_deref().map(as_utf8),
             );
             if let Some((id, host)) = key.strip_prefix(SERVICES_PREFIX).and_then(|rest| rest.split_once('/')) {
-                self.register(id, host, value);
+                self.update_registration(id, host, value);
             } else if key.starts_with(DIRECTORY) {
                 let mut state = State::clone(&self.head);
                 state.apply(key, value, event.index);
-                self.push(state);
+                self.push_snapshot(state);
             }
             changed.push(key.to_owned());
         }
         Some(changed)
     }
 
-    fn register(&mut self, id: &str, host: &str, generation: Option<&str>) {
+    fn update_registration(&mut self, id: &str, host: &str, generation: Option<&str>) {
         let instances = self.registered.entry(id.to_owned()).or_default();
         let ids = self.registered_by.entry(host.to_owned()).or_default();
         if let Some(generation) = generation {
@@ -135,11 +135,11 @@ impl Keyspace {
         }
     }
 
-    fn push(&mut self, state: State) {
+    fn push_snapshot(&mut self, state: State) {
         self.head = Rc::new(state);
         self.versions.push_back(Rc::clone(&self.head));
         self.position += 1;
-        if self.versions.len() > HISTORY_EVENTS {
+        if self.versions.len() > MAX_HISTORY_EVENTS {
             self.versions.pop_front();
         }
     }
@@ -170,6 +170,6 @@ impl Keyspace {
             epoch: self.epoch + 1,
             ..backup
         };
-        self.push(state);
+        self.push_snapshot(state);
     }
 }

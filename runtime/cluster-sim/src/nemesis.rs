@@ -5,7 +5,7 @@ use berth_wire::cluster::Availability;
 use berth_wire::transaction::Write;
 use fastrand::Rng;
 
-use crate::network::{Message, RequestOrigin};
+use crate::network::{RequestOrigin, StoreRequest};
 use crate::process::unconditional_txn;
 use crate::world::{DaemonEvent, Event, World, host_index};
 
@@ -85,7 +85,7 @@ impl World {
             _ if self.scenario.quorum_loss_only => self.lose_quorum(70_000),
             0..6 => self.lose_quorum(8_000),
             6..9 => self.partition_majority(),
-            9..20 => self.remove_gone_host(),
+            9..20 => self.remove_lost_host(),
             20..55 if self.scenario.has_backups => self.back_up_or_restore(),
             _ => {
                 for _ in 0..self.scenario.burst {
@@ -118,27 +118,27 @@ impl World {
         let delay = self.rng.u64(..max_delay);
         match self.rng.u32(..6) {
             4 if self.scenario.has_backups => self.schedule_event(delay, Event::Backup),
-            5 => self.request_during_move(from),
+            5 => self.race_create_with_move(from),
             0 => self.schedule_event(delay, Event::HostFault(from)),
             1 => self.schedule_event(delay, Event::HostFault(to)),
             _ => {
                 self.hosts[from].partitioned_until = self.now;
                 self.schedule_event(delay, Event::Boot(from));
-                self.wake(from, delay, DaemonEvent::ReacquireLease);
+                self.schedule_daemon_event(from, delay, DaemonEvent::ReacquireLease);
             }
         }
     }
 
     /// Provokes a race: just after the scheduler has revoked a lost host's service registration lease, the
     /// host reconnects and reacquires that lease before it learns that its containers have moved.
-    pub(crate) fn inject_announcer_race(&mut self, message: &Message, host: usize) {
+    pub(crate) fn inject_registration_race(&mut self, message: &StoreRequest, host: usize) {
         if message.purpose == RequestOrigin::Scheduler
             && self.hosts[host].process.is_some()
             && self.should_inject_fault(self.scenario.move_fault_percent)
         {
             self.hosts[host].partitioned_until = self.now;
-            self.process(host).announcer.paused_until = 0;
-            self.acquire_announcer_lease(host);
+            self.daemon_mut(host).announcer.paused_until = 0;
+            self.acquire_registration_lease(host);
         }
     }
 
@@ -155,13 +155,13 @@ impl World {
             15..40 => ("partitions", &mut machine.partitioned_until),
             40..47 => ("stalled watches", &mut machine.watch_stalled_until),
             47..54 => ("broken engines", &mut machine.broken_until),
-            kind => return self.bring_down(host, kind, span),
+            kind => return self.take_host_down(host, kind, span),
         };
         *until = end.max(*until);
-        self.record(label, format_args!("h{host} until {end}"));
+        self.count_and_trace_event(label, format_args!("h{host} until {end}"));
     }
 
-    fn bring_down(&mut self, host: usize, kind: u32, span: u64) {
+    fn take_host_down(&mut self, host: usize, kind: u32, span: u64) {
         let gone = self.hosts.iter().filter(|host| host.is_gone).count();
         let label = match kind {
             ..67 => "crashes",
@@ -172,7 +172,7 @@ impl World {
             90.. if (gone + 1) * 2 < self.hosts.len() => {
                 self.hosts[host].is_gone = true;
                 self.power_off(host);
-                self.allow_instance_loss(host);
+                self.allow_container_loss(host);
                 "hosts lost permanently"
             }
             _ => {
@@ -181,12 +181,12 @@ impl World {
             }
         };
         self.kill_process(host);
-        self.record(label, format_args!("h{host}"));
+        self.count_and_trace_event(label, format_args!("h{host}"));
         self.schedule_event(span, Event::Boot(host));
     }
 
     /// After a restore, a host may hold the only record of a container, so that container may be lost with it.
-    fn allow_instance_loss(&mut self, host: usize) {
+    fn allow_container_loss(&mut self, host: usize) {
         for id in self.hosts[host].local.instances.keys() {
             if let Some(expectation) = self.expectations.get_mut(id).filter(|_| self.keyspace.epoch > 0) {
                 (expectation.must_run, expectation.may_be_gone) = (false, true);
@@ -199,23 +199,23 @@ impl World {
         if self.now >= self.quorum_at + 4_000 {
             self.quorum_at = self.now + self.fault_duration(1..max_duration);
             let end = self.quorum_at;
-            self.record("lost quorums", format_args!("until {end}"));
+            self.count_and_trace_event("lost quorums", format_args!("until {end}"));
         }
     }
 
     fn partition_majority(&mut self) {
         let end = self.now + self.fault_duration(5_000..20_000);
         for host in 0..self.hosts.len() {
-            if self.chance(70) {
+            if self.percent_chance(70) {
                 self.hosts[host].partitioned_until = end;
             }
         }
-        self.record("partitions of most hosts", format_args!("until {end}"));
+        self.count_and_trace_event("partitions of most hosts", format_args!("until {end}"));
     }
 
     /// Simulates `berth hosts rm` for a permanently lost host. If there is none, pauses a random host so that
     /// the scheduler skips it.
-    fn remove_gone_host(&mut self) {
+    fn remove_lost_host(&mut self) {
         let Some(origin_host) = self.random_live_host() else {
             return;
         };
@@ -226,11 +226,11 @@ impl World {
             .filter(|host| host.is_gone)
             .map(|host| &host.document.id);
         if let Some(id) = gone
-            .find(|id| state.is_lost(id) && state.hosts.contains_key(*id))
+            .find(|id| state.is_host_lost(id) && state.hosts.contains_key(*id))
             .cloned()
         {
-            self.record("hosts removed", &id);
-            self.write(
+            self.count_and_trace_event("hosts removed", &id);
+            self.send_transaction(
                 origin_host,
                 RequestOrigin::Other,
                 unconditional_txn(vec![Write::delete(keys::document_key("hosts", &id))]),
@@ -247,10 +247,13 @@ impl World {
             self.backup = Some(self.keyspace.clone());
             return;
         };
-        self.record("restored backups", "");
+        self.count_and_trace_event("restored backups", "");
         let state = &self.keyspace.head;
         for (id, expectation) in &mut self.expectations {
-            let settled = state.containers.get(id).filter(|entry| entry.is_settled());
+            let settled = state
+                .containers
+                .get(id)
+                .filter(|entry| entry.is_created_on_assigned_host());
             let host = settled
                 .and_then(|entry| entry.host())
                 .map(|host| &self.hosts[host_index(host)]);
@@ -258,6 +261,6 @@ impl World {
             expectation.may_be_gone |= !expectation.must_run;
         }
         self.keyspace.restore(backup);
-        (0..self.hosts.len()).for_each(|host| self.notify(host));
+        (0..self.hosts.len()).for_each(|host| self.schedule_watch_read(host));
     }
 }

@@ -30,7 +30,7 @@ pub(crate) enum RequestOrigin {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Response {
+pub(crate) enum StoreResponse {
     /// The store applied the request. Holds the index of the last write and the number of backup restores so far.
     Applied(u64, u64),
     Rejected,
@@ -38,7 +38,7 @@ pub(crate) enum Response {
 }
 
 #[derive(Debug)]
-pub(crate) enum Body {
+pub(crate) enum StoreRequestBody {
     Transaction(Transaction),
     /// A lease renewal: the lease's key, its expected value and the TTL in seconds.
     Renewal(String, String, u64),
@@ -46,11 +46,11 @@ pub(crate) enum Body {
 
 /// A request to the store, with the sender's cached cluster state at the time of sending.
 #[derive(Debug)]
-pub(crate) struct Message {
+pub(crate) struct StoreRequest {
     pub(crate) host: usize,
     pub(crate) process: u64,
     pub(crate) purpose: RequestOrigin,
-    pub(crate) body: Body,
+    pub(crate) body: StoreRequestBody,
     pub(crate) view: Rc<State>,
     epoch: u64,
 }
@@ -65,16 +65,16 @@ fn describe_transaction(transaction: &Transaction) -> String {
 }
 
 impl World {
-    pub(crate) fn write(&mut self, host: usize, purpose: RequestOrigin, transaction: Transaction) {
-        self.check_sent(&purpose, &transaction);
-        self.send(host, purpose, Body::Transaction(transaction));
+    pub(crate) fn send_transaction(&mut self, host: usize, purpose: RequestOrigin, transaction: Transaction) {
+        self.check_sent_transaction(&purpose, &transaction);
+        self.send_store_request(host, purpose, StoreRequestBody::Transaction(transaction));
     }
 
-    pub(crate) fn send(&mut self, host: usize, purpose: RequestOrigin, body: Body) {
+    pub(crate) fn send_store_request(&mut self, host: usize, purpose: RequestOrigin, body: StoreRequestBody) {
         let Some(process) = &self.hosts[host].process else {
             return;
         };
-        let message = Rc::new(Message {
+        let message = Rc::new(StoreRequest {
             host,
             process: process.number,
             purpose: purpose.clone(),
@@ -84,32 +84,32 @@ impl World {
         });
         let flaky = self.scenario.message_fault_percent;
         if self.now < self.hosts[host].partitioned_until || self.should_inject_fault(flaky) {
-            self.count("requests lost");
-            return self.wake(host, TIMEOUT, DaemonEvent::Response(purpose, Response::Unknown));
+            self.count_event("requests lost");
+            return self.schedule_daemon_event(host, TIMEOUT, DaemonEvent::Response(purpose, StoreResponse::Unknown));
         }
         if self.should_inject_fault(flaky) {
-            self.count("requests duplicated");
+            self.count_event("requests duplicated");
             let delay = self.fault_duration(1..12_000);
             self.schedule_event(delay, Event::Arrive(Rc::clone(&message), false));
         }
         let mut delay = self.rng.u64(1..8);
         if self.should_inject_fault(flaky) {
-            self.count("requests late");
+            self.count_event("requests late");
             let max_delay = [300, 3_000, 14_000][self.rng.usize(..3)];
             delay += self.fault_duration(1..max_delay);
         }
         if delay >= TIMEOUT {
-            self.wake(host, TIMEOUT, DaemonEvent::Response(purpose, Response::Unknown));
+            self.schedule_daemon_event(host, TIMEOUT, DaemonEvent::Response(purpose, StoreResponse::Unknown));
         }
         self.schedule_event(delay, Event::Arrive(message, delay < TIMEOUT));
     }
 
-    pub(crate) fn handle_request(&mut self, message: &Message, sends_response: bool) {
+    pub(crate) fn handle_request(&mut self, message: &StoreRequest, sends_response: bool) {
         let is_accepted = self.now >= self.quorum_at && message.epoch == self.keyspace.epoch;
         let mut response = if is_accepted {
             self.apply_request(message)
         } else {
-            Response::Unknown
+            StoreResponse::Unknown
         };
         if !sends_response {
             return;
@@ -119,8 +119,8 @@ impl World {
             || self.now < self.hosts[message.host].partitioned_until
             || self.should_inject_fault(self.scenario.message_fault_percent)
         {
-            self.count("responses lost");
-            (response, delay) = (Response::Unknown, TIMEOUT);
+            self.count_event("responses lost");
+            (response, delay) = (StoreResponse::Unknown, TIMEOUT);
         } else if self.should_inject_fault(self.scenario.message_fault_percent) {
             delay += self.fault_duration(1..TIMEOUT);
         }
@@ -128,38 +128,38 @@ impl World {
         self.schedule_event(delay, Event::Wake(message.host, message.process, wake));
     }
 
-    fn apply_request(&mut self, message: &Message) -> Response {
+    fn apply_request(&mut self, message: &StoreRequest) -> StoreResponse {
         let before = Rc::clone(&self.keyspace.head);
         let kind = match (&message.body, self.injected_bug) {
-            (Body::Renewal(key, value, seconds), _) => lease_renewal_command(key, value, *seconds),
-            (Body::Transaction(transaction), None) => transaction_command(transaction),
-            (Body::Transaction(transaction), Some(injected_bug)) => {
+            (StoreRequestBody::Renewal(key, value, seconds), _) => lease_renewal_command(key, value, *seconds),
+            (StoreRequestBody::Transaction(transaction), None) => transaction_command(transaction),
+            (StoreRequestBody::Transaction(transaction), Some(injected_bug)) => {
                 transaction_command(&injected_bug.strip_conditions(&message.purpose, transaction))
             }
         };
         let changed = self.keyspace.apply(kind);
-        if let Body::Transaction(transaction) = &message.body {
+        if let StoreRequestBody::Transaction(transaction) = &message.body {
             let label = if changed.is_some() {
                 "writes applied"
             } else {
                 "writes refused"
             };
-            self.count(label);
+            self.count_event(label);
             let (host, purpose) = (message.host, &message.purpose);
             self.trace_line(|| format!("{label}: h{host} {purpose:?} {}", describe_transaction(transaction)));
         }
         let Some(changed) = changed else {
-            return Response::Rejected;
+            return StoreResponse::Rejected;
         };
-        let response = Response::Applied(self.keyspace.index(), self.keyspace.epoch);
+        let response = StoreResponse::Applied(self.keyspace.index(), self.keyspace.epoch);
         self.notify_watchers(&before, &changed);
-        self.expire();
-        self.check_applied(message, &before, &changed);
+        self.expire_keys();
+        self.check_applied_write(message, &before, &changed);
         response
     }
 
     /// Expires keys like the Raft leader, which proposes a tick as soon as a TTL runs out.
-    pub(crate) fn expire(&mut self) {
+    pub(crate) fn expire_keys(&mut self) {
         while self.keyspace.has_expired_keys() {
             let before = Rc::clone(&self.keyspace.head);
             let changed = self.keyspace.apply(Kind::Tick).unwrap_or_default();
@@ -180,11 +180,11 @@ impl World {
                 continue;
             };
             if !self.scenario.is_large {
-                (0..self.hosts.len()).for_each(|host| self.notify(host));
+                (0..self.hosts.len()).for_each(|host| self.schedule_watch_read(host));
                 continue;
             }
             for state in [before, &head] {
-                affected_hosts(state, path).for_each(|host| self.notify(host_index(host)));
+                affected_hosts(state, path).for_each(|host| self.schedule_watch_read(host_index(host)));
             }
         }
     }

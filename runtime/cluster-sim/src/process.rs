@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use berth_scheduler::{AWAY, LeaseClock, Scheduler, State, keys};
+use berth_scheduler::{LEASE_DAEMON_STOPPED, LeaseClock, Scheduler, State, keys};
 use berth_wire::cluster::HostStatus;
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 
 use crate::announcer::Announcer;
-use crate::engine::Task;
+use crate::engine::ReconcileTask;
 use crate::keyspace::transaction_command;
-use crate::network::{Body, RequestOrigin, Response};
+use crate::network::{RequestOrigin, StoreRequestBody, StoreResponse};
 use crate::world::{DaemonEvent, World};
 
 /// TTL of a host's lease: normally, and when it is marked [`AWAY`] because the daemon has exited while its
@@ -23,7 +23,7 @@ const RENEWAL_INTERVAL_MS: u64 = 3_000;
 pub(crate) const RETRY_INTERVAL: u64 = 100;
 
 #[derive(Debug)]
-pub(crate) struct Process {
+pub(crate) struct DaemonProcess {
     pub(crate) number: u64,
     pub(crate) lease: String,
     pub(crate) state: Rc<State>,
@@ -43,7 +43,7 @@ pub(crate) struct Process {
     /// time at which the backoff ends.
     pause: Option<(u64, u64)>,
     /// The reconciliation step in progress for each container, by container ID.
-    pub(crate) tasks: BTreeMap<String, Task>,
+    pub(crate) tasks: BTreeMap<String, ReconcileTask>,
     pub(crate) announcer: Announcer,
 }
 
@@ -66,17 +66,17 @@ pub(crate) fn unconditional_txn(writes: Vec<Write>) -> Transaction {
 }
 
 impl World {
-    pub(crate) fn process(&mut self, host: usize) -> &mut Process {
+    pub(crate) fn daemon_mut(&mut self, host: usize) -> &mut DaemonProcess {
         self.hosts[host].process.as_mut().expect("a process")
     }
 
-    pub(crate) fn join(&mut self, host: usize) {
+    pub(crate) fn add_host_to_cluster(&mut self, host: usize) {
         let document = &self.hosts[host].document;
         let text = serde_json::to_string(document).expect("a document");
         let write = Write::set(keys::document_key("hosts", &document.id), text);
         self.keyspace.apply(transaction_command(&unconditional_txn(vec![
             write,
-            self.host_status_write(host),
+            self.build_host_status_write(host),
         ])));
         self.start_process(host);
     }
@@ -94,7 +94,7 @@ impl World {
             .local
             .instances
             .retain(|_, instance| instance.observed.is_some());
-        machine.process = Some(Process {
+        machine.process = Some(DaemonProcess {
             number,
             scheduler: Scheduler::new(&machine.document.id, &lease),
             lease,
@@ -111,12 +111,12 @@ impl World {
         });
         self.trace_line(|| format!("starts: h{host}"));
         self.start_pinned(host);
-        self.notify(host);
+        self.schedule_watch_read(host);
         self.set_lease(host, false);
-        self.acquire_announcer_lease(host);
+        self.acquire_registration_lease(host);
         let delay = self.rng.u64(1_000..RENEWAL_INTERVAL_MS);
-        self.wake(host, delay, DaemonEvent::Renew);
-        self.wake(host, delay * 3, DaemonEvent::RenewAnnouncer);
+        self.schedule_daemon_event(host, delay, DaemonEvent::Renew);
+        self.schedule_daemon_event(host, delay * 3, DaemonEvent::RenewAnnouncer);
     }
 
     /// Kills a host's daemon. Each container operation in progress randomly either completes or is lost.
@@ -125,7 +125,7 @@ impl World {
             return;
         };
         for (id, task) in &process.tasks {
-            if self.chance(50) {
+            if self.percent_chance(50) {
                 self.execute_task(host, id, task);
             }
         }
@@ -138,32 +138,32 @@ impl World {
     pub(crate) fn set_lease(&mut self, host: usize, is_away: bool) {
         let key = keys::document_key("leases", &self.hosts[host].document.id);
         if is_away {
-            return self.write(
+            return self.send_transaction(
                 host,
                 RequestOrigin::Other,
-                unconditional_txn(vec![set_with_ttl(key, AWAY, AWAY_LEASE_TTL_SECS)]),
+                unconditional_txn(vec![set_with_ttl(key, LEASE_DAEMON_STOPPED, AWAY_LEASE_TTL_SECS)]),
             );
         }
-        let now = self.clock(host);
-        let process = self.process(host);
+        let now = self.host_clock(host);
+        let process = self.daemon_mut(host);
         process.lease_clock.mark_lost();
         let purpose = RequestOrigin::Lease(process.lease_clock.start_write(&process.state, now));
         let write = set_with_ttl(key, &process.lease, LEASE_TTL_SECS);
-        self.write(host, purpose, unconditional_txn(vec![write]));
+        self.send_transaction(host, purpose, unconditional_txn(vec![write]));
     }
 
     fn renew_lease(&mut self, host: usize) {
         let (key, now) = (
             keys::document_key("leases", &self.hosts[host].document.id),
-            self.clock(host),
+            self.host_clock(host),
         );
-        let process = self.process(host);
+        let process = self.daemon_mut(host);
         let (write, lease) = (
             process.lease_clock.start_write(&process.state, now),
             process.lease.clone(),
         );
         let body = if write.is_visible {
-            Body::Transaction(unconditional_txn(vec![Write::Set(SetWrite {
+            StoreRequestBody::Transaction(unconditional_txn(vec![Write::Set(SetWrite {
                 key,
                 value: lease.clone(),
                 ttl: Some(LEASE_TTL_SECS),
@@ -171,53 +171,53 @@ impl World {
                 ..SetWrite::default()
             })]))
         } else {
-            Body::Renewal(key, lease, LEASE_TTL_SECS)
+            StoreRequestBody::Renewal(key, lease, LEASE_TTL_SECS)
         };
-        self.send(host, RequestOrigin::Lease(write), body);
+        self.send_store_request(host, RequestOrigin::Lease(write), body);
     }
 
-    pub(crate) fn deliver(&mut self, host: usize, number: u64, wake: DaemonEvent) {
+    pub(crate) fn deliver_daemon_event(&mut self, host: usize, number: u64, wake: DaemonEvent) {
         let machine = &self.hosts[host];
         if machine.process.as_ref().is_none_or(|process| process.number != number) {
             return;
         }
         if self.now < machine.paused_until {
-            return self.wake(host, machine.paused_until - self.now, wake);
+            return self.schedule_daemon_event(host, machine.paused_until - self.now, wake);
         }
         match wake {
             DaemonEvent::Renew => {
                 self.renew_lease(host);
-                self.wake(host, RENEWAL_INTERVAL_MS, DaemonEvent::Renew);
+                self.schedule_daemon_event(host, RENEWAL_INTERVAL_MS, DaemonEvent::Renew);
                 self.publish_host_status(host);
-                self.notify(host);
+                self.schedule_watch_read(host);
             }
             DaemonEvent::ReacquireLease => self.set_lease(host, false),
-            DaemonEvent::RenewAnnouncer => self.renew_announcer_lease(host),
+            DaemonEvent::RenewAnnouncer => self.renew_registration_lease(host),
             DaemonEvent::AdvanceWatch => self.advance_watch(host),
             DaemonEvent::Poll => self.run_control_loops(host),
             DaemonEvent::Publish => self.publish_host_status(host),
             DaemonEvent::Done(id) => self.finish_task(host, &id),
-            DaemonEvent::Response(purpose, response) => self.receive(host, purpose, response),
+            DaemonEvent::Response(purpose, response) => self.handle_store_response(host, purpose, response),
         }
     }
 
-    fn receive(&mut self, host: usize, purpose: RequestOrigin, response: Response) {
+    fn handle_store_response(&mut self, host: usize, purpose: RequestOrigin, response: StoreResponse) {
         match purpose {
-            RequestOrigin::Scheduler => self.receive_as_scheduler(host, response),
-            RequestOrigin::Agent(id) => self.receive_as_agent(host, id, response),
+            RequestOrigin::Scheduler => self.handle_scheduler_response(host, response),
+            RequestOrigin::Agent(id) => self.handle_agent_response(host, id, response),
             RequestOrigin::Lease(write) => match response {
-                Response::Applied(index, _) => self.confirm_lease(host, write, index),
-                Response::Rejected => self.set_lease(host, false),
-                Response::Unknown => {}
+                StoreResponse::Applied(index, _) => self.confirm_lease_write(host, write, index),
+                StoreResponse::Rejected => self.set_lease(host, false),
+                StoreResponse::Unknown => {}
             },
             RequestOrigin::AnnouncerRenewal | RequestOrigin::AnnouncerLease | RequestOrigin::Announcer => {
-                self.receive_as_announcer(host, &purpose, response);
+                self.handle_registration_response(host, &purpose, response);
             }
             RequestOrigin::Other => {}
         }
     }
 
-    fn host_status_write(&self, host: usize) -> Write {
+    fn build_host_status_write(&self, host: usize) -> Write {
         let machine = &self.hosts[host];
         let mut status = HostStatus::default();
         let images = machine.local.images.iter();
@@ -234,16 +234,16 @@ impl World {
         let process = machine.process.as_ref().expect("a process");
         let status = process.state.status.get(&machine.document.id);
         if status.is_some_and(|status| status.inventory.images.len() != machine.local.images.len()) {
-            self.write(
+            self.send_transaction(
                 host,
                 RequestOrigin::Other,
-                unconditional_txn(vec![self.host_status_write(host)]),
+                unconditional_txn(vec![self.build_host_status_write(host)]),
             );
         }
     }
 
     /// Schedules a watch read if the store has events that the daemon has not seen.
-    pub(crate) fn notify(&mut self, host: usize) {
+    pub(crate) fn schedule_watch_read(&mut self, host: usize) {
         let head = Some((self.keyspace.position, self.keyspace.epoch));
         let Some(process) = &mut self.hosts[host].process else {
             return;
@@ -255,33 +255,33 @@ impl World {
         if self.should_inject_fault(self.scenario.message_fault_percent) {
             delay += self.fault_duration(1..1_500);
         }
-        self.wake(host, delay, DaemonEvent::AdvanceWatch);
+        self.schedule_daemon_event(host, delay, DaemonEvent::AdvanceWatch);
     }
 
     /// Applies some of the pending watch events, possibly stopping mid-transaction. Reloads the full state
     /// initially and after a history gap.
     fn advance_watch(&mut self, host: usize) {
         let (head, epoch) = (self.keyspace.position, self.keyspace.epoch);
-        let seen = self.process(host).watch_position;
+        let seen = self.daemon_mut(host).watch_position;
         let next = seen.filter(|seen| seen.1 == epoch).map(|(position, _)| position + 1);
         let next = next.filter(|next| self.keyspace.state_at(*next).is_some());
         let machine = &self.hosts[host];
         let quorum = if next.is_none() { self.quorum_at } else { 0 };
         let possible = machine.partitioned_until.max(machine.watch_stalled_until).max(quorum);
         if self.now < possible {
-            return self.wake(host, possible - self.now, DaemonEvent::AdvanceWatch);
+            return self.schedule_daemon_event(host, possible - self.now, DaemonEvent::AdvanceWatch);
         }
         let position = match next {
-            Some(next) if self.chance(self.scenario.partial_read_percent) => self.rng.usize(next..=head),
+            Some(next) if self.percent_chance(self.scenario.partial_read_percent) => self.rng.usize(next..=head),
             Some(_) | None => head,
         };
         let state = Rc::clone(self.keyspace.state_at(position).expect("a version"));
-        let process = self.process(host);
+        let process = self.daemon_mut(host);
         if next.is_none() {
             process.awaited_index = 0;
         }
         (process.state, process.watch_position, process.is_notified) = (state, Some((position, epoch)), false);
-        self.notify(host);
+        self.schedule_watch_read(host);
         self.run_control_loops(host);
     }
 
@@ -289,24 +289,24 @@ impl World {
         let time = self.now + delay;
         let process = self.hosts[host].process.as_mut();
         if process.is_some_and(|process| process.polls.insert(time)) {
-            self.wake(host, delay, DaemonEvent::Poll);
+            self.schedule_daemon_event(host, delay, DaemonEvent::Poll);
         }
     }
 
     pub(crate) fn run_control_loops(&mut self, host: usize) {
         let now = self.now;
-        let process = self.process(host);
+        let process = self.daemon_mut(host);
         process.polls.retain(|time| *time > now);
         if process.watch_position.is_some() {
             self.run_scheduler(host);
             self.reconcile(host);
         }
-        self.announce(host);
+        self.sync_registrations(host);
     }
 
     fn run_scheduler(&mut self, host: usize) {
         let now = self.now;
-        let process = self.process(host);
+        let process = self.daemon_mut(host);
         let is_paused = process
             .pause
             .is_some_and(|(version, end)| version == process.state.version && now < end);
@@ -319,25 +319,25 @@ impl World {
             self.schedule_poll(host, due - now);
         }
         for transaction in transactions {
-            self.write(host, RequestOrigin::Scheduler, transaction);
+            self.send_transaction(host, RequestOrigin::Scheduler, transaction);
         }
     }
 
-    fn receive_as_scheduler(&mut self, host: usize, response: Response) {
+    fn handle_scheduler_response(&mut self, host: usize, response: StoreResponse) {
         let (now, present) = (self.now, self.keyspace.epoch);
-        let process = self.process(host);
+        let process = self.daemon_mut(host);
         process.pending -= 1;
         match response {
-            Response::Applied(index, epoch) if epoch == present => {
+            StoreResponse::Applied(index, epoch) if epoch == present => {
                 process.awaited_index = process.awaited_index.max(index)
             }
-            Response::Applied(..) | Response::Unknown => process.scheduler.mark_outcome_unknown(),
-            Response::Rejected => {
+            StoreResponse::Applied(..) | StoreResponse::Unknown => process.scheduler.mark_outcome_unknown(),
+            StoreResponse::Rejected => {
                 process.pause = Some((process.state.version, now + RETRY_INTERVAL));
                 self.schedule_poll(host, RETRY_INTERVAL);
             }
         }
-        if self.process(host).pending == 0 {
+        if self.daemon_mut(host).pending == 0 {
             self.run_scheduler(host);
         }
     }

@@ -40,15 +40,15 @@ pub struct Outcome {
 pub fn run(options: Options) -> Outcome {
     let mut world = World::new(options);
     for host in 0..world.hosts.len() {
-        world.join(host);
+        world.add_host_to_cluster(host);
     }
     world.schedule_event(500, Event::Load);
     world.schedule_event(2_500, Event::Fault);
     let faults_end_at = world.scenario.faults_end_at;
     world.run_until(faults_end_at);
-    world.check_equal_decisions();
+    world.check_scheduler_determinism();
     world.run_until(faults_end_at + CONVERGENCE_TIMEOUT_MS);
-    world.check_outcome();
+    world.check_final_state();
     world.is_quiet = true;
     world.run_until(faults_end_at + CONVERGENCE_TIMEOUT_MS + QUIET_PERIOD_MS);
     Outcome {

@@ -9,13 +9,13 @@ use berth_scheduler::{LocalState, State};
 use berth_wire::cluster::HostDocument;
 use fastrand::Rng;
 
-use crate::clients::Expectation;
+use crate::clients::ExpectedContainer;
 use crate::injected_bug::InjectedBug;
 use crate::invariants::Violation;
 use crate::keyspace::Keyspace;
 use crate::nemesis::Scenario;
-use crate::network::{Message, RequestOrigin, Response};
-use crate::process::Process;
+use crate::network::{RequestOrigin, StoreRequest, StoreResponse};
+use crate::process::DaemonProcess;
 use crate::run::Options;
 
 /// Bytes in a gibibyte.
@@ -27,7 +27,7 @@ pub(crate) struct Host {
     pub(crate) document: HostDocument,
     /// Bytes of memory reserved by local (non-cluster) containers.
     pub(crate) local_reserved_memory: u64,
-    pub(crate) process: Option<Process>,
+    pub(crate) process: Option<DaemonProcess>,
     /// The host's container records and images. The daemon clears recorded failures at startup.
     pub(crate) local: LocalState,
     /// IDs of the containers running on this host.
@@ -61,14 +61,14 @@ pub(crate) enum DaemonEvent {
     Poll,
     Publish,
     Done(String),
-    Response(RequestOrigin, Response),
+    Response(RequestOrigin, StoreResponse),
 }
 
 #[derive(Debug)]
 pub(crate) enum Event {
     /// Wakes a daemon, identified by host index and process number.
     Wake(usize, u64, DaemonEvent),
-    Arrive(Rc<Message>, bool),
+    Arrive(Rc<StoreRequest>, bool),
     Boot(usize),
     /// The keeper (container shim) on this host kills any container whose fencing deadline has passed.
     Deadline(usize),
@@ -92,7 +92,7 @@ pub(crate) struct World {
     pub(crate) quorum_at: u64,
     pub(crate) hosts: Vec<Host>,
     /// The state that clients expect each container to be in, by container ID.
-    pub(crate) expectations: BTreeMap<String, Expectation>,
+    pub(crate) expectations: BTreeMap<String, ExpectedContainer>,
     /// The cluster has converged, so any write is a violation.
     pub(crate) is_quiet: bool,
     pub(crate) violation: Option<Violation>,
@@ -161,19 +161,19 @@ impl World {
     }
 
     /// Schedules a wakeup for the host's current daemon. It is dropped if the daemon restarts.
-    pub(crate) fn wake(&mut self, host: usize, delay: u64, wake: DaemonEvent) {
+    pub(crate) fn schedule_daemon_event(&mut self, host: usize, delay: u64, wake: DaemonEvent) {
         if let Some(process) = &self.hosts[host].process {
             self.schedule_event(delay, Event::Wake(host, process.number, wake));
         }
     }
 
-    pub(crate) fn chance(&mut self, percent: u32) -> bool {
+    pub(crate) fn percent_chance(&mut self, percent: u32) -> bool {
         self.rng.u32(..100) < percent
     }
 
     /// Returns true with the given probability, but never after fault injection has stopped.
     pub(crate) fn should_inject_fault(&mut self, percent: u32) -> bool {
-        self.now < self.scenario.faults_end_at && self.chance(percent)
+        self.now < self.scenario.faults_end_at && self.percent_chance(percent)
     }
 
     /// A random fault duration, capped at the end of fault injection.
@@ -183,7 +183,7 @@ impl World {
             .min(self.scenario.faults_end_at.saturating_sub(self.now))
     }
 
-    pub(crate) fn count(&mut self, label: &'static str) {
+    pub(crate) fn count_event(&mut self, label: &'static str) {
         *self.counts.entry(label).or_default() += 1;
     }
 
@@ -194,8 +194,8 @@ impl World {
     }
 
     /// Counts and traces an event that affects a host or container.
-    pub(crate) fn record(&mut self, label: &'static str, subject: impl std::fmt::Display) {
-        self.count(label);
+    pub(crate) fn count_and_trace_event(&mut self, label: &'static str, subject: impl std::fmt::Display) {
+        self.count_event(label);
         self.trace_line(|| format!("{label}: {subject}"));
     }
 
@@ -207,10 +207,10 @@ impl World {
             let ((time, _), event) = entry.remove_entry();
             self.advance_time(time);
             match event {
-                Event::Wake(host, number, wake) => self.deliver(host, number, wake),
+                Event::Wake(host, number, wake) => self.deliver_daemon_event(host, number, wake),
                 Event::Arrive(message, sends_response) => self.handle_request(&message, sends_response),
                 Event::Boot(host) => self.start_process(host),
-                Event::Deadline(host) => self.kill_overdue(host),
+                Event::Deadline(host) => self.kill_overdue_containers(host),
                 Event::Load => self.generate_load(),
                 Event::Poll(id) => self.start_when_created(&id),
                 Event::Backup => self.back_up_or_restore(),
@@ -225,7 +225,7 @@ impl World {
         self.keyspace.time += time.saturating_sub(self.now.max(self.quorum_at));
         self.now = time;
         if self.now >= self.quorum_at {
-            self.expire();
+            self.expire_keys();
         }
     }
 }

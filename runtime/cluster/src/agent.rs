@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use berth_discovery::announce::SHORT_ID_LEN;
-use berth_scheduler::{Container, Failure, ReconcileStep, State};
+use berth_scheduler::{Container, PlacementFailure, ReconcileStep, State};
 use berth_wire::cluster::Reserved;
 use berth_wire::transaction::Transaction;
 use http::StatusCode;
@@ -22,10 +22,10 @@ use crate::state::commit::CommitOutcome;
 use crate::transport::engines::Engines;
 use documents::is_volume_reported;
 use events::EngineEvents;
-use fencing::{Deadlines, Fencing};
+use fencing::{Fencing, KillDeadlines};
 use images::ImageFetches;
-use observer::Observer;
-use records::Records;
+use observer::EngineObserver;
+use records::ContainerRecords;
 
 pub(crate) mod documents;
 pub(crate) mod events;
@@ -54,7 +54,7 @@ pub(crate) struct AgentState {
     pub(crate) identity: Arc<Identity>,
     pub(crate) store: Arc<ClusterStore>,
     pub(crate) engines: Arc<Engines>,
-    pub(crate) records: Records,
+    pub(crate) records: ContainerRecords,
     pub(crate) fencing: Fencing,
     interrupted: start_gate::InterruptedContainers,
     pub(crate) events: EngineEvents,
@@ -76,9 +76,9 @@ impl AgentState {
         identity: Arc<Identity>,
         store: Arc<ClusterStore>,
         engines: Arc<Engines>,
-        deadlines: watch::Sender<Deadlines>,
+        deadlines: watch::Sender<KillDeadlines>,
     ) -> Result<Self, ClusterError> {
-        let records = Records::open(&identity.dir, &identity.id)?;
+        let records = ContainerRecords::open(&identity.dir, &identity.id)?;
         Ok(Self {
             interrupted: start_gate::InterruptedContainers::open(&identity.dir, |id| records.get(id).is_some()),
             records,
@@ -95,11 +95,11 @@ impl AgentState {
         })
     }
 
-    pub(crate) fn reserved(&self) -> Reserved {
+    pub(crate) fn reserved_resources(&self) -> Reserved {
         self.reserved.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn set_reserved(&self, reserved: Reserved) {
+    fn set_reserved_resources(&self, reserved: Reserved) {
         *self.reserved.lock().unwrap_or_else(PoisonError::into_inner) = reserved;
         self.events.for_status.notify_one();
     }
@@ -110,7 +110,7 @@ impl AgentState {
 struct StepOutcome {
     /// The step may have changed the container in the engine, so it must be inspected again.
     is_touched: bool,
-    failure: Option<Failure>,
+    failure: Option<PlacementFailure>,
     /// Set after a successful start or stop: the store index of the host assignment (placement) that the step
     /// was executed for.
     completed: Option<u64>,
@@ -120,7 +120,7 @@ struct StepOutcome {
 /// Reconciles the engine with the cluster's desired state until the host leaves or the daemon exits.
 pub(crate) async fn run(agent: Arc<AgentState>) {
     let mut views = agent.store.view.clone();
-    let mut observer = Observer::default();
+    let mut observer = EngineObserver::default();
     let mut working: JoinSet<StepOutcome> = JoinSet::new();
     // Maps each task to the ID of its container, or of the image that it prefetches.
     let mut busy: HashMap<tokio::task::Id, String> = HashMap::new();
@@ -136,8 +136,8 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
         };
         let view = Arc::clone(&views.borrow_and_update());
         if version.replace(view.version) != Some(view.version) || is_new {
-            agent.records.publish_fences(&view);
-            if agent.identity.as_agent().is_current(&view) {
+            agent.records.publish_fencing_conditions(&view);
+            if agent.identity.as_agent().sees_own_lease(&view) {
                 for id in agent.records.update(&view) {
                     agent.events.mark_container_changed(&id);
                 }
@@ -157,11 +157,11 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
                 };
                 if busy.len() < MAX_CONCURRENT_STEPS && taken.insert(name.clone()) {
                     let container = view.containers.get(&id).cloned().unwrap_or_default();
-                    warn_if_missing(&agent, &id, &container);
+                    warn_if_record_missing(&agent, &id, &container);
                     // Postpone a start unless the container certainly has not failed over to another host:
                     // after a network partition, the watch replays outdated host assignments.
                     let task = if step == ReconcileStep::Start && !agent.fencing.rules_out_failover(&view) {
-                        working.spawn(postpone())
+                        working.spawn(postpone_reconcile_step())
                     } else {
                         working.spawn(execute_step(Arc::clone(&agent), id, container, step))
                     };
@@ -189,9 +189,9 @@ async fn recover_records(agent: &AgentState, state: &State) -> Vec<String> {
     for id in strays {
         if let Some(container) = state.containers.get(&id)
             && let Some(request) = &container.request
-            && container.is_settled()
+            && container.is_created_on_assigned_host()
             && container.host() == Some(&agent.identity.id)
-            && agent.identity.as_agent().is_current(state)
+            && agent.identity.as_agent().sees_own_lease(state)
         {
             match agent.records.add(&id, container, Arc::clone(&request.value)).await {
                 Ok(()) => agent.events.mark_container_changed(&id),
@@ -205,7 +205,7 @@ async fn recover_records(agent: &AgentState, state: &State) -> Vec<String> {
     recovered
 }
 
-async fn postpone() -> StepOutcome {
+async fn postpone_reconcile_step() -> StepOutcome {
     sleep(RETRY_INTERVAL).await;
     StepOutcome::default()
 }
@@ -233,26 +233,26 @@ async fn execute_step(agent: Arc<AgentState>, id: String, container: Container, 
             };
         }
         ReconcileStep::Stop => {
-            agent.records.mark_stopped(&id, placement).await;
+            agent.records.mark_stopped_for_move(&id, placement).await;
             agent.events.mark_container_changed(&id);
-            let is_stopped = try_step(&id, steps::stop(&agent, &id)).await;
+            let is_stopped = try_container_move_step(&id, steps::stop_container(&agent, &id)).await;
             return StepOutcome {
                 completed: is_stopped.then_some(placement),
                 ..outcome
             };
         }
         ReconcileStep::Remove => {
-            try_step(&id, steps::remove(&agent, &id)).await;
+            try_container_move_step(&id, steps::remove_container(&agent, &id)).await;
             return outcome;
         }
         ReconcileStep::Adopt => {
-            try_step(&id, agent.records.mark_move_completed(&id)).await;
+            try_container_move_step(&id, agent.records.mark_move_completed(&id)).await;
             return outcome;
         }
         ReconcileStep::Fetch => steps::fetch_image(&agent, &container).await,
         ReconcileStep::Create => {
             if let Some(message) = ports::find_port_conflict(&agent, &container).await {
-                let failure = Failure {
+                let failure = PlacementFailure {
                     placement,
                     status: StatusCode::SERVICE_UNAVAILABLE.as_u16(),
                     message,
@@ -263,15 +263,15 @@ async fn execute_step(agent: Arc<AgentState>, id: String, container: Container, 
                     ..outcome
                 };
             }
-            steps::create(&agent, &id, &container)
+            steps::create_container(&agent, &id, &container)
                 .await
                 .map(|warnings| outcome.warnings = warnings)
         }
-        ReconcileStep::Start => steps::start(&agent, &id, &container)
+        ReconcileStep::Start => steps::start_container(&agent, &id, &container)
             .await
             .map(|()| outcome.completed = Some(placement)),
     };
-    outcome.failure = done.err().map(|error| Failure {
+    outcome.failure = done.err().map(|error| PlacementFailure {
         placement,
         status: error.status().as_u16(),
         message: error.to_string(),
@@ -282,8 +282,11 @@ async fn execute_step(agent: Arc<AgentState>, id: String, container: Container, 
 
 /// Warns if the store lists a container here that has no local record, which happens only if the disk or the
 /// store was rolled back.
-fn warn_if_missing(agent: &AgentState, id: &str, container: &Container) {
-    if container.is_settled() && container.host() == Some(&agent.identity.id) && agent.records.get(id).is_none() {
+fn warn_if_record_missing(agent: &AgentState, id: &str, container: &Container) {
+    if container.is_created_on_assigned_host()
+        && container.host() == Some(&agent.identity.id)
+        && agent.records.get(id).is_none()
+    {
         tracing::warn!(
             container = container.name(),
             "the store lists a container that is not on this host's disk, and forgets it"
@@ -303,12 +306,12 @@ async fn confirm_restore(agent: &AgentState, transaction: &Transaction) -> StepO
     }) {
         commit_transaction(agent, "", transaction, false).await
     } else {
-        postpone().await
+        postpone_reconcile_step().await
     }
 }
 
 /// Attempts a step that the agent retries until it succeeds. Returns whether this attempt succeeded.
-async fn try_step(id: &str, step: impl Future<Output = Result<(), ClusterError>>) -> bool {
+async fn try_container_move_step(id: &str, step: impl Future<Output = Result<(), ClusterError>>) -> bool {
     let Err(error) = step.await else { return true };
     tracing::warn!(container = id, reason = %error, "cannot finish the move of a container");
     sleep(RETRY_INTERVAL).await;
@@ -343,4 +346,4 @@ async fn commit_transaction(agent: &AgentState, id: &str, transaction: &Transact
 }
 
 /// Engine warnings by container ID.
-type Warnings = BTreeMap<String, Vec<String>>;
+type WarningsByContainer = BTreeMap<String, Vec<String>>;

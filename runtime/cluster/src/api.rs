@@ -24,7 +24,7 @@ use tower_service::Service as _;
 
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
-use crate::transport::http::encode;
+use crate::transport::http::url_encode;
 
 pub use placement::check_label;
 
@@ -47,8 +47,8 @@ impl Api {
             .route("/nodes/{host}/update", post(nodes::update))
             .route("/berth/hosts", get(nodes::list_hosts))
             .route("/berth/hosts/{host}", post(nodes::change_host))
-            .route("/berth/placements", get(placement::list))
-            .route("/berth/placements/{name}", get(placement::list))
+            .route("/berth/placements", get(placement::get_placements))
+            .route("/berth/placements/{name}", get(placement::get_placements))
             .route("/berth/moves", get(placement::plan_moves).post(placement::request_move))
             .route(
                 "/berth/authority",
@@ -59,8 +59,8 @@ impl Api {
             .route("/berth/machines/{name}", delete(machines::remove));
         for kind in ["services", "tasks", "secrets", "configs"] {
             router = router
-                .route(&format!("/{kind}"), any(swarm::unsupported))
-                .route(&format!("/{kind}/{{*rest}}"), any(swarm::unsupported));
+                .route(&format!("/{kind}"), any(swarm::reject_unsupported_route))
+                .route(&format!("/{kind}/{{*rest}}"), any(swarm::reject_unsupported_route));
         }
         Self(router.with_state(cluster))
     }
@@ -73,7 +73,7 @@ impl Api {
         query: &str,
         body: Vec<u8>,
     ) -> Option<(StatusCode, Value)> {
-        let path: Vec<String> = path.iter().map(|segment| encode(segment)).collect();
+        let path: Vec<String> = path.iter().map(|segment| url_encode(segment)).collect();
         let request = Request::builder()
             .method(method)
             .uri(format!("/{}?{query}", path.join("/")));
@@ -107,9 +107,9 @@ fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, ClusterError> {
 
 /// A boolean query parameter, by the rules of Docker's API.
 #[derive(Debug, Default)]
-struct Flag(bool);
+struct BoolQueryParam(bool);
 
-impl<'de> Deserialize<'de> for Flag {
+impl<'de> Deserialize<'de> for BoolQueryParam {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?.trim().to_ascii_lowercase();
         Ok(Self(!matches!(text.as_str(), "" | "0" | "no" | "false" | "none")))
@@ -119,7 +119,7 @@ impl<'de> Deserialize<'de> for Flag {
 #[derive(Debug, Deserialize)]
 struct ForceQuery {
     #[serde(default)]
-    force: Flag,
+    force: BoolQueryParam,
 }
 
 /// Axum extractor for routes that require cluster membership. A host running from a cloned disk is read-only.
@@ -139,7 +139,7 @@ impl FromRequestParts<Arc<Cluster>> for InCluster {
         };
         let joined = cluster.joined().ok_or_else(|| ClusterError::unavailable(message))?;
         if parts.method != Method::GET {
-            joined.identity.reject_on_duplicate()?;
+            joined.identity.require_not_cloned()?;
         }
         Ok(Self(joined))
     }

@@ -26,7 +26,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::agent::fencing::Deadlines;
+use crate::agent::fencing::KillDeadlines;
 use crate::agent::{self, AgentState};
 use crate::error::ClusterError;
 use crate::identity::local_host::{ClusterDir, LocalHostConfig};
@@ -36,7 +36,7 @@ use crate::membership::heartbeat::Heartbeat;
 use crate::membership::host_status::report_status;
 use crate::membership::peer_server::PeerServer;
 use crate::membership::roles::{ClusterRegistration, FailedPromotion, StoreControl};
-use crate::membership::rotation::{Rotation, key_header};
+use crate::membership::rotation::{Rotation, encode_secret_header};
 use crate::router::Router;
 use crate::state::ClusterStore;
 use crate::transport::engines::{Engines, keep_connections_warm};
@@ -53,7 +53,7 @@ mod maintenance;
 mod member;
 mod renewal;
 
-pub use duplicate::is_duplicate;
+pub use duplicate::is_cloned_host;
 pub use member::startup_store_role;
 
 /// Daemon settings that the cluster needs.
@@ -102,7 +102,7 @@ impl JoinedHost {
             store: self.store.client.clone(),
             fencing: Fencing {
                 lease_pointer_key: keys::document_key("registrations", &self.identity.id),
-                fences: self.agent.records.fences(),
+                fences: self.agent.records.watch_fencing_conditions(),
                 registered: self.agent.registered.clone(),
             },
         }
@@ -134,7 +134,7 @@ pub struct Cluster {
     running: Mutex<Option<ClusterTasks>>,
     /// Whether the store keeps the number of Raft voters odd. See [`crate::MemberSettings::odd_voters`].
     odd_voters: Arc<AtomicBool>,
-    deadlines: watch::Sender<Deadlines>,
+    deadlines: watch::Sender<KillDeadlines>,
     this: Weak<Cluster>,
 }
 
@@ -162,7 +162,7 @@ impl Cluster {
 
     /// Stops all cluster tasks without leaving the cluster.
     pub fn stop(&self) {
-        *self.running() = None;
+        *self.lock_tasks() = None;
     }
 
     /// Stops reporting container changes before the engine shuts down. If the containers keep running,
@@ -172,7 +172,7 @@ impl Cluster {
         self.stop_agents().await;
         if !keeps_containers {
             joined.agent.record_shutdown().await;
-        } else if !joined.identity.is_duplicate() {
+        } else if !joined.identity.is_cloned_host() {
             joined.heartbeat.extend_lease().await;
         }
     }
@@ -181,7 +181,7 @@ impl Cluster {
     /// outside a cluster.
     #[must_use]
     pub fn registration_settings(&self) -> Option<ClusterRegistration> {
-        let joined = self.joined().filter(|joined| !joined.identity.is_duplicate());
+        let joined = self.joined().filter(|joined| !joined.identity.is_cloned_host());
         joined.map(|joined| joined.registration_settings())
     }
 
@@ -193,7 +193,7 @@ impl Cluster {
 
     /// Whether a container stopped by an outage restarts with the engine, regardless of its restart policy.
     #[must_use]
-    pub fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
+    pub fn should_resume_container(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
         self.joined()
             .is_some_and(|joined| joined.agent.should_resume(id, was_interrupted, has_policy))
     }
@@ -237,7 +237,7 @@ impl Cluster {
     /// killed unless this host renews its lease.
     #[must_use]
     pub fn fencing_deadline(&self, id: &str) -> Option<Duration> {
-        self.joined()?.agent.deadline(id)
+        self.joined()?.agent.container_kill_deadline(id)
     }
 
     /// Subscribes to all fencing deadlines, updated on each lease renewal. Empty after the host leaves.
@@ -254,16 +254,20 @@ impl Cluster {
     /// Fails if a port is in use or a file is missing.
     pub async fn resume(&self, own: LocalHostConfig, is_duplicate: bool) -> Result<(), ClusterError> {
         let _guard = self.change_lock.lock().await;
-        let listener = if is_duplicate { None } else { Some(listen(&own).await?) };
+        let listener = if is_duplicate {
+            None
+        } else {
+            Some(bind_cluster_port(&own).await?)
+        };
         self.start(own, listener).await
     }
 
-    fn running(&self) -> MutexGuard<'_, Option<ClusterTasks>> {
+    fn lock_tasks(&self) -> MutexGuard<'_, Option<ClusterTasks>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn joined(&self) -> Option<Arc<JoinedHost>> {
-        self.running().as_ref().map(|running| Arc::clone(&running.joined))
+        self.lock_tasks().as_ref().map(|running| Arc::clone(&running.joined))
     }
 
     /// Resolves an image name across the cluster, copies the image to this host and returns its ID. `None` if
@@ -287,11 +291,11 @@ impl Cluster {
     /// Starts the tasks that write to the store on this host's behalf.
     fn start_agents(&self, joined: &Arc<JoinedHost>) -> JoinSet<()> {
         let mut agents = JoinSet::new();
-        if joined.identity.is_duplicate() {
+        if joined.identity.is_cloned_host() {
             return agents;
         }
         agents.spawn(Arc::clone(&joined.heartbeat).run());
-        agents.spawn(agent::events::listen(Arc::clone(&joined.agent)));
+        agents.spawn(agent::events::watch_engine_events(Arc::clone(&joined.agent)));
         agents.spawn(report_status(
             joined.heartbeat.client.clone(),
             Arc::clone(&joined.agent),
@@ -314,7 +318,7 @@ impl Cluster {
 
     async fn stop_agents(&self) {
         let agents = self
-            .running()
+            .lock_tasks()
             .as_mut()
             .map(|running| std::mem::take(&mut running.agents));
         agents.unwrap_or_default().shutdown().await;
@@ -323,8 +327,8 @@ impl Cluster {
     /// Starts all cluster tasks. A cloned host has no `listener` for peers and only watches the cluster state.
     async fn start(&self, own: LocalHostConfig, listener: Option<TcpListener>) -> Result<(), ClusterError> {
         let transport = Arc::new(PeerTransport::open(self.dir.clone())?);
-        self.store_control.accept_hosts_keys(own.accepted_keys(), false);
-        let key = Arc::new(RwLock::new(key_header(&own.key)?));
+        self.store_control.set_accepted_secrets(own.accepted_keys(), false);
+        let key = Arc::new(RwLock::new(encode_secret_header(&own.key)?));
         let upstreams = Arc::new(Upstreams::new(
             Arc::clone(&transport),
             own.peers.clone(),
@@ -359,12 +363,12 @@ impl Cluster {
                 };
                 tasks.spawn(Arc::new(server).serve(listener));
             }
-            None => joined.identity.mark_duplicate(),
+            None => joined.identity.mark_as_cloned_host(),
         }
         tasks.spawn(keep_connections_warm(Arc::clone(&joined.engines)));
         tasks.spawn(Arc::clone(&joined.router).serve(socket));
         let agents = self.start_agents(&joined);
-        *self.running() = Some(ClusterTasks {
+        *self.lock_tasks() = Some(ClusterTasks {
             joined,
             _tasks: tasks,
             agents,
@@ -424,7 +428,7 @@ impl Cluster {
 }
 
 /// Binds the cluster port that other hosts connect to.
-async fn listen(own: &LocalHostConfig) -> Result<TcpListener, ClusterError> {
+async fn bind_cluster_port(own: &LocalHostConfig) -> Result<TcpListener, ClusterError> {
     let address = own.listen;
     crate::transport::relay::bind(address).await.map_err(|error| {
         ClusterError::internal(

@@ -113,17 +113,17 @@ impl Identity {
         }
     }
 
-    pub(crate) fn is_duplicate(&self) -> bool {
+    pub(crate) fn is_cloned_host(&self) -> bool {
         self.duplicate.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn mark_duplicate(&self) {
+    pub(crate) fn mark_as_cloned_host(&self) {
         self.duplicate.store(true, Ordering::Relaxed);
     }
 
     /// Fails if this machine is a clone of another host.
-    pub(crate) fn reject_on_duplicate(&self) -> Result<(), ClusterError> {
-        if self.is_duplicate() {
+    pub(crate) fn require_not_cloned(&self) -> Result<(), ClusterError> {
+        if self.is_cloned_host() {
             return Err(ClusterError::unavailable(DUPLICATE_HOST_MESSAGE));
         }
         Ok(())

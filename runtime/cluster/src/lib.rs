@@ -41,7 +41,7 @@ mod transport;
 
 pub use api::{Api, check_label};
 pub use berth_scheduler::writes_after_restore;
-pub use cluster::{Cluster, ClusterSettings, is_duplicate, startup_store_role};
+pub use cluster::{Cluster, ClusterSettings, is_cloned_host, startup_store_role};
 pub use error::ClusterError;
 pub use identity::local_host::{CA_KEY_FILE, LocalHostConfig, read_host_config};
 pub use membership::roles::{ClusterFuture, ClusterRegistration, MemberSettings, StoreControl, StoreRole};

@@ -63,7 +63,7 @@ const BAD_REQUEST: &[u8] =
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Per-host responses, local host first.
-type Responses = Vec<(Arc<HostDocument>, Result<BufferedResponse, ClusterError>)>;
+type HostResponses = Vec<(Arc<HostDocument>, Result<BufferedResponse, ClusterError>)>;
 
 /// Serves the cluster socket of a host.
 #[derive(Debug)]
@@ -152,7 +152,7 @@ impl Router {
                 tokio::spawn(async move { router.dispatch(&head, &mut client, Ok(route)).await });
                 break;
             }
-            pipelined = head.prepare_reuse(&mut client).await?;
+            pipelined = head.prepare_keep_alive(&mut client).await?;
             if !self.serve_request(head, &mut client).await? {
                 break;
             }
@@ -173,16 +173,16 @@ impl Router {
                 "start" | "stop" | "restart" | "kill" | "pause" | "unpause" | "update" | "rename",
             ],
         ) = (head.method.as_str(), &segments[..])
-            && let Err(error) = find::require_unshared_id(&self.store.snapshot(), reference)
+            && let Err(error) = find::require_unambiguous_id(&self.store.snapshot(), reference)
         {
             return self.dispatch(&head, client, Err(error)).await;
         }
         let outcome = match (head.method.as_str(), &segments[..]) {
-            (method, _) if self.identity.is_duplicate() && !matches!(method, "GET" | "HEAD") => self
+            (method, _) if self.identity.is_cloned_host() && !matches!(method, "GET" | "HEAD") => self
                 .identity
-                .reject_on_duplicate()
+                .require_not_cloned()
                 .map(|()| Route::Respond(StatusCode::OK, json!(null))),
-            ("GET", ["events"]) => return self.events(&head, client).await.map(|()| false),
+            ("GET", ["events"]) => return self.stream_events(&head, client).await.map(|()| false),
             ("POST", ["containers", "create"]) => {
                 let body = head.read_body(client).await?;
                 self.create(&head, &body).await
@@ -214,7 +214,7 @@ impl Router {
         let error = match route {
             Ok(Route::Forward(host, target)) => match self.engines.connect(&host).await {
                 Ok(engine) if head.is_reusable => {
-                    return forward::exchange(client, engine, head, &target).await;
+                    return forward::forward_with_keep_alive(client, engine, head, &target).await;
                 }
                 Ok(engine) => {
                     return forward::forward(client, engine, &head.with_target(&target), head.is_upgrade())
@@ -272,14 +272,14 @@ impl Router {
     async fn route(self: &Arc<Self>, head: &RequestHead, segments: &[&str]) -> Result<Route, ClusterError> {
         let local = || Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         match (head.method.as_str(), segments) {
-            ("GET", ["containers", "json"]) => self.containers(head).await,
+            ("GET", ["containers", "json"]) => self.list_containers(head).await,
             ("GET", ["info"]) => self.info(head).await,
-            ("GET", ["images", "json"]) => self.images(head).await,
-            ("GET", ["networks"]) => self.networks(head).await,
-            ("GET", ["volumes"]) => self.volumes(head).await,
+            ("GET", ["images", "json"]) => self.list_images(head).await,
+            ("GET", ["networks"]) => self.list_networks(head).await,
+            ("GET", ["volumes"]) => self.list_volumes(head).await,
             ("GET", ["system", "df"]) => self.disk_usage(head).await,
             ("POST", [kind, "prune"]) if *kind != "build" || lists::has_node_filter(head) => self.prune(head),
-            ("GET", ["containers", reference, "json"]) => self.inspect(head, reference).await,
+            ("GET", ["containers", reference, "json"]) => self.inspect_container(head, reference).await,
             ("POST", ["containers", reference, "rename"]) => self.rename(head, reference).await,
             ("POST", ["containers", reference, "start" | "restart"]) => self.start(head, reference).await,
             ("POST", ["containers", reference, "stop"]) => self.stop(head, reference).await,
@@ -349,15 +349,15 @@ impl Router {
     }
 
     /// Queries all engines concurrently for a listing. An unresponsive host adds about a second.
-    async fn query_all_hosts(self: &Arc<Self>, target: &str) -> Responses {
+    async fn query_all_hosts(self: &Arc<Self>, target: &str) -> HostResponses {
         self.query_hosts(target, |_| true, CONNECT_TIMEOUT + Duration::from_millis(50))
             .await
     }
 
     /// Looks up an object on the other hosts: live hosts first, and lost hosts only if none of those has it.
-    async fn query_other_hosts(self: &Arc<Self>, target: &str) -> Responses {
+    async fn query_other_hosts(self: &Arc<Self>, target: &str) -> HostResponses {
         let view = self.store.snapshot();
-        let is_live = |host: &str| host != self.identity.id && !view.is_lost(host);
+        let is_live = |host: &str| host != self.identity.id && !view.is_host_lost(host);
         let responses = self.query_hosts(target, is_live, RESPONSE_TIMEOUT).await;
         if responses
             .iter()
@@ -367,7 +367,7 @@ impl Router {
         }
         self.query_hosts(
             target,
-            |host| host != self.identity.id && view.is_lost(host),
+            |host| host != self.identity.id && view.is_host_lost(host),
             CONNECT_TIMEOUT,
         )
         .await
@@ -378,7 +378,7 @@ impl Router {
         target: &str,
         is_selected: impl Fn(&str) -> bool,
         limit: Duration,
-    ) -> Responses {
+    ) -> HostResponses {
         let mut requests = JoinSet::new();
         for host in self.hosts().into_iter().filter(|host| is_selected(&host.id)) {
             let (router, target) = (Arc::clone(self), target.to_owned());

@@ -35,7 +35,7 @@ pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>) {
             }
             continue;
         }
-        let outcomes = write_all(&store, transactions).await;
+        let outcomes = commit_transactions(&store, transactions).await;
         if outcomes.contains(&CommitOutcome::Unknown) {
             scheduler.mark_outcome_unknown();
         }
@@ -45,7 +45,7 @@ pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>) {
     }
 }
 
-async fn write_all(store: &Arc<ClusterStore>, transactions: Vec<Transaction>) -> Vec<CommitOutcome> {
+async fn commit_transactions(store: &Arc<ClusterStore>, transactions: Vec<Transaction>) -> Vec<CommitOutcome> {
     let (mut sending, mut outcomes) = (JoinSet::new(), Vec::new());
     for transaction in transactions {
         if sending.len() >= MAX_CONCURRENT_WRITES {

@@ -6,7 +6,7 @@ pub(crate) mod view;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::follow::not_found_index;
+use berth_discovery::follow::index_from_not_found_error;
 use berth_scheduler::keys;
 use berth_sdk::{EtcdClient, KeysCall};
 use tokio::sync::watch;
@@ -48,8 +48,8 @@ impl ClusterStore {
     }
 
     /// Waits briefly for the initial state sync after startup.
-    pub(crate) async fn until_synced(&self) {
-        self.wait_for_view(SYNC_TIMEOUT, |view| view.is_synced.then_some(()))
+    pub(crate) async fn wait_for_initial_sync(&self) {
+        self.wait_for_cached_state(SYNC_TIMEOUT, |view| view.is_synced.then_some(()))
             .await;
     }
 
@@ -69,7 +69,7 @@ impl ClusterStore {
         let call = KeysCall::get(&keys::membership(), false, false, true);
         match tokio::time::timeout(QUORUM_PROBE_TIMEOUT, self.writer.send(&call)).await {
             Ok(Ok(_)) => true,
-            Ok(Err(failures)) => not_found_index(&failures).is_some(),
+            Ok(Err(failures)) => index_from_not_found_error(&failures).is_some(),
             Err(_) => false,
         }
     }
@@ -78,14 +78,14 @@ impl ClusterStore {
     /// Unless it has held its lease continuously (`had_lease`), also waits for the cached cluster state to
     /// catch up.
     pub(crate) async fn require_majority(&self, kind: &str, name: &str, had_lease: bool) -> Result<(), ClusterError> {
-        self.until_synced().await;
+        self.wait_for_initial_sync().await;
         self.require_synced()?;
         let read = async {
             if had_lease && self.has_majority_now().await {
                 return;
             }
             // If a network partition heals during this wait, the cached cluster state is stale and must catch up first.
-            self.catch_up_fully().await;
+            self.sync_entire_cache().await;
         };
         tokio::time::timeout(QUORUM_TIMEOUT, read).await.map_err(|_| {
             ClusterError::unavailable(format!(
@@ -104,7 +104,7 @@ impl ClusterStore {
         let key = keys::document_key("hosts", id);
         match self.writer.send(&KeysCall::get(&key, false, false, true)).await {
             Ok(_) => Ok(true),
-            Err(failures) if not_found_index(&failures).is_some() => Ok(false),
+            Err(failures) if index_from_not_found_error(&failures).is_some() => Ok(false),
             Err(failures) => Err(ClusterError::unavailable(format!(
                 "the hosts of the cluster cannot be read: {}",
                 failures.into_error().chain()
@@ -136,12 +136,12 @@ impl ClusterStore {
 
     /// Waits until the cached cluster state is as recent as a quorum read of this container. Keeps waiting
     /// while this host is partitioned.
-    pub(crate) async fn catch_up(&self, id: &str) {
+    pub(crate) async fn sync_cached_container(&self, id: &str) {
         let call = KeysCall::get(&keys::document_key("containers", id), false, false, true);
         loop {
             let latest = match self.writer.send(&call).await {
                 Ok(response) => response.event.node.nodes.iter().map(|node| node.modified_index).max(),
-                Err(failures) if not_found_index(&failures).is_some() => None,
+                Err(failures) if index_from_not_found_error(&failures).is_some() => None,
                 Err(_) => {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                     continue;
@@ -150,7 +150,7 @@ impl ClusterStore {
             let is_current =
                 |view: &View| latest.map_or(!view.containers.contains_key(id), |index| view.index >= index);
             if self
-                .wait_for_view(WRITE_TIMEOUT, |view| is_current(view).then_some(()))
+                .wait_for_cached_state(WRITE_TIMEOUT, |view| is_current(view).then_some(()))
                 .await
                 .is_some()
             {
@@ -160,11 +160,11 @@ impl ClusterStore {
     }
 
     /// Waits until the cached cluster state includes every record that a quorum read finds now.
-    pub(crate) async fn catch_up_fully(&self) {
+    pub(crate) async fn sync_entire_cache(&self) {
         loop {
             if let Ok(Ok(index)) = tokio::time::timeout(WRITE_TIMEOUT, view::last_modified_index(&self.client)).await
                 && self
-                    .wait_for_view(WRITE_TIMEOUT, |view| (view.index >= index).then_some(()))
+                    .wait_for_cached_state(WRITE_TIMEOUT, |view| (view.index >= index).then_some(()))
                     .await
                     .is_some()
             {
@@ -176,7 +176,7 @@ impl ClusterStore {
 
     /// Waits until `find` returns a value for the cached cluster state. Returns `None` after `limit` or if
     /// this host leaves the cluster.
-    pub(crate) async fn wait_for_view<T>(
+    pub(crate) async fn wait_for_cached_state<T>(
         &self,
         limit: Duration,
         mut find: impl FnMut(&View) -> Option<T>,
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     /// Runs `has_host` with an empty cache against a fake store that sends the given response.
-    async fn has_host_with(status: u16, body: &'static str) -> Option<bool> {
+    async fn has_host_with_fake_store(status: u16, body: &'static str) -> Option<bool> {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("an address"));
         tokio::spawn(async move {
@@ -219,10 +219,10 @@ mod tests {
     #[tokio::test]
     async fn unknown_host_is_rejected_only_after_a_quorum_read() {
         let found = r#"{"action":"get","node":{"key":"/new","value":"{}","modifiedIndex":2,"createdIndex":2}}"#;
-        assert_eq!(has_host_with(200, found).await, Some(true));
+        assert_eq!(has_host_with_fake_store(200, found).await, Some(true));
         let missing = r#"{"errorCode":100,"message":"Key not found","cause":"/new","index":2}"#;
-        assert_eq!(has_host_with(404, missing).await, Some(false));
+        assert_eq!(has_host_with_fake_store(404, missing).await, Some(false));
         let no_leader = r#"{"errorCode":300,"message":"Raft Internal Error","cause":"","index":0}"#;
-        assert_eq!(has_host_with(500, no_leader).await, None);
+        assert_eq!(has_host_with_fake_store(500, no_leader).await, None);
     }
 }

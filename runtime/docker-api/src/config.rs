@@ -22,7 +22,7 @@ pub struct ApiConfig {
     /// User of the unprivileged front process that terminates TLS and HTTP. If `None`, this process does that
     /// as root. The front process exits with the thread that calls [`crate::Daemon::start`], so that thread
     /// must outlive the daemon.
-    pub front: Option<FrontUser>,
+    pub front: Option<FrontProcessUser>,
     /// Version reported to clients.
     pub version: String,
     /// Git commit reported to clients, or an empty string.
@@ -83,7 +83,7 @@ impl TlsFiles {
 
 /// The user and group of the unprivileged front process, which terminates TLS and HTTP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FrontUser {
+pub struct FrontProcessUser {
     /// UID of the unprivileged HTTP front process; never root.
     pub user: u32,
     /// GID of the unprivileged HTTP front process; never root.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_engine::{
-    Attachment, Container, Health, NetworkState, Paths, SHORT_ID_LEN, Status, clock, find_pseudo_network,
+    Attachment, Container, ContainerPaths, Health, NetworkState, SHORT_ID_LEN, Status, clock, find_pseudo_network,
 };
 use berth_plan::{Network, SelinuxLabels};
 use berth_wire::docker::{
@@ -22,11 +22,11 @@ pub(crate) use execs::exec_inspect;
 pub(crate) use mounts::mount_points;
 
 /// The name of the storage driver.
-pub(crate) const DRIVER: &str = "overlay2";
+pub(crate) const STORAGE_DRIVER: &str = "overlay2";
 
 /// A container's `GraphDriver.Data` paths. The merged root is not mounted on the host, so it is given as
 /// `/proc/PID/root`.
-fn graph_driver_data(container: &Container, paths: &Paths) -> BTreeMap<String, String> {
+fn graph_driver_data(container: &Container, paths: &ContainerPaths) -> BTreeMap<String, String> {
     let mut driver_data = BTreeMap::from([
         ("UpperDir".to_owned(), paths.upper.clone()),
         ("WorkDir".to_owned(), paths.work.clone()),
@@ -39,15 +39,15 @@ fn graph_driver_data(container: &Container, paths: &Paths) -> BTreeMap<String, S
 }
 
 /// Builds the container inspect response.
-pub(crate) fn inspect(container: &Container, paths: Paths) -> ContainerInspect {
-    let command = command(container);
+pub(crate) fn container_inspect(container: &Container, paths: ContainerPaths) -> ContainerInspect {
+    let command = entrypoint_and_args(container);
     let driver_data = graph_driver_data(container, &paths);
     ContainerInspect {
         id: container.id.clone(),
         created: clock::render(container.created),
         path: command.first().cloned().unwrap_or_default(),
         args: command.get(1..).unwrap_or_default().to_vec(),
-        state: state(container),
+        state: container_state(container),
         image: container.image_id.clone(),
         resolv_conf_path: paths.resolv_conf,
         hostname_path: paths.hostname,
@@ -61,11 +61,11 @@ pub(crate) fn inspect(container: &Container, paths: Paths) -> ContainerInspect {
         },
         name: format!("/{}", container.name),
         restart_count: i64::try_from(container.run.restart_count).unwrap_or(i64::MAX),
-        driver: DRIVER.to_owned(),
+        driver: STORAGE_DRIVER.to_owned(),
         platform: "linux".to_owned(),
         host_config: container.host_config.clone(),
         graph_driver: GraphDriver {
-            name: DRIVER.to_owned(),
+            name: STORAGE_DRIVER.to_owned(),
             data: driver_data,
         },
         config: container.config.clone(),
@@ -79,15 +79,15 @@ fn selinux_label(container: &Container, which: fn(&SelinuxLabels) -> &String) ->
 }
 
 /// Builds a container list entry. `image` is the name to display, or the ID if the tag has moved.
-pub(crate) fn summary(container: &Container, image: String, now: i64) -> ContainerSummary {
+pub(crate) fn container_summary(container: &Container, image: String, now: i64) -> ContainerSummary {
     ContainerSummary {
         id: container.id.clone(),
         names: vec![format!("/{}", container.name)],
         image,
         image_id: container.image_id.clone(),
-        command: quoted_command(&command(container)),
+        command: quoted_command(&entrypoint_and_args(container)),
         created: container.created.div_euclid(clock::NANOS_PER_SECOND),
-        ports: port_rows(container),
+        ports: port_summaries(container),
         labels: container.config.labels.clone(),
         state: container.state_name().to_owned(),
         status: status_text(container, now),
@@ -95,14 +95,14 @@ pub(crate) fn summary(container: &Container, image: String, now: i64) -> Contain
             network_mode: container.host_config.network_mode.clone(),
         },
         network_settings: SummaryNetworkSettings {
-            networks: networks(container),
+            networks: endpoints_by_network(container),
         },
         ..ContainerSummary::default()
     }
 }
 
 /// Entrypoint and arguments in one list.
-fn command(container: &Container) -> Vec<String> {
+fn entrypoint_and_args(container: &Container) -> Vec<String> {
     let entrypoint = container.config.entrypoint.iter().flat_map(|list| &list.0);
     let arguments = container.config.cmd.iter().flat_map(|list| &list.0);
     entrypoint.chain(arguments).cloned().collect()
@@ -119,7 +119,7 @@ fn quoted_command(command: &[String]) -> String {
     command.iter().map(quote).collect::<Vec<_>>().join(" ")
 }
 
-fn state(container: &Container) -> ContainerState {
+fn container_state(container: &Container) -> ContainerState {
     let run = &container.run;
     ContainerState {
         status: container.state_name().to_owned(),
@@ -155,7 +155,7 @@ pub(crate) fn status_text(container: &Container, now: i64) -> String {
     }
 }
 
-fn port_rows(container: &Container) -> Vec<PortSummary> {
+fn port_summaries(container: &Container) -> Vec<PortSummary> {
     if container.run.status != Status::Running {
         return Vec::new();
     }
@@ -201,7 +201,7 @@ fn port_map(container: &Container) -> PortMap {
 }
 
 /// A container's endpoints by network name, or a single entry for its network mode.
-fn networks(container: &Container) -> BTreeMap<String, EndpointSettings> {
+fn endpoints_by_network(container: &Container) -> BTreeMap<String, EndpointSettings> {
     let mode = container.host_config.network_mode.as_str();
     if container.spec.network == Network::Joined {
         return BTreeMap::new();
@@ -284,7 +284,7 @@ pub(crate) fn link_names(all: &[Arc<Container>]) -> BTreeMap<&str, Vec<String>> 
 }
 
 fn network_settings(container: &Container) -> NetworkSettings {
-    let networks = networks(container);
+    let networks = endpoints_by_network(container);
     let on_bridge = networks.get("bridge").cloned().unwrap_or_default();
     NetworkSettings {
         ports: port_map(container),

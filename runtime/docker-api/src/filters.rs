@@ -140,10 +140,10 @@ pub(crate) fn name_matches(pattern: &str, name: &str) -> bool {
 
 /// Matches a shell pattern of `*`, `?` and plain characters; a star does not cross a slash.
 pub(crate) fn glob_matches(pattern: &str, text: &str) -> bool {
-    glob(pattern.as_bytes(), text.as_bytes())
+    glob_matches_bytes(pattern.as_bytes(), text.as_bytes())
 }
 
-fn glob(pattern: &[u8], text: &[u8]) -> bool {
+fn glob_matches_bytes(pattern: &[u8], text: &[u8]) -> bool {
     // Backtrack only to the last star, which keeps the worst case quadratic.
     let (mut at, mut read, mut star) = (0, 0, None);
     while read < text.len() {

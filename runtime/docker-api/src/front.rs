@@ -23,7 +23,7 @@ pub use process::run;
 pub(crate) use start::{EXIT_TIMEOUT, FrontProcess, start, wait_ready};
 
 /// Argument that selects front process mode: when run as `EXECUTABLE __front`, the program must call [`run`].
-pub const FRONT_MODE: &str = "__front";
+pub const FRONT_PROCESS_ARG: &str = "__front";
 
 /// Protocol version. Both processes use the same executable, but an upgrade may replace it between their starts.
-const VERSION: u32 = 2;
+const PROTOCOL_VERSION: u32 = 2;

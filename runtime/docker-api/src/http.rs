@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::system::host_facts;
+pub use self::system::host_constraint_attributes;
 use axum::body::Body;
 use berth_buildkit::BuildKit;
 use berth_engine::{EngineHandle, TransferSlots};
@@ -24,7 +24,7 @@ pub(crate) use buildkit::SESSION_ID_HEADER;
 pub(crate) use client_socket::ClientSocket;
 pub(crate) use drain::DrainOnDrop;
 pub(crate) use registry::REGISTRY_AUTH_HEADER;
-pub(crate) use transfer::Hangup;
+pub(crate) use transfer::HangupHandle;
 pub(crate) use upgrade::{Duplex, UpgradedStream};
 
 mod archive;
@@ -98,7 +98,7 @@ impl Api {
             buildkit: BuildKit::new(engine.clone(), identity.version.clone()),
             engine,
             identity,
-            attach_permits: Arc::new(Semaphore::new(MAX_ATTACHED as usize)),
+            attach_permits: Arc::new(Semaphore::new(MAX_ATTACHED_CLIENTS as usize)),
             transfers: TransferSlots::new(transfer::MAX_TRANSFERS),
             certificate: config
                 .tcp
@@ -113,7 +113,7 @@ impl Api {
     /// others are notified that the output is incomplete.
     pub(crate) async fn close_attached_clients(&self, drain_timeout: Duration) {
         self.stop.send_replace(true);
-        let all = self.attach_permits.acquire_many(MAX_ATTACHED);
+        let all = self.attach_permits.acquire_many(MAX_ATTACHED_CLIENTS);
         if timeout(drain_timeout, all).await.is_err() {
             tracing::debug!("clients were still attached when the engine stopped");
         }
@@ -121,7 +121,7 @@ impl Api {
 }
 
 /// Maximum concurrently attached clients. Further ones are rejected.
-const MAX_ATTACHED: u32 = 1024;
+const MAX_ATTACHED_CLIENTS: u32 = 1024;
 
 /// Daemon details reported by `/version` and `/info`.
 #[derive(Debug, Clone)]
@@ -140,7 +140,7 @@ pub(crate) async fn serve(api: Arc<Api>, request: Request<Body>) -> Result<Respo
     let head = request.method() == Method::HEAD;
     let mut response = route(api, request)
         .await
-        .unwrap_or_else(|failure| error::response(&failure));
+        .unwrap_or_else(|failure| error::error_response(&failure));
     if head {
         *response.body_mut() = Body::empty();
     }
@@ -168,7 +168,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("GET", ["metrics"]) => metrics::metrics(&api).await,
         ("GET", ["system", "df"]) => disk::usage(&api).await,
         ("POST", ["build"]) => build::build(&api, &params, request).await,
-        ("POST", ["build", "prune"]) => prune::build(&api, &params).await,
+        ("POST", ["build", "prune"]) => prune::prune_build_cache(&api, &params).await,
         ("GET", ["info"]) => system::info(&api).await,
         ("POST", ["grpc"]) => buildkit::grpc(&api, &params, request),
         ("POST", ["session"]) => buildkit::session(&api, request),
@@ -180,7 +180,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
 
         ("GET", ["containers", "json"]) => containers::list(&api, &params).await,
         ("POST", ["containers", "create"]) => create::create(&api, &params, request).await,
-        ("POST", ["containers", "prune"]) => prune::containers(&api, &params).await,
+        ("POST", ["containers", "prune"]) => prune::prune_containers(&api, &params).await,
         ("GET", ["containers", id, "json"]) => containers::inspect(&api, id, &params).await,
         ("GET", ["containers", id, "logs"]) => logs::logs(&api, id, &params, request.headers()).await,
         ("GET", ["containers", id, "stats"]) => stats::stats(&api, id, &params).await,
@@ -200,9 +200,9 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("DELETE", ["containers", id]) => lifecycle::remove(&api, id, &params).await,
 
         ("HEAD", ["containers", id, "archive"]) => archive::stat(&api, id, &params).await,
-        ("GET", ["containers", id, "archive"]) => archive::get(&api, id, &params, hangup(&request)).await,
+        ("GET", ["containers", id, "archive"]) => archive::get(&api, id, &params, hangup_handle(&request)).await,
         ("PUT", ["containers", id, "archive"]) => archive::put(&api, id, &params, request).await,
-        ("GET", ["containers", id, "export"]) => archive::export(&api, id, hangup(&request)).await,
+        ("GET", ["containers", id, "export"]) => archive::export(&api, id, hangup_handle(&request)).await,
         ("GET", ["containers", id, "changes"]) => archive::changes(&api, id).await,
         ("POST", ["commit"]) => commit::commit(&api, &params, request).await,
 
@@ -223,13 +223,15 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("POST", ["volumes", "prune"]) => volumes::prune(&api, &params, minor).await,
         ("GET", ["volumes", name]) => volumes::inspect(&api, name, &params).await,
         ("DELETE", ["volumes", name]) => volumes::remove(&api, name, &params).await,
-        (_, [first, ..]) if hosts::PREFIXES.contains(first) => hosts::handle(&api, &segments, request).await,
-        (method, segments) => Err(unsupported(method, segments)),
+        (_, [first, ..]) if hosts::CLUSTER_ROUTE_PREFIXES.contains(first) => {
+            hosts::handle(&api, &segments, request).await
+        }
+        (method, segments) => Err(unhandled_route_error(method, segments)),
     }
 }
 
 /// The handle for closing a request's connection.
-fn hangup(request: &Request<Body>) -> Hangup {
+fn hangup_handle(request: &Request<Body>) -> HangupHandle {
     request.extensions().get().cloned().unwrap_or_default()
 }
 
@@ -238,7 +240,7 @@ const NOT_SWARM_MANAGER_MESSAGE: &str = "This node is not a swarm manager. Use \
                           node to swarm and try again.";
 
 /// The error for an unrouted request: unsupported for known Docker routes, otherwise 404.
-fn unsupported(method: &str, segments: &[&str]) -> Failure {
+fn unhandled_route_error(method: &str, segments: &[&str]) -> Failure {
     Failure::Unsupported(match (method, segments) {
         ("POST", ["swarm", "init" | "join"]) => "a Swarm",
         ("POST", ["swarm", "leave"]) => return Failure::NotInSwarm("This node is not part of a swarm"),
@@ -278,7 +280,7 @@ fn json(status: StatusCode, document: &impl Serialize) -> ApiResult {
 }
 
 /// Builds a response without a body.
-fn empty(status: StatusCode) -> Response<Body> {
+fn empty_response(status: StatusCode) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
     response
@@ -310,7 +312,8 @@ mod tests {
 
     #[test]
     fn unsupported_routes_get_specific_errors() {
-        let check = |method: &str, path: &str| unsupported(method, &path.split('/').collect::<Vec<_>>()).to_string();
+        let check =
+            |method: &str, path: &str| unhandled_route_error(method, &path.split('/').collect::<Vec<_>>()).to_string();
         assert_eq!(check("POST", "plugins/pull"), "managing plugins is not supported yet");
         assert_eq!(check("GET", "nothing"), "page not found");
         assert_eq!(check("POST", "swarm/leave"), "This node is not part of a swarm");

@@ -14,10 +14,10 @@ mod socket;
 mod tls;
 mod version;
 
-pub use config::{ApiConfig, ClusterBackend, ClusterResponse, FrontUser, TcpConfig, TlsFiles};
+pub use config::{ApiConfig, ClusterBackend, ClusterResponse, FrontProcessUser, TcpConfig, TlsFiles};
 pub use daemon::Daemon;
 pub use error::DaemonError;
-pub use front::{FRONT_MODE, run as run_front};
-pub use http::host_facts;
+pub use front::{FRONT_PROCESS_ARG, run as run_front};
+pub use http::host_constraint_attributes;
 pub use socket::bind as bind_socket;
 pub use tls::TlsError;

@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep};
 use crate::config::TcpConfig;
 use crate::error::DaemonError;
 use crate::http::websocket::is_same_origin;
-use crate::http::{self, Api, DrainOnDrop, Hangup};
+use crate::http::{self, Api, DrainOnDrop, HangupHandle};
 use crate::tls::{HandshakeError, Tls};
 
 use disconnect::DisconnectWatch;
@@ -47,7 +47,7 @@ mod upgrade_barrier;
 pub(crate) const MAX_CONNECTIONS: usize = 1024;
 
 /// Idle time before TCP keepalive probes start. Without them a vanished client would hold its connection slot forever.
-const KEEPALIVE: Duration = Duration::from_secs(60);
+const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 
 /// Default group of the socket, if it exists; the same as Docker's.
 const DEFAULT_GROUP: &str = "docker";
@@ -195,12 +195,12 @@ pub(crate) trait RequestHandler: Clone + Send + Sync + 'static {
     fn handle(
         &self,
         request: Request<DrainOnDrop>,
-        hangup: Hangup,
+        hangup: HangupHandle,
     ) -> impl Future<Output = io::Result<Response<Body>>> + Send;
 }
 
 impl RequestHandler for Arc<Api> {
-    async fn handle(&self, mut request: Request<DrainOnDrop>, hangup: Hangup) -> io::Result<Response<Body>> {
+    async fn handle(&self, mut request: Request<DrainOnDrop>, hangup: HangupHandle) -> io::Result<Response<Body>> {
         request.extensions_mut().insert(hangup);
         let handle = http::serve(Self::clone(self), request.map(Body::new)).await;
         Ok(handle.unwrap_or_else(|never| match never {}))
@@ -213,7 +213,7 @@ impl RequestHandler for Arc<Api> {
 struct SameOriginGuard<A>(A);
 
 impl<A: RequestHandler> RequestHandler for SameOriginGuard<A> {
-    async fn handle(&self, request: Request<DrainOnDrop>, hangup: Hangup) -> io::Result<Response<Body>> {
+    async fn handle(&self, request: Request<DrainOnDrop>, hangup: HangupHandle) -> io::Result<Response<Body>> {
         if request.method().is_safe() || is_same_origin(request.headers()) {
             return self.0.handle(request, hangup).await;
         }
@@ -332,7 +332,7 @@ async fn serve_tcp<A: RequestHandler>(listener: TcpListener, tls: Tls, server_co
 fn set_socket_options(stream: &TcpStream) {
     let set = stream.set_nodelay(true).and_then(|()| {
         rustix::net::sockopt::set_socket_keepalive(stream, true)?;
-        rustix::net::sockopt::set_tcp_keepidle(stream, KEEPALIVE)?;
+        rustix::net::sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE_IDLE)?;
         Ok(())
     });
     if let Err(error) = set {
@@ -345,7 +345,7 @@ where
     A: RequestHandler,
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let (hangup, send_buffer) = (Hangup::default(), disconnect.client_socket());
+    let (hangup, send_buffer) = (HangupHandle::default(), disconnect.client_socket());
     let (busy_sender, busy) = watch::channel(false);
     let service = service_fn(|request: Request<Incoming>| {
         let mut request = request.map(DrainOnDrop::new);

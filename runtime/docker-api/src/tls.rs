@@ -5,7 +5,7 @@ mod material;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_tls::{Reload, TlsAcceptError, accept_tls, await_hello};
+use berth_tls::{Reloadable, TlsAcceptError, accept_tls, reject_plain_http};
 use berth_wire::failure::chain;
 use rustls::ServerConfig;
 use tokio::net::TcpStream;
@@ -36,7 +36,7 @@ pub(crate) enum HandshakeError {
 pub(crate) struct Tls {
     /// The certificate files to watch for changes; `None` if another process watches them.
     files: Option<TlsFiles>,
-    config: Arc<Reload<Arc<ServerConfig>>>,
+    config: Arc<Reloadable<Arc<ServerConfig>>>,
 }
 
 fn load_server_config(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
@@ -46,7 +46,7 @@ fn load_server_config(files: &TlsFiles) -> Result<Arc<ServerConfig>, TlsError> {
 impl Tls {
     /// Loads the certificate files.
     pub(crate) fn open(files: &TlsFiles) -> Result<Self, TlsError> {
-        let config = Reload::new(files.paths(), || load_server_config(files))?;
+        let config = Reloadable::new(files.paths(), || load_server_config(files))?;
         Ok(Self {
             files: Some(files.clone()),
             config: Arc::new(config),
@@ -57,7 +57,7 @@ impl Tls {
     pub(crate) fn from_config(config: ServerConfig) -> Self {
         Self {
             files: None,
-            config: Arc::new(Reload::fixed(Arc::new(config))),
+            config: Arc::new(Reloadable::fixed(Arc::new(config))),
         }
     }
 
@@ -93,7 +93,7 @@ impl Tls {
     /// Performs the TLS handshake. A rejected client gets the reason as far as TLS allows.
     pub(crate) async fn accept(&self, socket: TcpStream) -> Result<TlsStream<TcpStream>, HandshakeError> {
         let accepted = async {
-            let socket = await_hello(socket).await?;
+            let socket = reject_plain_http(socket).await?;
             Ok(accept_tls(socket, self.config().await).await?)
         };
         let accepted = timeout(HANDSHAKE_TIMEOUT, accepted).await;

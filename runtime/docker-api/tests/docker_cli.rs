@@ -19,7 +19,7 @@ use berth_engine::{EngineConfig, ShutdownMode};
 /// Generous timeout for each command.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-const CLIENTS: [&str; 2] = ["/usr/local/bin/docker", "/usr/bin/docker"];
+const DOCKER_CLI_PATHS: [&str; 2] = ["/usr/local/bin/docker", "/usr/bin/docker"];
 
 const BUSYBOX: &str = "/bin/busybox";
 
@@ -37,7 +37,7 @@ fn main() -> ExitCode {
 }
 
 fn run() -> Result<(), tokio::task::JoinError> {
-    let clients: Vec<&str> = CLIENTS
+    let clients: Vec<&str> = DOCKER_CLI_PATHS
         .into_iter()
         .filter(|client| Path::new(client).exists())
         .collect();
@@ -191,14 +191,14 @@ impl TestEnv {
     fn run_all(&self) {
         self.check_image_commands();
         self.check_short_lived_containers();
-        self.service_lifecycle();
-        self.error_cases();
+        self.check_web_server_lifecycle();
+        self.check_error_responses();
     }
 
     fn check_image_commands(&self) {
         self.assert_docker_output("version", 0, "0.0.0-test");
         self.assert_docker_output("info", 0, "Server");
-        let archive = rootfs(&self.directory);
+        let archive = build_busybox_rootfs_tar(&self.directory);
         let output = self.docker_with_input(["import", "-", "app"], &archive);
         assert!(
             output.status.success(),
@@ -233,7 +233,7 @@ impl TestEnv {
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     }
 
-    fn service_lifecycle(&self) {
+    fn check_web_server_lifecycle(&self) {
         self.assert_docker_output(
             "run -d --name web -p 127.0.0.1:0:80 --label k=v app httpd -f -v -p 80",
             0,
@@ -258,7 +258,7 @@ impl TestEnv {
         self.assert_docker_output("rm web", 0, "web");
     }
 
-    fn error_cases(&self) {
+    fn check_error_responses(&self) {
         self.assert_docker_output("run --pull never nosuch true", 125, "No such image");
         self.assert_docker_output("run --name x app true", 125, "Invalid container name");
         self.assert_docker_output("create --name twice app true", 0, "");
@@ -277,10 +277,10 @@ impl TestEnv {
 /// A container outlives its engine, and the next engine takes it over.
 async fn check_container_survives_engine_restart() -> Result<(), tokio::task::JoinError> {
     println!("adoption");
-    let client = CLIENTS
+    let client = DOCKER_CLI_PATHS
         .into_iter()
         .find(|client| Path::new(client).exists())
-        .unwrap_or(CLIENTS[0]);
+        .unwrap_or(DOCKER_CLI_PATHS[0]);
     let env = TestEnv::new(client);
     let engine = env.start().await;
     let cases = env.clone();
@@ -326,7 +326,7 @@ async fn check_container_survives_engine_restart() -> Result<(), tokio::task::Jo
 }
 
 /// An archive of a root file system with busybox in it.
-fn rootfs(directory: &Path) -> Vec<u8> {
+fn build_busybox_rootfs_tar(directory: &Path) -> Vec<u8> {
     let root = directory.join("rootfs");
     for part in ["bin", "etc", "tmp"] {
         std::fs::create_dir_all(root.join(part)).expect("a directory");

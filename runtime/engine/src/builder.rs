@@ -27,14 +27,14 @@ use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use berth_exec::Root;
+use berth_exec::RootfsMount;
 use berth_images::{
     BuildTempDir, Dockerfile, ExtractOptions, IgnoreRules, Image, ImageStore, Instruction, Keyword,
     MAX_DOCKERFILE_BYTES, PendingImage, decode_text,
 };
 use tokio::sync::mpsc;
 
-use crate::model::build::{Base, BuildFailure, BuildRequest, NamedContext, Stages};
+use crate::model::build::{BuildFailure, BuildRequest, NamedContext, StageBase, Stages};
 use crate::model::error::Failure;
 use crate::service::engine_handle::{EngineHandle, Images, PullEvent, PullRequest, send_progress};
 use stage::StageBuild;
@@ -113,7 +113,7 @@ impl Images<'_> {
         events: mpsc::Sender<BuildEvent>,
     ) -> Result<(), Failure> {
         let (file, text) = (request.dockerfile.clone(), request.text.clone());
-        let prepared = self.0.actions.with_images(move |images| {
+        let prepared = self.0.actions.with_image_store(move |images| {
             let workspace = images.create_build_dir()?;
             let files = workspace.path().join("context");
             let failed = || berth_images::ImageError::io("unpacking the build context");
@@ -123,12 +123,14 @@ impl Images<'_> {
             Ok((workspace, files))
         });
         let (workspace, files) = prepared.await?;
-        request.contexts.extend(contexts::extract(&files, workspace.path())?);
+        request
+            .contexts
+            .extend(contexts::extract_named_contexts(&files, workspace.path())?);
         let context_dir = files.clone();
         let dockerfile = self
             .0
             .actions
-            .blocking(move || match text {
+            .run_blocking(move || match text {
                 Some(text) => parse_dockerfile(text.as_bytes(), &file),
                 None => read_dockerfile(&context_dir, &file),
             })
@@ -148,7 +150,7 @@ impl Images<'_> {
         let mut cache_entries = Vec::new();
         let built = builder.build_stages(&mut cache_entries).await;
         self.cache_steps(cache_entries).await;
-        let image = builder.finish(&built?).await?;
+        let image = builder.save_final_image(&built?).await?;
         if let Some(note) = note {
             send_progress(&builder.events, BuildEvent::Note(note.to_string())).await?;
         }
@@ -167,14 +169,17 @@ impl Images<'_> {
         if steps.is_empty() {
             return;
         }
-        let save = self.0.actions.with_images(move |images| images.cache_steps(&steps));
+        let save = self
+            .0
+            .actions
+            .with_image_store(move |images| images.cache_steps(&steps));
         if let Err(error) = save.await {
             tracing::warn!(%error, "cannot cache build steps; the next build will repeat them");
         }
         // Trim the cache in the background.
         let actions = self.0.actions.clone();
         tokio::spawn(async move {
-            if let Err(error) = actions.with_images(ImageStore::trim_build_cache).await {
+            if let Err(error) = actions.with_image_store(ImageStore::trim_build_cache).await {
                 tracing::warn!(%error, "cannot trim the build cache; the next build will retry");
             }
         });
@@ -183,7 +188,7 @@ impl Images<'_> {
 
 /// Reads the Dockerfile and deletes files excluded by `.dockerignore`, since some clients send everything.
 fn read_dockerfile(files: &Path, name: &str) -> Result<Dockerfile, Failure> {
-    let root = Root::from_host_path(files)?;
+    let root = RootfsMount::from_host_path(files)?;
     let path = Path::new("/").join(name.trim_start_matches('/'));
     let limit = u64::try_from(MAX_DOCKERFILE_BYTES).unwrap_or(u64::MAX);
     if root.open_directory(&path)?.is_some() {
@@ -214,7 +219,7 @@ fn read_dockerfile(files: &Path, name: &str) -> Result<Dockerfile, Failure> {
 
 /// Parses a Dockerfile; `name` is for error messages.
 fn parse_dockerfile(bytes: &[u8], name: &str) -> Result<Dockerfile, Failure> {
-    let dockerfile = Dockerfile::read(bytes);
+    let dockerfile = Dockerfile::parse_bytes(bytes);
     let dockerfile = dockerfile.map_err(|error| BuildFailure::Dockerfile(name.to_owned(), error))?;
     match dockerfile.syntax.as_ref().filter(|name| !is_supported_frontend(name)) {
         Some(frontend) => Err(BuildFailure::Frontend(frontend.clone()).into()),
@@ -319,17 +324,17 @@ impl Builder {
 
     async fn resolve_base(
         &self,
-        base: &Base,
+        base: &StageBase,
         done: &BTreeMap<usize, BuiltStage>,
         from: &Instruction,
     ) -> Result<BuiltStage, Failure> {
         match base {
-            Base::Stage(index) => done.get(index).cloned().ok_or(Failure::Stopping),
-            Base::Scratch => {
+            StageBase::Stage(index) => done.get(index).cloned().ok_or(Failure::Stopping),
+            StageBase::Scratch => {
                 let draft = self
                     .engine
                     .actions
-                    .with_images(|images| images.start_image(None))
+                    .with_image_store(|images| images.start_image(None))
                     .await?;
                 Ok(BuiltStage {
                     draft,
@@ -337,13 +342,13 @@ impl Builder {
                     arguments: Vec::new(),
                 })
             }
-            Base::Image(name) => self.resolve_image(name, from).await,
+            StageBase::Image(name) => self.resolve_image(name, from).await,
         }
     }
 
     /// Resolves a base or source image, pulling it if it is missing.
     async fn resolve_image(&self, name: &str, instruction: &Instruction) -> Result<BuiltStage, Failure> {
-        let name = match self.request.context(name) {
+        let name = match self.request.find_named_context(name) {
             Some(NamedContext::Image(image)) => image,
             Some(NamedContext::Folder(folder)) => return self.context_as_image(folder).await,
             None => name,
@@ -367,7 +372,7 @@ impl Builder {
         let draft = self
             .engine
             .actions
-            .with_images(move |images| images.start_image(Some(&image_id)));
+            .with_image_store(move |images| images.start_image(Some(&image_id)));
         Ok(BuiltStage {
             draft: draft.await?,
             key: id,
@@ -400,12 +405,12 @@ impl Builder {
         pulled.and(progress)
     }
 
-    async fn finish(&self, built: &BuiltStage) -> Result<Image, Failure> {
+    async fn save_final_image(&self, built: &BuiltStage) -> Result<Image, Failure> {
         let (draft, names) = (built.draft.clone(), self.request.names.clone());
         let finished = self
             .engine
             .actions
-            .with_images(move |images| images.finish_image(&draft, &names));
+            .with_image_store(move |images| images.finish_image(&draft, &names));
         finished.await
     }
 

@@ -16,52 +16,55 @@ pub use berth_images::{
     DiffEntry, DiffKind, IgnoreRules, Image, ImageError, ImageErrorKind, ImageHistoryEntry, LoadedImage, PreparedSave,
     Reference, RemoveImageOptions, RemovedImageItem, decode_text, is_host_platform, parse_platform,
 };
-pub use berth_plan::{IdMap, IdRange, Protocol, RangeError, ServicePort, find_subid_range};
+pub use berth_plan::{IdMap, IdRange, Protocol, ServicePort, SubidRangeError, find_subid_range};
 pub use berth_registry::{
-    Credentials, CredentialsError, Registries, RegistryErrorKind, RegistryOptions, UploadOutcome, WebFile,
+    Credentials, CredentialsError, FileDownload, Registries, RegistryErrorKind, RegistryOptions, UploadOutcome,
     decode_map_header, encode_map_header, login_key, searched_registry,
 };
 pub use berth_relay::{RelaySlots, SlotPool};
 
 pub use builder::BuildEvent;
-pub use host::attached::{Attached, AttachedOutput};
+pub use host::attached::{AttachedOutput, AttachedStdio};
 pub use host::chunk_reader::ChunkReader;
-pub use host::directories::Paths;
+pub use host::directories::ContainerPaths;
 pub use host::dns::ContainerAddresses;
 pub use host::logs::{LogOptions, log_details_prefix as log_details};
-pub use host::relays::relay_port;
+pub use host::relays::register_proxy_socket;
 pub use host::stats::Sample;
 pub use host::transfers::{StallPolicy, TransferSlots};
 pub use host::volumes::Volume;
 pub use model::address_pool::AddressPool;
-pub use model::attachments::{Attachment, TargetAlias};
+pub use model::attachments::{Attachment, ContainerLink};
 pub use model::build::{
     BuildFailure, BuildRequest, BuildRequirements, CONTEXTS_INDEX, FetchedImage, ImageSource, NAMED_CONTEXTS_DIR,
     NamedContext,
 };
 pub use model::clock;
 pub use model::config::EngineConfig;
-pub use model::container::{Address, Container, NetworkState, PortMapping, Run, Status};
+pub use model::container::{Address, Container, ContainerRun, NetworkState, PortMapping, Status};
 pub use model::error::{EngineError, Failure, InvalidRequest, LaunchFailure, LaunchFailureKind, RecordError};
 pub use model::execs::{Exec, ExecHandle, ExecState};
 pub use model::health::{Health, HealthStatus};
 pub use model::host_resources::{OtherEngine, SECOND_ENGINE_HINT};
 pub use model::image_names::{ImageNames, normalize_with_tag};
-pub use model::inputs::{AssignedIds, ConnectedContainer, ContainerSnapshot, Created, LifecycleOperation, NetworkView};
-pub use model::lifecycle::Grace;
+pub use model::inputs::{
+    AssignedIds, ConnectedContainer, ContainerSnapshot, CreatedContainer, LifecycleOperation, NetworkWithContainers,
+};
+pub use model::lifecycle::StopGracePeriod;
 pub use model::names::SHORT_ID_LEN;
 pub use model::network_failure::NetworkFailure;
 pub use model::networks::{Ipv6NetworkConfig, Network, PSEUDO_NETWORKS, find_pseudo_network};
 pub use model::processes::PsFormatError;
 pub use model::registration::{
-    Confirmation, Confirmations, InstanceState, RegisteredPort, Registration, Registrations,
+    InstanceState, RegisteredPort, Registration, RegistrationAckChannel, RegistrationAcker, Registrations,
 };
-pub use model::services::{LinkedService, Services};
-pub use model::start_gate::{StartDecision, StartGate};
+pub use model::services::{LinkedService, RemoteServices};
+pub use model::start_gate::{ClusterStartControl, StartDecision};
 pub use model::subnet::{Subnet, SubnetError};
 pub use service::engine::{ClosedEngine, Engine, ShutdownMode};
 pub use service::engine_handle::{
-    ClaimedExec, Commit, Condition, Containers, EngineHandle, Execs, ExitWaiter, Export, Files, Images, Import,
-    LayerStage, Networks, ProcessTable, PullEvent, PullRequest, PushEvent, PushRequest, Volumes,
+    ClaimedExec, ContainerCommitOptions, ContainerWaitCondition, Containers, EngineHandle, Execs, ExitWaiter, Files,
+    ImageImportOptions, Images, LayerStage, Networks, ProcessTable, PullEvent, PullRequest, PushEvent, PushRequest,
+    RootfsExport, Volumes,
 };
 pub use service::events::Events;

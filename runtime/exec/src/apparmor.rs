@@ -4,10 +4,10 @@
 use std::io::{self, Write as _};
 use std::process::{Command, Stdio};
 
-use berth_plan::DEFAULT_PROFILE;
+use berth_plan::DEFAULT_APPARMOR_PROFILE;
 
 use crate::error::ExecError;
-use crate::host_info::apparmor;
+use crate::host_info::detect_apparmor;
 
 const APPARMOR_PARSER: &str = "apparmor_parser";
 
@@ -52,16 +52,16 @@ profile docker-default flags=(attach_disconnected, mediate_deleted) {
 /// # Errors
 /// If loading fails; containers then run unconfined.
 pub fn load_default_profile() -> Result<(), ExecError> {
-    let missing = apparmor().is_some_and(|found| !found.profiles.contains(DEFAULT_PROFILE));
+    let missing = detect_apparmor().is_some_and(|found| !found.profiles.contains(DEFAULT_APPARMOR_PROFILE));
     if !missing {
         return Ok(());
     }
-    load(PROFILE).map_err(ExecError::io(format!(
-        "loading the AppArmor profile {DEFAULT_PROFILE} with {APPARMOR_PARSER}"
+    load_profile(PROFILE).map_err(ExecError::io(format!(
+        "loading the AppArmor profile {DEFAULT_APPARMOR_PROFILE} with {APPARMOR_PARSER}"
     )))
 }
 
-fn load(profile: &str) -> io::Result<()> {
+fn load_profile(profile: &str) -> io::Result<()> {
     let mut parser = Command::new(APPARMOR_PARSER)
         .args(["--replace", "--skip-cache"])
         .stdin(Stdio::piped())

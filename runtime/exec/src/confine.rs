@@ -4,7 +4,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
-use berth_plan::front_filter;
+use berth_plan::api_listener_filter;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
@@ -90,7 +90,7 @@ pub fn install_seccomp_filter() -> io::Result<()> {
     let name = rustix::system::uname();
     let architecture = architecture(name.machine().to_bytes());
     let architecture = architecture.ok_or(io::ErrorKind::Unsupported)?;
-    SeccompFilter::unpack(&front_filter(architecture)).load_for_all_threads()?;
+    SeccompFilter::from_packed_bpf(&api_listener_filter(architecture)).load_for_all_threads()?;
     Ok(())
 }
 
@@ -104,7 +104,7 @@ fn isolate_from_host() -> io::Result<()> {
     )?;
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     rustix::mount::mount_change(c"/", private)?;
-    let root = empty_root()?;
+    let root = create_empty_root_mount()?;
     // Mount the empty tmpfs over `/`, so that no host directory is needed as a mount point.
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     rustix::mount::move_mount(&root, c"", rustix::fs::CWD, c"/", flags)?;
@@ -116,7 +116,7 @@ fn isolate_from_host() -> io::Result<()> {
 }
 
 /// Creates an empty, read-only tmpfs with no free inodes.
-fn empty_root() -> Result<OwnedFd, Errno> {
+fn create_empty_root_mount() -> Result<OwnedFd, Errno> {
     let context = rustix::mount::fsopen(c"tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     rustix::mount::fsconfig_set_string(&context, c"nr_inodes", c"1")?;
     rustix::mount::fsconfig_set_string(&context, c"mode", c"0555")?;

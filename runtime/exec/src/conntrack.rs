@@ -29,7 +29,7 @@ pub(crate) struct ReleasedAddresses {
 }
 
 impl ReleasedAddresses {
-    pub(crate) fn after_takeover(now: Instant) -> Self {
+    pub(crate) fn after_daemon_restart(now: Instant) -> Self {
         Self {
             all_released_at: Some(now),
             ..Self::default()
@@ -88,7 +88,7 @@ mod tests {
             released.take_recently_released([second], start + FLOW_RETENTION),
             [] as [IpAddr; 0]
         );
-        let released = ReleasedAddresses::after_takeover(start);
+        let released = ReleasedAddresses::after_daemon_restart(start);
         assert_eq!(released.take_recently_released([first], start), [first]);
         assert_eq!(
             released.take_recently_released([first], start + FLOW_RETENTION),

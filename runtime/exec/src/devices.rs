@@ -145,7 +145,7 @@ fn collect_directory(
 mod tests {
     use super::*;
 
-    fn request(path: &str) -> DeviceRequest {
+    fn device_request(path: &str) -> DeviceRequest {
         DeviceRequest {
             host: path.into(),
             container: "/dev/other".into(),
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn finds_device_by_path() {
-        let found = find_devices(&[request("/dev/null")]).unwrap();
+        let found = find_devices(&[device_request("/dev/null")]).unwrap();
         let [null] = found.as_slice() else {
             panic!("{found:?}");
         };
@@ -168,12 +168,12 @@ mod tests {
 
     #[test]
     fn error_names_path_that_is_not_a_device() {
-        let error = find_devices(&[request("/etc/passwd")]).unwrap_err();
+        let error = find_devices(&[device_request("/etc/passwd")]).unwrap_err();
         assert_eq!(
             error.to_string(),
             "error gathering device information while adding custom device \"/etc/passwd\""
         );
-        find_devices(&[request("/dev/there-is-no-such-device")]).unwrap_err();
+        find_devices(&[device_request("/dev/there-is-no-such-device")]).unwrap_err();
     }
 
     #[test]

@@ -7,11 +7,11 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use berth_plan::Endpoint;
 
-use crate::netlink::{NetworkError, connect, in_namespace};
+use crate::netlink::{NetworkError, create_bridged_namespace, in_namespace};
 use crate::nft;
 
 /// Address of the DNS resolver inside a container.
-pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+pub const EMBEDDED_DNS_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// The resolver's sockets in one container.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ fn open_error() -> impl FnOnce(io::Error) -> NetworkError {
 }
 
 /// Opens the DNS sockets in the calling thread's network namespace.
-fn open(address: SocketAddrV4) -> Result<DnsSockets, NetworkError> {
+fn bind_udp_and_tcp(address: SocketAddrV4) -> Result<DnsSockets, NetworkError> {
     let udp = UdpSocket::bind(address).map_err(open_error())?;
     let tcp = TcpListener::bind(address).map_err(open_error())?;
     udp.set_nonblocking(true).map_err(open_error())?;
@@ -41,10 +41,10 @@ fn open(address: SocketAddrV4) -> Result<DnsSockets, NetworkError> {
 /// When a system call fails.
 pub fn open_dns_sockets(namespace: BorrowedFd<'_>) -> Result<DnsSockets, NetworkError> {
     in_namespace(namespace, || {
-        let sockets = open(SocketAddrV4::new(RESOLVER, 0))?;
+        let sockets = bind_udp_and_tcp(SocketAddrV4::new(EMBEDDED_DNS_ADDRESS, 0))?;
         let udp = sockets.udp.local_addr().map_err(open_error())?;
         let tcp = sockets.tcp.local_addr().map_err(open_error())?;
-        nft::redirect_dns(RESOLVER, udp.port(), tcp.port())?;
+        nft::redirect_dns(EMBEDDED_DNS_ADDRESS, udp.port(), tcp.port())?;
         Ok(sockets)
     })
 }
@@ -53,9 +53,9 @@ const DNS_PORT: u16 = 53;
 
 /// Opens the DNS sockets in a dedicated network namespace attached to the containers' bridge.
 pub(crate) fn open_on_bridge(endpoint: &Endpoint) -> Result<(DnsSockets, OwnedFd), NetworkError> {
-    let namespace = connect(endpoint)?;
+    let namespace = create_bridged_namespace(endpoint)?;
     let sockets = in_namespace(namespace.as_fd(), || {
-        open(SocketAddrV4::new(endpoint.address, DNS_PORT))
+        bind_udp_and_tcp(SocketAddrV4::new(endpoint.address, DNS_PORT))
     })?;
     Ok((sockets, namespace))
 }

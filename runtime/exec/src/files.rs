@@ -9,7 +9,7 @@ use rustix::fs::{AtFlags, FileType, Gid, OFlags, Stat, Uid};
 use rustix::io::Errno;
 
 use crate::in_root::{DIRECTORY_MODE, InRootPath, SymlinkPolicy};
-use crate::root::Root;
+use crate::root::RootfsMount;
 
 /// Metadata of a file in a container.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl PathMetadata {
     }
 }
 
-impl Root {
+impl RootfsMount {
     /// Opens a host directory as a root that symlinks cannot escape.
     ///
     /// # Errors

@@ -12,7 +12,7 @@ use crate::nft::{self, NetworkConfig};
 
 /// The iptables settings of one IP family.
 #[derive(Debug, Clone, Copy)]
-struct Family {
+struct IptablesFamily {
     program: &'static str,
     /// The procfs file that lists the iptables-legacy tables.
     legacy_tables: &'static str,
@@ -20,28 +20,28 @@ struct Family {
     number: u8,
 }
 
-const IPV4: Family = Family {
+const IPTABLES: IptablesFamily = IptablesFamily {
     program: "iptables",
     legacy_tables: "/proc/thread-self/net/ip_tables_names",
     number: 2,
 };
 
-const IPV6: Family = Family {
+const IP6TABLES: IptablesFamily = IptablesFamily {
     program: "ip6tables",
     legacy_tables: "/proc/thread-self/net/ip6_tables_names",
     number: 10,
 };
 
 /// The firewalld CLI, and the zone that accepts all traffic, which leaves filtering to our own table.
-const FIREWALLD: &str = "firewall-cmd";
+const FIREWALLD_COMMAND: &str = "firewall-cmd";
 const FIREWALLD_TABLE: &str = "firewalld";
-const ZONE: &str = "trusted";
+const FIREWALLD_ZONE: &str = "trusted";
 
 /// How long `iptables -w` waits for the xtables lock, in seconds.
 const LOCK_TIMEOUT_SECONDS: &str = "10";
 
 /// The forwarding chain, and the chain for the administrator's rules, which must be evaluated first.
-const FORWARD: &str = "FORWARD";
+const FORWARD_CHAIN: &str = "FORWARD";
 const USER_CHAIN: &str = "DOCKER-USER";
 
 const MAX_CHAIN_NAME_LEN: usize = 28;
@@ -49,18 +49,18 @@ const MAX_CHAIN_NAME_LEN: usize = 28;
 /// Allows these networks' traffic through the host's firewall. Does nothing if there is no firewall.
 pub(crate) fn allow_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
     add_to_trusted_zone(networks)?;
-    IPV4.allow_networks(table, &networks.iter().collect::<Vec<_>>())?;
+    IPTABLES.allow_networks(table, &networks.iter().collect::<Vec<_>>())?;
     let ipv6_networks: Vec<&NetworkConfig> = networks.iter().filter(|network| network.ipv6.is_some()).collect();
     if ipv6_networks.is_empty() {
         return Ok(());
     }
-    IPV6.allow_networks(table, &ipv6_networks)
+    IP6TABLES.allow_networks(table, &ipv6_networks)
 }
 
 /// Removes the rules added by [`allow_networks`]. The firewalld zone assignments disappear with the bridges.
 pub(crate) fn remove_rules(table: &str) -> Result<(), NetworkError> {
-    IPV4.remove_rules(table)?;
-    IPV6.remove_rules(table)
+    IPTABLES.remove_rules(table)?;
+    IP6TABLES.remove_rules(table)
 }
 
 /// Adds the bridges to the trusted zone if firewalld is running. A bridge that the administrator assigned to
@@ -73,18 +73,18 @@ pub(crate) fn add_to_trusted_zone(networks: &[NetworkConfig]) -> Result<(), Netw
         let name = &network.bridge.name;
         if !rules.mentions(name) {
             let interface = format!("--change-interface={name}");
-            run(FIREWALLD, &[&format!("--zone={ZONE}"), &interface])?;
+            run_command(FIREWALLD_COMMAND, &[&format!("--zone={FIREWALLD_ZONE}"), &interface])?;
         }
     }
     Ok(())
 }
 
-impl Family {
+impl IptablesFamily {
     fn allow_networks(self, table: &str, networks: &[&NetworkConfig]) -> Result<(), NetworkError> {
         if !self.has_filter_table()? {
             return Ok(());
         }
-        let forward = self.run_iptables(&["-S", FORWARD])?;
+        let forward = self.run_iptables(&["-S", FORWARD_CHAIN])?;
         let rules: Vec<&str> = forward.lines().filter(|line| line.starts_with("-A ")).collect();
         if rules.is_empty() && forward.contains("-P FORWARD ACCEPT") {
             return Ok(());
@@ -115,13 +115,13 @@ impl Family {
         for rule in wanted.difference(&existing) {
             self.run_iptables(&rule.split(' ').collect::<Vec<_>>())?;
         }
-        self.position_jump(&rules, &chain)
+        self.ensure_forward_jump(&rules, &chain)
     }
 
     /// Ensures that `FORWARD` jumps to `chain` after the jump to `DOCKER-USER`.
-    fn position_jump(self, rules: &[&str], chain: &str) -> Result<(), NetworkError> {
+    fn ensure_forward_jump(self, rules: &[&str], chain: &str) -> Result<(), NetworkError> {
         let place = |target: &str| {
-            let jump = format!("-A {FORWARD} -j {target}");
+            let jump = format!("-A {FORWARD_CHAIN} -j {target}");
             rules.iter().position(|rule| *rule == jump)
         };
         let (ours, user_jump) = (place(chain), place(USER_CHAIN));
@@ -129,11 +129,11 @@ impl Family {
             return Ok(());
         }
         if ours.is_some() {
-            self.run_iptables(&["-D", FORWARD, "-j", chain])?;
+            self.run_iptables(&["-D", FORWARD_CHAIN, "-j", chain])?;
         }
         // Rule numbers start at 1. If our earlier jump was just deleted, the `DOCKER-USER` jump has moved up by one.
         let rule_number = user_jump.map_or(1, |index| index + 2 - usize::from(ours.is_some()));
-        self.run_iptables(&["-I", FORWARD, &rule_number.to_string(), "-j", chain])
+        self.run_iptables(&["-I", FORWARD_CHAIN, &rule_number.to_string(), "-j", chain])
             .map(drop)
     }
 
@@ -142,8 +142,8 @@ impl Family {
         if !self.has_filter_table()? || self.run_iptables(&["-S", &chain]).is_err() {
             return Ok(());
         }
-        if self.run_iptables(&["-C", FORWARD, "-j", &chain]).is_ok() {
-            self.run_iptables(&["-D", FORWARD, "-j", &chain])?;
+        if self.run_iptables(&["-C", FORWARD_CHAIN, "-j", &chain]).is_ok() {
+            self.run_iptables(&["-D", FORWARD_CHAIN, "-j", &chain])?;
         }
         self.run_iptables(&["-F", &chain])?;
         self.run_iptables(&["-X", &chain]).map(drop)
@@ -156,7 +156,7 @@ impl Family {
     }
 
     fn run_iptables(self, arguments: &[&str]) -> Result<String, NetworkError> {
-        run(self.program, &[&["-w", LOCK_TIMEOUT_SECONDS], arguments].concat())
+        run_command(self.program, &[&["-w", LOCK_TIMEOUT_SECONDS], arguments].concat())
     }
 }
 
@@ -166,7 +166,7 @@ fn chain_name(table: &str) -> String {
     name.chars().take(MAX_CHAIN_NAME_LEN).collect()
 }
 
-fn run(program: &str, arguments: &[&str]) -> Result<String, NetworkError> {
+fn run_command(program: &str, arguments: &[&str]) -> Result<String, NetworkError> {
     let failed = || NetworkError::kernel(format!("{program} {}", arguments.join(" ")));
     let output = Command::new(program).args(arguments).output().map_err(failed())?;
     if !output.status.success() {

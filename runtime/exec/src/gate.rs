@@ -10,24 +10,24 @@ use rustix::pipe::{PipeFlags, pipe_with};
 /// The engine's (write) end of the network-ready pipe. If it is dropped unused, for example when the engine
 /// dies, the container's start fails.
 #[derive(Debug)]
-pub(crate) struct GateOpener(OwnedFd);
+pub(crate) struct NetworkReadySender(OwnedFd);
 
 /// Creates the network-ready pipe. Returns the read end, on which the container setup process blocks, and the
 /// handle that unblocks it.
-pub(crate) fn new() -> Result<(OwnedFd, GateOpener), Errno> {
+pub(crate) fn new() -> Result<(OwnedFd, NetworkReadySender), Errno> {
     let (gate, opener) = pipe_with(PipeFlags::CLOEXEC)?;
-    Ok((gate, GateOpener(opener)))
+    Ok((gate, NetworkReadySender(opener)))
 }
 
-impl GateOpener {
-    pub(crate) fn open(self) {
+impl NetworkReadySender {
+    pub(crate) fn signal_ready(self) {
         // The write fails only if the reader is gone.
         let _ = retry_on_intr(|| rustix::io::write(&self.0, &[1]));
     }
 }
 
 /// Blocks until the network interface is ready. Does not allocate.
-pub(crate) fn wait(gate: BorrowedFd<'_>) -> Result<(), Errno> {
+pub(crate) fn wait_for_network_ready(gate: BorrowedFd<'_>) -> Result<(), Errno> {
     match retry_on_intr(|| rustix::io::read(gate, &mut [0]))? {
         0 => Err(Errno::NETDOWN),
         _ => Ok(()),

@@ -14,7 +14,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use berth_plan::{DeviceControl, Endpoint, HostStep, IdMap};
+use berth_plan::{DeviceRuleBackend, Endpoint, HostStep, IdMap};
 use rustix::fs::OFlags;
 
 use crate::dns_sockets::{self, DnsSockets};
@@ -23,13 +23,13 @@ use crate::netlink::{self, Protocol};
 use crate::nft::PortForward;
 use crate::ports::{self, Reservation};
 use crate::published_ports::{PublishedPorts, PublishedRange};
-use crate::service_sockets::{ServiceSocket, open_services};
+use crate::service_sockets::{ServiceSocket, open_service_sockets};
 
 pub(crate) use cgroup::{kill_and_remove, list_pids, remove_parent_cgroup};
 pub(crate) use delegation::move_to_cgroup;
 pub(crate) use freezer::Freezer;
 pub use network::PendingNetwork;
-pub(crate) use usage::read as usage;
+pub(crate) use usage::read_cgroup_usage as usage;
 pub use usage::{CpuUsage, IoCount, MemoryUsage, Usage};
 
 /// The cgroup v2 file that enables controllers for child cgroups.
@@ -59,13 +59,13 @@ pub(crate) struct StepFailure {
 ///
 /// # Errors
 /// Returns the setup step that failed. Earlier steps are not undone.
-pub(crate) fn run_steps(
+pub(crate) fn run_setup_steps(
     steps: &[HostStep],
     table: &PublishedPorts,
     started: Option<PendingNetwork>,
 ) -> Result<HostResources, StepFailure> {
     let mut resources = HostResources::default();
-    let users = steps.iter().find_map(id_map_of);
+    let users = steps.iter().find_map(user_namespace_id_map);
     let wanted = steps
         .iter()
         .enumerate()
@@ -106,7 +106,7 @@ pub(crate) fn step_network_endpoint(step: &HostStep) -> Option<Option<&Endpoint>
 }
 
 /// The ID mapping, if the step creates a user namespace.
-fn id_map_of(step: &HostStep) -> Option<IdMap> {
+fn user_namespace_id_map(step: &HostStep) -> Option<IdMap> {
     if let HostStep::Users { map } = step {
         Some(*map)
     } else {
@@ -139,10 +139,10 @@ fn run_step(
         HostStep::WriteCgroup { path, value } if path.ends_with(SUBTREE_CONTROL) => {
             delegation::enable_controllers(path, value)
         }
-        HostStep::WriteCgroup { path, value } => cgroup::write(path, value),
+        HostStep::WriteCgroup { path, value } => cgroup::write_control_file(path, value),
         HostStep::DeviceRules { path, by, rules } => match by {
-            DeviceControl::V1Files => device::write_rules(path, rules),
-            DeviceControl::V2Program => device::attach_program(path, rules),
+            DeviceRuleBackend::V1Files => device::write_rules(path, rules),
+            DeviceRuleBackend::V2Program => device::attach_program(path, rules),
         },
         HostStep::ReservePort { .. } => {
             resources.ports.extend(reserve_port(step)?);
@@ -158,7 +158,7 @@ fn run_step(
         HostStep::Join { endpoint } => {
             // The primary interface must be attached before any others.
             resources.network.as_mut().map_or(Ok(()), PendingNetwork::finish)?;
-            netlink::join(network_namespace_fd(resources)?, endpoint)?;
+            netlink::add_veth_to_namespace(network_namespace_fd(resources)?, endpoint)?;
             Ok(())
         }
         HostStep::Names => {
@@ -166,7 +166,7 @@ fn run_step(
             Ok(())
         }
         HostStep::Services { ports } => {
-            resources.services = open_services(network_namespace_fd(resources)?, ports)?;
+            resources.services = open_service_sockets(network_namespace_fd(resources)?, ports)?;
             Ok(())
         }
         // The caller creates the user namespace and publishes ports in batches.
@@ -278,7 +278,7 @@ mod tests {
             owner: None,
         };
         let steps = [write(&dir.path().join("file")), write(Path::new("/nowhere/file"))];
-        let failed = run_steps(&steps, &PublishedPorts::new("none"), None).unwrap_err();
+        let failed = run_setup_steps(&steps, &PublishedPorts::new("none"), None).unwrap_err();
         assert_eq!((failed.index, failed.started), (1, 2));
         assert_eq!(failed.source.to_string(), "writing /nowhere/file");
     }

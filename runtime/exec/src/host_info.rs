@@ -5,7 +5,7 @@ mod modules;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use berth_plan::{Architecture, CgroupLayout, Hierarchy, HostFeatures, IoWeight};
+use berth_plan::{Architecture, CgroupLayout, Hierarchy, HostFeatures, IoWeightFile};
 use caps::{CapSet, Capability};
 
 use crate::error::ExecError;
@@ -22,7 +22,7 @@ const REQUIRED_SYSCALLS: [(ProbedSyscall, &str); 5] = [
     (ProbedSyscall::PidfdSendSignal, "pidfd_send_signal"),
 ];
 
-pub use modules::apparmor;
+pub use modules::detect_apparmor;
 
 /// Detects the host's kernel features and resources.
 ///
@@ -37,16 +37,16 @@ pub fn detect_host_info() -> Result<HostFeatures, ExecError> {
     Ok(HostFeatures {
         swap_limit: has_control_file(&cgroup, "memory", "memory.memsw.limit_in_bytes"),
         cpu_quota: has_control_file(&cgroup, "cpu", "cpu.cfs_quota_us"),
-        io_weight: io_weight(&cgroup),
-        cpu_list: cpuset(&cgroup, "cpus"),
-        node_list: cpuset(&cgroup, "mems"),
+        io_weight: detect_io_weight_file(&cgroup),
+        cpu_list: read_root_cpuset(&cgroup, "cpus"),
+        node_list: read_root_cpuset(&cgroup, "mems"),
         cgroup,
         cpus: count_cpus()?,
         memory_total: memory_total(),
         last_capability: read_number(Path::new("/proc/sys/kernel/cap_last_cap"))?,
-        bounding: bounding_set()?,
+        bounding: read_capability_bounding_set()?,
         seccomp: sys::has_syscall(ProbedSyscall::Seccomp),
-        apparmor: modules::apparmor(),
+        apparmor: modules::detect_apparmor(),
         selinux: modules::detect_selinux(),
         architecture: architecture(name.machine().to_bytes()),
         kcore: Path::new("/proc/kcore").exists(),
@@ -68,7 +68,7 @@ pub(crate) fn architecture(machine: &[u8]) -> Option<Architecture> {
     }
 }
 
-fn read(path: &Path) -> Option<String> {
+fn read_trimmed(path: &Path) -> Option<String> {
     Some(fs::read_to_string(path).ok()?.trim_end().to_owned())
 }
 
@@ -86,29 +86,33 @@ fn count_cpus() -> Result<u32, ExecError> {
 }
 
 /// Which cgroup file sets the block I/O weight, if any.
-fn io_weight(layout: &CgroupLayout) -> Option<IoWeight> {
+fn detect_io_weight_file(layout: &CgroupLayout) -> Option<IoWeightFile> {
     match layout {
-        CgroupLayout::V1 { .. } => [IoWeight::Blkio, IoWeight::BlkioBfq]
+        CgroupLayout::V1 { .. } => [IoWeightFile::Blkio, IoWeightFile::BlkioBfq]
             .into_iter()
             .find(|candidate| has_control_file(layout, "blkio", candidate.file())),
         CgroupLayout::V2 { mount, .. } if has_control_file(layout, "io", "io.weight") => {
             // `io.cost.qos` exists only in the root cgroup, on kernels that apply weights through iocost
             // instead of the BFQ scheduler.
             let has_iocost = mount.join("io.cost.qos").exists();
-            Some(if has_iocost { IoWeight::Io } else { IoWeight::IoBfq })
+            Some(if has_iocost {
+                IoWeightFile::Io
+            } else {
+                IoWeightFile::IoBfq
+            })
         }
         CgroupLayout::V2 { .. } => None,
     }
 }
 
 /// The CPUs or memory nodes of the root cpuset cgroup.
-fn cpuset(layout: &CgroupLayout, what: &str) -> String {
+fn read_root_cpuset(layout: &CgroupLayout, what: &str) -> String {
     let file = match layout {
         CgroupLayout::V1 { .. } => format!("cpuset.{what}"),
         CgroupLayout::V2 { .. } => format!("cpuset.{what}.effective"),
     };
     let tree = layout.controller("cpuset");
-    tree.and_then(|tree| read(&tree.join(file))).unwrap_or_default()
+    tree.and_then(|tree| read_trimmed(&tree.join(file))).unwrap_or_default()
 }
 
 /// Counts the entries in a range list such as `0-3,7`.
@@ -125,7 +129,7 @@ fn memory_total() -> u64 {
     info.totalram.saturating_mul(u64::from(info.mem_unit))
 }
 
-fn bounding_set() -> Result<u64, ExecError> {
+fn read_capability_bounding_set() -> Result<u64, ExecError> {
     let set = caps::read(None, CapSet::Bounding)
         .map_err(|error| ExecError::io("reading the bounding set")(std::io::Error::other(error)))?;
     Ok(set.iter().map(Capability::bitmask).fold(0, |all, bit| all | bit))
@@ -159,10 +163,10 @@ fn has_control_file(layout: &CgroupLayout, controller: &str, file: &str) -> bool
 /// Returns the cgroup version and mount points.
 pub(crate) fn cgroup_layout() -> Result<CgroupLayout, ExecError> {
     // Cache the cgroup layout, because reading the mount table gets slower with each container.
-    static LAYOUT: std::sync::OnceLock<CgroupLayout> = std::sync::OnceLock::new();
-    match LAYOUT.get() {
+    static CGROUP_LAYOUT: std::sync::OnceLock<CgroupLayout> = std::sync::OnceLock::new();
+    match CGROUP_LAYOUT.get() {
         Some(layout) => Ok(layout.clone()),
-        None => read_cgroup_layout().inspect(|layout| drop(LAYOUT.set(layout.clone()))),
+        None => read_cgroup_layout().inspect(|layout| drop(CGROUP_LAYOUT.set(layout.clone()))),
     }
 }
 

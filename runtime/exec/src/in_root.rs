@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use create_missing::RelativePath;
 
 /// Maximum attempts when `openat2` fails because of a concurrent rename.
-const MAX_ATTEMPTS: u32 = 16;
+const MAX_OPENAT2_ATTEMPTS: u32 = 16;
 
 /// Mode of the parent directories created for a mount point.
 pub(crate) const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
@@ -108,9 +108,9 @@ impl InRootPath {
 
     /// Opens the file, creating it empty, with its parents, if it is missing.
     pub(crate) fn open_or_create_file(&self, root: BorrowedFd<'_>, links: SymlinkPolicy) -> Result<OwnedFd, Errno> {
-        const MODE: Mode = Mode::from_raw_mode(0o644);
+        const NEW_FILE_MODE: Mode = Mode::from_raw_mode(0o644);
         match self.open(root, OFlags::PATH, links) {
-            Err(Errno::NOENT) => RelativePath::new(root, &self.path, links)?.open_or_create_file(MODE),
+            Err(Errno::NOENT) => RelativePath::new(root, &self.path, links)?.open_or_create_file(NEW_FILE_MODE),
             found => found,
         }
     }
@@ -120,7 +120,7 @@ fn open(root: BorrowedFd<'_>, path: &CStr, flags: OFlags, links: SymlinkPolicy) 
     let mut tries = 1;
     loop {
         match openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), links.flags()) {
-            Err(Errno::AGAIN | Errno::INTR) if tries < MAX_ATTEMPTS => tries += 1,
+            Err(Errno::AGAIN | Errno::INTR) if tries < MAX_OPENAT2_ATTEMPTS => tries += 1,
             result => return result,
         }
     }
@@ -134,13 +134,13 @@ mod tests {
 
     use super::*;
 
-    fn root() -> (tempfile::TempDir, OwnedFd) {
+    fn create_temp_root() -> (tempfile::TempDir, OwnedFd) {
         let dir = tempfile::tempdir().unwrap();
         let fd = fs::File::open(dir.path()).unwrap().into();
         (dir, fd)
     }
 
-    fn path(text: &str) -> InRootPath {
+    fn in_root_path(text: &str) -> InRootPath {
         InRootPath::new(Path::new(text)).unwrap()
     }
 
@@ -149,18 +149,18 @@ mod tests {
         for bad in ["", "a", "./a", "/../a", "/a/../b"] {
             assert!(InRootPath::new(Path::new(bad)).is_none(), "{bad}");
         }
-        assert_eq!(path("/").relative(), c".");
-        assert_eq!(path("/a/b").relative(), c"a/b");
+        assert_eq!(in_root_path("/").relative(), c".");
+        assert_eq!(in_root_path("/a/b").relative(), c"a/b");
     }
 
     #[test]
     fn missing_components_are_created() {
-        let (dir, fd) = root();
-        path("/a/b/c")
+        let (dir, fd) = create_temp_root();
+        in_root_path("/a/b/c")
             .open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, SymlinkPolicy::FollowInRoot)
             .unwrap();
         assert!(dir.path().join("a/b/c").is_dir());
-        path("/a/x/file")
+        in_root_path("/a/x/file")
             .open_or_create_file(fd.as_fd(), SymlinkPolicy::FollowInRoot)
             .unwrap();
         assert_eq!(fs::read(dir.path().join("a/x/file")).unwrap(), b"");
@@ -168,15 +168,16 @@ mod tests {
 
     #[test]
     fn symlinks_stay_in_root_or_are_rejected() {
-        let (dir, fd) = root();
+        let (dir, fd) = create_temp_root();
         let outside = tempfile::tempdir().unwrap();
         symlink(outside.path(), dir.path().join("out")).unwrap();
         symlink("/../../../etc", dir.path().join("up")).unwrap();
         fs::create_dir(dir.path().join("etc")).unwrap();
-        let created = path("/up/made").open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, SymlinkPolicy::FollowInRoot);
+        let created =
+            in_root_path("/up/made").open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, SymlinkPolicy::FollowInRoot);
         created.unwrap();
         assert!(dir.path().join("etc/made").is_dir());
-        let error = path("/up/made")
+        let error = in_root_path("/up/made")
             .open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, SymlinkPolicy::Reject)
             .unwrap_err();
         assert_eq!(error, Errno::LOOP);
@@ -184,11 +185,11 @@ mod tests {
 
     #[test]
     fn dangling_symlink_targets_are_created_in_root() {
-        let (dir, fd) = root();
+        let (dir, fd) = create_temp_root();
         let outside = tempfile::tempdir().unwrap();
         let inside = |path: &Path| dir.path().join(path.strip_prefix("/").unwrap());
         symlink(outside.path(), dir.path().join("out")).unwrap();
-        path("/out/made/by")
+        in_root_path("/out/made/by")
             .open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, SymlinkPolicy::FollowInRoot)
             .unwrap();
         assert!(fs::read_dir(outside.path()).unwrap().next().is_none());
@@ -199,11 +200,11 @@ mod tests {
         symlink("../usr/zones/UTC", dir.path().join("etc/localtime")).unwrap();
         symlink("/run", dir.path().join("var/run")).unwrap();
         symlink("var/run/app", dir.path().join("app")).unwrap();
-        path("/etc/localtime")
+        in_root_path("/etc/localtime")
             .open_or_create_file(fd.as_fd(), SymlinkPolicy::FollowInRoot)
             .unwrap();
         assert!(dir.path().join("usr/zones/UTC").is_file());
-        path("/app/a.sock")
+        in_root_path("/app/a.sock")
             .open_or_create_file(fd.as_fd(), SymlinkPolicy::FollowInRoot)
             .unwrap();
         assert!(dir.path().join("run/app/a.sock").is_file());
@@ -211,7 +212,7 @@ mod tests {
         symlink("b", dir.path().join("a")).unwrap();
         symlink("a", dir.path().join("b")).unwrap();
         symlink("nowhere", dir.path().join("c")).unwrap();
-        let created = |text: &str, links| path(text).open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, links);
+        let created = |text: &str, links| in_root_path(text).open_or_create_dir(fd.as_fd(), DIRECTORY_MODE, links);
         assert_eq!(created("/a", SymlinkPolicy::FollowInRoot).unwrap_err(), Errno::LOOP);
         assert_eq!(created("/c/d", SymlinkPolicy::Reject).unwrap_err(), Errno::LOOP);
         assert!(!dir.path().join("nowhere").exists());

@@ -9,7 +9,7 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-use crate::spawn::UnblockedCommand;
+use crate::spawn::SignalsUnblockedCommand;
 
 /// Shell exit code for "command not found".
 const EXIT_NOT_FOUND: i32 = 127;
@@ -32,7 +32,7 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ! {
         exit(EXIT_NOT_EXECUTABLE);
     }
     // Use a separate process group, so that terminal signals reach the command once, not twice.
-    let start = UnblockedCommand {
+    let start = SignalsUnblockedCommand {
         program: &program,
         args: args.collect(),
         streams: [None; 3],

@@ -24,7 +24,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::protocol::{ContainerRecord, ExitRecord, Message, StartFailure};
 use crate::reexec;
-use crate::stage::{FIRST_UNRESERVED_FD, REPORT_FD};
+use crate::stage::{FIRST_UNRESERVED_FD, SETUP_STATUS_FD};
 use crate::sys;
 pub(crate) use start::{START_TIMEOUT, parse_plan};
 
@@ -33,7 +33,7 @@ use container::{Container, Phase, WatchedFd};
 use daemon::Daemon;
 use log_file::LogFile;
 use orphans::OrphanGroups;
-use poller::{Poller, Source};
+use poller::{EventSource, Poller};
 
 /// How often pending deadlines are checked. None of them needs to be precise.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -43,7 +43,7 @@ const READ_CHUNK_BYTES: usize = 64 * 1024;
 
 /// Maximum number of removed containers' logs kept open until there is disk space to write a notice that
 /// lines were dropped. At the limit, the newest entry is replaced.
-const MAX_PENDING_LOGS: usize = 1024;
+const MAX_REMOVED_CONTAINER_LOGS: usize = 1024;
 
 /// The name shown by `ps`.
 pub(crate) const PROCESS_NAME: &CStr = c"berth-keeper";
@@ -83,10 +83,10 @@ struct Keeper {
 /// disconnected and no containers remain.
 pub fn run() -> ! {
     // These arguments mean that the keeper re-executed its binary to act as a container setup process.
-    if let Some(open_files) = reexec::parse_stage_args(std::env::args().skip(2)) {
+    if let Some(open_files) = reexec::parse_setup_process_args(std::env::args().skip(2)) {
         reexec::run(open_files);
     }
-    let keeper = set_up();
+    let keeper = init_keeper_process();
     let code = match keeper.map(Keeper::serve) {
         Ok(Ok(())) => 0,
         // The keeper's output goes to `/dev/null`, so the errno is reported as the exit code.
@@ -95,7 +95,7 @@ pub fn run() -> ! {
     std::process::exit(code)
 }
 
-fn set_up() -> Result<Keeper, Errno> {
+fn init_keeper_process() -> Result<Keeper, Errno> {
     let listener = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), FIRST_UNRESERVED_FD)?;
     if !rustix::net::sockopt::socket_acceptconn(&listener)? {
         return Err(Errno::NOTSOCK);
@@ -105,8 +105,8 @@ fn set_up() -> Result<Keeper, Errno> {
     rustix::stdio::dup2_stdout(&null)?;
     rustix::stdio::dup2_stderr(&null)?;
     // Reserve the descriptor number on which container setup processes report their status. It is never closed.
-    sys::dup_to(null.as_fd(), REPORT_FD)?;
-    if std::os::fd::AsRawFd::as_raw_fd(&null) == REPORT_FD {
+    sys::dup_to(null.as_fd(), SETUP_STATUS_FD)?;
+    if std::os::fd::AsRawFd::as_raw_fd(&null) == SETUP_STATUS_FD {
         let _ = std::os::fd::IntoRawFd::into_raw_fd(null);
     }
     rustix::process::setsid()?;
@@ -118,7 +118,7 @@ fn set_up() -> Result<Keeper, Errno> {
     let open_files = raise_nofile_limit();
     rustix::fs::fcntl_setfl(&listener, OFlags::NONBLOCK)?;
     let mut poller = Poller::new()?;
-    poller.watch_input(listener.as_fd(), Source::Listener)?;
+    poller.watch_readable(listener.as_fd(), EventSource::Listener)?;
     Ok(Keeper {
         poller,
         listener,
@@ -140,7 +140,7 @@ fn set_up() -> Result<Keeper, Errno> {
 
 /// Reads `CLOCK_BOOTTIME`, the clock for container deadlines. It keeps running during suspend.
 #[must_use]
-pub fn since_boot() -> Duration {
+pub fn time_since_boot() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or(Duration::MAX)
 }
 
@@ -167,8 +167,8 @@ impl Keeper {
                 .has_deadlines
                 .then(|| next_check.saturating_duration_since(Instant::now()));
             for (source, flags) in self.poller.wait(timeout)? {
-                greeted |= matches!(source, Source::Daemon);
-                self.handle(source, flags);
+                greeted |= matches!(source, EventSource::Daemon);
+                self.handle_epoll_event(source, flags);
             }
             if self.has_deadlines && Instant::now() >= next_check {
                 self.check_deadlines();
@@ -188,16 +188,16 @@ impl Keeper {
         greeted && self.daemon.is_none() && self.containers.is_empty()
     }
 
-    fn handle(&mut self, source: Source, flags: rustix::event::epoll::EventFlags) {
+    fn handle_epoll_event(&mut self, source: EventSource, flags: rustix::event::epoll::EventFlags) {
         match source {
-            Source::Listener => self.accept(),
-            Source::Daemon => self.serve_daemon(flags),
-            Source::Report(id) => self.read_report(&id),
-            Source::Helper(number) => self.on_helper_exit(number),
-            Source::Process(id) => self.on_process_exit(&id),
-            Source::Output(id, stream) => self.read_output(&id, stream),
-            Source::Input(id) => self.write_input(&id),
-            Source::Client(number) => self.serve_client(number, flags),
+            EventSource::Listener => self.accept(),
+            EventSource::Daemon => self.serve_daemon(flags),
+            EventSource::Report(id) => self.read_setup_status(&id),
+            EventSource::Helper(number) => self.reap_intermediate_process(number),
+            EventSource::Process(id) => self.on_process_exit(&id),
+            EventSource::Output(id, stream) => self.read_output(&id, stream),
+            EventSource::Input(id) => self.write_input(&id),
+            EventSource::Client(number) => self.serve_client(number, flags),
         }
     }
 
@@ -213,21 +213,21 @@ impl Keeper {
             }
             if let Some(deadline) = container.kill_deadline.filter(|_| container.is_alive()) {
                 has_deadlines = true;
-                if since_boot() >= deadline {
+                if time_since_boot() >= deadline {
                     container.kill();
                 }
             }
         }
         has_deadlines |= self.expire_half_closed(now);
         has_deadlines |= self.orphan_groups.poll();
-        has_deadlines |= self.retry_loss_notices(now);
+        has_deadlines |= self.retry_dropped_lines_notices(now);
         self.has_deadlines = has_deadlines;
     }
 
     /// Retries writing the notice that lines were dropped to each affected container log. Returns true while
     /// any notice is still unwritten.
-    fn retry_loss_notices(&mut self, now: Instant) -> bool {
-        self.pending_logs.retain_mut(|log| !log.retry_loss_notice(now));
+    fn retry_dropped_lines_notices(&mut self, now: Instant) -> bool {
+        self.pending_logs.retain_mut(|log| !log.retry_dropped_lines_notice(now));
         let mut pending = !self.pending_logs.is_empty();
         for log in self
             .containers
@@ -235,9 +235,9 @@ impl Keeper {
             .filter_map(|container| container.log.as_mut())
             // Only touch logs that have lost lines: after each `clone`, the first write to a memory page
             // causes a copy-on-write fault.
-            .filter(|log| log.has_unreported_loss())
+            .filter(|log| log.has_unreported_dropped_lines())
         {
-            pending |= !log.retry_loss_notice(now);
+            pending |= !log.retry_dropped_lines_notice(now);
         }
         pending
     }
@@ -245,8 +245,8 @@ impl Keeper {
     /// Removes a container. Its log stays open if a notice about dropped lines still has to be written.
     fn remove_container(&mut self, id: &str) -> Option<Container> {
         let mut container = self.containers.remove(id)?;
-        if let Some(log) = container.log.take().filter(LogFile::has_unreported_loss) {
-            self.pending_logs.truncate(MAX_PENDING_LOGS - 1);
+        if let Some(log) = container.log.take().filter(LogFile::has_unreported_dropped_lines) {
+            self.pending_logs.truncate(MAX_REMOVED_CONTAINER_LOGS - 1);
             self.pending_logs.push(log);
             self.has_deadlines = true;
         }
@@ -256,7 +256,7 @@ impl Keeper {
     /// Handles a process exit: drains its output, then reports the exit to the daemon.
     fn on_process_exit(&mut self, id: &str) {
         // First read the container setup process's status report, to know whether it reached exec.
-        self.read_report(id);
+        self.read_setup_status(id);
         let Some(container) = self.containers.get_mut(id) else {
             return;
         };
@@ -307,7 +307,7 @@ impl Keeper {
         });
     }
 
-    fn on_helper_exit(&mut self, number: u64) {
+    fn reap_intermediate_process(&mut self, number: u64) {
         let ended = |helper: &WatchedFd| crate::reap::reap(&helper.fd).is_some();
         if self.helpers.get(&number).is_some_and(ended)
             && let Some(mut helper) = self.helpers.remove(&number)

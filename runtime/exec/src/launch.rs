@@ -42,13 +42,13 @@ use crate::error::{ExecError, LaunchError};
 use crate::firewall;
 use crate::host::{self, HostResources, PendingNetwork};
 use crate::keeper_discovery::RunningKeeper;
-use crate::log::from_nanos;
+use crate::log::time_from_unix_nanos;
 use crate::memfd::seal;
 use crate::netlink::BridgeConfig;
 use crate::ports::Reservation;
 use crate::protocol::{ContainerRecord, ExitRecord, KeeperCommand, MAX_ID_BYTES, Response};
 use crate::published_ports::PublishedPorts;
-use crate::root::Root;
+use crate::root::RootfsMount;
 use crate::service_sockets::ServiceSocket;
 use crate::{nft, reexec, rollback};
 use connection::Connection;
@@ -64,7 +64,7 @@ const EVENT_QUEUE_CAPACITY: usize = 1024;
 const SIGKILL: i32 = 9;
 
 /// Signal 0, which only checks that the process exists.
-const NO_SIGNAL: i32 = 0;
+const LIVENESS_PROBE_SIGNAL: i32 = 0;
 
 /// The paths and host resource names that an engine uses.
 #[derive(Debug, Clone)]
@@ -92,13 +92,13 @@ pub enum KeeperEvent {
         /// The container ID.
         id: String,
         /// The exit status.
-        exit: Exit,
+        exit: ContainerExit,
     },
 }
 
 /// A container's exit status.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Exit {
+pub struct ContainerExit {
     /// The exit code, 128 plus the signal number, or 255 if unknown.
     pub code: i32,
     /// The signal that killed the process.
@@ -119,14 +119,14 @@ pub struct AdoptedContainer {
     /// When the container started.
     pub started_at: SystemTime,
     /// The exit status, if it has exited.
-    pub exit: Option<Exit>,
+    pub exit: Option<ContainerExit>,
     /// For a process started by [`Launcher::exec`], its container's ID. `None` for a container.
     pub parent_container: Option<String>,
 }
 
 /// A container that has started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Started {
+pub struct StartedProcess {
     /// PID of the main process.
     pub pid: u32,
     /// When the process started.
@@ -172,7 +172,7 @@ pub struct Launcher {
     /// The containers' network endpoints.
     endpoints: EndpointRegistry,
     published: PublishedPorts,
-    guards: Mutex<nft::ForwardingGuards>,
+    guards: Mutex<nft::ForwardingFilterTables>,
     /// DNS sockets that the engine has not claimed yet, by container.
     dns_sockets: Mutex<BTreeMap<String, DnsSockets>>,
     /// Sockets of linked services that the engine has not claimed yet, by container.
@@ -207,9 +207,9 @@ impl Launcher {
         nft::ensure_networks(&config.table, &networks)?;
         if !was_intact {
             // The nftables ruleset may have been flushed while no engine was running.
-            nft::ForwardingGuards::load_saved(&config.run_dir).restore()?;
+            nft::ForwardingFilterTables::load_saved(&config.run_dir).restore()?;
         }
-        let guards = nft::ForwardingGuards::find()?;
+        let guards = nft::ForwardingFilterTables::find()?;
         guards.save(&config.run_dir);
         let (reports, queue) = sync_channel(EVENT_QUEUE_CAPACITY);
         thread::Builder::new()
@@ -239,7 +239,7 @@ impl Launcher {
             released_addresses: if is_first {
                 ReleasedAddresses::default()
             } else {
-                ReleasedAddresses::after_takeover(Instant::now())
+                ReleasedAddresses::after_daemon_restart(Instant::now())
             },
             keeper_lacks_backpressure: AtomicBool::new(false),
         };
@@ -266,7 +266,7 @@ impl Launcher {
         Ok(Arc::clone(&connection))
     }
 
-    fn request(
+    fn send_keeper_request(
         &self,
         ask: KeeperCommand,
         descriptors: &[BorrowedFd<'_>],
@@ -279,12 +279,17 @@ impl Launcher {
     ///
     /// # Errors
     /// The error names the setup step that failed and its cause. Completed steps are rolled back.
-    pub fn start(&self, plan: &Plan, root: Root, network: Option<PendingNetwork>) -> Result<Started, LaunchError> {
+    pub fn start(
+        &self,
+        plan: &Plan,
+        root: RootfsMount,
+        network: Option<PendingNetwork>,
+    ) -> Result<StartedProcess, LaunchError> {
         self.start_with_deadline(plan, root, network, None)
     }
 
     /// Like [`Launcher::start`], but the keeper kills the container at `deadline`, on the
-    /// [`crate::keeper::since_boot`] clock, even if the daemon dies.
+    /// [`crate::keeper::time_since_boot`] clock, even if the daemon dies.
     ///
     /// # Errors
     /// As [`Launcher::start`], or if the deadline has passed or the keeper (container shim) is too old to
@@ -292,10 +297,10 @@ impl Launcher {
     pub fn start_with_deadline(
         &self,
         plan: &Plan,
-        root: Root,
+        root: RootfsMount,
         network: Option<PendingNetwork>,
         deadline: Option<Duration>,
-    ) -> Result<Started, LaunchError> {
+    ) -> Result<StartedProcess, LaunchError> {
         if plan.id.len() > MAX_ID_BYTES {
             return Err(LaunchError::Malformed {
                 step: "the plan".to_owned(),
@@ -308,7 +313,7 @@ impl Launcher {
             dns_sockets: names,
             services,
         } = self.prepare_host(plan, network)?;
-        self.flush_stale_flows(rollback::addresses(&plan.host));
+        self.flush_stale_flows(rollback::container_addresses(&plan.host));
         let started = self.send_to_keeper(plan, Some(&root), network.as_mut(), deadline);
         // Prefer the network setup error: the container setup process can only report that its interface
         // never became ready.
@@ -316,7 +321,7 @@ impl Launcher {
         drop(network);
         drop(root);
         if let Ok(started) = &started {
-            let endpoints = rollback::endpoints(&plan.host).cloned().collect();
+            let endpoints = rollback::container_endpoints(&plan.host).cloned().collect();
             self.endpoints
                 .set(&plan.id, NetnsOwner::Container(started.pid), endpoints);
             lock(&self.ports).insert(plan.id.clone(), ports);
@@ -336,7 +341,7 @@ impl Launcher {
     /// Runs the host steps. If a shared bridge or nftables table was deleted, recreates it and retries.
     fn prepare_host(&self, plan: &Plan, network: Option<PendingNetwork>) -> Result<HostResources, LaunchError> {
         let run_steps = |network| {
-            let result = host::run_steps(&plan.host, &self.published, network);
+            let result = host::run_setup_steps(&plan.host, &self.published, network);
             result.inspect_err(|failed| self.roll_back_host_steps(plan, failed.started))
         };
         let result = match run_steps(network) {
@@ -357,13 +362,13 @@ impl Launcher {
     ///
     /// # Errors
     /// Names the failed step and its cause; [`ExecError::NotRunning`] if the container is not running.
-    pub fn exec(&self, plan: &Plan) -> Result<Started, LaunchError> {
-        checked_id(&plan.id)?;
+    pub fn exec(&self, plan: &Plan) -> Result<StartedProcess, LaunchError> {
+        check_id_length(&plan.id)?;
         self.send_to_keeper(plan, None, None, None)
     }
 
     fn roll_back_host_steps(&self, plan: &Plan, count: usize) {
-        if let Err(error) = rollback::undo(&plan.host[..count], &self.published) {
+        if let Err(error) = rollback::undo_host_setup(&plan.host[..count], &self.published) {
             tracing::error!(container = plan.id, %error, "cannot release host resources after a failed container start");
         }
     }
@@ -374,10 +379,10 @@ impl Launcher {
     fn send_to_keeper(
         &self,
         plan: &Plan,
-        root: Option<&Root>,
+        root: Option<&RootfsMount>,
         mut network: Option<&mut PendingNetwork>,
         deadline: Option<Duration>,
-    ) -> Result<Started, LaunchError> {
+    ) -> Result<StartedProcess, LaunchError> {
         let plan_file = plan_memfd(plan)?;
         let connection = self.connection()?;
         if !connection.features.gates || reexec::may_be_traced(plan) {
@@ -386,7 +391,7 @@ impl Launcher {
         let gate = network.as_deref().and_then(PendingNetwork::ready_pipe);
         let mut descriptors = Vec::from_iter(gate);
         descriptors.push(plan_file.as_fd());
-        descriptors.extend(root.map(Root::as_fd));
+        descriptors.extend(root.map(RootfsMount::as_fd));
         if let Some(namespaces) = network.as_deref().and_then(PendingNetwork::namespaces) {
             descriptors.push(namespaces.network.as_fd());
             descriptors.extend(namespaces.users.as_ref().map(AsFd::as_fd));
@@ -397,13 +402,13 @@ impl Launcher {
             Some(deadline) if connection.features.deadlines => KeeperCommand::StartUntil { deadline },
             Some(_) => return Err(ExecError::KeeperWithoutDeadlines.into()),
         };
-        connection.track(&plan.id);
+        connection.track_container(&plan.id);
         let response = connection.request(ask, &descriptors);
         let failed = match response {
             Ok((Response::Started { pid, at }, _)) => {
-                return Ok(Started {
+                return Ok(StartedProcess {
                     pid: pid.cast_unsigned(),
-                    started_at: from_nanos(at),
+                    started_at: time_from_unix_nanos(at),
                 });
             }
             Ok((Response::Failed(failure), _)) => launch_error(plan, failure),
@@ -421,7 +426,7 @@ impl Launcher {
                 error.into()
             }
         };
-        connection.untrack(&plan.id);
+        connection.untrack_container(&plan.id);
         Err(failed)
     }
 
@@ -430,7 +435,7 @@ impl Launcher {
     /// # Errors
     /// When the keeper (container shim) cannot be reached.
     pub fn extend_deadline(&self, id: &str, deadline: Option<Duration>) -> Result<(), ExecError> {
-        let (id, connection) = (checked_id(id)?, self.connection()?);
+        let (id, connection) = (check_id_length(id)?, self.connection()?);
         if !connection.features.deadlines {
             return Ok(());
         }
@@ -443,10 +448,10 @@ impl Launcher {
     /// [`ExecError::NotRunning`] if the container is not running.
     pub fn signal(&self, id: &str, signal: i32) -> Result<(), ExecError> {
         let ask = KeeperCommand::Signal {
-            id: checked_id(id)?,
+            id: check_id_length(id)?,
             signal,
         };
-        let (response, _) = self.request(ask, &[])?;
+        let (response, _) = self.send_keeper_request(ask, &[])?;
         if response == Response::NotRunning {
             return Err(ExecError::NotRunning { id: id.to_owned() });
         }
@@ -472,7 +477,12 @@ impl Launcher {
     /// # Errors
     /// When the keeper (container shim) cannot be reached.
     pub fn forget_container(&self, id: &str) -> Result<(), ExecError> {
-        let (response, _) = self.request(KeeperCommand::Forget { id: checked_id(id)? }, &[])?;
+        let (response, _) = self.send_keeper_request(
+            KeeperCommand::Forget {
+                id: check_id_length(id)?,
+            },
+            &[],
+        )?;
         expect_done(&response)
     }
 
@@ -482,11 +492,11 @@ impl Launcher {
     /// [`ExecError::NotRunning`], or [`ExecError::NoTerminal`] if the process has no TTY.
     pub fn resize(&self, id: &str, rows: u16, columns: u16) -> Result<(), ExecError> {
         let ask = KeeperCommand::Resize {
-            id: checked_id(id)?,
+            id: check_id_length(id)?,
             rows,
             columns,
         };
-        let (response, _) = self.request(ask, &[])?;
+        let (response, _) = self.send_keeper_request(ask, &[])?;
         match response {
             Response::NotRunning => Err(ExecError::NotRunning { id: id.to_owned() }),
             Response::NoTerminal => Err(ExecError::NoTerminal { id: id.to_owned() }),
@@ -511,14 +521,14 @@ impl Launcher {
             raw,
         } = attach;
         let ask = KeeperCommand::Attach {
-            id: checked_id(id)?,
+            id: check_id_length(id)?,
             stdin,
             stdout,
             stderr,
             raw,
             patient: true,
         };
-        match self.request(ask, &[])? {
+        match self.send_keeper_request(ask, &[])? {
             (response @ (Response::Attached | Response::Done), Some(socket)) => {
                 let has_backpressure = response == Response::Attached;
                 self.keeper_lacks_backpressure
@@ -540,31 +550,31 @@ impl Launcher {
     pub fn cleanup(&self, plan: &Plan) -> Result<(), ExecError> {
         self.endpoints.remove(&plan.id);
         drop(lock(&self.ports).remove(&plan.id));
-        let undone = rollback::undo(&plan.host, &self.published);
+        let undone = rollback::undo_host_setup(&plan.host, &self.published);
         self.released_addresses
-            .add(rollback::addresses(&plan.host), Instant::now());
+            .add(rollback::container_addresses(&plan.host), Instant::now());
         undone
     }
 
     /// The fast part of [`Launcher::cleanup`]: everything except the network, which the kernel destroys
-    /// shortly after the last process exits. Must be followed by [`Launcher::disconnect`].
+    /// shortly after the last process exits. Must be followed by [`Launcher::finish_network_teardown`].
     ///
     /// # Errors
     /// The first cleanup step that failed; the other steps still run.
-    pub fn release(&self, plan: &Plan) -> Result<(), ExecError> {
+    pub fn release_ports_and_cgroups(&self, plan: &Plan) -> Result<(), ExecError> {
         self.endpoints.remove(&plan.id);
         drop(lock(&self.ports).remove(&plan.id));
-        rollback::release(&plan.host, &self.published)
+        rollback::release_ports_and_cgroups(&plan.host, &self.published)
     }
 
     /// Waits until an exited container's interfaces are gone, so that its addresses can be reused.
     ///
     /// # Errors
     /// When an interface cannot be deleted.
-    pub fn disconnect(&self, plan: &Plan) -> Result<(), ExecError> {
-        let disconnected = rollback::disconnect_all(&plan.host);
+    pub fn finish_network_teardown(&self, plan: &Plan) -> Result<(), ExecError> {
+        let disconnected = rollback::finish_network_teardown(&plan.host);
         self.released_addresses
-            .add(rollback::addresses(&plan.host), Instant::now());
+            .add(rollback::container_addresses(&plan.host), Instant::now());
         disconnected
     }
 
@@ -640,7 +650,7 @@ fn expect_done(response: &Response) -> Result<(), ExecError> {
 }
 
 /// Rejects IDs that are too long for the keeper's messages.
-fn checked_id(id: &str) -> Result<String, ExecError> {
+fn check_id_length(id: &str) -> Result<String, ExecError> {
     if id.len() > MAX_ID_BYTES {
         return Err(ExecError::NotRunning { id: id.to_owned() });
     }
@@ -651,18 +661,18 @@ fn to_adopted_container(state: ContainerRecord) -> AdoptedContainer {
     AdoptedContainer {
         id: state.id,
         pid: state.pid.cast_unsigned(),
-        started_at: from_nanos(state.started_at),
+        started_at: time_from_unix_nanos(state.started_at),
         exit: state.exit.map(exit_from_record),
         parent_container: state.inside,
     }
 }
 
-fn exit_from_record(ended: ExitRecord) -> Exit {
-    Exit {
+fn exit_from_record(ended: ExitRecord) -> ContainerExit {
+    ContainerExit {
         code: ended.code,
         signal: ended.signal,
         oom_killed: ended.oom_killed,
-        finished_at: from_nanos(ended.at),
+        finished_at: time_from_unix_nanos(ended.at),
     }
 }
 

@@ -53,24 +53,24 @@ mod sys;
 pub use apparmor::load_default_profile;
 pub use confine::{close_inherited_fds, drop_privileges, install_seccomp_filter};
 pub use devices::{all_devices, find_devices};
-pub use dns_sockets::{DnsSockets, RESOLVER, open_dns_sockets};
+pub use dns_sockets::{DnsSockets, EMBEDDED_DNS_ADDRESS, open_dns_sockets};
 pub use error::{ExecError, LaunchError, NotExecutable};
 pub use files::PathMetadata;
 pub use host::{CpuUsage, IoCount, MemoryUsage, PendingNetwork, Usage, write_file};
-pub use host_info::{apparmor, detect_host_info};
+pub use host_info::{detect_apparmor, detect_host_info};
 pub use keeper_discovery::{RunningKeeper, running_keepers};
 pub use launch::{
-    AdoptedContainer, AttachStreams, AttachedSocket, Exit, HostConfig, KeeperEvent, Launcher, NetworkRepairState,
-    Started,
+    AdoptedContainer, AttachStreams, AttachedSocket, ContainerExit, HostConfig, KeeperEvent, Launcher,
+    NetworkRepairState, StartedProcess,
 };
-pub use log::{count_lines, count_newlines as line_ends, lines_before};
+pub use log::{count_lines, count_newlines as line_ends, lines_in_earlier_files};
 pub use netlink::{BridgeConfig, NetworkError};
 pub use nft::NetworkConfig;
 pub use ports::RelaySocket;
 pub use propagation::check_propagation;
-pub use root::{AccountFiles, Root, RootLayers, clear_volatile_marker};
+pub use root::{AccountFiles, RootLayers, RootfsMount, clear_volatile_marker};
 pub use rustix::fs::FileType;
-pub use service_sockets::{ServiceSocket, open_services};
-pub use spawn::UnblockedCommand;
+pub use service_sockets::{ServiceSocket, open_service_sockets};
+pub use spawn::SignalsUnblockedCommand;
 pub use sys::{unmap_large_buffers, unread_socket_bytes};
 pub use userns::UserRemap;

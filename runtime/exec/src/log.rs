@@ -5,13 +5,13 @@ mod count;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(crate) use count::LineCount;
-pub use count::{count_lines, count_newlines, lines_before};
+pub use count::{count_lines, count_newlines, lines_in_earlier_files};
 
 /// Longer lines are split into chunks of at most this many bytes, as in Docker.
 const MAX_LINE_BYTES: usize = 16 * 1024;
 
 /// Maximum continuation bytes in a UTF-8 character.
-const MAX_CONTINUATION: usize = 3;
+const MAX_UTF8_CONTINUATION_BYTES: usize = 3;
 
 const SECONDS_PER_DAY: u64 = 86_400;
 
@@ -106,7 +106,7 @@ impl LineSplitter {
 
 /// The last offset that does not split a UTF-8 character, or the full length for invalid UTF-8.
 fn utf8_boundary(bytes: &[u8]) -> usize {
-    let tail = bytes.iter().rev().take(MAX_CONTINUATION + 1);
+    let tail = bytes.iter().rev().take(MAX_UTF8_CONTINUATION_BYTES + 1);
     for (back, byte) in tail.enumerate() {
         let wanted = match byte {
             0x80..=0xbf => continue,
@@ -131,12 +131,12 @@ pub(crate) fn to_unix_nanos(time: SystemTime) -> u64 {
 }
 
 /// Converts nanoseconds since the Unix epoch to a time.
-pub(crate) fn from_nanos(nanos: u64) -> SystemTime {
+pub(crate) fn time_from_unix_nanos(nanos: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_nanos(nanos)
 }
 
 /// Formats as RFC 3339 in UTC, without trailing zeros in the fractional seconds.
-pub(crate) fn rfc3339(time: SystemTime) -> String {
+pub(crate) fn format_rfc3339(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (seconds, nanos) = (since.as_secs(), since.subsec_nanos());
     let (year, month, day) = date_from_unix_days(seconds / SECONDS_PER_DAY);
@@ -152,10 +152,10 @@ pub(crate) fn rfc3339(time: SystemTime) -> String {
 
 /// Converts days since 1970 to year, month and day. Internally years start in March, so that leap days come last.
 fn date_from_unix_days(days: u64) -> (u64, u64, u64) {
-    const DAYS_PER_ERA: u64 = 146_097;
+    const DAYS_PER_400_YEARS: u64 = 146_097;
     // Shift the epoch to 1 March of year 0.
     let days = days + 719_468;
-    let (era, day) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
+    let (era, day) = (days / DAYS_PER_400_YEARS, days % DAYS_PER_400_YEARS);
     let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;

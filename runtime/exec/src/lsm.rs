@@ -7,8 +7,8 @@ use rustix::fs::{Mode, OFlags, XattrFlags};
 use rustix::io::Errno;
 
 use crate::in_root::{InRootPath, SymlinkPolicy};
-use crate::run_step::{open_proc, own_proc_path, write};
-use crate::stage::{PROCFS_MAGIC, Stage};
+use crate::run_step::{open_proc, own_proc_path, write_in_one_call};
+use crate::stage::{ContainerSetup, PROCFS_MAGIC};
 
 /// The extended attribute that holds a file's SELinux label.
 pub(crate) const SELINUX_XATTR: &CStr = c"security.selinux";
@@ -17,7 +17,7 @@ pub(crate) const SELINUX_XATTR: &CStr = c"security.selinux";
 #[derive(Debug)]
 pub(crate) struct LsmAttribute {
     /// Candidate files in the process's procfs directory.
-    files: &'static [AttributeFile],
+    files: &'static [LsmAttributeFile],
     value: Vec<u8>,
     /// Whether setting the attribute succeeds even if the kernel has none of its procfs files.
     optional: bool,
@@ -25,26 +25,26 @@ pub(crate) struct LsmAttribute {
 
 /// An attribute file's path, both relative to `/proc/PID` and in the host's procfs.
 #[derive(Debug)]
-struct AttributeFile {
+struct LsmAttributeFile {
     suffix: &'static [u8],
     host: &'static CStr,
 }
 
 /// AppArmor has its own directory since Linux 5.8. The older `attr/exec` belongs to the first security module.
-const APPARMOR_EXEC_FILES: [AttributeFile; 2] = [
-    AttributeFile {
+const APPARMOR_EXEC_FILES: [LsmAttributeFile; 2] = [
+    LsmAttributeFile {
         suffix: b"/attr/apparmor/exec",
         host: c"/proc/self/attr/apparmor/exec",
     },
-    EXEC_FILE,
+    PROC_ATTR_EXEC_FILE,
 ];
 
-const EXEC_FILE: AttributeFile = AttributeFile {
+const PROC_ATTR_EXEC_FILE: LsmAttributeFile = LsmAttributeFile {
     suffix: b"/attr/exec",
     host: c"/proc/self/attr/exec",
 };
 
-const KEYCREATE_FILE: AttributeFile = AttributeFile {
+const KEYCREATE_FILE: LsmAttributeFile = LsmAttributeFile {
     suffix: b"/attr/keycreate",
     host: c"/proc/self/attr/keycreate",
 };
@@ -66,24 +66,27 @@ impl LsmAttribute {
             value: label.as_bytes().to_vec(),
             optional,
         };
-        [attribute(&[KEYCREATE_FILE], true), attribute(&[EXEC_FILE], false)]
+        [
+            attribute(&[KEYCREATE_FILE], true),
+            attribute(&[PROC_ATTR_EXEC_FILE], false),
+        ]
     }
 
-    pub(crate) fn set(&self, stage: &mut Stage<'_>) -> Result<(), Errno> {
+    pub(crate) fn set(&self, stage: &mut ContainerSetup<'_>) -> Result<(), Errno> {
         for candidate in self.files {
             match candidate.open(stage) {
                 Err(Errno::NOENT) => {}
                 // Write the whole value at once: the kernel treats each `write` as a separate value.
-                file => return write(file?.as_fd(), &self.value),
+                file => return write_in_one_call(file?.as_fd(), &self.value),
             }
         }
         if self.optional { Ok(()) } else { Err(Errno::OPNOTSUPP) }
     }
 }
 
-impl AttributeFile {
+impl LsmAttributeFile {
     /// Opens the calling process's attribute file; a process can only write its own.
-    fn open(&self, stage: &mut Stage<'_>) -> Result<OwnedFd, Errno> {
+    fn open(&self, stage: &mut ContainerSetup<'_>) -> Result<OwnedFd, Errno> {
         if !stage.sees_host_fs {
             let mut path = [0; crate::run_step::PROC_PATH_BYTES];
             return open_proc(own_proc_path(self.suffix, &mut path)?, OFlags::WRONLY, stage);
@@ -98,7 +101,7 @@ impl AttributeFile {
 }
 
 /// Labels a directory of the container.
-pub(crate) fn label_directory(path: &InRootPath, label: &CStr, stage: &Stage<'_>) -> Result<(), Errno> {
+pub(crate) fn label_directory(path: &InRootPath, label: &CStr, stage: &ContainerSetup<'_>) -> Result<(), Errno> {
     let directory = path.open(stage.root, OFlags::RDONLY | OFlags::DIRECTORY, SymlinkPolicy::Reject)?;
     match rustix::fs::fsetxattr(&directory, SELINUX_XATTR, label.to_bytes(), XattrFlags::empty()) {
         // The file system does not support labels.

@@ -21,13 +21,13 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use berth_netlink::{message, route_lookup, socket};
 use nix::sched::{CloneFlags, setns, unshare};
 
-pub use berth_plan::{Endpoint, Endpoint6};
+pub use berth_plan::{Endpoint, Ipv6Endpoint};
 pub use conntrack::flush_flows;
 pub(crate) use conntrack::flush_udp_flows;
 pub(crate) use container_netns::in_namespace;
-pub use container_netns::{join, namespace_of, set_default_route};
+pub use container_netns::{add_veth_to_namespace, open_process_netns, set_default_route};
 pub use error::NetworkError;
-pub(crate) use message::{Message, attribute, attributes, read_string};
+pub(crate) use message::{Message, attributes, find_attribute, read_string};
 use route::Link;
 pub(crate) use socket::{Family, InterfaceMonitor, Socket};
 pub(crate) use subnets::HostSubnets;
@@ -89,7 +89,7 @@ impl BridgeConfig {
     fn check(&self) -> Result<(), NetworkError> {
         check_interface(&self.name)?;
         let network = self.network();
-        let last = Ipv4Addr::from(u32::from(network) | !mask(self.prefix_len));
+        let last = Ipv4Addr::from(u32::from(network) | !ipv4_netmask(self.prefix_len));
         if !(MIN_PREFIX_LEN..=MAX_PREFIX_LEN).contains(&self.prefix_len)
             || self.address == network
             || self.address == last
@@ -105,20 +105,20 @@ impl BridgeConfig {
     }
 }
 
-pub(crate) fn mask(prefix_len: u8) -> u32 {
+pub(crate) fn ipv4_netmask(prefix_len: u8) -> u32 {
     u32::MAX.checked_shl(32 - u32::from(prefix_len.min(32))).unwrap_or(0)
 }
 
 pub(crate) fn network_address(address: Ipv4Addr, prefix_len: u8) -> Ipv4Addr {
-    Ipv4Addr::from(u32::from(address) & mask(prefix_len))
+    Ipv4Addr::from(u32::from(address) & ipv4_netmask(prefix_len))
 }
 
 /// Validates an interface name, which is used in paths under `/proc/sys`.
 pub(crate) fn check_interface(name: &str) -> Result<(), NetworkError> {
-    check_name("interface", name, INTERFACE_NAME_LIMIT)
+    validate_name("interface", name, INTERFACE_NAME_LIMIT)
 }
 
-pub(crate) fn check_name(kind: &'static str, name: &str, limit: usize) -> Result<(), NetworkError> {
+pub(crate) fn validate_name(kind: &'static str, name: &str, limit: usize) -> Result<(), NetworkError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.');
     if (1..=limit).contains(&name.len()) && name != "." && name != ".." && name.bytes().all(is_allowed) {
         Ok(())
@@ -274,7 +274,7 @@ pub fn remove_bridge(bridge: &BridgeConfig, ipv6: Option<(Ipv6Addr, u8)>) -> Res
         return Ok(());
     };
     if is_berth_bridge(&link, bridge) {
-        return delete(&mut socket, &link);
+        return delete_link_if_present(&mut socket, &link);
     }
     let failed = || NetworkError::kernel(format!("removing addresses from the bridge {name:?}"));
     sysctl::set_if_exists(&format!("net/ipv4/conf/{name}/route_localnet"), "0")?;
@@ -291,18 +291,18 @@ pub fn remove_bridge(bridge: &BridgeConfig, ipv6: Option<(Ipv6Addr, u8)>) -> Res
 ///
 /// # Errors
 /// When the interface is not a veth, or a netlink request fails.
-pub fn disconnect(host_interface: &str) -> Result<(), NetworkError> {
-    remove(host_interface, "veth")
+pub fn delete_veth_pair(host_interface: &str) -> Result<(), NetworkError> {
+    delete_link_by_name(host_interface, "veth")
 }
 
-fn remove(name: &str, kind: &'static str) -> Result<(), NetworkError> {
+fn delete_link_by_name(name: &str, kind: &'static str) -> Result<(), NetworkError> {
     match find_link_of_kind(name, kind)? {
-        Some((mut socket, link)) => delete(&mut socket, &link),
+        Some((mut socket, link)) => delete_link_if_present(&mut socket, &link),
         None => Ok(()),
     }
 }
 
-fn delete(socket: &mut Socket, link: &Link) -> Result<(), NetworkError> {
+fn delete_link_if_present(socket: &mut Socket, link: &Link) -> Result<(), NetworkError> {
     match route::delete_link(socket, link.index) {
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
         result => result.map_err(NetworkError::kernel(format!("removing the interface {:?}", link.name))),
@@ -360,7 +360,7 @@ pub fn add_ipv6(bridge: &str, address: std::net::Ipv6Addr, prefix_len: u8) -> Re
 ///
 /// # Errors
 /// When the bridge does not exist or a system call fails; nothing is left behind.
-pub fn connect(endpoint: &Endpoint) -> Result<OwnedFd, NetworkError> {
+pub fn create_bridged_namespace(endpoint: &Endpoint) -> Result<OwnedFd, NetworkError> {
     container_netns::on_temporary_thread(|| set_up_namespace(Some(endpoint), None, |_| ()))
 }
 
@@ -372,7 +372,7 @@ fn bridge_netfilter_enabled() -> Result<bool, NetworkError> {
 
 /// Creates the veth pair, replacing a stale one from the container's last run, since the kernel destroys
 /// namespaces asynchronously. Returns indices like [`route::add_veth_pair`].
-fn add_port(
+fn create_or_replace_veth(
     host: &mut Socket,
     endpoint: &Endpoint,
     bridge: &Link,
@@ -447,8 +447,8 @@ fn enter_namespace(namespace: &OwnedFd) -> Result<(), NetworkError> {
 fn init_namespace() -> Result<(), NetworkError> {
     let failed = || NetworkError::kernel("bringing up the loopback interface");
     let mut inside = Socket::open(Family::Route).map_err(failed())?;
-    let _guard = container_netns::lock_config();
+    let _guard = container_netns::lock_network_changes();
     // Covers current and future interfaces: writing `all` also changes `default`.
     Sysctls::for_new_namespace().write_if_exists("net/ipv6/conf/all/disable_ipv6", "1")?;
-    route::set_link_up(&mut inside, route::LOOPBACK).map_err(failed())
+    route::set_link_up(&mut inside, route::LOOPBACK_IFINDEX).map_err(failed())
 }

@@ -13,24 +13,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
-pub(crate) use forwarding::ForwardingGuards;
+pub(crate) use forwarding::ForwardingFilterTables;
 pub use published::PortForward;
-use published::{ADDRESS_MAP, ADDRESS_MAP6, MAPS, WILDCARD_MAP, WILDCARD_MAP6};
+use published::{ADDRESS_MAP, ADDRESS_MAP6, PORT_MAPS, WILDCARD_MAP, WILDCARD_MAP6};
 pub(crate) use redirect::{redirect_dns, redirect_services};
-use transaction::{Hook, TableOwner, Transaction, list_elements, open, table_owner};
+use transaction::{Hook, TableOwner, Transaction, list_elements, open_netfilter_socket, table_owner};
 
-use crate::netlink::{BridgeConfig, NetworkError, Protocol, Socket, check_interface, check_name, flush_udp_flows};
+use crate::netlink::{BridgeConfig, NetworkError, Protocol, Socket, check_interface, flush_udp_flows, validate_name};
 
 /// The kernel allows longer table names, but this is enough to distinguish engines.
 const TABLE_NAME_LIMIT: usize = 64;
 
-const RAW: Hook = hook("filter", 0, -300);
-const PREROUTING: Hook = hook("nat", 0, -100);
-const OUTPUT: Hook = hook("nat", 3, -100);
-const POSTROUTING: Hook = hook("nat", 4, 100);
-const FORWARD: Hook = hook("filter", 2, 0);
+const RAW_PREROUTING_HOOK: Hook = base_chain_hook("filter", 0, -300);
+const PREROUTING_HOOK: Hook = base_chain_hook("nat", 0, -100);
+const OUTPUT_HOOK: Hook = base_chain_hook("nat", 3, -100);
+const POSTROUTING_HOOK: Hook = base_chain_hook("nat", 4, 100);
+const FORWARD_HOOK: Hook = base_chain_hook("filter", 2, 0);
 
-const fn hook(kind: &'static str, number: u32, priority: i32) -> Hook {
+const fn base_chain_hook(kind: &'static str, number: u32, priority: i32) -> Hook {
     Hook { kind, number, priority }
 }
 
@@ -74,11 +74,11 @@ impl NetworkConfig {
 /// # Errors
 /// When a table of that name was not created by Berth, or a netlink request fails.
 pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
-    check_name("nftables table", table, TABLE_NAME_LIMIT)?;
+    validate_name("nftables table", table, TABLE_NAME_LIMIT)?;
     for network in networks {
         check_interface(&network.bridge.name)?;
     }
-    let mut socket = open()?;
+    let mut socket = open_netfilter_socket()?;
     reject_foreign_table(&mut socket, table)?;
     let mut transaction = Transaction::new(table);
     transaction.ensure_table();
@@ -88,19 +88,19 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
         transaction.ensure_map(&WILDCARD_MAP6);
         transaction.ensure_map(&ADDRESS_MAP6);
     }
-    for (set, keys) in sets::elements(networks) {
+    for (set, keys) in sets::elements_for_networks(networks) {
         transaction.create_or_flush_set(set);
         transaction.add_keys(set, keys);
     }
-    for (name, hook, rules) in rules::chains(networks) {
+    for (name, hook, rules) in rules::build_chains(networks) {
         transaction.replace_chain(name, hook, &rules);
     }
     transaction
         .commit(&mut socket)
         .map_err(NetworkError::kernel(format!("creating the nftables table {table:?}")))?;
-    forwarding::enable(&mut socket, &forwarding::IPV4)?;
+    forwarding::enable_ip_forwarding(&mut socket, &forwarding::IPV4_FORWARDING)?;
     if rules::has_ipv6(networks) {
-        forwarding::enable(&mut socket, &forwarding::IPV6)?;
+        forwarding::enable_ip_forwarding(&mut socket, &forwarding::IPV6_FORWARDING)?;
     }
     Ok(())
 }
@@ -112,34 +112,42 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
 /// When a netlink request fails.
 pub(crate) fn add_network(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
     let (before, new) = networks.split_at(networks.len().saturating_sub(1));
-    let is_known = |prefix| before.chunks(1).rev().any(|one| sets::prefixes(one).contains(&prefix));
-    if !sets::prefixes(new).into_iter().all(is_known) {
+    let is_known = |prefix| {
+        before
+            .chunks(1)
+            .rev()
+            .any(|one| sets::distinct_prefix_lengths(one).contains(&prefix))
+    };
+    if !sets::distinct_prefix_lengths(new).into_iter().all(is_known) {
         return ensure_networks(table, networks);
     }
     for network in new {
         check_interface(&network.bridge.name)?;
     }
-    let (mut socket, mut transaction) = (open()?, Transaction::new(table));
-    for (set, keys) in sets::elements(new) {
+    let (mut socket, mut transaction) = (open_netfilter_socket()?, Transaction::new(table));
+    for (set, keys) in sets::elements_for_networks(new) {
         transaction.add_keys(set, keys);
     }
     if let Err(error) = transaction.commit(&mut socket) {
         tracing::debug!(%error, "rebuilding the nftables table");
         return ensure_networks(table, networks);
     }
-    forwarding::enable(&mut socket, &forwarding::IPV4)
+    forwarding::enable_ip_forwarding(&mut socket, &forwarding::IPV4_FORWARDING)
 }
 
 /// Whether the table still has these networks' elements and at least the expected number of rules; it may
 /// have been flushed. Extra rules are assumed to be the administrator's.
 pub(crate) fn is_intact(table: &str, networks: &[NetworkConfig]) -> Result<bool, NetworkError> {
     let failed = || NetworkError::kernel(format!("reading the rules of nftables table {table:?}"));
-    let mut socket = open()?;
-    let wanted: usize = rules::chains(networks).iter().map(|(_, _, rules)| rules.len()).sum();
+    let mut socket = open_netfilter_socket()?;
+    let wanted: usize = rules::build_chains(networks)
+        .iter()
+        .map(|(_, _, rules)| rules.len())
+        .sum();
     if transaction::count_rules(&mut socket, table).map_err(failed())? < wanted {
         return Ok(false);
     }
-    for (set, keys) in sets::elements(networks) {
+    for (set, keys) in sets::elements_for_networks(networks) {
         let found = match list_elements(&mut socket, table, &set.name()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             found => found.map_err(failed())?,
@@ -153,7 +161,7 @@ pub(crate) fn is_intact(table: &str, networks: &[NetworkConfig]) -> Result<bool,
 
 /// Whether the iptables `filter` table exists.
 pub(crate) fn has_iptables_filter_table(family: u8) -> Result<bool, NetworkError> {
-    transaction::has_iptables_filter_table(&mut open()?, family)
+    transaction::has_iptables_filter_table(&mut open_netfilter_socket()?, family)
         .map_err(NetworkError::kernel("looking up the table of iptables"))
 }
 
@@ -164,9 +172,9 @@ pub(crate) struct TableRules(Vec<Vec<u8>>);
 impl TableRules {
     /// Returns `None` if the table does not exist.
     pub(crate) fn read(table: &str) -> Result<Option<Self>, NetworkError> {
-        let rules = transaction::rules(&mut open()?, table).map_err(NetworkError::kernel(format!(
-            "reading the rules of nftables table {table:?}"
-        )))?;
+        let rules = transaction::dump_table_rules(&mut open_netfilter_socket()?, table).map_err(
+            NetworkError::kernel(format!("reading the rules of nftables table {table:?}")),
+        )?;
         Ok(rules.map(Self))
     }
 
@@ -180,8 +188,9 @@ impl TableRules {
 }
 
 /// The ruleset generation ID, which changes with every nftables update.
-pub(crate) fn generation() -> Result<Option<u32>, NetworkError> {
-    transaction::generation(&mut open()?).map_err(NetworkError::kernel("reading the nftables generation"))
+pub(crate) fn read_ruleset_generation() -> Result<Option<u32>, NetworkError> {
+    transaction::read_ruleset_generation(&mut open_netfilter_socket()?)
+        .map_err(NetworkError::kernel("reading the nftables generation"))
 }
 
 fn reject_foreign_table(socket: &mut Socket, table: &str) -> Result<TableOwner, NetworkError> {
@@ -198,8 +207,8 @@ fn reject_foreign_table(socket: &mut Socket, table: &str) -> Result<TableOwner, 
 /// # Errors
 /// When the table was not created by Berth, or a netlink request fails.
 pub fn remove_table(table: &str) -> Result<(), NetworkError> {
-    check_name("nftables table", table, TABLE_NAME_LIMIT)?;
-    let mut socket = open()?;
+    validate_name("nftables table", table, TABLE_NAME_LIMIT)?;
+    let mut socket = open_netfilter_socket()?;
     match reject_foreign_table(&mut socket, table)? {
         TableOwner::Ours | TableOwner::Foreign => {
             let mut transaction = Transaction::new(table);
@@ -243,16 +252,16 @@ pub fn publish(table: &str, ports: &[PortForward]) -> Result<(), NetworkError> {
 }
 
 fn publish_batch(table: &str, ports: &[PortForward]) -> Result<(), NetworkError> {
-    let mut socket = open()?;
+    let mut socket = open_netfilter_socket()?;
     let mut transaction = Transaction::new(table);
-    for map in MAPS {
-        transaction.add(map, &elements_for_map(ports.iter(), map.name));
+    for map in PORT_MAPS {
+        transaction.add_map_elements(map, &elements_for_map(ports.iter(), map.name));
     }
     let Err(error) = transaction.commit(&mut socket) else {
         return Ok(());
     };
     if matches!(error.raw_os_error(), Some(libc::EEXIST | libc::EBUSY)) {
-        let existing = list(&mut socket, table, &MAPS)?.into_iter();
+        let existing = list_port_forwards(&mut socket, table, &PORT_MAPS)?.into_iter();
         let existing: BTreeMap<_, PortForward> = existing.map(|port| (host_binding(&port), port)).collect();
         let taken = ports
             .iter()
@@ -276,7 +285,7 @@ fn host_binding(port: &PortForward) -> (Protocol, IpAddr, u16) {
 
 fn elements_for_map<'a>(ports: impl Iterator<Item = &'a PortForward>, map: &str) -> Vec<transaction::Element> {
     ports
-        .filter(|port| port.map().name == map)
+        .filter(|port| port.nft_map().name == map)
         .map(PortForward::map_element)
         .collect()
 }
@@ -289,18 +298,18 @@ pub fn unpublish(table: &str, ports: &[PortForward]) -> Result<(), NetworkError>
     if ports.is_empty() {
         return Ok(());
     }
-    let mut socket = open()?;
-    let maps: Vec<_> = MAPS
+    let mut socket = open_netfilter_socket()?;
+    let maps: Vec<_> = PORT_MAPS
         .into_iter()
-        .filter(|map| ports.iter().any(|port| port.map().name == map.name))
+        .filter(|map| ports.iter().any(|port| port.nft_map().name == map.name))
         .collect();
-    let mut existing = list(&mut socket, table, &maps)?;
+    let mut existing = list_port_forwards(&mut socket, table, &maps)?;
     let ports: BTreeSet<&PortForward> = ports.iter().collect();
     existing.retain(|port| ports.contains(port));
     for batch in existing.chunks(MAX_PORTS_PER_BATCH) {
         let mut transaction = Transaction::new(table);
         for map in &maps {
-            transaction.remove(map, &elements_for_map(batch.iter(), map.name));
+            transaction.remove_map_elements(map, &elements_for_map(batch.iter(), map.name));
         }
         transaction.commit(&mut socket).map_err(NetworkError::kernel(format!(
             "unpublishing ports in the nftables table {table:?}"
@@ -314,10 +323,14 @@ pub fn unpublish(table: &str, ports: &[PortForward]) -> Result<(), NetworkError>
 /// # Errors
 /// When a netlink request fails.
 pub fn list_published(table: &str) -> Result<Vec<PortForward>, NetworkError> {
-    list(&mut open()?, table, &MAPS)
+    list_port_forwards(&mut open_netfilter_socket()?, table, &PORT_MAPS)
 }
 
-fn list(socket: &mut Socket, table: &str, maps: &[&transaction::Map]) -> Result<Vec<PortForward>, NetworkError> {
+fn list_port_forwards(
+    socket: &mut Socket,
+    table: &str,
+    maps: &[&transaction::Map],
+) -> Result<Vec<PortForward>, NetworkError> {
     let mut found = Vec::new();
     for map in maps {
         match list_elements(socket, table, map.name) {
@@ -348,6 +361,6 @@ pub fn unpublish_addresses(table: &str, addresses: &[IpAddr]) -> Result<(), Netw
 #[cfg(test)]
 pub(crate) fn create_foreign_table(table: &str) -> io::Result<()> {
     let mut transaction = Transaction::new(table);
-    transaction.foreign_table();
-    transaction.commit(&mut open().map_err(io::Error::other)?)
+    transaction.create_foreign_table();
+    transaction.commit(&mut open_netfilter_socket().map_err(io::Error::other)?)
 }

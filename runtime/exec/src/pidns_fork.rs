@@ -7,8 +7,8 @@ use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Resource, getrlimit};
 
-use crate::protocol::{READY, encode_forked_pid};
-use crate::stage::REPORT_FD;
+use crate::protocol::{SETUP_READY_MESSAGE, encode_forked_pid};
+use crate::stage::SETUP_STATUS_FD;
 use crate::sys::{self, Forked, Namespaces};
 
 /// The resource limit on a user's process count.
@@ -56,8 +56,8 @@ impl PidNamespaceFork {
             Forked::Caller(pid) => {
                 let entered = encode_forked_pid(pid.as_raw_nonzero().get());
                 // The child may continue only once its PID is reported, or the keeper would not know about it.
-                if rustix::io::write(sys::static_fd(REPORT_FD), &entered).is_ok() {
-                    let _ = rustix::io::write(&writer, &READY);
+                if rustix::io::write(sys::borrow_static_fd(SETUP_STATUS_FD), &entered).is_ok() {
+                    let _ = rustix::io::write(&writer, &SETUP_READY_MESSAGE);
                 }
                 sys::exit_now(0)
             }

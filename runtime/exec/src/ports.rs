@@ -90,7 +90,7 @@ pub fn reserve(protocol: Protocol, address: IpAddr, port: u16) -> Result<Reserva
             source: errno.into(),
         },
     };
-    let (socket, bound) = open(protocol, SocketAddr::new(address, port)).map_err(failed)?;
+    let (socket, bound) = bind_reservation_socket(protocol, SocketAddr::new(address, port)).map_err(failed)?;
     let address = SocketAddr::try_from(bound).map_err(|_| failed(Errno::AFNOSUPPORT))?;
     Ok(Reservation {
         socket,
@@ -99,7 +99,7 @@ pub fn reserve(protocol: Protocol, address: IpAddr, port: u16) -> Result<Reserva
     })
 }
 
-fn open(protocol: Protocol, address: SocketAddr) -> Result<(OwnedFd, SocketAddrAny), Errno> {
+fn bind_reservation_socket(protocol: Protocol, address: SocketAddr) -> Result<(OwnedFd, SocketAddrAny), Errno> {
     let kind = match protocol {
         Protocol::Tcp => SocketType::STREAM,
         Protocol::Udp => SocketType::DGRAM,

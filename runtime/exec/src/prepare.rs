@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use berth_plan::{
-    Command, Credentials, HostMount, MountFlags, MountOption, Namespace, NewMount, Node, PLAN_VERSION, Plan,
+    Command, Credentials, DeviceNode, HostMount, MountFlags, MountOption, Namespace, NewMount, PLAN_VERSION, Plan,
     Propagation, Rlimit, StageStep,
 };
 use rustix::fs::{CWD, Dev, FileType, Gid, Mode, OFlags, Uid};
@@ -18,10 +18,10 @@ use crate::lsm::LsmAttribute;
 use crate::sys::{CStringArray, Namespaces, SeccompFilter};
 
 /// The kernel's limit for host and domain names, in bytes.
-const NAME_LIMIT: usize = 64;
+const MAX_UTS_NAME_BYTES: usize = 64;
 
 /// Path of the container's console.
-const CONSOLE: &str = "/dev/console";
+const CONSOLE_PATH: &str = "/dev/console";
 
 const PROC_DIR: &str = "/proc";
 
@@ -83,7 +83,7 @@ pub(crate) enum PreparedStep {
     UnshareCgroup,
     PrivateMounts,
     AttachRoot,
-    Mount(Mount),
+    Mount(PreparedMount),
     MakeDirectory {
         path: InRootPath,
         mode: Mode,
@@ -99,7 +99,7 @@ pub(crate) enum PreparedStep {
         text: CString,
         path: InRootPath,
     },
-    Bind(Bind),
+    Bind(PreparedBindMount),
     PivotRoot,
     ReadonlyRoot,
     NullInput,
@@ -170,7 +170,7 @@ impl PreparedStep {
             | Self::Share(Some((_, fd)))
             | Self::EnterNetwork(fd)
             | Self::JoinCgroup(fd)
-            | Self::Bind(Bind { source: fd, .. }) => Some(fd),
+            | Self::Bind(PreparedBindMount { source: fd, .. }) => Some(fd),
             Self::Share(None)
             | Self::SharedProcesses(_)
             | Self::SharedMemory(_)
@@ -219,7 +219,7 @@ pub(crate) enum UserNamespace {
 
 /// A file system, such as procfs or tmpfs, to create and mount in the container.
 #[derive(Debug)]
-pub(crate) struct Mount {
+pub(crate) struct PreparedMount {
     pub(crate) kind: CString,
     pub(crate) source: CString,
     pub(crate) target: InRootPath,
@@ -230,7 +230,7 @@ pub(crate) struct Mount {
 
 /// A bind mount whose host source is already open.
 #[derive(Debug)]
-pub(crate) struct Bind {
+pub(crate) struct PreparedBindMount {
     pub(crate) source: OwnedFd,
     pub(crate) directory: bool,
     pub(crate) target: InRootPath,
@@ -252,13 +252,13 @@ pub(crate) enum PrepareError {
 }
 
 /// Validates the plan, opens the host files it needs and flattens its steps.
-pub(crate) fn prepare(plan: &Plan, mut inputs: PlanInputs) -> Result<PreparedPlan, PrepareError> {
+pub(crate) fn prepare_launch_plan(plan: &Plan, mut inputs: PlanInputs) -> Result<PreparedPlan, PrepareError> {
     validate_plan(plan, inputs.root.is_some())?;
     let mut steps = Vec::with_capacity(plan.stage.len());
     for (index, step) in plan.stage.iter().enumerate() {
         let flat = prepare_step(step, plan, &mut inputs).map_err(|fault| match fault {
-            PrepareFault::Malformed(reason) => PrepareError::Step(index, reason),
-            PrepareFault::Open(errno) => PrepareError::Open(index, errno),
+            PrepareStepError::Malformed(reason) => PrepareError::Step(index, reason),
+            PrepareStepError::Open(errno) => PrepareError::Open(index, errno),
         });
         steps.push(flat?);
     }
@@ -406,53 +406,53 @@ fn forks_once_after_setup(steps: &[StageStep]) -> bool {
     fork_index.is_some_and(|fork_index| steps[fork_index + 1..].iter().all(drops_privileges))
 }
 
-enum PrepareFault {
+enum PrepareStepError {
     Malformed(&'static str),
     Open(Errno),
 }
 
-impl From<Errno> for PrepareFault {
+impl From<Errno> for PrepareStepError {
     fn from(errno: Errno) -> Self {
         Self::Open(errno)
     }
 }
 
-fn in_root_path(path: &Path) -> Result<InRootPath, PrepareFault> {
-    InRootPath::new(path).ok_or(PrepareFault::Malformed("the path is not absolute and clean"))
+fn in_root_path(path: &Path) -> Result<InRootPath, PrepareStepError> {
+    InRootPath::new(path).ok_or(PrepareStepError::Malformed("the path is not absolute and clean"))
 }
 
-fn c_string(text: impl Into<Vec<u8>>) -> Result<CString, PrepareFault> {
-    CString::new(text).map_err(|_| PrepareFault::Malformed("a string contains a NUL byte"))
+fn c_string(text: impl Into<Vec<u8>>) -> Result<CString, PrepareStepError> {
+    CString::new(text).map_err(|_| PrepareStepError::Malformed("a string contains a NUL byte"))
 }
 
 /// Validates an LSM profile or label: it must be non-empty and have no NUL or newline that could split it.
-fn checked_lsm_value(value: &str) -> Result<&str, PrepareFault> {
+fn checked_lsm_value(value: &str) -> Result<&str, PrepareStepError> {
     if value.is_empty() || value.contains(['\0', '\n']) {
-        return Err(PrepareFault::Malformed(
+        return Err(PrepareStepError::Malformed(
             "the profile or label is empty or contains a newline or NUL",
         ));
     }
     Ok(value)
 }
 
-fn rlimit(limit: &Rlimit) -> PreparedStep {
+fn prepare_rlimit(limit: &Rlimit) -> PreparedStep {
     let Rlimit { resource, soft, hard } = *limit;
     PreparedStep::Rlimit { resource, soft, hard }
 }
 
-fn process_label(label: &str) -> Result<PreparedStep, PrepareFault> {
+fn prepare_process_label(label: &str) -> Result<PreparedStep, PrepareStepError> {
     Ok(PreparedStep::Attributes(
         LsmAttribute::selinux_label(checked_lsm_value(label)?).into(),
     ))
 }
 
-fn apparmor_profile(name: &str) -> Result<PreparedStep, PrepareFault> {
+fn prepare_apparmor_profile(name: &str) -> Result<PreparedStep, PrepareStepError> {
     Ok(PreparedStep::Attributes(vec![LsmAttribute::apparmor_profile(
         checked_lsm_value(name)?,
     )]))
 }
 
-fn mask_path(path: &Path, label: Option<&str>) -> Result<PreparedStep, PrepareFault> {
+fn prepare_mask_path(path: &Path, label: Option<&str>) -> Result<PreparedStep, PrepareStepError> {
     let label = label.map(|label| prepare_mount_option(&MountOption::new("context", label)));
     Ok(PreparedStep::MaskPath {
         path: in_root_path(path)?,
@@ -460,34 +460,34 @@ fn mask_path(path: &Path, label: Option<&str>) -> Result<PreparedStep, PrepareFa
     })
 }
 
-fn file_label(path: &Path, label: &str) -> Result<PreparedStep, PrepareFault> {
+fn prepare_file_label(path: &Path, label: &str) -> Result<PreparedStep, PrepareStepError> {
     Ok(PreparedStep::FileLabel {
         path: in_root_path(path)?,
         label: c_string(checked_lsm_value(label)?)?,
     })
 }
 
-fn c_strings(list: &[String]) -> Result<Vec<CString>, PrepareFault> {
+fn c_strings(list: &[String]) -> Result<Vec<CString>, PrepareStepError> {
     list.iter().map(|entry| c_string(entry.as_str())).collect()
 }
 
-fn checked_uts_name(name: &str) -> Result<Vec<u8>, PrepareFault> {
-    if name.len() > NAME_LIMIT {
-        return Err(PrepareFault::Malformed("the name has more than 64 bytes"));
+fn checked_uts_name(name: &str) -> Result<Vec<u8>, PrepareStepError> {
+    if name.len() > MAX_UTS_NAME_BYTES {
+        return Err(PrepareStepError::Malformed("the name has more than 64 bytes"));
     }
     Ok(name.as_bytes().to_vec())
 }
 
-fn prepare_step(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
+fn prepare_step(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareStepError> {
     Ok(match step {
         StageStep::Share { namespace, .. } => {
             PreparedStep::Share(take_joined_namespace(*namespace, &mut inputs.joined))
         }
         StageStep::SharedProcesses => PreparedStep::SharedProcesses(in_root_path(Path::new(PROC_DIR))?),
         StageStep::SharedMemory => PreparedStep::SharedMemory(in_root_path(Path::new(SHM_DIR))?),
-        StageStep::EnterContainer { root, .. } => enter_container(root.is_some(), inputs)?,
+        StageStep::EnterContainer { root, .. } => prepare_enter_container(root.is_some(), inputs)?,
         StageStep::EnterUsers { with, .. } => prepare_enter_user_namespace(with.is_some(), plan, inputs)?,
-        StageStep::EnterNetwork => enter_network(inputs)?,
+        StageStep::EnterNetwork => prepare_enter_netns(inputs)?,
         StageStep::JoinCgroup { tasks } => {
             let flags = OFlags::WRONLY | OFlags::CLOEXEC;
             PreparedStep::JoinCgroup(rustix::fs::open(tasks, flags, Mode::empty())?)
@@ -495,12 +495,12 @@ fn prepare_step(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Resul
         StageStep::UnshareCgroup => PreparedStep::UnshareCgroup,
         StageStep::PrivateMounts => PreparedStep::PrivateMounts,
         StageStep::AttachRoot => PreparedStep::AttachRoot,
-        StageStep::Mount(mount) => PreparedStep::Mount(new_mount(mount)?),
+        StageStep::Mount(mount) => PreparedStep::Mount(prepare_new_mount(mount)?),
         StageStep::MakeDirectory { path, mode } => PreparedStep::MakeDirectory {
             path: in_root_path(path)?,
             mode: Mode::from_raw_mode(*mode),
         },
-        StageStep::MakeNode(node) => make_node(node)?,
+        StageStep::MakeNode(node) => prepare_device_node(node)?,
         StageStep::Symlink { text: link, path } => PreparedStep::Symlink {
             text: c_string(link.as_str())?,
             path: in_root_path(path)?,
@@ -512,7 +512,7 @@ fn prepare_step(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Resul
         StageStep::Terminal { size, console } => PreparedStep::Terminal {
             rows: size.rows,
             columns: size.columns,
-            console: console.then(|| in_root_path(Path::new(CONSOLE))).transpose()?,
+            console: console.then(|| in_root_path(Path::new(CONSOLE_PATH))).transpose()?,
         },
         StageStep::Hostname { name: text } => PreparedStep::Hostname(checked_uts_name(text)?),
         StageStep::Domainname { name: text } => PreparedStep::Domainname(checked_uts_name(text)?),
@@ -522,9 +522,9 @@ fn prepare_step(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Resul
             value: value.as_bytes().to_vec(),
         },
         StageStep::ReadonlyPath { path } => PreparedStep::ReadonlyPath(in_root_path(path)?),
-        StageStep::MaskPath { path, label } => mask_path(path, label.as_deref())?,
+        StageStep::MaskPath { path, label } => prepare_mask_path(path, label.as_deref())?,
         StageStep::SessionKeyring { name } => PreparedStep::SessionKeyring(c_string(name.as_str())?),
-        StageStep::Rlimit(limit) => rlimit(limit),
+        StageStep::Rlimit(limit) => prepare_rlimit(limit),
         StageStep::OomScoreAdj { value } => PreparedStep::OomScoreAdj(value.to_string().into_bytes()),
         StageStep::Umask { mode } => PreparedStep::Umask(Mode::from_raw_mode(*mode)),
         StageStep::WorkingDirectory { path, existing } => PreparedStep::WorkingDirectory {
@@ -532,13 +532,13 @@ fn prepare_step(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Resul
             existing: *existing,
         },
         StageStep::OwnStreams { uid } => PreparedStep::ChownStdio(Uid::from_raw(*uid)),
-        StageStep::ProcessLabel { label } => process_label(label)?,
-        StageStep::FileLabel { path, label } => file_label(path, label)?,
-        StageStep::AppArmorProfile { profile } => apparmor_profile(profile)?,
+        StageStep::ProcessLabel { label } => prepare_process_label(label)?,
+        StageStep::FileLabel { path, label } => prepare_file_label(path, label)?,
+        StageStep::AppArmorProfile { profile } => prepare_apparmor_profile(profile)?,
         StageStep::NoNewPrivileges => PreparedStep::NoNewPrivileges,
-        StageStep::Seccomp { program } => PreparedStep::Seccomp(SeccompFilter::unpack(program)),
+        StageStep::Seccomp { program } => PreparedStep::Seccomp(SeccompFilter::from_packed_bpf(program)),
         StageStep::DropBounding { keep } => PreparedStep::DropBounding(*keep),
-        StageStep::Credentials(ids) => credentials(ids)?,
+        StageStep::Credentials(ids) => prepare_credentials(ids)?,
         StageStep::Capabilities { permitted, effective } => PreparedStep::Capabilities {
             permitted: *permitted,
             effective: *effective,
@@ -548,10 +548,10 @@ fn prepare_step(step: &StageStep, plan: &Plan, inputs: &mut PlanInputs) -> Resul
     })
 }
 
-fn enter_container(users: bool, inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
+fn prepare_enter_container(users: bool, inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareStepError> {
     let process = inputs.container.take();
     Ok(PreparedStep::EnterContainer {
-        process: process.ok_or(PrepareFault::Malformed("the container is entered already"))?,
+        process: process.ok_or(PrepareStepError::Malformed("the container is entered already"))?,
         users,
     })
 }
@@ -560,9 +560,9 @@ fn prepare_enter_user_namespace(
     of_other: bool,
     plan: &Plan,
     inputs: &mut PlanInputs,
-) -> Result<PreparedStep, PrepareFault> {
+) -> Result<PreparedStep, PrepareStepError> {
     let users = inputs.users.take();
-    let users = users.ok_or(PrepareFault::Malformed("no user namespace was created"))?;
+    let users = users.ok_or(PrepareStepError::Malformed("no user namespace was created"))?;
     Ok(PreparedStep::EnterUsers {
         users: if of_other {
             UserNamespace::Process(users)
@@ -573,9 +573,9 @@ fn prepare_enter_user_namespace(
     })
 }
 
-fn enter_network(inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareFault> {
+fn prepare_enter_netns(inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareStepError> {
     let network = inputs.network.take();
-    let network = network.ok_or(PrepareFault::Malformed("no network namespace was created"))?;
+    let network = network.ok_or(PrepareStepError::Malformed("no network namespace was created"))?;
     Ok(PreparedStep::EnterNetwork(network))
 }
 
@@ -585,8 +585,8 @@ fn take_joined_namespace(kind: Namespace, joined: &mut Vec<(Namespace, OwnedFd)>
     Some(joined.swap_remove(position))
 }
 
-fn new_mount(mount: &NewMount) -> Result<Mount, PrepareFault> {
-    Ok(Mount {
+fn prepare_new_mount(mount: &NewMount) -> Result<PreparedMount, PrepareStepError> {
+    Ok(PreparedMount {
         kind: c_string(mount.kind.as_str())?,
         source: c_string(mount.source.as_str())?,
         target: in_root_path(&mount.target)?,
@@ -600,7 +600,7 @@ fn new_mount(mount: &NewMount) -> Result<Mount, PrepareFault> {
     })
 }
 
-fn make_node(node: &Node) -> Result<PreparedStep, PrepareFault> {
+fn prepare_device_node(node: &DeviceNode) -> Result<PreparedStep, PrepareStepError> {
     Ok(PreparedStep::MakeNode {
         path: in_root_path(&node.path)?,
         mode: Mode::from_raw_mode(node.mode),
@@ -614,10 +614,10 @@ fn make_node(node: &Node) -> Result<PreparedStep, PrepareFault> {
     })
 }
 
-fn prepare_bind_mount(mount: &HostMount) -> Result<Bind, PrepareFault> {
+fn prepare_bind_mount(mount: &HostMount) -> Result<PreparedBindMount, PrepareStepError> {
     let target = in_root_path(&mount.target)?;
-    let (source, directory) = open_source(&mount.source, mount.recursive)?;
-    Ok(Bind {
+    let (source, directory) = clone_bind_source(&mount.source, mount.recursive)?;
+    Ok(PreparedBindMount {
         source,
         directory,
         target,
@@ -627,11 +627,11 @@ fn prepare_bind_mount(mount: &HostMount) -> Result<Bind, PrepareFault> {
     })
 }
 
-fn credentials(ids: &Credentials) -> Result<PreparedStep, PrepareFault> {
+fn prepare_credentials(ids: &Credentials) -> Result<PreparedStep, PrepareStepError> {
     let Credentials { uid, gid, groups } = ids;
     // The kernel treats ID -1 as "unchanged", which would leave the process as root.
     if [*uid, *gid].iter().chain(groups).any(|id| *id == u32::MAX) || groups.len() > MAX_GROUPS {
-        return Err(PrepareFault::Malformed("a user or group is out of range"));
+        return Err(PrepareStepError::Malformed("a user or group is out of range"));
     }
     Ok(PreparedStep::Credentials {
         user: Uid::from_raw(*uid),
@@ -640,7 +640,7 @@ fn credentials(ids: &Credentials) -> Result<PreparedStep, PrepareFault> {
     })
 }
 
-fn prepare_exec_step(command: &Command) -> Result<PreparedStep, PrepareFault> {
+fn prepare_exec_step(command: &Command) -> Result<PreparedStep, PrepareStepError> {
     Ok(PreparedStep::Exec {
         candidates: c_strings(&command.candidates)?,
         arguments: CStringArray::new(c_strings(&command.argv)?),
@@ -648,7 +648,7 @@ fn prepare_exec_step(command: &Command) -> Result<PreparedStep, PrepareFault> {
     })
 }
 
-fn prepare_mount_option(option: &MountOption) -> Result<(CString, Option<CString>), PrepareFault> {
+fn prepare_mount_option(option: &MountOption) -> Result<(CString, Option<CString>), PrepareStepError> {
     let value = option.value.as_deref().map(c_string).transpose()?;
     Ok((c_string(option.key.as_str())?, value))
 }
@@ -671,9 +671,9 @@ fn mount_attributes(flags: MountFlags) -> MountAttrFlags {
 }
 
 /// Clones a host mount as a detached mount. Also returns whether it is a directory.
-fn open_source(path: &Path, recursive: bool) -> Result<(OwnedFd, bool), PrepareFault> {
+fn clone_bind_source(path: &Path, recursive: bool) -> Result<(OwnedFd, bool), PrepareStepError> {
     if !path.is_absolute() {
-        return Err(PrepareFault::Malformed("the source is not absolute"));
+        return Err(PrepareStepError::Malformed("the source is not absolute"));
     }
     let mut flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     flags.set(OpenTreeFlags::AT_RECURSIVE, recursive);

@@ -222,13 +222,13 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 }
 
 /// Sent by the container setup process when only dropping privileges and the exec remain.
-pub(crate) const READY: [u8; 1] = [1];
+pub(crate) const SETUP_READY_MESSAGE: [u8; 1] = [1];
 
 /// Sent by the container setup process along with the PTY master descriptor.
-pub(crate) const TERMINAL: [u8; 1] = [2];
+pub(crate) const PTY_MASTER_MESSAGE: [u8; 1] = [2];
 
 /// Encodes the container setup process's report of a failed step: its index and errno.
-pub(crate) fn encode_fault(step: u32, errno: i32) -> [u8; FAULT_BYTES] {
+pub(crate) fn encode_step_failure(step: u32, errno: i32) -> [u8; FAILURE_MESSAGE_BYTES] {
     let [a, b, c, d] = step.to_le_bytes();
     let [e, f, g, h] = errno.to_le_bytes();
     [a, b, c, d, e, f, g, h]
@@ -240,17 +240,17 @@ pub(crate) fn encode_forked_pid(pid: i32) -> [u8; PID_BYTES] {
 }
 
 /// Length of an encoded step failure.
-const FAULT_BYTES: usize = 8;
+const FAILURE_MESSAGE_BYTES: usize = 8;
 
 /// Length of an encoded PID.
 const PID_BYTES: usize = 4;
 
 /// Receive buffer size, larger than any message from a container setup process.
-pub(crate) const MAX_STAGE_MESSAGE_BYTES: usize = 16;
+pub(crate) const MAX_SETUP_MESSAGE_BYTES: usize = 16;
 
 /// A status message from the container setup process. EOF without a failure message means that the exec succeeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StageMessage {
+pub(crate) enum SetupStatusMessage {
     Ready,
     Terminal,
     Entered(i32),
@@ -258,12 +258,12 @@ pub(crate) enum StageMessage {
 }
 
 /// Decodes a message from the container setup process; `None` if it is invalid.
-pub(crate) fn decode_stage_message(bytes: &[u8]) -> Option<StageMessage> {
+pub(crate) fn decode_setup_status(bytes: &[u8]) -> Option<SetupStatusMessage> {
     match bytes {
-        [byte] if [*byte] == READY => Some(StageMessage::Ready),
-        [byte] if [*byte] == TERMINAL => Some(StageMessage::Terminal),
-        [a, b, c, d] => Some(StageMessage::Entered(i32::from_le_bytes([*a, *b, *c, *d]))),
-        [a, b, c, d, e, f, g, h] => Some(StageMessage::Failed {
+        [byte] if [*byte] == SETUP_READY_MESSAGE => Some(SetupStatusMessage::Ready),
+        [byte] if [*byte] == PTY_MASTER_MESSAGE => Some(SetupStatusMessage::Terminal),
+        [a, b, c, d] => Some(SetupStatusMessage::Entered(i32::from_le_bytes([*a, *b, *c, *d]))),
+        [a, b, c, d, e, f, g, h] => Some(SetupStatusMessage::Failed {
             step: u32::from_le_bytes([*a, *b, *c, *d]),
             errno: i32::from_le_bytes([*e, *f, *g, *h]),
         }),

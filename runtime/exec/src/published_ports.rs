@@ -111,7 +111,7 @@ impl PublishedPorts {
     }
 
     /// Whether a host port is in a published port range. Unlike single ports, ranges are not reserved by bound sockets.
-    pub(crate) fn is_in_range(&self, protocol: &str, address: IpAddr, port: u16) -> bool {
+    pub(crate) fn is_in_published_range(&self, protocol: &str, address: IpAddr, port: u16) -> bool {
         let wanted = self.lock();
         let mut ranges = wanted.iter().filter(|range| range.more > 0);
         ranges.any(|range| {
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
     use crate::netlink::Protocol;
 
-    fn range(protocol: Protocol, at: &str, more: u16) -> PublishedRange {
+    fn published_range(protocol: Protocol, at: &str, more: u16) -> PublishedRange {
         let at: std::net::SocketAddr = at.parse().unwrap();
         let first = PortForward {
             protocol,
@@ -178,15 +178,15 @@ mod tests {
 
     #[test]
     fn overlap_with_published_range_is_rejected() {
-        let existing = range(Protocol::Udp, "0.0.0.0:10000", 10_000);
+        let existing = published_range(Protocol::Udp, "0.0.0.0:10000", 10_000);
         let wanted = BTreeSet::from([existing]);
         for (other, taken) in [
-            (range(Protocol::Udp, "127.0.0.1:15000", 0), Some(15_000)),
-            (range(Protocol::Udp, "127.0.0.1:9000", 5000), Some(10_000)),
-            (range(Protocol::Udp, "0.0.0.0:20000", 1), Some(20_000)),
-            (range(Protocol::Udp, "0.0.0.0:20001", 1), None),
-            (range(Protocol::Udp, "[::]:15000", 1), None),
-            (range(Protocol::Tcp, "0.0.0.0:15000", 1), None),
+            (published_range(Protocol::Udp, "127.0.0.1:15000", 0), Some(15_000)),
+            (published_range(Protocol::Udp, "127.0.0.1:9000", 5000), Some(10_000)),
+            (published_range(Protocol::Udp, "0.0.0.0:20000", 1), Some(20_000)),
+            (published_range(Protocol::Udp, "0.0.0.0:20001", 1), None),
+            (published_range(Protocol::Udp, "[::]:15000", 1), None),
+            (published_range(Protocol::Tcp, "0.0.0.0:15000", 1), None),
         ] {
             let found = match check_overlap(&other, &wanted) {
                 Err(NetworkError::PortTaken { port, .. }) => Some(port),

@@ -14,14 +14,14 @@ const OOM_KILL_KEY: &str = "oom_kill";
 
 /// A process's exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Status {
+pub(crate) struct ProcessExitStatus {
     /// The exit code, or 128 plus the signal number.
     pub(crate) code: i32,
     pub(crate) signal: Option<i32>,
 }
 
 /// Reaps a child; `None` if it is still running.
-pub(crate) fn reap(pidfd: impl AsFd) -> Option<Status> {
+pub(crate) fn reap(pidfd: impl AsFd) -> Option<ProcessExitStatus> {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
     let ended = match waitid(WaitId::PidFd(pidfd.as_fd()), options) {
         Ok(ended) => ended?,
@@ -34,11 +34,11 @@ pub(crate) fn reap(pidfd: impl AsFd) -> Option<Status> {
         (None, Some(signal)) => EXIT_SIGNAL_BASE + signal,
         (None, None) => return None,
     };
-    Some(Status { code, signal })
+    Some(ProcessExitStatus { code, signal })
 }
 
 /// The cgroup's OOM kill count; 0 if there is no counter.
-pub(crate) fn oom_kills(counter: Option<&Path>) -> u64 {
+pub(crate) fn read_oom_kill_count(counter: Option<&Path>) -> u64 {
     let text = counter.and_then(|path| fs::read_to_string(path).ok());
     text.as_deref().and_then(parse_oom_kill_count).unwrap_or_default()
 }
@@ -64,7 +64,7 @@ mod tests {
             Some(2)
         );
         assert_eq!(parse_oom_kill_count("under_oom 0\n"), None);
-        assert_eq!(oom_kills(None), 0);
-        assert_eq!(oom_kills(Some(Path::new("/nowhere"))), 0);
+        assert_eq!(read_oom_kill_count(None), 0);
+        assert_eq!(read_oom_kill_count(Some(Path::new("/nowhere"))), 0);
     }
 }

@@ -10,13 +10,13 @@ use rustix::io::{Errno, FdFlags};
 use rustix::process::DumpableBehavior;
 
 use crate::keeper::parse_plan;
-use crate::prepare::{PlanInputs, PrepareError, prepare};
-use crate::protocol::encode_fault;
-use crate::stage::{self, FIRST_UNRESERVED_FD, INIT_FAILURE_STEP_INDEX, REPORT_FD, SetupInputs};
+use crate::prepare::{PlanInputs, PrepareError, prepare_launch_plan};
+use crate::protocol::encode_step_failure;
+use crate::stage::{self, FIRST_UNRESERVED_FD, INIT_FAILURE_STEP_INDEX, SETUP_STATUS_FD, SetupInputs};
 use crate::sys::{self, CStringArray};
 
 /// The argument after `__keeper` that makes the binary run as a container setup process.
-const STAGE_ARG: &str = "__stage";
+const SETUP_PROCESS_ARG: &str = "__stage";
 
 /// The running executable, which is the sealed memfd copy.
 const SELF_EXE: &std::ffi::CStr = c"/proc/self/exe";
@@ -58,7 +58,7 @@ pub(crate) fn may_be_traced(plan: &Plan) -> bool {
 
 impl Reexec {
     pub(crate) fn new(plan: BorrowedFd<'_>, inputs: &PlanInputs, (soft, hard): (u64, u64)) -> Result<Self, Errno> {
-        let args = ["berth-keeper", "__keeper", STAGE_ARG].map(str::to_owned);
+        let args = ["berth-keeper", "__keeper", SETUP_PROCESS_ARG].map(str::to_owned);
         let args = args.into_iter().chain([soft.to_string(), hard.to_string()]);
         let joined = inputs.joined.iter().map(|(_, process)| process);
         let inputs = [&inputs.root, &inputs.network, &inputs.container, &inputs.users]
@@ -83,15 +83,15 @@ impl Reexec {
     /// ([`stage::run`]) directly.
     pub(crate) fn run(&self, launch: &SetupInputs) {
         let errno = match self.arrange_fds(launch) {
-            Ok(()) => sys::execute(SELF_EXE, &self.arguments, &self.environment),
+            Ok(()) => sys::execve(SELF_EXE, &self.arguments, &self.environment),
             Err(errno) => errno,
         };
-        report_failure(errno);
+        report_reexec_failure(errno);
     }
 
     fn arrange_fds(&self, launch: &SetupInputs) -> Result<(), Errno> {
         stage::install_streams(launch)?;
-        clear_cloexec(REPORT_FD)?;
+        clear_cloexec(SETUP_STATUS_FD)?;
         for (number, fd) in (PLAN_FD..FIRST_SCRATCH_FD).zip(&self.descriptors) {
             sys::dup_to(fd.as_fd(), number)?;
             clear_cloexec(number)?;
@@ -108,39 +108,39 @@ impl Reexec {
 
 /// Clears `FD_CLOEXEC`, so that the descriptor survives the exec.
 fn clear_cloexec(number: RawFd) -> Result<(), Errno> {
-    rustix::io::fcntl_setfd(sys::static_fd(number), FdFlags::empty())
+    rustix::io::fcntl_setfd(sys::borrow_static_fd(number), FdFlags::empty())
 }
 
-fn report_failure(errno: Errno) {
+fn report_reexec_failure(errno: Errno) {
     // The write fails only if the keeper has stopped reading.
     let _ = rustix::io::write(
-        sys::static_fd(REPORT_FD),
-        &encode_fault(INIT_FAILURE_STEP_INDEX, errno.raw_os_error()),
+        sys::borrow_static_fd(SETUP_STATUS_FD),
+        &encode_step_failure(INIT_FAILURE_STEP_INDEX, errno.raw_os_error()),
     );
 }
 
 /// If the arguments select running as a container setup process, returns the `RLIMIT_NOFILE` values they carry.
-pub(crate) fn parse_stage_args(mut args: impl Iterator<Item = String>) -> Option<(u64, u64)> {
-    (args.next()? == STAGE_ARG).then_some(())?;
+pub(crate) fn parse_setup_process_args(mut args: impl Iterator<Item = String>) -> Option<(u64, u64)> {
+    (args.next()? == SETUP_PROCESS_ARG).then_some(())?;
     let mut number = || args.next()?.parse().ok();
     Some((number()?, number()?))
 }
 
 /// Entry point of a container setup process re-executed by [`Reexec::run`].
 pub(crate) fn run(open_files: (u64, u64)) -> ! {
-    match set_up(open_files) {
+    match load_setup_inputs(open_files) {
         Ok(launch) => stage::run(&launch),
-        Err(errno) => report_failure(errno),
+        Err(errno) => report_reexec_failure(errno),
     }
-    sys::exit_now(sys::STAGE_FAILED)
+    sys::exit_now(sys::EXIT_SETUP_FAILED)
 }
 
-fn set_up(open_files: (u64, u64)) -> Result<SetupInputs, Errno> {
+fn load_setup_inputs(open_files: (u64, u64)) -> Result<SetupInputs, Errno> {
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     // The keeper has already validated the plan.
     let plan = parse_plan(dup_inherited(PLAN_FD)?).map_err(|_| Errno::INVAL)?;
-    let inputs = plan_inputs(&plan)?;
-    let prepared = prepare(&plan, inputs).map_err(|error| match error {
+    let inputs = collect_inherited_fds(&plan)?;
+    let prepared = prepare_launch_plan(&plan, inputs).map_err(|error| match error {
         PrepareError::Open(_, errno) => errno,
         PrepareError::Plan(_) | PrepareError::Step(..) => Errno::INVAL,
     })?;
@@ -149,19 +149,19 @@ fn set_up(open_files: (u64, u64)) -> Result<SetupInputs, Errno> {
         stdin: None,
         stdout: None,
         stderr: None,
-        report: dup_inherited(REPORT_FD)?,
+        report: dup_inherited(SETUP_STATUS_FD)?,
         open_files,
         reexec: None,
     })
 }
 
 fn dup_inherited(number: RawFd) -> Result<OwnedFd, Errno> {
-    let copy = sys::static_fd(number).try_clone_to_owned();
+    let copy = sys::borrow_static_fd(number).try_clone_to_owned();
     copy.map_err(|_| Errno::MFILE)
 }
 
 /// Collects the plan's inherited descriptors, in the order used by [`Reexec::new`].
-fn plan_inputs(plan: &Plan) -> Result<PlanInputs, Errno> {
+fn collect_inherited_fds(plan: &Plan) -> Result<PlanInputs, Errno> {
     let mut numbers = PLAN_FD + 1..FIRST_SCRATCH_FD;
     let mut next = |present: bool| {
         let number = present.then(|| numbers.next()).flatten();
@@ -210,8 +210,8 @@ mod tests {
     }
 
     #[test]
-    fn parses_stage_arguments() {
-        let parse = |line: &str| parse_stage_args(line.split_whitespace().map(str::to_owned));
+    fn parses_setup_process_arguments() {
+        let parse = |line: &str| parse_setup_process_args(line.split_whitespace().map(str::to_owned));
         assert_eq!(parse("__stage 7 18446744073709551615"), Some((7, u64::MAX)));
         for other in ["", "__stage", "__stage 7", "__stage 7 x", "other 7 8"] {
             assert_eq!(parse(other), None, "{other:?}");

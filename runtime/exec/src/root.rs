@@ -18,7 +18,7 @@ use crate::in_root::{InRootPath, SymlinkPolicy};
 use crate::userns::UserRemap;
 
 #[cfg(test)]
-pub(crate) use overlay::mount_by_options;
+pub(crate) use overlay::mount_with_legacy_api;
 
 /// Maximum size of `/etc/passwd` and of `/etc/group`; larger files are rejected.
 const MAX_ACCOUNT_FILE_BYTES: u64 = 1024 * 1024;
@@ -34,7 +34,7 @@ const MIN_KERNEL_APPEND_LAYERS: (u32, u32) = (6, 5);
 const MIN_KERNEL_DETACHED_LAYERS: (u32, u32) = (6, 15);
 
 /// The marker that a volatile overlay mount leaves in its work directory.
-const VOLATILE_MARK: &str = "work/incompat/volatile";
+const VOLATILE_MARKER_PATH: &str = "work/incompat/volatile";
 
 /// The directories and options of an overlay root file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub struct RootLayers {
 
 /// A detached root mount. Dropping it unmounts it.
 #[derive(Debug)]
-pub struct Root {
+pub struct RootfsMount {
     mount: OwnedFd,
 }
 
@@ -66,7 +66,7 @@ pub struct AccountFiles {
     pub group: String,
 }
 
-impl Root {
+impl RootfsMount {
     /// Mounts the layers.
     ///
     /// # Errors
@@ -76,9 +76,9 @@ impl Root {
             clear_volatile_marker(&layers.work)?;
         }
         let mount = if kernel_version() >= MIN_KERNEL_APPEND_LAYERS {
-            mount(layers, append_lower_layers)
+            mount_overlay(layers, append_lower_layers)
         } else {
-            overlay::mount_by_options(layers, None)
+            overlay::mount_with_legacy_api(layers, None)
         };
         Ok(Self {
             mount: mount.map_err(ExecError::path("mounting the root file system on", &layers.upper))?,
@@ -89,7 +89,7 @@ impl Root {
     /// layers are not modified.
     ///
     /// # Errors
-    /// As [`Root::mount`], and when a file system does not support ID-mapped mounts.
+    /// As [`RootfsMount::mount`], and when a file system does not support ID-mapped mounts.
     pub fn mount_idmapped(layers: &RootLayers, users: &UserRemap) -> Result<Self, ExecError> {
         if layers.volatile {
             clear_volatile_marker(&layers.work)?;
@@ -100,14 +100,14 @@ impl Root {
             // Keep the ID-mapped mounts open until the overlay is mounted.
             let idmapped = idmapped.collect::<Result<Vec<_>, _>>();
             idmapped.and_then(|idmapped| {
-                mount(layers, |context, _| {
+                mount_overlay(layers, |context, _| {
                     idmapped
                         .iter()
                         .try_for_each(|layer| fsconfig_set_fd(context, "lowerdir+", layer))
                 })
             })
         } else {
-            overlay::mount_by_options(layers, Some(users))
+            overlay::mount_with_legacy_api(layers, Some(users))
         };
         Ok(Self {
             mount: mount.map_err(ExecError::path("mounting the root file system on", &layers.upper))?,
@@ -148,12 +148,12 @@ impl Root {
     /// When a file is not a regular file, exceeds 1 MiB, or cannot be read.
     pub fn account_files(&self) -> Result<AccountFiles, ExecError> {
         Ok(AccountFiles {
-            passwd: self.read("/etc/passwd")?,
-            group: self.read("/etc/group")?,
+            passwd: self.read_account_file("/etc/passwd")?,
+            group: self.read_account_file("/etc/group")?,
         })
     }
 
-    fn read(&self, path: &str) -> Result<String, ExecError> {
+    fn read_account_file(&self, path: &str) -> Result<String, ExecError> {
         let bytes = self.read_bytes(Path::new(path), MAX_ACCOUNT_FILE_BYTES);
         let bytes = bytes.map_err(ExecError::io(format!("reading {path} of the container")))?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -227,14 +227,14 @@ fn open_process_root(process: &Path) -> io::Result<OwnedFd> {
 /// host root owns it: the directory must then be new, since a container cannot chown files to host root.
 pub(crate) fn chown_upper(layers: &RootLayers, users: &UserRemap) -> Result<(), Errno> {
     let found = rustix::fs::stat(&layers.upper)?;
-    let (user, group) = users.map().root();
+    let (user, group) = users.id_map().root_host_ids();
     if found.st_uid != 0 {
         return Ok(());
     }
     rustix::fs::chown(&layers.upper, Some(Uid::from_raw(user)), Some(Gid::from_raw(group)))
 }
 
-fn mount(
+fn mount_overlay(
     layers: &RootLayers,
     set_lower: impl FnOnce(&OwnedFd, &[PathBuf]) -> Result<(), Errno>,
 ) -> Result<OwnedFd, Errno> {
@@ -279,7 +279,7 @@ fn kernel_version() -> (u32, u32) {
 /// # Errors
 /// On an I/O error.
 pub fn clear_volatile_marker(work: &Path) -> Result<(), ExecError> {
-    match fs::remove_dir_all(work.join(VOLATILE_MARK)) {
+    match fs::remove_dir_all(work.join(VOLATILE_MARKER_PATH)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(ExecError::path("preparing", work)(error)),
         Ok(()) | Err(_) => Ok(()),
     }
@@ -291,9 +291,9 @@ mod tests {
 
     #[test]
     fn host_root_is_rejected() {
-        let error = Root::from_pid(std::process::id()).unwrap_err();
+        let error = RootfsMount::from_pid(std::process::id()).unwrap_err();
         let source = std::error::Error::source(&error).expect("a reason").to_string();
         assert_eq!(source, "the process uses the host's mount namespace");
-        Root::from_pid(u32::MAX).unwrap_err();
+        RootfsMount::from_pid(u32::MAX).unwrap_err();
     }
 }

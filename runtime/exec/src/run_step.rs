@@ -18,16 +18,16 @@ use berth_plan::Propagation;
 use crate::channel;
 use crate::in_root::{DIRECTORY_MODE, InRootPath, SymlinkPolicy};
 use crate::lsm;
-use crate::prepare::{Bind, Mount, PreparedStep};
-use crate::protocol::TERMINAL;
-use crate::stage::{REPORT_FD, Stage};
+use crate::prepare::{PreparedBindMount, PreparedMount, PreparedStep};
+use crate::protocol::PTY_MASTER_MESSAGE;
+use crate::stage::{ContainerSetup, SETUP_STATUS_FD};
 use crate::sys::{self, CStringArray, Namespaces};
 
 /// The device number of `/dev/null`.
 const NULL_DEVICE: (u32, u32) = (1, 3);
 
 /// The device number of `/dev/ptmx`.
-const PTMX: (u32, u32) = (5, 2);
+const PTMX_DEVICE: (u32, u32) = (5, 2);
 
 /// The `statfs` magic number of devpts.
 const DEVPTS_MAGIC: FsWord = 0x1cd1;
@@ -38,25 +38,25 @@ const RESOLVE_STRICT: ResolveFlags = ResolveFlags::IN_ROOT
     .union(ResolveFlags::NO_SYMLINKS);
 
 /// The file system type name of procfs.
-const PROC: &CStr = c"proc";
+const PROC_FS_TYPE: &CStr = c"proc";
 
 /// Suffix of the `PID/oom_score_adj` path in procfs.
-const OOM_SCORE_ADJ: &[u8] = b"/oom_score_adj";
+const OOM_SCORE_ADJ_SUFFIX: &[u8] = b"/oom_score_adj";
 
 /// Upper limit for iterating over capability numbers. Iteration stops at the first number that the kernel rejects.
 const CAPABILITY_BITS: u32 = 64;
 
 /// Mask of the mutually exclusive atime mount attributes.
-const ATIME: u64 = 0x70;
+const MOUNT_ATTR_ATIME_MASK: u64 = 0x70;
 
-const PRIVATE: u64 = 1 << 18;
-const SLAVE: u64 = 1 << 19;
-const SHARED: u64 = 1 << 20;
+const MS_PRIVATE: u64 = 1 << 18;
+const MS_SLAVE: u64 = 1 << 19;
+const MS_SHARED: u64 = 1 << 20;
 
 /// Buffer size for a `PID/file` path in procfs.
 pub(crate) const PROC_PATH_BYTES: usize = 32;
 
-pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(), Errno> {
+pub(crate) fn run_step(step: &PreparedStep, stage: &mut ContainerSetup<'_>) -> Result<(), Errno> {
     match step {
         PreparedStep::EnterContainer { process, users } => stage.enter_container_namespaces(process.as_fd(), *users),
         PreparedStep::EnterUsers { users, namespaces } => stage.enter_user_namespace(users, *namespaces),
@@ -64,12 +64,12 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
         PreparedStep::Share(Some((kind, process))) => stage.join_namespace(*kind, process.as_fd()),
         PreparedStep::SharedProcesses(path) => attach_shared_proc(path, stage),
         PreparedStep::SharedMemory(path) => attach_shared_shm(path, stage),
-        PreparedStep::EnterNetwork(namespace) => enter_network(namespace),
-        PreparedStep::JoinCgroup(tasks) => write(tasks.as_fd(), b"0"),
-        PreparedStep::UnshareCgroup => sys::unshare(Namespaces::CGROUPS),
+        PreparedStep::EnterNetwork(namespace) => enter_network_namespace(namespace),
+        PreparedStep::JoinCgroup(tasks) => write_in_one_call(tasks.as_fd(), b"0"),
+        PreparedStep::UnshareCgroup => sys::unshare(Namespaces::CGROUP_ONLY),
         PreparedStep::PrivateMounts => make_mounts_private(),
         PreparedStep::AttachRoot => attach_root(stage),
-        PreparedStep::Mount(mount) => new_mount(mount, stage),
+        PreparedStep::Mount(mount) => mount_new_filesystem(mount, stage),
         PreparedStep::MakeDirectory { path, mode } => path
             .open_or_create_dir(stage.root, *mode, SymlinkPolicy::FollowInRoot)
             .map(drop),
@@ -80,7 +80,7 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
             kind,
             owner,
         } => create_device_node(path, *mode, (*kind, *device), *owner, stage),
-        PreparedStep::Symlink { text, path } => symlink(text, path, stage),
+        PreparedStep::Symlink { text, path } => create_symlink(text, path, stage),
         PreparedStep::Bind(bind) => mount_bind(bind, stage),
         PreparedStep::PivotRoot => pivot_root(stage),
         PreparedStep::ReadonlyRoot => set_mount_read_only(stage.root, false),
@@ -89,9 +89,9 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
         PreparedStep::Hostname(name) => rustix::system::sethostname(name),
         PreparedStep::Domainname(name) => rustix::system::setdomainname(name),
         PreparedStep::Sysctl { path, value } => set_sysctl(path.relative(), value, stage),
-        PreparedStep::ReadonlyPath(path) => readonly_path(path, stage),
+        PreparedStep::ReadonlyPath(path) => make_path_read_only(path, stage),
         PreparedStep::MaskPath { path, options } => mask_path(path, options, stage),
-        PreparedStep::SessionKeyring(name) => session_keyring(name),
+        PreparedStep::SessionKeyring(name) => join_keyring_if_supported(name),
         PreparedStep::Rlimit { resource, soft, hard } => match &mut stage.pid_fork {
             Some(pid_fork) => pid_fork.set_rlimit(*resource, *soft, *hard),
             None => sys::set_limit(*resource, *soft, *hard),
@@ -99,7 +99,7 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
         PreparedStep::OomScoreAdj(value) if stage.sees_host_fs => write_own_oom_score_adj(value),
         PreparedStep::OomScoreAdj(value) => {
             let mut path = [0; PROC_PATH_BYTES];
-            write_proc(own_proc_path(OOM_SCORE_ADJ, &mut path)?, value, stage)
+            write_proc(own_proc_path(OOM_SCORE_ADJ_SUFFIX, &mut path)?, value, stage)
         }
         PreparedStep::Umask(mode) => {
             rustix::process::umask(*mode);
@@ -111,7 +111,7 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
         PreparedStep::FileLabel { path, label } => lsm::label_directory(path, label, stage),
         PreparedStep::NoNewPrivileges => rustix::thread::set_no_new_privs(true),
         PreparedStep::Seccomp(filter) => filter.load(),
-        PreparedStep::DropBounding(keep) => drop_bounding(*keep),
+        PreparedStep::DropBounding(keep) => drop_bounding_capabilities(*keep),
         PreparedStep::Credentials { user, group, groups } => become_user(*user, *group, groups),
         PreparedStep::Capabilities { permitted, effective } => set_capabilities(*permitted, *effective),
         PreparedStep::ForkIntoPidNamespace => stage.fork_into_pid_namespace(),
@@ -119,18 +119,18 @@ pub(crate) fn run_step(step: &PreparedStep, stage: &mut Stage<'_>) -> Result<(),
             candidates,
             arguments,
             environment,
-        } => Err(execute(candidates, arguments, environment)),
+        } => Err(exec_first_usable_path(candidates, arguments, environment)),
     }
 }
 
-pub(crate) fn write(file: BorrowedFd<'_>, value: &[u8]) -> Result<(), Errno> {
+pub(crate) fn write_in_one_call(file: BorrowedFd<'_>, value: &[u8]) -> Result<(), Errno> {
     match rustix::io::write(file, value)? {
         all if all == value.len() => Ok(()),
         _ => Err(Errno::IO),
     }
 }
 
-fn enter_network(namespace: &OwnedFd) -> Result<(), Errno> {
+fn enter_network_namespace(namespace: &OwnedFd) -> Result<(), Errno> {
     let kind = rustix::thread::LinkNameSpaceType::Network;
     rustix::thread::move_into_link_name_space(namespace.as_fd(), Some(kind))
 }
@@ -141,12 +141,12 @@ fn make_mounts_private() -> Result<(), Errno> {
 }
 
 /// Mounts the new root over `/`. This needs no host mount point, and stays invisible until `pivot_root`.
-fn attach_root(stage: &Stage<'_>) -> Result<(), Errno> {
+fn attach_root(stage: &ContainerSetup<'_>) -> Result<(), Errno> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     rustix::mount::move_mount(stage.root, c"", rustix::fs::CWD, c"/", flags)
 }
 
-fn attach(mount: &OwnedFd, target: &OwnedFd) -> Result<(), Errno> {
+fn attach_mount(mount: &OwnedFd, target: &OwnedFd) -> Result<(), Errno> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
     rustix::mount::move_mount(mount, c"", target, c"", flags)
 }
@@ -174,7 +174,7 @@ pub(crate) fn create_mount(
     rustix::mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)
 }
 
-fn new_mount(mount: &Mount, stage: &mut Stage<'_>) -> Result<(), Errno> {
+fn mount_new_filesystem(mount: &PreparedMount, stage: &mut ContainerSetup<'_>) -> Result<(), Errno> {
     let created = create_mount(&mount.kind, Some(&mount.source), &mount.options, mount.attributes)?;
     let links = if mount.strict {
         SymlinkPolicy::Reject
@@ -182,8 +182,8 @@ fn new_mount(mount: &Mount, stage: &mut Stage<'_>) -> Result<(), Errno> {
         SymlinkPolicy::FollowInRoot
     };
     let target = mount.target.open_or_create_dir(stage.root, DIRECTORY_MODE, links)?;
-    attach(&created, &target)?;
-    if mount.kind.as_c_str() == PROC && stage.procfs.is_none() {
+    attach_mount(&created, &target)?;
+    if mount.kind.as_c_str() == PROC_FS_TYPE && stage.procfs.is_none() {
         stage.procfs = Some(created);
     }
     Ok(())
@@ -194,7 +194,7 @@ fn create_device_node(
     mode: Mode,
     (kind, device): (FileType, Dev),
     owner: Option<(Uid, Gid)>,
-    stage: &Stage<'_>,
+    stage: &ContainerSetup<'_>,
 ) -> Result<(), Errno> {
     let (parent, name) = path.open_parent(stage.root)?;
     // Clear the umask so that `mknodat` sets the exact mode. A separate `chmodat` could follow a symlink that
@@ -209,20 +209,24 @@ fn create_device_node(
     Ok(())
 }
 
-fn symlink(text: &CStr, path: &InRootPath, stage: &Stage<'_>) -> Result<(), Errno> {
+fn create_symlink(text: &CStr, path: &InRootPath, stage: &ContainerSetup<'_>) -> Result<(), Errno> {
     let (parent, name) = path.open_parent(stage.root)?;
     rustix::fs::symlinkat(text, &parent, name)
 }
 
-fn mount_bind(bind: &Bind, stage: &Stage<'_>) -> Result<(), Errno> {
+fn mount_bind(bind: &PreparedBindMount, stage: &ContainerSetup<'_>) -> Result<(), Errno> {
     let set = u64::from(bind.attributes.bits());
     let times = MountAttrFlags::MOUNT_ATTR_STRICTATIME;
-    let clear = if bind.attributes.contains(times) { ATIME } else { 0 };
+    let clear = if bind.attributes.contains(times) {
+        MOUNT_ATTR_ATIME_MASK
+    } else {
+        0
+    };
     sys::set_mount_attributes(bind.source.as_fd(), bind.recursive, set, clear, 0)?;
     let propagation = match bind.propagation {
-        Propagation::Private => PRIVATE,
-        Propagation::Slave => SLAVE,
-        Propagation::Shared => SHARED,
+        Propagation::Private => MS_PRIVATE,
+        Propagation::Slave => MS_SLAVE,
+        Propagation::Shared => MS_SHARED,
     };
     sys::set_mount_attributes(bind.source.as_fd(), true, 0, 0, propagation)?;
     let target = if bind.directory {
@@ -232,10 +236,10 @@ fn mount_bind(bind: &Bind, stage: &Stage<'_>) -> Result<(), Errno> {
         bind.target
             .open_or_create_file(stage.root, SymlinkPolicy::FollowInRoot)?
     };
-    attach(&bind.source, &target)
+    attach_mount(&bind.source, &target)
 }
 
-fn pivot_root(stage: &mut Stage<'_>) -> Result<(), Errno> {
+fn pivot_root(stage: &mut ContainerSetup<'_>) -> Result<(), Errno> {
     rustix::process::fchdir(stage.root)?;
     rustix::process::pivot_root(c".", c".")?;
     stage.sees_host_fs = false;
@@ -249,13 +253,17 @@ fn set_mount_read_only(mount: BorrowedFd<'_>, recursive: bool) -> Result<(), Err
 }
 
 /// Opens the container's `/dev/null` and verifies that it is the null device.
-fn open_null(stage: &Stage<'_>, flags: OFlags) -> Result<OwnedFd, Errno> {
+fn open_null(stage: &ContainerSetup<'_>, flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::CLOEXEC;
     let null = rustix::fs::openat2(stage.root, c"dev/null", flags, Mode::empty(), RESOLVE_STRICT)?;
-    if is_null(&null)? { Ok(null) } else { Err(Errno::NODEV) }
+    if is_null_device(&null)? {
+        Ok(null)
+    } else {
+        Err(Errno::NODEV)
+    }
 }
 
-fn is_null(file: impl AsFd) -> Result<bool, Errno> {
+fn is_null_device(file: impl AsFd) -> Result<bool, Errno> {
     is_device(file, NULL_DEVICE)
 }
 
@@ -266,11 +274,16 @@ fn is_device(file: impl AsFd, wanted: (u32, u32)) -> Result<bool, Errno> {
 }
 
 /// Creates a PTY in the container's devpts and sends the master to the keeper.
-fn set_up_terminal(rows: u16, columns: u16, console: Option<&InRootPath>, stage: &mut Stage<'_>) -> Result<(), Errno> {
+fn set_up_terminal(
+    rows: u16,
+    columns: u16,
+    console: Option<&InRootPath>,
+    stage: &mut ContainerSetup<'_>,
+) -> Result<(), Errno> {
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
     let master = rustix::fs::openat2(stage.root, c"dev/pts/ptmx", flags, Mode::empty(), RESOLVE_STRICT)?;
     // Verify that the container has not replaced `ptmx`.
-    if !is_device(&master, PTMX)? || rustix::fs::fstatfs(&master)?.f_type != DEVPTS_MAGIC {
+    if !is_device(&master, PTMX_DEVICE)? || rustix::fs::fstatfs(&master)?.f_type != DEVPTS_MAGIC {
         return Err(Errno::NODEV);
     }
     rustix::pty::unlockpt(&master)?;
@@ -282,10 +295,10 @@ fn set_up_terminal(rows: u16, columns: u16, console: Option<&InRootPath>, stage:
     }
     if let Some(console) = console {
         let target = console.open_or_create_file(stage.root, SymlinkPolicy::Reject)?;
-        attach(&copy_mount(&slave, false)?, &target)?;
+        attach_mount(&clone_detached_mount(&slave, false)?, &target)?;
     }
-    let report = sys::static_fd(REPORT_FD);
-    channel::send(report, &TERMINAL, &[master.as_fd()], SendFlags::empty())?;
+    let report = sys::borrow_static_fd(SETUP_STATUS_FD);
+    channel::send(report, &PTY_MASTER_MESSAGE, &[master.as_fd()], SendFlags::empty())?;
     rustix::stdio::dup2_stdin(&slave)?;
     rustix::stdio::dup2_stdout(&slave)?;
     rustix::stdio::dup2_stderr(&slave)?;
@@ -310,7 +323,7 @@ pub(crate) fn window_size(rows: u16, columns: u16) -> Winsize {
 fn write_own_oom_score_adj(value: &[u8]) -> Result<(), Errno> {
     let flags = OFlags::WRONLY | OFlags::CLOEXEC;
     let file = rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?;
-    write(file.as_fd(), value)
+    write_in_one_call(file.as_fd(), value)
 }
 
 /// Builds this process's `PID/file` path in procfs. It cannot use `self`, because symlinks are not followed.
@@ -335,26 +348,26 @@ pub(crate) fn own_proc_path<'a>(file: &[u8], path: &'a mut [u8; PROC_PATH_BYTES]
 }
 
 /// Attaches the `/proc` mount that was cloned when joining the PID namespace.
-fn attach_shared_proc(path: &InRootPath, stage: &mut Stage<'_>) -> Result<(), Errno> {
+fn attach_shared_proc(path: &InRootPath, stage: &mut ContainerSetup<'_>) -> Result<(), Errno> {
     let processes = stage.shared_proc.take().ok_or(Errno::NOENT)?;
-    sys::set_mount_attributes(processes.as_fd(), false, 0, 0, PRIVATE)?;
+    sys::set_mount_attributes(processes.as_fd(), false, 0, 0, MS_PRIVATE)?;
     let target = path.open_or_create_dir(stage.root, DIRECTORY_MODE, SymlinkPolicy::Reject)?;
-    attach(&processes, &target)
+    attach_mount(&processes, &target)
 }
 
 /// Attaches the `/dev/shm` mount that was cloned when joining the IPC namespace.
-fn attach_shared_shm(path: &InRootPath, stage: &mut Stage<'_>) -> Result<(), Errno> {
+fn attach_shared_shm(path: &InRootPath, stage: &mut ContainerSetup<'_>) -> Result<(), Errno> {
     let memory = stage.shared_shm.take().ok_or(Errno::NOENT)?;
-    sys::set_mount_attributes(memory.as_fd(), false, 0, 0, PRIVATE)?;
+    sys::set_mount_attributes(memory.as_fd(), false, 0, 0, MS_PRIVATE)?;
     let target = path.open_or_create_dir(stage.root, DIRECTORY_MODE, SymlinkPolicy::Reject)?;
-    attach(&memory, &target)
+    attach_mount(&memory, &target)
 }
 
 /// Writes a sysctl unless it already has the value. IPv6 sysctl writes spin on the RTNL lock, which is slow
 /// while networks are being created.
-fn set_sysctl(path: &CStr, value: &[u8], stage: &mut Stage<'_>) -> Result<(), Errno> {
-    const MAX_VALUE_BYTES: usize = 64;
-    let mut text = [0; MAX_VALUE_BYTES];
+fn set_sysctl(path: &CStr, value: &[u8], stage: &mut ContainerSetup<'_>) -> Result<(), Errno> {
+    const MAX_SYSCTL_VALUE_BYTES: usize = 64;
+    let mut text = [0; MAX_SYSCTL_VALUE_BYTES];
     // A write-only sysctl cannot be read, and is always written.
     let is_set = open_proc(path, OFlags::RDONLY, stage)
         .and_then(|file| rustix::io::read(file, &mut text))
@@ -366,20 +379,28 @@ fn set_sysctl(path: &CStr, value: &[u8], stage: &mut Stage<'_>) -> Result<(), Er
 }
 
 /// Writes a procfs file, making sure that nothing is mounted over it.
-fn write_proc(path: &CStr, value: &[u8], stage: &mut Stage<'_>) -> Result<(), Errno> {
+fn write_proc(path: &CStr, value: &[u8], stage: &mut ContainerSetup<'_>) -> Result<(), Errno> {
     let file = open_proc(path, OFlags::WRONLY, stage)?;
-    write(file.as_fd(), value)
+    write_in_one_call(file.as_fd(), value)
 }
 
-pub(crate) fn open_proc(path: &CStr, access: OFlags, stage: &mut Stage<'_>) -> Result<OwnedFd, Errno> {
-    const INSIDE: ResolveFlags = ResolveFlags::BENEATH
+pub(crate) fn open_proc(path: &CStr, access: OFlags, stage: &mut ContainerSetup<'_>) -> Result<OwnedFd, Errno> {
+    const RESOLVE_WITHIN_PROCFS: ResolveFlags = ResolveFlags::BENEATH
         .union(ResolveFlags::NO_SYMLINKS)
         .union(ResolveFlags::NO_XDEV);
-    let open = |procfs: &OwnedFd| rustix::fs::openat2(procfs, path, access | OFlags::CLOEXEC, Mode::empty(), INSIDE);
+    let open = |procfs: &OwnedFd| {
+        rustix::fs::openat2(
+            procfs,
+            path,
+            access | OFlags::CLOEXEC,
+            Mode::empty(),
+            RESOLVE_WITHIN_PROCFS,
+        )
+    };
     match stage.procfs.as_ref().map(open) {
         // Use a fresh procfs if there is none yet or a container mount covers the path.
         None | Some(Err(Errno::XDEV)) => {
-            let created = create_mount(PROC, None, &[], MountAttrFlags::empty())?;
+            let created = create_mount(PROC_FS_TYPE, None, &[], MountAttrFlags::empty())?;
             open(stage.procfs.insert(created))
         }
         Some(opened) => opened,
@@ -387,7 +408,7 @@ pub(crate) fn open_proc(path: &CStr, access: OFlags, stage: &mut Stage<'_>) -> R
 }
 
 /// Opens a path to be masked or made read-only. Returns `None` if it is missing and so needs no protection.
-fn open_if_exists(path: &InRootPath, stage: &Stage<'_>) -> Result<Option<OwnedFd>, Errno> {
+fn open_if_exists(path: &InRootPath, stage: &ContainerSetup<'_>) -> Result<Option<OwnedFd>, Errno> {
     match path.open(stage.root, OFlags::PATH, SymlinkPolicy::Reject) {
         Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
         found => found.map(Some),
@@ -395,49 +416,53 @@ fn open_if_exists(path: &InRootPath, stage: &Stage<'_>) -> Result<Option<OwnedFd
 }
 
 /// Creates a detached bind mount of an open path.
-fn copy_mount(source: &OwnedFd, recursive: bool) -> Result<OwnedFd, Errno> {
+fn clone_detached_mount(source: &OwnedFd, recursive: bool) -> Result<OwnedFd, Errno> {
     let mut flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
     flags.set(OpenTreeFlags::AT_RECURSIVE, recursive);
     rustix::mount::open_tree(source, c"", flags)
 }
 
-fn readonly_path(path: &InRootPath, stage: &Stage<'_>) -> Result<(), Errno> {
+fn make_path_read_only(path: &InRootPath, stage: &ContainerSetup<'_>) -> Result<(), Errno> {
     let Some(target) = open_if_exists(path, stage)? else {
         return Ok(());
     };
-    let copy = copy_mount(&target, true)?;
+    let copy = clone_detached_mount(&target, true)?;
     set_mount_read_only(copy.as_fd(), true)?;
-    attach(&copy, &target)
+    attach_mount(&copy, &target)
 }
 
-fn mask_path(path: &InRootPath, options: &[(CString, Option<CString>)], stage: &mut Stage<'_>) -> Result<(), Errno> {
+fn mask_path(
+    path: &InRootPath,
+    options: &[(CString, Option<CString>)],
+    stage: &mut ContainerSetup<'_>,
+) -> Result<(), Errno> {
     let Some(target) = open_if_exists(path, stage)? else {
         return Ok(());
     };
     let found = rustix::fs::fstat(&target)?;
     if FileType::from_raw_mode(found.st_mode) != FileType::Directory {
-        return attach(&copy_mount(&open_null(stage, OFlags::PATH)?, false)?, &target);
+        return attach_mount(&clone_detached_mount(&open_null(stage, OFlags::PATH)?, false)?, &target);
     }
     // All masked directories share one tmpfs. Attach it first, since older kernels cannot clone a detached mount.
     if let Some(empty) = &stage.mask_mount {
-        return attach(&copy_mount(empty, false)?, &target);
+        return attach_mount(&clone_detached_mount(empty, false)?, &target);
     }
     let read_only = MountAttrFlags::MOUNT_ATTR_RDONLY;
     let empty = create_mount(c"tmpfs", Some(c"tmpfs"), options, read_only)?;
-    attach(&empty, &target)?;
+    attach_mount(&empty, &target)?;
     stage.mask_mount = Some(empty);
     Ok(())
 }
 
 /// Joins a session keyring, unless the kernel lacks keyring support.
-fn session_keyring(name: &CStr) -> Result<(), Errno> {
+fn join_keyring_if_supported(name: &CStr) -> Result<(), Errno> {
     match sys::join_session_keyring(name) {
         Err(Errno::NOSYS) => Ok(()),
         result => result,
     }
 }
 
-fn enter_working_directory(path: &InRootPath, existing: bool, stage: &Stage<'_>) -> Result<(), Errno> {
+fn enter_working_directory(path: &InRootPath, existing: bool, stage: &ContainerSetup<'_>) -> Result<(), Errno> {
     let directory = if existing {
         path.open(
             stage.root,
@@ -448,7 +473,7 @@ fn enter_working_directory(path: &InRootPath, existing: bool, stage: &Stage<'_>)
         path.open_or_create_dir(stage.root, DIRECTORY_MODE, SymlinkPolicy::FollowInRoot)?
     };
     rustix::process::fchdir(&directory)?;
-    if sys::working_directory_is_inside() {
+    if sys::is_cwd_inside_root() {
         Ok(())
     } else {
         Err(Errno::XDEV)
@@ -459,7 +484,7 @@ fn enter_working_directory(path: &InRootPath, existing: bool, stage: &Stage<'_>)
 fn chown_stdio(user: Uid) -> Result<(), Errno> {
     let (stdin, stdout, stderr) = (rustix::stdio::stdin(), rustix::stdio::stdout(), rustix::stdio::stderr());
     for stream in [stdin, stdout, stderr] {
-        if is_null(stream)? {
+        if is_null_device(stream)? {
             continue;
         }
         match rustix::fs::fchown(stream, Some(user), None) {
@@ -470,7 +495,7 @@ fn chown_stdio(user: Uid) -> Result<(), Errno> {
     Ok(())
 }
 
-fn drop_bounding(keep: u64) -> Result<(), Errno> {
+fn drop_bounding_capabilities(keep: u64) -> Result<(), Errno> {
     for capability in (0..CAPABILITY_BITS).filter(|capability| keep >> capability & 1 == 0) {
         match sys::drop_bounding_capability(capability) {
             // Past the kernel's last capability.
@@ -500,10 +525,10 @@ fn set_capabilities(permitted: u64, effective: u64) -> Result<(), Errno> {
 }
 
 /// Tries to exec each candidate path. `EACCES` is reported only if no other candidate works.
-fn execute(candidates: &[CString], arguments: &CStringArray, environment: &CStringArray) -> Errno {
+fn exec_first_usable_path(candidates: &[CString], arguments: &CStringArray, environment: &CStringArray) -> Errno {
     let mut found = Errno::NOENT;
     for candidate in candidates {
-        match sys::execute(candidate, arguments, environment) {
+        match sys::execve(candidate, arguments, environment) {
             Errno::NOENT | Errno::NOTDIR => {}
             Errno::ACCESS => found = Errno::ACCESS,
             errno => return errno,

@@ -19,11 +19,14 @@ pub type ServiceSocket = (ServicePort, RelaySocket);
 ///
 /// # Errors
 /// When a system call fails.
-pub fn open_services(namespace: BorrowedFd<'_>, ports: &[ServicePort]) -> Result<Vec<ServiceSocket>, NetworkError> {
+pub fn open_service_sockets(
+    namespace: BorrowedFd<'_>,
+    ports: &[ServicePort],
+) -> Result<Vec<ServiceSocket>, NetworkError> {
     in_namespace(namespace, || {
         let (mut sockets, mut forwards) = (Vec::new(), Vec::new());
         for port in ports {
-            let opened = open(port);
+            let opened = bind_proxy_socket(port);
             let (socket, at) = opened.map_err(NetworkError::kernel("opening a socket for a linked service"))?;
             forwards.push(PortForward {
                 protocol: convert_protocol(port.protocol),
@@ -39,7 +42,7 @@ pub fn open_services(namespace: BorrowedFd<'_>, ports: &[ServicePort]) -> Result
     })
 }
 
-fn open(port: &ServicePort) -> std::io::Result<(RelaySocket, SocketAddr)> {
+fn bind_proxy_socket(port: &ServicePort) -> std::io::Result<(RelaySocket, SocketAddr)> {
     let any = SocketAddrV4::new(port.address, 0);
     match convert_protocol(port.protocol) {
         Protocol::Tcp => {

@@ -14,7 +14,7 @@ use nix::unistd::Pid;
 
 /// A command to spawn. It inherits this process's environment and working directory.
 #[derive(Debug)]
-pub struct UnblockedCommand<'a> {
+pub struct SignalsUnblockedCommand<'a> {
     /// The program, looked up in `PATH`.
     pub program: &'a OsStr,
     /// The arguments after the program name.
@@ -25,7 +25,7 @@ pub struct UnblockedCommand<'a> {
     pub has_own_group: bool,
 }
 
-impl UnblockedCommand<'_> {
+impl SignalsUnblockedCommand<'_> {
     /// Spawns the command. The caller must reap it.
     pub fn spawn(self) -> io::Result<Pid> {
         let mut attributes = PosixSpawnAttr::init()?;
@@ -68,7 +68,7 @@ mod tests {
     fn child_does_not_inherit_signal_mask() {
         SigSet::all().thread_block().expect("blocked signals");
         let (mut reader, writer) = std::io::pipe().expect("a pipe");
-        let start = UnblockedCommand {
+        let start = SignalsUnblockedCommand {
             program: OsStr::new("sh"),
             args: ["-c", "grep SigBlk /proc/self/status; kill -PIPE $$"]
                 .map(OsString::from)
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn missing_program_is_an_error() {
-        let start = UnblockedCommand {
+        let start = SignalsUnblockedCommand {
             program: OsStr::new("/nowhere/a-program"),
             args: Vec::new(),
             streams: [None; 3],

@@ -15,17 +15,17 @@ use rustix::thread::{LinkNameSpaceType, ThreadNameSpaceType};
 use crate::gate;
 use crate::pidns_fork::PidNamespaceFork;
 use crate::prepare::{PreparedPlan, PreparedStep, UserNamespace};
-use crate::protocol::{READY, encode_fault};
+use crate::protocol::{SETUP_READY_MESSAGE, encode_step_failure};
 use crate::reexec::Reexec;
 use crate::run_step::{create_mount, run_step};
 use crate::sys::{self, Namespaces};
 
 /// Descriptor of the socket on which the container setup process reports its status. The keeper (container
 /// shim) reserves this number.
-pub(crate) const REPORT_FD: RawFd = 3;
+pub(crate) const SETUP_STATUS_FD: RawFd = 3;
 
 /// The lowest descriptor number not reserved for stdio or the status report socket.
-pub(crate) const FIRST_UNRESERVED_FD: RawFd = REPORT_FD + 1;
+pub(crate) const FIRST_UNRESERVED_FD: RawFd = SETUP_STATUS_FD + 1;
 
 /// Descriptor of the root directory after entering a container.
 const ROOT_FD: RawFd = FIRST_UNRESERVED_FD;
@@ -39,7 +39,7 @@ pub(crate) const PROCFS_MAGIC: FsWord = 0x9fa0;
 const RLIMIT_NOFILE: u32 = 7;
 
 /// The namespaces that an exec enters. With host networking, entering the network namespace is a no-op.
-const NAMESPACES: ThreadNameSpaceType = ThreadNameSpaceType::MOUNT
+const NAMESPACES_ENTERED_BY_EXEC: ThreadNameSpaceType = ThreadNameSpaceType::MOUNT
     .union(ThreadNameSpaceType::PROCESS_ID)
     .union(ThreadNameSpaceType::NETWORK)
     .union(ThreadNameSpaceType::INTER_PROCESS_COMMUNICATION)
@@ -72,13 +72,13 @@ impl SetupInputs {
         let reexec = self.reexec.iter().flat_map(Reexec::descriptors);
         let all = streams.chain([&self.report]).chain(reexec);
         let numbers = all.chain(self.prepared.descriptors()).map(AsRawFd::as_raw_fd);
-        numbers.fold(REPORT_FD, RawFd::max)
+        numbers.fold(SETUP_STATUS_FD, RawFd::max)
     }
 }
 
 /// State shared between the setup steps.
 #[derive(Debug)]
-pub(crate) struct Stage<'a> {
+pub(crate) struct ContainerSetup<'a> {
     /// The root file system. For an exec, valid only after entering the container.
     pub(crate) root: BorrowedFd<'a>,
     /// The process still sees the host's file system.
@@ -104,20 +104,20 @@ pub(crate) fn run(launch: &SetupInputs) {
     if let Some(reexec) = &launch.reexec {
         return reexec.run(launch);
     }
-    let (step, errno) = match initialize(launch) {
+    let (step, errno) = match init_setup_process(launch) {
         Err(errno) => (INIT_FAILURE_STEP_INDEX, errno),
         Ok(()) => run_steps(&launch.prepared),
     };
-    let fault = encode_fault(step, errno.raw_os_error());
+    let fault = encode_step_failure(step, errno.raw_os_error());
     // The write fails only if the keeper has stopped reading.
-    let _ = rustix::io::write(sys::static_fd(REPORT_FD), &fault);
+    let _ = rustix::io::write(sys::borrow_static_fd(SETUP_STATUS_FD), &fault);
 }
 
-fn initialize(launch: &SetupInputs) -> Result<(), Errno> {
+fn init_setup_process(launch: &SetupInputs) -> Result<(), Errno> {
     sys::reset_signals();
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     install_streams(launch)?;
-    sys::close_on_exec_from(REPORT_FD.cast_unsigned())?;
+    sys::close_on_exec_from(SETUP_STATUS_FD.cast_unsigned())?;
     check_keeper_alive()?;
     rustix::process::setsid()?;
     let (soft, hard) = launch.open_files;
@@ -136,12 +136,12 @@ pub(crate) fn install_streams(launch: &SetupInputs) -> Result<(), Errno> {
     if let Some(stderr) = &launch.stderr {
         rustix::stdio::dup2_stderr(stderr)?;
     }
-    sys::dup_to(launch.report.as_fd(), REPORT_FD)
+    sys::dup_to(launch.report.as_fd(), SETUP_STATUS_FD)
 }
 
 /// Fails if the keeper has died, which may have happened before the parent-death signal was set.
 fn check_keeper_alive() -> Result<(), Errno> {
-    let report = sys::static_fd(REPORT_FD);
+    let report = sys::borrow_static_fd(SETUP_STATUS_FD);
     let mut waiting = [PollFd::new(&report, PollFlags::empty())];
     let now = Timespec { tv_sec: 0, tv_nsec: 0 };
     rustix::event::poll(&mut waiting, Some(&now))?;
@@ -160,7 +160,7 @@ fn reset_oom_score() -> Result<(), Errno> {
 }
 
 fn run_steps(prepared: &PreparedPlan) -> (u32, Errno) {
-    let mut stage = Stage {
+    let mut stage = ContainerSetup {
         root: prepared.root.as_ref().map_or(CWD, AsFd::as_fd),
         sees_host_fs: true,
         procfs: None,
@@ -177,7 +177,7 @@ fn run_steps(prepared: &PreparedPlan) -> (u32, Errno) {
         // before dropping privileges.
         let needs_network = matches!(step, PreparedStep::Sysctl { .. }) || drops_privileges(step);
         if let Some(gate) = gate.take_if(|_| needs_network)
-            && let Err(errno) = gate::wait(gate.as_fd())
+            && let Err(errno) = gate::wait_for_network_ready(gate.as_fd())
         {
             return (number, errno);
         }
@@ -234,10 +234,10 @@ fn become_root() -> Result<(), Errno> {
     rustix::thread::set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT)?;
     rustix::thread::set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT)?;
     // Changing the user clears the parent-death signal.
-    die_with_keeper()
+    arm_parent_death_signal()
 }
 
-fn die_with_keeper() -> Result<(), Errno> {
+fn arm_parent_death_signal() -> Result<(), Errno> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     check_keeper_alive()
 }
@@ -255,16 +255,16 @@ fn drops_privileges(step: &PreparedStep) -> bool {
     )
 }
 
-impl Stage<'_> {
+impl ContainerSetup<'_> {
     /// Enters a process's namespaces; with `users`, also its user namespace, as root. The PID namespace
     /// applies only to later children, so the container cannot see this process.
     pub(crate) fn enter_container_namespaces(&mut self, process: BorrowedFd<'_>, users: bool) -> Result<(), Errno> {
         if users {
-            let all = NAMESPACES.union(ThreadNameSpaceType::USER);
+            let all = NAMESPACES_ENTERED_BY_EXEC.union(ThreadNameSpaceType::USER);
             rustix::thread::move_into_thread_name_spaces(process, all)?;
             become_root()?;
         } else {
-            rustix::thread::move_into_thread_name_spaces(process, NAMESPACES)?;
+            rustix::thread::move_into_thread_name_spaces(process, NAMESPACES_ENTERED_BY_EXEC)?;
         }
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = rustix::fs::open(c"/", flags, Mode::empty())?;
@@ -275,7 +275,7 @@ impl Stage<'_> {
             drop(root);
         }
         sys::close_from((ROOT_FD + 1).cast_unsigned())?;
-        self.root = sys::static_fd(ROOT_FD);
+        self.root = sys::borrow_static_fd(ROOT_FD);
         self.sees_host_fs = false;
         Ok(())
     }
@@ -300,7 +300,7 @@ impl Stage<'_> {
         pid_fork.prepare()?;
         pid_fork.fork(namespaces)?;
         // The parent-death signal is not inherited across a fork.
-        die_with_keeper()?;
+        arm_parent_death_signal()?;
         // Mount procfs now: the kernel rejects new procfs mounts once part of the visible one is covered.
         let procfs = create_mount(c"proc", None, &[], MountAttrFlags::empty());
         self.procfs = Some(procfs?);
@@ -312,7 +312,7 @@ impl Stage<'_> {
         let pid_fork = self.pid_fork.take().ok_or(Errno::INVAL)?;
         pid_fork.fork(Namespaces::NONE)?;
         // If the keeper has died, this write kills the process with `SIGPIPE`.
-        rustix::io::write(sys::static_fd(REPORT_FD), &READY).map(drop)
+        rustix::io::write(sys::borrow_static_fd(SETUP_STATUS_FD), &SETUP_READY_MESSAGE).map(drop)
     }
 
     /// Joins one namespace of a process, before the root is attached.
@@ -349,6 +349,6 @@ impl Stage<'_> {
             return pid_fork.prepare();
         }
         rustix::process::set_parent_process_death_signal(None)?;
-        rustix::io::write(sys::static_fd(REPORT_FD), &READY).map(drop)
+        rustix::io::write(sys::borrow_static_fd(SETUP_STATUS_FD), &SETUP_READY_MESSAGE).map(drop)
     }
 }

@@ -25,23 +25,23 @@ const LAST_SIGNAL: c_int = 64;
 const SIGNAL_SET_BYTES: usize = 8;
 
 /// Stack size of the idle process that keeps new namespaces alive; ample for its two system calls.
-const HOLDER_STACK_BYTES: usize = 64 * 1024;
+const NAMESPACE_HOLDER_STACK_BYTES: usize = 64 * 1024;
 
 /// Stack alignment on all supported architectures.
 const STACK_ALIGNMENT: usize = 16;
 
 /// Maximum lifetime of the idle process that keeps new namespaces alive. The parent normally kills it as soon
 /// as it has opened them.
-const HOLDER_TIMEOUT: Timespec = Timespec { tv_sec: 10, tv_nsec: 0 };
+const NAMESPACE_HOLDER_TIMEOUT: Timespec = Timespec { tv_sec: 10, tv_nsec: 0 };
 
 /// Exit status of a container setup process that could not even report its failure.
-pub(crate) const STAGE_FAILED: c_int = 125;
+pub(crate) const EXIT_SETUP_FAILED: c_int = 125;
 
-/// Path buffer size in [`working_directory_is_inside`]. A longer path is treated as outside the root.
-const PATH_BYTES: usize = 4096;
+/// Path buffer size in [`is_cwd_inside_root`]. A longer path is treated as outside the root.
+const CWD_BUFFER_BYTES: usize = 4096;
 
 /// The licence string that [`bpf_attach_device_program`] passes to the kernel.
-const LICENSE: &CStr = c"Apache-2.0";
+const BPF_PROGRAM_LICENSE: &CStr = c"Apache-2.0";
 
 fn check_syscall_result(result: c_long) -> Result<c_long, Errno> {
     if result < 0 { Err(last_error()) } else { Ok(result) }
@@ -66,19 +66,19 @@ impl Namespaces {
 
     /// Only a mount namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
-    pub(crate) const MOUNTS: Self = Self(libc::CLONE_NEWNS as u64);
+    pub(crate) const MOUNT_ONLY: Self = Self(libc::CLONE_NEWNS as u64);
 
     /// Only a user namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
-    pub(crate) const USERS: Self = Self(libc::CLONE_NEWUSER as u64);
+    pub(crate) const USER_ONLY: Self = Self(libc::CLONE_NEWUSER as u64);
 
     /// A user namespace and a network namespace that it owns.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
-    pub(crate) const USERS_AND_NETWORK: Self = Self((libc::CLONE_NEWUSER | libc::CLONE_NEWNET) as u64);
+    pub(crate) const USER_AND_NETWORK: Self = Self((libc::CLONE_NEWUSER | libc::CLONE_NEWNET) as u64);
 
     /// Only a cgroup namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
-    pub(crate) const CGROUPS: Self = Self(libc::CLONE_NEWCGROUP as u64);
+    pub(crate) const CGROUP_ONLY: Self = Self(libc::CLONE_NEWCGROUP as u64);
 
     /// Whether the set includes a PID namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
@@ -119,7 +119,7 @@ impl NamespaceHolder {
     /// Spawns a holder process in new namespaces.
     #[allow(clippy::cast_possible_truncation, reason = "the flags of namespaces are below 2^31")]
     pub(crate) fn new(namespaces: Namespaces) -> Result<Self, Errno> {
-        let mut stack = vec![0_u8; HOLDER_STACK_BYTES].into_boxed_slice();
+        let mut stack = vec![0_u8; NAMESPACE_HOLDER_STACK_BYTES].into_boxed_slice();
         let mut pidfd: c_int = -1;
         let flags = namespaces.0 as c_int | libc::CLONE_VM | libc::CLONE_PIDFD | libc::SIGCHLD;
         let past_end = stack.as_mut_ptr_range().end;
@@ -165,7 +165,7 @@ impl Drop for NamespaceHolder {
 /// Sleeps until killed or timed out. These calls do not touch `errno` or any other thread-local state of the parent.
 extern "C" fn hold(_: *mut libc::c_void) -> c_int {
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
-    let _ = rustix::event::poll(&mut [], Some(&HOLDER_TIMEOUT));
+    let _ = rustix::event::poll(&mut [], Some(&NAMESPACE_HOLDER_TIMEOUT));
     0
 }
 
@@ -269,7 +269,7 @@ pub(crate) fn dup_to(fd: BorrowedFd<'_>, number: RawFd) -> Result<(), Errno> {
 }
 
 /// Borrows a descriptor that stays open for the life of the process.
-pub(crate) fn static_fd(number: RawFd) -> BorrowedFd<'static> {
+pub(crate) fn borrow_static_fd(number: RawFd) -> BorrowedFd<'static> {
     // SAFETY: used only for descriptors that stay open: the standard streams, and the one on which the
     // container setup process reports errors.
     unsafe { BorrowedFd::borrow_raw(number) }
@@ -283,16 +283,16 @@ pub(crate) fn set_mount_attributes(
     clear: u64,
     propagation: u64,
 ) -> Result<(), Errno> {
-    change_mount(fd, recursive, [set, clear, propagation, 0])
+    mount_setattr(fd, recursive, [set, clear, propagation, 0])
 }
 
 /// ID-maps a mount with a user namespace's mapping, using `mount_setattr`.
 pub(crate) fn idmap_mount(fd: BorrowedFd<'_>, users: BorrowedFd<'_>) -> Result<(), Errno> {
     let users = u64::try_from(users.as_raw_fd()).map_err(|_| Errno::BADF)?;
-    change_mount(fd, false, [libc::MOUNT_ATTR_IDMAP, 0, 0, users])
+    mount_setattr(fd, false, [libc::MOUNT_ATTR_IDMAP, 0, 0, users])
 }
 
-fn change_mount(fd: BorrowedFd<'_>, recursive: bool, attributes: [u64; 4]) -> Result<(), Errno> {
+fn mount_setattr(fd: BorrowedFd<'_>, recursive: bool, attributes: [u64; 4]) -> Result<(), Errno> {
     let mut flags = libc::AT_EMPTY_PATH;
     if recursive {
         flags |= libc::AT_RECURSIVE;
@@ -397,7 +397,7 @@ pub(crate) struct SeccompFilter(Vec<libc::sock_filter>);
 impl SeccompFilter {
     /// Builds the filter from BPF instructions, each packed into a `u64` as `code | jt << 16 | jf << 24 | k << 32`.
     #[allow(clippy::cast_possible_truncation, reason = "takes the instruction apart")]
-    pub(crate) fn unpack(program: &[u64]) -> Self {
+    pub(crate) fn from_packed_bpf(program: &[u64]) -> Self {
         Self(
             program
                 .iter()
@@ -469,7 +469,7 @@ impl std::fmt::Debug for CStringArray {
 }
 
 /// Calls `execve`, which returns only on error.
-pub(crate) fn execute(path: &CStr, arguments: &CStringArray, environment: &CStringArray) -> Errno {
+pub(crate) fn execve(path: &CStr, arguments: &CStringArray, environment: &CStringArray) -> Errno {
     // SAFETY: the path is NUL-terminated, both arrays are null-terminated, and all outlive the call.
     unsafe {
         libc::execve(
@@ -483,14 +483,16 @@ pub(crate) fn execute(path: &CStr, arguments: &CStringArray, environment: &CStri
 
 /// Joins a named session keyring that the user may view, read and search.
 pub(crate) fn join_session_keyring(name: &CStr) -> Result<(), Errno> {
-    const JOIN: c_int = 1;
-    const SET_PERMISSIONS: c_int = 5;
+    const KEYCTL_JOIN_SESSION_KEYRING: c_int = 1;
+    const KEYCTL_SETPERM: c_int = 5;
     /// Keyring permissions: all for the possessor; view, read and search for the owning user.
-    const PERMISSIONS: c_uint = 0x3f0b_0000;
+    const KEYRING_PERMISSIONS: c_uint = 0x3f0b_0000;
     // SAFETY: the name is NUL-terminated and outlives the call.
-    let ring = check_syscall_result(unsafe { libc::syscall(libc::SYS_keyctl, JOIN, name.as_ptr()) })?;
+    let ring =
+        check_syscall_result(unsafe { libc::syscall(libc::SYS_keyctl, KEYCTL_JOIN_SESSION_KEYRING, name.as_ptr()) })?;
     // SAFETY: no pointers are passed.
-    check_syscall_result(unsafe { libc::syscall(libc::SYS_keyctl, SET_PERMISSIONS, ring, PERMISSIONS) }).map(drop)
+    check_syscall_result(unsafe { libc::syscall(libc::SYS_keyctl, KEYCTL_SETPERM, ring, KEYRING_PERMISSIONS) })
+        .map(drop)
 }
 
 /// Sets a resource limit, given its `RLIMIT_*` number.
@@ -543,8 +545,8 @@ pub(crate) fn drop_bounding_capability(capability: u32) -> Result<(), Errno> {
 }
 
 /// Whether the working directory is inside the root. Otherwise `getcwd` returns a path that is not absolute.
-pub(crate) fn working_directory_is_inside() -> bool {
-    let mut path = [0_u8; PATH_BYTES];
+pub(crate) fn is_cwd_inside_root() -> bool {
+    let mut path = [0_u8; CWD_BUFFER_BYTES];
     // SAFETY: the kernel writes at most as many bytes as the buffer has.
     let result = unsafe { libc::syscall(libc::SYS_getcwd, path.as_mut_ptr(), path.len()) };
     result > 0 && path[0] == b'/'
@@ -553,7 +555,7 @@ pub(crate) fn working_directory_is_inside() -> bool {
 /// One instruction of an extended BPF program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(C)]
-pub(crate) struct Instruction {
+pub(crate) struct BpfInstruction {
     pub(crate) code: u8,
     /// The destination register in the low nibble, the source in the high nibble.
     pub(crate) registers: u8,
@@ -562,25 +564,26 @@ pub(crate) struct Instruction {
 }
 
 /// Loads a BPF device filter and attaches it to a cgroup, alongside any existing programs.
-pub(crate) fn bpf_attach_device_program(cgroup: BorrowedFd<'_>, program: &[Instruction]) -> Result<(), Errno> {
-    const PROG_LOAD: c_int = 5;
-    const PROG_ATTACH: c_int = 8;
-    const TYPE_CGROUP_DEVICE: u32 = 15;
-    const ATTACH_CGROUP_DEVICE: u32 = 6;
-    const ALLOW_MULTI: u32 = 2;
+pub(crate) fn bpf_attach_device_program(cgroup: BorrowedFd<'_>, program: &[BpfInstruction]) -> Result<(), Errno> {
+    const BPF_PROG_LOAD: c_int = 5;
+    const BPF_PROG_ATTACH: c_int = 8;
+    const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
+    const BPF_CGROUP_DEVICE: u32 = 6;
+    const BPF_F_ALLOW_MULTI: u32 = 2;
     let count = u32::try_from(program.len()).map_err(|_| Errno::INVAL)?;
     // `bpf_attr`: program type and instruction count, instructions, licence; log level, size, buffer and version are 0.
     let load: [u64; 6] = [
-        u64::from(TYPE_CGROUP_DEVICE) | u64::from(count) << 32,
+        u64::from(BPF_PROG_TYPE_CGROUP_DEVICE) | u64::from(count) << 32,
         program.as_ptr().expose_provenance() as u64,
-        LICENSE.as_ptr().expose_provenance() as u64,
+        BPF_PROGRAM_LICENSE.as_ptr().expose_provenance() as u64,
         0,
         0,
         0,
     ];
     // SAFETY: the pointers in the struct are valid, and their targets outlive the call.
-    let loaded =
-        check_syscall_result(unsafe { libc::syscall(libc::SYS_bpf, PROG_LOAD, load.as_ptr(), size_of_val(&load)) })?;
+    let loaded = check_syscall_result(unsafe {
+        libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, load.as_ptr(), size_of_val(&load))
+    })?;
     let number = c_int::try_from(loaded).map_err(|_| Errno::BADF)?;
     // SAFETY: the kernel returned a new descriptor with no other owner.
     let loaded = unsafe { OwnedFd::from_raw_fd(number) };
@@ -588,11 +591,11 @@ pub(crate) fn bpf_attach_device_program(cgroup: BorrowedFd<'_>, program: &[Instr
     let attach: [u32; 4] = [
         cgroup.as_raw_fd() as u32,
         loaded.as_raw_fd() as u32,
-        ATTACH_CGROUP_DEVICE,
-        ALLOW_MULTI,
+        BPF_CGROUP_DEVICE,
+        BPF_F_ALLOW_MULTI,
     ];
     // SAFETY: `attach` has the stated size and outlives the call.
-    let result = unsafe { libc::syscall(libc::SYS_bpf, PROG_ATTACH, attach.as_ptr(), size_of_val(&attach)) };
+    let result = unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, attach.as_ptr(), size_of_val(&attach)) };
     check_syscall_result(result).map(drop)
 }
 

@@ -12,10 +12,10 @@ use rustix::process::Pid;
 
 use crate::error::ExecError;
 use crate::netlink::NetworkError;
-use crate::root::{Root, RootLayers};
+use crate::root::{RootLayers, RootfsMount};
 use crate::sys::{self, Namespaces};
 
-const CREATE_OPERATION: &str = "creating a user namespace";
+const CREATE_USERNS_ERROR_CONTEXT: &str = "creating a user namespace";
 
 /// Temporary directory for probing ID-mapped mount support.
 const PROBE_DIR: &str = "users-probe";
@@ -42,8 +42,8 @@ impl UserRemap {
     /// # Errors
     /// When the kernel or file system does not support ID-mapped mounts.
     pub fn open(map: IdMap, directory: &Path) -> Result<Self, ExecError> {
-        let namespace = create(map, Namespaces::USERS)
-            .map_err(ExecError::io(CREATE_OPERATION))?
+        let namespace = create_user_namespace(map, Namespaces::USER_ONLY)
+            .map_err(ExecError::io(CREATE_USERNS_ERROR_CONTEXT))?
             .0;
         let users = Self { map, namespace };
         let dir = directory.join(PROBE_DIR);
@@ -79,12 +79,12 @@ impl UserRemap {
             volatile: true,
             label: None,
         };
-        Root::mount_idmapped(&layers, self).map(drop)
+        RootfsMount::mount_idmapped(&layers, self).map(drop)
     }
 
     /// The UID and GID mapping.
     #[must_use]
-    pub fn map(&self) -> IdMap {
+    pub fn id_map(&self) -> IdMap {
         self.map
     }
 
@@ -102,8 +102,8 @@ impl UserRemap {
 /// # Errors
 /// When a system call fails.
 pub(crate) fn create_with_network(map: IdMap) -> Result<UserAndNetNamespaces, NetworkError> {
-    let failed = || NetworkError::kernel(CREATE_OPERATION);
-    let (users, network) = create(map, Namespaces::USERS_AND_NETWORK).map_err(failed())?;
+    let failed = || NetworkError::kernel(CREATE_USERNS_ERROR_CONTEXT);
+    let (users, network) = create_user_namespace(map, Namespaces::USER_AND_NETWORK).map_err(failed())?;
     let missing = || failed()(Errno::NOENT.into());
     Ok(UserAndNetNamespaces {
         users,
@@ -111,13 +111,13 @@ pub(crate) fn create_with_network(map: IdMap) -> Result<UserAndNetNamespaces, Ne
     })
 }
 
-fn create(map: IdMap, namespaces: Namespaces) -> io::Result<(OwnedFd, Option<OwnedFd>)> {
+fn create_user_namespace(map: IdMap, namespaces: Namespaces) -> io::Result<(OwnedFd, Option<OwnedFd>)> {
     let holder = sys::NamespaceHolder::new(namespaces)?;
-    map_and_open(holder.pid, map, namespaces)
+    map_ids_and_open_namespaces(holder.pid, map, namespaces)
 }
 
 /// Writes the ID maps and opens the namespaces. The kernel accepts only one write per map.
-fn map_and_open(pid: Pid, map: IdMap, namespaces: Namespaces) -> io::Result<(OwnedFd, Option<OwnedFd>)> {
+fn map_ids_and_open_namespaces(pid: Pid, map: IdMap, namespaces: Namespaces) -> io::Result<(OwnedFd, Option<OwnedFd>)> {
     let file = |name: &str| format!("/proc/{}/{name}", pid.as_raw_nonzero());
     let line = |range: IdRange| format!("0 {} {}\n", range.first, range.count);
     fs::write(file("uid_map"), line(map.users))?;
@@ -134,7 +134,7 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     use super::*;
-    use crate::root::{chown_upper, mount_by_options};
+    use crate::root::{chown_upper, mount_with_legacy_api};
 
     fn test_id_map() -> IdMap {
         let range = IdRange::new(231_072, 65_536).unwrap();
@@ -146,18 +146,18 @@ mod tests {
 
     #[test]
     fn layer_is_idmapped_without_changing_it() {
-        check_layer(|layers, users| Root::mount_idmapped(layers, users).unwrap());
+        assert_layer_is_idmapped(|layers, users| RootfsMount::mount_idmapped(layers, users).unwrap());
     }
 
     #[test]
     fn layer_is_idmapped_with_legacy_mount_api() {
-        check_layer(|layers, users| {
+        assert_layer_is_idmapped(|layers, users| {
             chown_upper(layers, users).unwrap();
-            Root::from_fd(mount_by_options(layers, Some(users)).unwrap())
+            RootfsMount::from_fd(mount_with_legacy_api(layers, Some(users)).unwrap())
         });
     }
 
-    fn check_layer(mount: impl FnOnce(&RootLayers, &UserRemap) -> Root) {
+    fn assert_layer_is_idmapped(mount: impl FnOnce(&RootLayers, &UserRemap) -> RootfsMount) {
         let dir = tempfile::tempdir().unwrap();
         let users = UserRemap::open(test_id_map(), dir.path()).unwrap();
         assert!(fs::read_dir(dir.path()).unwrap().next().is_none(), "nothing is left");
@@ -198,9 +198,9 @@ mod tests {
                 });
             }
         });
-        let mut holder = sys::NamespaceHolder::new(Namespaces::USERS).unwrap();
+        let mut holder = sys::NamespaceHolder::new(Namespaces::USER_ONLY).unwrap();
         let pid = holder.pid;
-        holder = sys::NamespaceHolder::new(Namespaces::USERS).unwrap();
+        holder = sys::NamespaceHolder::new(Namespaces::USER_ONLY).unwrap();
         assert!(
             rustix::process::test_kill_process(pid).is_err(),
             "the dropped holder has exited"

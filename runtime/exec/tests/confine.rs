@@ -24,8 +24,8 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket, socketpair, sockopt};
 
 /// An unused UID.
-const USER: u32 = 64_999;
-const GROUP: u32 = 64_998;
+const SANDBOX_UID: u32 = 64_999;
+const SANDBOX_GID: u32 = 64_998;
 
 const MAX_OPEN_FILES: u64 = 20;
 
@@ -51,7 +51,7 @@ fn main() -> ExitCode {
     if let [_, mode, stage, operation, target] = &args[..]
         && mode == "__attempt"
     {
-        return attempt(stage, operation, target);
+        return enter_sandbox_and_run(stage, operation, target);
     }
     let cases: [(&str, fn()); 3] = [
         ("isolated_from_host", isolated_from_host),
@@ -93,15 +93,15 @@ fn run_sandboxed(stage: SandboxLevel, operation: &str, target: &str) -> Outcome 
     }
 }
 
-fn attempt(stage: &str, operation: &str, target: &str) -> ExitCode {
+fn enter_sandbox_and_run(stage: &str, operation: &str, target: &str) -> ExitCode {
     // Open these before entering the sandbox; open descriptors stay usable.
     let own = File::open("/proc/self/exe").unwrap();
     let (near, far) = UnixStream::pair().unwrap();
-    berth_exec::drop_privileges(USER, GROUP, MAX_OPEN_FILES).unwrap();
+    berth_exec::drop_privileges(SANDBOX_UID, SANDBOX_GID, MAX_OPEN_FILES).unwrap();
     if stage == "Sealed" {
         berth_exec::install_seccomp_filter().unwrap();
     }
-    match perform(operation, target, &own, (&near, &far)) {
+    match perform_operation(operation, target, &own, (&near, &far)) {
         Ok(text) => print!("done {text}"),
         Err(error) => print!("failed {}", error.raw_os_error().unwrap_or_default()),
     }
@@ -109,7 +109,12 @@ fn attempt(stage: &str, operation: &str, target: &str) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn perform(operation: &str, target: &str, own: &File, (near, far): (&UnixStream, &UnixStream)) -> io::Result<String> {
+fn perform_operation(
+    operation: &str,
+    target: &str,
+    own: &File,
+    (near, far): (&UnixStream, &UnixStream),
+) -> io::Result<String> {
     let none = String::new();
     let stream = |flags| socketpair(AddressFamily::UNIX, SocketType::STREAM, flags, None);
     match operation {
@@ -167,7 +172,7 @@ fn perform(operation: &str, target: &str, own: &File, (near, far): (&UnixStream,
 }
 
 /// Checks (operation, target, expected outcome) cases at one sandbox level.
-fn check(stage: SandboxLevel, attempts: &[(&str, &str, Outcome)]) {
+fn assert_sandbox_outcomes(stage: SandboxLevel, attempts: &[(&str, &str, Outcome)]) {
     for (operation, target, wanted) in attempts {
         let outcome = run_sandboxed(stage, operation, target);
         assert_eq!(&outcome, wanted, "{stage:?}: {operation} {target}");
@@ -175,11 +180,11 @@ fn check(stage: SandboxLevel, attempts: &[(&str, &str, Outcome)]) {
     }
 }
 
-fn done() -> Outcome {
+fn success_outcome() -> Outcome {
     Outcome::Done(String::new())
 }
 
-fn failed(errno: Errno) -> Outcome {
+fn failure_outcome(errno: Errno) -> Outcome {
     Outcome::Failed(Some(errno))
 }
 
@@ -191,35 +196,35 @@ fn isolated_from_host() {
     let _listener = UnixListener::bind(&path).unwrap();
     let path = path.to_string_lossy().into_owned();
     let me = std::process::id().to_string();
-    check(
+    assert_sandbox_outcomes(
         SandboxLevel::Left,
         &[
             ("read", "", Outcome::Done("input".to_owned())),
             ("list", "", Outcome::Done("0".to_owned())),
-            ("open", "/etc/passwd", failed(Errno::NOENT)),
-            ("open", "/proc/self/exe", failed(Errno::NOENT)),
-            ("open", "/../../etc/passwd", failed(Errno::NOENT)),
-            ("make", "", failed(Errno::ROFS)),
-            ("tcp", &port, failed(Errno::NETUNREACH)),
-            ("unix", &path, failed(Errno::NOENT)),
-            ("copies", "", failed(Errno::MFILE)),
+            ("open", "/etc/passwd", failure_outcome(Errno::NOENT)),
+            ("open", "/proc/self/exe", failure_outcome(Errno::NOENT)),
+            ("open", "/../../etc/passwd", failure_outcome(Errno::NOENT)),
+            ("make", "", failure_outcome(Errno::ROFS)),
+            ("tcp", &port, failure_outcome(Errno::NETUNREACH)),
+            ("unix", &path, failure_outcome(Errno::NOENT)),
+            ("copies", "", failure_outcome(Errno::MFILE)),
             ("core", "", Outcome::Done("(0, 0)".to_owned())),
-            ("root again", "", failed(Errno::PERM)),
-            ("signal", &me, failed(Errno::PERM)),
-            ("thread", "", done()),
+            ("root again", "", failure_outcome(Errno::PERM)),
+            ("signal", &me, failure_outcome(Errno::PERM)),
+            ("thread", "", success_outcome()),
         ],
     );
 }
 
 fn seccomp_allows_only_socket_io() {
-    check(
+    assert_sandbox_outcomes(
         SandboxLevel::Sealed,
         &[
             ("read", "", Outcome::Done("input".to_owned())),
-            ("talk", "", done()),
-            ("pair", "", done()),
-            ("random", "", done()),
-            ("copy", "", done()),
+            ("talk", "", success_outcome()),
+            ("pair", "", success_outcome()),
+            ("random", "", success_outcome()),
+            ("copy", "", success_outcome()),
         ],
     );
     for operation in [
@@ -238,9 +243,12 @@ fn seccomp_allows_only_socket_io() {
         "program",
         "limits",
     ] {
-        check(SandboxLevel::Sealed, &[(operation, "127.0.0.1:1", failed(Errno::PERM))]);
+        assert_sandbox_outcomes(
+            SandboxLevel::Sealed,
+            &[(operation, "127.0.0.1:1", failure_outcome(Errno::PERM))],
+        );
     }
-    check(SandboxLevel::Sealed, &[("open", "/", failed(Errno::PERM))]);
+    assert_sandbox_outcomes(SandboxLevel::Sealed, &[("open", "/", failure_outcome(Errno::PERM))]);
 }
 
 fn dangerous_syscalls_kill_the_process() {
@@ -255,6 +263,6 @@ fn dangerous_syscalls_kill_the_process() {
         "root again",
     ] {
         let signal = Signal::SIGSYS as i32;
-        check(SandboxLevel::Sealed, &[(operation, &me, Outcome::Killed(signal))]);
+        assert_sandbox_outcomes(SandboxLevel::Sealed, &[(operation, &me, Outcome::Killed(signal))]);
     }
 }

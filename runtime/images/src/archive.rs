@@ -9,29 +9,29 @@ use std::io::{self, Read};
 
 use crate::error::ArchiveError;
 use sparse::PaxSparse;
-pub(crate) use sparse::Sparse;
+pub(crate) use sparse::SparseMap;
 
 const BLOCK_BYTES: usize = 512;
 
 /// Maximum length of a name or link target: Linux's `PATH_MAX`.
-pub(crate) const NAME_LIMIT: usize = 4096;
+pub(crate) const MAX_PATH_BYTES: usize = 4096;
 
 /// Maximum size of an extension header. It holds names, and extended attributes of up to 64 KiB each.
-const EXTENSION_LIMIT: u64 = 1024 * 1024;
+const MAX_EXTENSION_HEADER_BYTES: u64 = 1024 * 1024;
 
 /// The smallest size that overflows the octal header field. Below it, a PAX size has no reason to differ from
 /// the header's.
-const OCTAL_LIMIT: u64 = 1 << 33;
+const OCTAL_SIZE_FIELD_LIMIT: u64 = 1 << 33;
 
 /// Maximum PAX records per header. Real entries have only a few, and the duplicate check is quadratic.
-const RECORD_LIMIT: usize = 1000;
+const MAX_PAX_RECORDS: usize = 1000;
 
 /// The prefix of extended attributes in PAX records.
 const XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
 
 /// The type of a tar entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum TarEntryKind {
     File,
     HardLink,
     Symlink,
@@ -46,7 +46,7 @@ pub(crate) enum Kind {
 /// An entry, without its content.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
-    pub(crate) kind: Kind,
+    pub(crate) kind: TarEntryKind,
     pub(crate) path: Vec<u8>,
     pub(crate) link: Vec<u8>,
     pub(crate) mode: u32,
@@ -56,9 +56,9 @@ pub(crate) struct Entry {
     pub(crate) modified: (i64, u32),
     pub(crate) size: u64,
     pub(crate) device: (u32, u32),
-    pub(crate) attributes: Records,
+    pub(crate) attributes: PaxRecords,
     /// The data layout, if this is a sparse file.
-    pub(crate) sparse: Option<Sparse>,
+    pub(crate) sparse: Option<SparseMap>,
 }
 
 /// A streaming tar reader.
@@ -72,12 +72,12 @@ pub(crate) struct Archive<R> {
 }
 
 /// PAX key-value records, in header order.
-type Records = Vec<(Vec<u8>, Vec<u8>)>;
+type PaxRecords = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// The extension headers that apply to the next entry.
 #[derive(Debug, Default)]
-struct Extensions {
-    records: Option<Records>,
+struct ExtensionHeaders {
+    records: Option<PaxRecords>,
     long_name: Option<Vec<u8>>,
     long_link: Option<Vec<u8>>,
 }
@@ -93,7 +93,7 @@ impl<R: Read> Archive<R> {
 
     /// Returns the next entry, skipping any unread content of the current one.
     pub(crate) fn next(&mut self) -> Result<Option<Entry>, ArchiveError> {
-        let mut extensions = Extensions::default();
+        let mut extensions = ExtensionHeaders::default();
         loop {
             self.skip()?;
             let Some(header) = self.read_header()? else {
@@ -121,7 +121,7 @@ impl<R: Read> Archive<R> {
         &mut self,
         header: &[u8; BLOCK_BYTES],
         size: u64,
-        extensions: Extensions,
+        extensions: ExtensionHeaders,
     ) -> Result<Entry, ArchiveError> {
         let (mut entry, pax_sparse) = parse_entry(header, size, extensions)?;
         let old = (header[156] == b'S')
@@ -141,8 +141,8 @@ impl<R: Read> Archive<R> {
     }
 
     /// The rest of the content of the current entry.
-    pub(crate) fn content(&mut self) -> Content<'_, R> {
-        Content { archive: self }
+    pub(crate) fn content(&mut self) -> EntryContentReader<'_, R> {
+        EntryContentReader { archive: self }
     }
 
     /// Returns the underlying reader.
@@ -165,9 +165,9 @@ impl<R: Read> Archive<R> {
     }
 
     fn read_extension_header(&mut self, size: u64) -> Result<Vec<u8>, ArchiveError> {
-        if size > EXTENSION_LIMIT {
+        if size > MAX_EXTENSION_HEADER_BYTES {
             return Err(ArchiveError::Limit(format!(
-                "{EXTENSION_LIMIT} bytes in an extension header"
+                "{MAX_EXTENSION_HEADER_BYTES} bytes in an extension header"
             )));
         }
         self.start_content(size);
@@ -199,7 +199,7 @@ impl<R: Read> Archive<R> {
         while filled < BLOCK_BYTES {
             match self.reader.read(&mut block[filled..]) {
                 Ok(0) if filled == 0 => return Ok(None),
-                Ok(0) => return Err(truncated()),
+                Ok(0) => return Err(truncated_entry_error()),
                 Ok(length) => filled += length,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(ArchiveError::Read(error)),
@@ -211,11 +211,11 @@ impl<R: Read> Archive<R> {
 
 /// Reads an entry's content. EOF before the declared size is an error.
 #[derive(Debug)]
-pub(crate) struct Content<'a, R> {
+pub(crate) struct EntryContentReader<'a, R> {
     archive: &'a mut Archive<R>,
 }
 
-impl<R: Read> Read for Content<'_, R> {
+impl<R: Read> Read for EntryContentReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let archive = &mut *self.archive;
         if archive.remaining == 0 || buffer.is_empty() {
@@ -230,13 +230,13 @@ impl<R: Read> Read for Content<'_, R> {
     }
 }
 
-impl Extensions {
+impl ExtensionHeaders {
     fn is_empty(&self) -> bool {
         self.records.is_none() && self.long_name.is_none() && self.long_link.is_none()
     }
 }
 
-fn truncated() -> ArchiveError {
+fn truncated_entry_error() -> ArchiveError {
     ArchiveError::Read(io::Error::new(io::ErrorKind::UnexpectedEof, "truncated entry"))
 }
 
@@ -263,7 +263,7 @@ fn verify_checksum(header: &[u8; BLOCK_BYTES]) -> Result<(), ArchiveError> {
 fn parse_entry(
     header: &[u8; BLOCK_BYTES],
     size: u64,
-    extensions: Extensions,
+    extensions: ExtensionHeaders,
 ) -> Result<(Entry, PaxSparse), ArchiveError> {
     let records = extensions.records.unwrap_or_default();
     let record = |name: &str| {
@@ -283,11 +283,11 @@ fn parse_entry(
         until_nul(header[157..257].to_vec()),
     )?;
     let kind = entry_kind(header[156], &path);
-    if !matches!((&pax_sparse, kind), (PaxSparse::NotSparse, _) | (_, Kind::File)) {
+    if !matches!((&pax_sparse, kind), (PaxSparse::NotSparse, _) | (_, TarEntryKind::File)) {
         return Err(ArchiveError::Header("a sparse map for an entry that is not a file"));
     }
     let size = effective_size(record("size"), size)?;
-    if size != 0 && !matches!(kind, Kind::File | Kind::Unknown) {
+    if size != 0 && !matches!(kind, TarEntryKind::File | TarEntryKind::Unknown) {
         return Err(ArchiveError::Header("content for an entry that is not a file"));
     }
     let id = |name: &str, field: &[u8]| -> Result<u32, ArchiveError> {
@@ -300,7 +300,7 @@ fn parse_entry(
     let number = |field: &[u8]| -> Result<u32, ArchiveError> {
         u32::try_from(parse_unsigned(field)?).map_err(|_| ArchiveError::Header("number out of range"))
     };
-    let is_device = matches!(kind, Kind::CharacterDevice | Kind::BlockDevice);
+    let is_device = matches!(kind, TarEntryKind::CharacterDevice | TarEntryKind::BlockDevice);
     let entry = Entry {
         kind,
         mode: number(&header[100..108])? & 0o7777,
@@ -332,9 +332,9 @@ fn effective_size(record: Option<&Vec<u8>>, size: u64) -> Result<u64, ArchiveErr
     let Some(value) = record else { return Ok(size) };
     let pax_size = parse_decimal(value)?;
     if i64::try_from(pax_size).is_err() {
-        return Err(BAD_RECORD);
+        return Err(INVALID_PAX_RECORD_ERROR);
     }
-    if pax_size != size && size != 0 && pax_size < OCTAL_LIMIT {
+    if pax_size != size && size != 0 && pax_size < OCTAL_SIZE_FIELD_LIMIT {
         return Err(ArchiveError::Header("two sizes for one entry"));
     }
     Ok(pax_size)
@@ -350,8 +350,8 @@ fn resolved_name(record: Option<&Vec<u8>>, long: Option<Vec<u8>>, short: Vec<u8>
         (None, Some(long)) => long,
         (None, None) => short,
     };
-    if name.len() > NAME_LIMIT {
-        return Err(ArchiveError::Limit(format!("{NAME_LIMIT} bytes in a name")));
+    if name.len() > MAX_PATH_BYTES {
+        return Err(ArchiveError::Limit(format!("{MAX_PATH_BYTES} bytes in a name")));
     }
     if name.contains(&0) {
         return Err(ArchiveError::Header("a NUL byte in a name"));
@@ -381,22 +381,22 @@ fn until_nul(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-fn entry_kind(flag: u8, path: &[u8]) -> Kind {
+fn entry_kind(flag: u8, path: &[u8]) -> TarEntryKind {
     match flag {
         // Old archives mark directories with a trailing slash.
-        b'0' | b'\0' | b'7' if path.ends_with(b"/") => Kind::Directory,
-        b'0' | b'\0' | b'7' | b'S' => Kind::File,
-        b'1' => Kind::HardLink,
-        b'2' => Kind::Symlink,
-        b'3' => Kind::CharacterDevice,
-        b'4' => Kind::BlockDevice,
-        b'5' => Kind::Directory,
-        b'6' => Kind::Fifo,
-        _ => Kind::Unknown,
+        b'0' | b'\0' | b'7' if path.ends_with(b"/") => TarEntryKind::Directory,
+        b'0' | b'\0' | b'7' | b'S' => TarEntryKind::File,
+        b'1' => TarEntryKind::HardLink,
+        b'2' => TarEntryKind::Symlink,
+        b'3' => TarEntryKind::CharacterDevice,
+        b'4' => TarEntryKind::BlockDevice,
+        b'5' => TarEntryKind::Directory,
+        b'6' => TarEntryKind::Fifo,
+        _ => TarEntryKind::Unknown,
     }
 }
 
-const BAD_NUMBER: ArchiveError = ArchiveError::Header("an invalid number in a header");
+const INVALID_NUMBER_ERROR: ArchiveError = ArchiveError::Header("an invalid number in a header");
 
 fn parse_unsigned(field: &[u8]) -> Result<u64, ArchiveError> {
     u64::try_from(parse_signed(field)?).map_err(|_| ArchiveError::Header("a negative number in a header"))
@@ -410,36 +410,39 @@ fn parse_signed(field: &[u8]) -> Result<i64, ArchiveError> {
         let rest = field[1..].iter().fold(i128::from(first.cast_signed()), |value, byte| {
             value.saturating_mul(256).saturating_add(i128::from(*byte))
         });
-        return i64::try_from(rest).map_err(|_| BAD_NUMBER);
+        return i64::try_from(rest).map_err(|_| INVALID_NUMBER_ERROR);
     }
     let is_blank = |byte: &u8| matches!(*byte, b' ' | 0);
     let start = field.iter().position(|byte| *byte != b' ').unwrap_or(field.len());
     let digits = &field[start..];
     let end = digits.iter().position(is_blank).unwrap_or(digits.len());
     if !digits[end..].iter().all(is_blank) {
-        return Err(BAD_NUMBER);
+        return Err(INVALID_NUMBER_ERROR);
     }
     digits[..end].iter().try_fold(0_i64, |value, digit| match digit {
         b'0'..=b'7' => value
             .checked_mul(8)
             .and_then(|value| value.checked_add(i64::from(digit - b'0')))
-            .ok_or(BAD_NUMBER),
-        _ => Err(BAD_NUMBER),
+            .ok_or(INVALID_NUMBER_ERROR),
+        _ => Err(INVALID_NUMBER_ERROR),
     })
 }
 
-const BAD_RECORD: ArchiveError = ArchiveError::Header("a damaged extension header");
+const INVALID_PAX_RECORD_ERROR: ArchiveError = ArchiveError::Header("a damaged extension header");
 
 fn parse_decimal(value: &[u8]) -> Result<u64, ArchiveError> {
     let valid = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
-    let text = str::from_utf8(value).map_err(|_| BAD_RECORD)?;
-    valid.then(|| text.parse().ok()).flatten().ok_or(BAD_RECORD)
+    let text = str::from_utf8(value).map_err(|_| INVALID_PAX_RECORD_ERROR)?;
+    valid
+        .then(|| text.parse().ok())
+        .flatten()
+        .ok_or(INVALID_PAX_RECORD_ERROR)
 }
 
 /// Seconds since 1970 with an optional sign and fraction.
 fn parse_pax_time(value: &[u8]) -> Result<(i64, u32), ArchiveError> {
     /// Fractional digits kept, for nanosecond precision.
-    const DIGITS: usize = 9;
+    const NANOSECOND_DIGITS: usize = 9;
     let (whole, fraction) = match value.iter().position(|byte| *byte == b'.') {
         Some(dot) => (&value[..dot], &value[dot + 1..]),
         None => (value, &[][..]),
@@ -448,14 +451,14 @@ fn parse_pax_time(value: &[u8]) -> Result<(i64, u32), ArchiveError> {
         Some(whole) => (true, whole),
         None => (false, whole),
     };
-    let seconds = i64::try_from(parse_decimal(whole)?).map_err(|_| BAD_RECORD)?;
+    let seconds = i64::try_from(parse_decimal(whole)?).map_err(|_| INVALID_PAX_RECORD_ERROR)?;
     if !fraction.iter().all(u8::is_ascii_digit) {
-        return Err(BAD_RECORD);
+        return Err(INVALID_PAX_RECORD_ERROR);
     }
     let nanos = fraction
         .iter()
         .chain(std::iter::repeat(&b'0'))
-        .take(DIGITS)
+        .take(NANOSECOND_DIGITS)
         .fold(0_u32, |value, digit| value * 10 + u32::from(digit - b'0'));
     Ok(match (negative, nanos) {
         (false, _) => (seconds, nanos),
@@ -465,23 +468,29 @@ fn parse_pax_time(value: &[u8]) -> Result<(i64, u32), ArchiveError> {
 }
 
 /// Parses PAX records, `LENGTH KEY=VALUE\n`, where the length covers the whole record.
-fn parse_pax_records(mut bytes: &[u8]) -> Result<Records, ArchiveError> {
-    let mut found = Records::new();
+fn parse_pax_records(mut bytes: &[u8]) -> Result<PaxRecords, ArchiveError> {
+    let mut found = PaxRecords::new();
     while !bytes.is_empty() {
-        let space = bytes.iter().position(|byte| *byte == b' ').ok_or(BAD_RECORD)?;
-        let length = usize::try_from(parse_decimal(&bytes[..space])?).map_err(|_| BAD_RECORD)?;
-        let record = bytes.get(space + 1..length).ok_or(BAD_RECORD)?;
-        let record = record.strip_suffix(b"\n").ok_or(BAD_RECORD)?;
-        let equals = record.iter().position(|byte| *byte == b'=').ok_or(BAD_RECORD)?;
+        let space = bytes
+            .iter()
+            .position(|byte| *byte == b' ')
+            .ok_or(INVALID_PAX_RECORD_ERROR)?;
+        let length = usize::try_from(parse_decimal(&bytes[..space])?).map_err(|_| INVALID_PAX_RECORD_ERROR)?;
+        let record = bytes.get(space + 1..length).ok_or(INVALID_PAX_RECORD_ERROR)?;
+        let record = record.strip_suffix(b"\n").ok_or(INVALID_PAX_RECORD_ERROR)?;
+        let equals = record
+            .iter()
+            .position(|byte| *byte == b'=')
+            .ok_or(INVALID_PAX_RECORD_ERROR)?;
         let (key, value) = (record[..equals].to_vec(), record[equals + 1..].to_vec());
         match found.iter().find(|(other, _)| *other == key) {
             Some((_, other)) if *other != value => {
                 return Err(ArchiveError::Header("conflicting extension records"));
             }
             Some(_) => {}
-            None if found.len() == RECORD_LIMIT => {
+            None if found.len() == MAX_PAX_RECORDS => {
                 return Err(ArchiveError::Limit(format!(
-                    "{RECORD_LIMIT} records in an extension header"
+                    "{MAX_PAX_RECORDS} records in an extension header"
                 )));
             }
             None => found.push((key, value)),

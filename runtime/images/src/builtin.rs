@@ -21,7 +21,7 @@ use crate::unpack::UnpackedLayer;
 use libraries::Libraries;
 
 /// Returns `executable`, or `/proc/self/exe` if that path no longer exists.
-fn existing_or_self(executable: &Path) -> &Path {
+fn executable_or_proc_self_exe(executable: &Path) -> &Path {
     if executable.exists() {
         executable
     } else {
@@ -34,8 +34,8 @@ fn existing_or_self(executable: &Path) -> &Path {
 ///
 /// # Errors
 /// When the executable or a library cannot be read, or a write fails.
-pub fn install_program(executable: &Path, directory: &Path) -> io::Result<()> {
-    let executable = existing_or_self(executable);
+pub fn install_with_libraries(executable: &Path, directory: &Path) -> io::Result<()> {
+    let executable = executable_or_proc_self_exe(executable);
     let staging = directory.with_extension("new");
     crate::erase(&staging)?;
     fs::create_dir_all(&staging)?;
@@ -67,14 +67,14 @@ pub fn install_program(executable: &Path, directory: &Path) -> io::Result<()> {
 const EXECUTABLE_PATH: &str = "/bin/berth";
 
 /// The hidden subcommand that the built-in image runs to serve its hello page.
-const COMMAND: &str = "__hello";
+const HELLO_SUBCOMMAND: &str = "__hello";
 
-const PORT: &str = "80/tcp";
+const EXPOSED_PORT: &str = "80/tcp";
 
 /// The label that identifies the executable from which the image was built.
-const ORIGIN_LABEL: &str = "berth.origin";
+const EXECUTABLE_FINGERPRINT_LABEL: &str = "berth.origin";
 
-const ACCOUNTS: [(&str, &str); 2] = [
+const PASSWD_AND_GROUP_FILES: [(&str, &str); 2] = [
     (
         "/etc/passwd",
         "root:x:0:0:root:/:/bin/berth\nnobody:x:65534:65534:nobody:/:/bin/berth\n",
@@ -88,7 +88,7 @@ const PROGRAM_MODE: u32 = 0o755;
 /// A store's built-in image. It is built on first use, since it is rarely needed and copying and hashing the
 /// executable is slow.
 #[derive(Debug)]
-pub(crate) struct Builtin {
+pub(crate) struct BuiltinImage {
     name: Reference,
     executable: PathBuf,
     /// Whether the image has been checked or built since the store was opened.
@@ -102,7 +102,7 @@ impl ImageStore {
     /// # Errors
     /// When `reference` is not a valid image name.
     pub fn with_builtin(mut self, executable: &Path, reference: &str) -> Result<Self, ImageError> {
-        self.builtin = Some(Builtin {
+        self.builtin = Some(BuiltinImage {
             name: Reference::parse_tag_target(reference)?,
             executable: executable.to_owned(),
             is_built: Mutex::new(false),
@@ -116,7 +116,7 @@ impl ImageStore {
     /// Fails in the same cases as [`ImageStore::list`].
     pub fn outdated_builtins(&self) -> Result<Vec<Image>, ImageError> {
         let mut found = self.list_existing()?;
-        found.retain(|image| image.names.is_empty() && image.config.labels.contains_key(ORIGIN_LABEL));
+        found.retain(|image| image.names.is_empty() && image.config.labels.contains_key(EXECUTABLE_FINGERPRINT_LABEL));
         // Exclude derived images, which inherit the label but have more history entries.
         found.retain(|image| self.history(&image.id).is_ok_and(|steps| steps.len() == 1));
         Ok(found)
@@ -124,7 +124,7 @@ impl ImageStore {
 
     /// Builds the built-in image if `text` names it or is `None`. Call this before resolving or listing images.
     pub(crate) fn ensure_builtin_for(&self, text: Option<&str>) -> Result<(), ImageError> {
-        let matches_name = |builtin: &&Builtin| {
+        let matches_name = |builtin: &&BuiltinImage| {
             text.is_none_or(|text| {
                 let parsed = Reference::parse(text);
                 parsed.is_ok_and(|name| name.name() == builtin.name.name())
@@ -136,7 +136,7 @@ impl ImageStore {
         // Ignore lock poisoning: if a build of the image panicked, the next caller retries it.
         let mut is_built = builtin.is_built.lock().unwrap_or_else(PoisonError::into_inner);
         if !*is_built {
-            build_if_outdated(self, existing_or_self(&builtin.executable), &builtin.name)?;
+            build_if_outdated(self, executable_or_proc_self_exe(&builtin.executable), &builtin.name)?;
             *is_built = true;
         }
         Ok(())
@@ -154,7 +154,7 @@ fn build_if_outdated(store: &ImageStore, executable: &Path, name: &Reference) ->
     };
     let origin = executable_fingerprint(executable).map_err(failed())?;
     if let Some(image) = store.image_by_name(name) {
-        let from = image.config.labels.get(ORIGIN_LABEL);
+        let from = image.config.labels.get(EXECUTABLE_FINGERPRINT_LABEL);
         if from.is_none_or(|from| *from == origin && store.check_layers(&image).is_ok()) {
             return Ok(());
         }
@@ -164,7 +164,7 @@ fn build_if_outdated(store: &ImageStore, executable: &Path, name: &Reference) ->
     let result = build_layer(&dir, executable, &libraries)
         .map_err(failed())
         .and_then(|layer| {
-            let document = ConfigDocument::new(config(&origin, &libraries), "built in", &layer.diff_id);
+            let document = ConfigDocument::new(build_image_config(&origin, &libraries), "built in", &layer.diff_id);
             store.add_layer_and_image(&dir, layer, Some(name.clone()), document)
         });
     store.remove_temp(&dir);
@@ -189,16 +189,16 @@ fn executable_fingerprint(executable: &Path) -> io::Result<String> {
     Ok(parts.finish())
 }
 
-fn config(origin: &str, libraries: &Libraries) -> ImageConfig {
+fn build_image_config(origin: &str, libraries: &Libraries) -> ImageConfig {
     let mut env = vec!["PATH=/bin".to_owned()];
     if let Some(path) = libraries.search_path() {
         env.push(format!("LD_LIBRARY_PATH={path}"));
     }
     ImageConfig {
-        cmd: Some(Words(vec![EXECUTABLE_PATH.to_owned(), COMMAND.to_owned()])),
+        cmd: Some(Words(vec![EXECUTABLE_PATH.to_owned(), HELLO_SUBCOMMAND.to_owned()])),
         env,
-        exposed_ports: BTreeMap::from([(PORT.to_owned(), Empty)]),
-        labels: BTreeMap::from([(ORIGIN_LABEL.to_owned(), origin.to_owned())]),
+        exposed_ports: BTreeMap::from([(EXPOSED_PORT.to_owned(), Empty)]),
+        labels: BTreeMap::from([(EXECUTABLE_FINGERPRINT_LABEL.to_owned(), origin.to_owned())]),
         ..ImageConfig::default()
     }
 }
@@ -211,15 +211,15 @@ fn build_layer(dir: &Path, executable: &Path, libraries: &Libraries) -> io::Resu
     };
     fs::create_dir_all(&layer.root)?;
     fs::set_permissions(&layer.root, fs::Permissions::from_mode(PROGRAM_MODE))?;
-    layer.copy(executable, Path::new(EXECUTABLE_PATH), PROGRAM_MODE)?;
-    for (path, text) in ACCOUNTS {
-        layer.file(&mut text.as_bytes(), Path::new(path), FILE_MODE)?;
+    layer.copy_host_file(executable, Path::new(EXECUTABLE_PATH), PROGRAM_MODE)?;
+    for (path, text) in PASSWD_AND_GROUP_FILES {
+        layer.add_file(&mut text.as_bytes(), Path::new(path), FILE_MODE)?;
     }
     for (inside, source) in &libraries.files {
-        layer.copy(source, inside, PROGRAM_MODE)?;
+        layer.copy_host_file(source, inside, PROGRAM_MODE)?;
     }
     for (inside, target) in &libraries.links {
-        layer.link(target, inside)?;
+        layer.add_symlink(target, inside)?;
     }
     Ok(UnpackedLayer {
         diff_id: canonical_digest(&layer.root)?,
@@ -234,17 +234,17 @@ struct Layer {
 }
 
 impl Layer {
-    fn copy(&mut self, source: &Path, inside: &Path, mode: u32) -> io::Result<()> {
-        self.file(&mut File::open(source)?, inside, mode)
+    fn copy_host_file(&mut self, source: &Path, inside: &Path, mode: u32) -> io::Result<()> {
+        self.add_file(&mut File::open(source)?, inside, mode)
     }
 
-    fn file(&mut self, content: &mut impl Read, inside: &Path, mode: u32) -> io::Result<()> {
+    fn add_file(&mut self, content: &mut impl Read, inside: &Path, mode: u32) -> io::Result<()> {
         let mut file = File::create(self.prepare_path(inside)?)?;
         self.size += io::copy(content, &mut file)?;
         file.set_permissions(fs::Permissions::from_mode(mode))
     }
 
-    fn link(&mut self, target: &Path, inside: &Path) -> io::Result<()> {
+    fn add_symlink(&mut self, target: &Path, inside: &Path) -> io::Result<()> {
         symlink(target, self.prepare_path(inside)?)
     }
 

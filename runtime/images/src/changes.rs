@@ -7,7 +7,7 @@ use berth_wire::signal;
 
 use crate::dockerfile::parse_json_string_array;
 use lexer::ShellToken;
-use lexer::{ExpansionScope, single_token, split};
+use lexer::{ExpansionScope, parse_as_single_token, split_and_expand};
 
 /// Maximum number of ports in an `EXPOSE` range.
 const MAX_PORTS_PER_RANGE: usize = 65_536;
@@ -34,7 +34,7 @@ pub enum ChangeError {
 }
 
 /// Applies Dockerfile instructions to an image configuration, in order.
-pub(crate) fn apply(config: &mut ImageConfig, changes: &[String]) -> Result<(), ChangeError> {
+pub(crate) fn apply_instructions(config: &mut ImageConfig, changes: &[String]) -> Result<(), ChangeError> {
     for line in changes.iter().flat_map(|change| change.lines()) {
         let line = line.trim();
         if !line.is_empty() && !line.starts_with('#') {
@@ -82,7 +82,7 @@ pub fn apply_instruction(
         "VOLUME" => {
             let paths = match parse_json_string_array(text) {
                 Some(paths) => {
-                    let paths = paths.iter().map(|path| lexer::expand(path, scope));
+                    let paths = paths.iter().map(|path| lexer::expand_variables(path, scope));
                     let paths: Result<Vec<String>, _> = paths.collect();
                     paths.map_err(|reason| invalid_arguments("VOLUME", reason, text))?
                 }
@@ -130,7 +130,7 @@ fn invalid_arguments(instruction: &'static str, reason: &'static str, text: &str
 /// # Errors
 /// If a quote or brace is unterminated.
 pub fn shell_split(text: &str, variables: &[String], escape: char) -> Result<Vec<String>, &'static str> {
-    let tokens = split(text, ExpansionScope { variables, escape })?;
+    let tokens = split_and_expand(text, ExpansionScope { variables, escape })?;
     Ok(tokens.into_iter().map(|word| word.text).collect())
 }
 
@@ -138,8 +138,8 @@ pub fn shell_split(text: &str, variables: &[String], escape: char) -> Result<Vec
 ///
 /// # Errors
 /// If a brace is unterminated.
-pub fn expand(text: &str, variables: &[String], escape: char) -> Result<String, &'static str> {
-    lexer::expand(text, ExpansionScope { variables, escape })
+pub fn expand_variables(text: &str, variables: &[String], escape: char) -> Result<String, &'static str> {
+    lexer::expand_variables(text, ExpansionScope { variables, escape })
 }
 
 /// Expands the variables in a heredoc.
@@ -178,7 +178,7 @@ fn parse_args(
     text: &str,
     scope: ExpansionScope<'_>,
 ) -> Result<Vec<ShellToken>, ChangeError> {
-    let args = split(text, scope).map_err(|reason| invalid_arguments(instruction, reason, text))?;
+    let args = split_and_expand(text, scope).map_err(|reason| invalid_arguments(instruction, reason, text))?;
     if args.is_empty() {
         return Err(invalid_arguments(instruction, "arguments are missing", text));
     }
@@ -204,7 +204,7 @@ fn parse_single_arg(instruction: &'static str, text: &str, scope: ExpansionScope
     if text.starts_with("--") {
         return Err(invalid_arguments(instruction, "unknown flag", text));
     }
-    single_token(text, scope).map_err(|reason| invalid_arguments(instruction, reason, text))
+    parse_as_single_token(text, scope).map_err(|reason| invalid_arguments(instruction, reason, text))
 }
 
 /// Parses `KEY=VALUE …` pairs, or the legacy form `KEY VALUE`, where the value is the rest of the line.
@@ -218,7 +218,8 @@ fn parse_key_values(
         let (key, value) = text
             .split_once(char::is_whitespace)
             .ok_or_else(|| invalid_arguments(instruction, "KEY=VALUE is required", text))?;
-        let value = single_token(value.trim(), scope).map_err(|reason| invalid_arguments(instruction, reason, text))?;
+        let value = parse_as_single_token(value.trim(), scope)
+            .map_err(|reason| invalid_arguments(instruction, reason, text))?;
         return Ok(vec![(key.to_owned(), value)]);
     }
     args.into_iter()

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use crate::changes;
 use crate::error::ImageError;
-use crate::extraction::pipe_directory;
+use crate::extraction::stream_directory_as_tar;
 use crate::id_map::IdMapping;
 use crate::merged;
 use crate::pack::PackMode;
@@ -99,12 +99,12 @@ impl ImageStore {
             created_by,
         } = commit;
         let reference = reference.map(Reference::parse_tag_target).transpose()?;
-        changes::apply(&mut config, changes)?;
+        changes::apply_instructions(&mut config, changes)?;
         let upper = self.container_layers(image, container_dir)?.upper;
         let failed = || ImageError::io(format!("reading {upper:?}"));
         let directory = fs::File::open(&upper).map_err(failed())?;
         let temp_dir = self.temp_path();
-        let result = pipe_directory(
+        let result = stream_directory_as_tar(
             (directory.into(), PackMode::Layer, &[INIT_MOUNT_POINT], ids),
             |reader| self.unpack_layer(reader, &temp_dir),
             |error| failed()(error),
@@ -126,7 +126,7 @@ impl ImageStore {
 /// If the directory does not exist or the path exceeds the kernel's length limit.
 pub fn open_dir_beneath(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
     /// Maximum attempts when `openat2` races with a rename.
-    const MAX_ATTEMPTS: u32 = 16;
+    const MAX_OPEN_ATTEMPTS: u32 = 16;
     let path = if path.as_os_str().is_empty() {
         Path::new(".")
     } else {
@@ -137,7 +137,7 @@ pub fn open_dir_beneath(root: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
     let mut tries = 1;
     loop {
         match openat2(root, path, flags, Mode::empty(), resolve) {
-            Err(Errno::AGAIN | Errno::INTR) if tries < MAX_ATTEMPTS => tries += 1,
+            Err(Errno::AGAIN | Errno::INTR) if tries < MAX_OPEN_ATTEMPTS => tries += 1,
             result => return Ok(result?),
         }
     }
@@ -166,7 +166,7 @@ fn scan_upper_layer(upper: &Path, lower: &[PathBuf]) -> io::Result<Vec<DiffEntry
             let file_type = FileType::from_raw_mode(stat.st_mode);
             let kind = if file_type == FileType::CharacterDevice && stat.st_rdev == 0 {
                 DiffKind::Deleted
-            } else if merged::find(lower, &path).is_some() {
+            } else if merged::lookup_in_layers(lower, &path).is_some() {
                 DiffKind::Changed
             } else {
                 DiffKind::Added

@@ -229,7 +229,7 @@ impl Dockerfile {
     ///
     /// # Errors
     /// On a syntax or encoding error, with its line number.
-    pub fn read(bytes: &[u8]) -> Result<Self, DockerfileError> {
+    pub fn parse_bytes(bytes: &[u8]) -> Result<Self, DockerfileError> {
         let read = Self::parse(&decode(bytes))?;
         let unknown = read.instructions.iter().find(|instruction| {
             let is_unknown = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
@@ -250,7 +250,7 @@ impl Dockerfile {
     ///
     /// # Errors
     /// If the text is not a valid instruction.
-    pub fn parse_one(text: &str) -> Result<Instruction, DockerfileError> {
+    pub fn parse_single_instruction(text: &str) -> Result<Instruction, DockerfileError> {
         let (first, documents) = text.trim().split_once('\n').unwrap_or((text.trim(), ""));
         parse_instruction(1, first, &mut Lines::new(documents, '\\'), '\\')
     }

@@ -44,7 +44,7 @@ fn remove_one_level(base: &OwnedFd, moved: &mut u32) -> io::Result<bool> {
             let directory = open(base, &name)?;
             for (inner, kind) in list_entries(&directory)? {
                 if kind == FileType::Directory {
-                    move_up(&directory, &inner, base, moved)?;
+                    move_dir_to_base(&directory, &inner, base, moved)?;
                 } else {
                     unlinkat(&directory, &inner, AtFlags::empty())?;
                 }
@@ -74,7 +74,7 @@ fn list_entries(directory: &OwnedFd) -> io::Result<Vec<(CString, FileType)>> {
     Ok(found)
 }
 
-fn move_up(from: &OwnedFd, name: &CStr, base: &OwnedFd, moved: &mut u32) -> io::Result<()> {
+fn move_dir_to_base(from: &OwnedFd, name: &CStr, base: &OwnedFd, moved: &mut u32) -> io::Result<()> {
     for _ in 0..MAX_RENAME_ATTEMPTS {
         *moved = moved.wrapping_add(1);
         match renameat(from, name, base, format!(".erase-{moved}")) {

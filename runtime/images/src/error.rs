@@ -7,7 +7,7 @@ use rustix::io::Errno;
 
 use crate::changes::ChangeError;
 use crate::reference::ReferenceError;
-use crate::store::ImageUser;
+use crate::store::ContainerUsingImage;
 
 /// An image store error.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +47,7 @@ pub enum ImageError {
         /// The short id of the image.
         id: String,
         /// A container that uses the image.
-        user: ImageUser,
+        user: ContainerUsingImage,
         /// Whether a forced removal would succeed.
         forcible: bool,
     },
@@ -173,7 +173,7 @@ impl ImageError {
             Self::Archive(error) => match error {
                 // Decompression errors have no errno.
                 ArchiveError::Read(source) => source.raw_os_error().is_none(),
-                ArchiveError::Write { source, .. } => !is_host_error(source),
+                ArchiveError::Write { source, .. } => !is_host_wide_io_error(source),
                 ArchiveError::DockerSaveArchive
                 | ArchiveError::Header(_)
                 | ArchiveError::EntryRejected { .. }
@@ -202,7 +202,7 @@ impl ImageError {
 }
 
 /// Whether the error is host-wide (such as a full disk) rather than specific to one file.
-fn is_host_error(error: &io::Error) -> bool {
+fn is_host_wide_io_error(error: &io::Error) -> bool {
     let host_errnos = [
         Errno::NOSPC,
         Errno::DQUOT,

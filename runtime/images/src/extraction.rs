@@ -65,7 +65,7 @@ pub fn extract_in_rootfs(
 /// # Errors
 /// If reading the source or writing the destination fails.
 pub fn copy_tree(from: OwnedFd, to: OwnedFd) -> Result<(), ArchiveError> {
-    pipe_directory(
+    stream_directory_as_tar(
         (from, PackMode::Everything, &[], None),
         |reader| extract(reader, to, ExtractOptions::default()),
         ArchiveError::Read,
@@ -73,7 +73,7 @@ pub fn copy_tree(from: OwnedFd, to: OwnedFd) -> Result<(), ArchiveError> {
 }
 
 /// Archives a directory on a separate thread while `unpack` reads the stream. `failed` converts archiving errors.
-pub(crate) fn pipe_directory<T, E>(
+pub(crate) fn stream_directory_as_tar<T, E>(
     (directory, mode, skip, ids): (OwnedFd, PackMode, &[&[u8]], Option<IdMapping>),
     unpack: impl FnOnce(PipeReader) -> Result<T, E>,
     failed: impl Fn(io::Error) -> E,

@@ -120,7 +120,7 @@ impl<W: Write> GzipWriter<W> {
         self.workers[self.next_worker]
             .blocks
             .send(block)
-            .map_err(|_| worker_failed())?;
+            .map_err(|_| worker_failed_error())?;
         self.in_flight.push_back(self.next_worker);
         self.next_worker = (self.next_worker + 1) % self.max_workers;
         Ok(())
@@ -131,13 +131,16 @@ impl<W: Write> GzipWriter<W> {
         let Some(worker) = self.in_flight.pop_front() else {
             return Ok(());
         };
-        let compressed = self.workers[worker].compressed.recv().map_err(|_| worker_failed())??;
+        let compressed = self.workers[worker]
+            .compressed
+            .recv()
+            .map_err(|_| worker_failed_error())??;
         self.crc.combine(&compressed.crc);
         self.inner.write_all(&compressed.bytes)
     }
 }
 
-fn worker_failed() -> io::Error {
+fn worker_failed_error() -> io::Error {
     io::Error::other("a compression thread failed")
 }
 

@@ -16,7 +16,7 @@ use crate::merged;
 pub(crate) fn inherit_metadata(layer: &Path, lower: &[PathBuf], directories: &[PathBuf]) -> io::Result<()> {
     let root: OwnedFd = File::open(layer)?.into();
     for path in directories {
-        let Some(metadata) = merged::find(lower, path).filter(std::fs::Metadata::is_dir) else {
+        let Some(metadata) = merged::lookup_in_layers(lower, path).filter(std::fs::Metadata::is_dir) else {
             continue;
         };
         let directory = match open_dir_beneath(&root, path) {

@@ -141,7 +141,7 @@ impl ImageStore {
         let failed = || ImageError::io("storing a layer archive");
         let blob_digest = SharedDigest::default();
         let (compression, plain) =
-            decompress(blob_digest.reader(self.throttled(archive))).map_err(ArchiveError::Read)?;
+            decompress(blob_digest.reader(self.throttle_reader(archive))).map_err(ArchiveError::Read)?;
         let kind = match compression {
             Compression::Gzip => Some(OCI_LAYER_GZIP),
             Compression::Zstd => Some(OCI_LAYER_ZSTD),
@@ -150,7 +150,7 @@ impl ImageStore {
         let unpacked: UnpackedLayer;
         let kept;
         if layer.archive.is_some() || kind.is_some() {
-            unpacked = with_read_ahead(plain, |reader| self.unpack_plain_layer(reader, temp_dir))?;
+            unpacked = with_read_ahead(plain, |reader| self.unpack_uncompressed_layer(reader, temp_dir))?;
             let (digest, size) = blob_digest.digest_and_length();
             let actual = Descriptor {
                 media_type: kind.unwrap_or_default().to_owned(),
@@ -171,7 +171,7 @@ impl ImageStore {
                 source: plain,
                 copy: &mut writer,
             };
-            unpacked = with_read_ahead(source, |reader| self.unpack_plain_layer(reader, temp_dir))?;
+            unpacked = with_read_ahead(source, |reader| self.unpack_uncompressed_layer(reader, temp_dir))?;
             kept = Some((temp_archive, writer.finish().map_err(failed())?));
         }
         verify_digest("layer", &layer.diff_id, &unpacked.diff_id)?;

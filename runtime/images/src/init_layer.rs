@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::Path;
 
-const DIRECTORIES: [&str; 6] = ["dev", "dev/pts", "dev/shm", "proc", "sys", "etc"];
-const FILES: [&str; 5] = [
+const MOUNT_POINT_DIRS: [&str; 6] = ["dev", "dev/pts", "dev/shm", "proc", "sys", "etc"];
+const MOUNT_POINT_FILES: [&str; 5] = [
     "etc/hosts",
     "etc/hostname",
     "etc/resolv.conf",
@@ -19,17 +19,17 @@ const DIRECTORY_MODE: u32 = 0o755;
 const FILE_MODE: u32 = 0o644;
 
 /// Creates the init layer at `root`, which must not exist.
-pub(crate) fn create(root: &Path) -> io::Result<()> {
+pub(crate) fn create_init_layer(root: &Path) -> io::Result<()> {
     let directory = |path: &Path| {
         DirBuilder::new().mode(DIRECTORY_MODE).create(path)?;
         // Set the mode explicitly to override the daemon's umask.
         fs::set_permissions(path, fs::Permissions::from_mode(DIRECTORY_MODE))
     };
     directory(root)?;
-    for name in DIRECTORIES {
+    for name in MOUNT_POINT_DIRS {
         directory(&root.join(name))?;
     }
-    for name in FILES {
+    for name in MOUNT_POINT_FILES {
         let file = OpenOptions::new()
             .write(true)
             .create_new(true)
@@ -48,11 +48,11 @@ mod tests {
     fn creates_mount_points_as_real_files_and_directories() {
         let temp_dir = tempfile::tempdir().unwrap();
         let root = temp_dir.path().join("init");
-        super::create(&root).unwrap();
-        for name in super::DIRECTORIES {
+        super::create_init_layer(&root).unwrap();
+        for name in super::MOUNT_POINT_DIRS {
             assert!(root.join(name).symlink_metadata().unwrap().is_dir(), "{name}");
         }
-        for name in super::FILES {
+        for name in super::MOUNT_POINT_FILES {
             let found = root.join(name).symlink_metadata().unwrap();
             assert!(found.is_file() && found.len() == 0, "{name}");
         }

@@ -32,9 +32,9 @@ mod text;
 mod throttle;
 mod unpack;
 
-pub use builtin::install_program;
+pub use builtin::install_with_libraries;
 pub use changes::{
-    ChangeError, apply_instruction as change_config, expand, expand_heredoc, shell_command, shell_split,
+    ChangeError, apply_instruction as change_config, expand_heredoc, expand_variables, shell_command, shell_split,
 };
 pub use copying::{CopyFilter, CopySource, is_archive, matching_names, open_file};
 pub use diff::{CommitOptions, DiffEntry, DiffKind, open_dir_beneath};
@@ -47,15 +47,15 @@ pub use extraction::{ExtractOptions, copy_tree, extract, extract_in_rootfs};
 pub use id_map::IdMapping;
 pub use incoming::{IncomingImage, IncomingLayer};
 pub use outgoing::{OutgoingImage, OutgoingLayer};
-pub use pack::{PackMode, end_archive, pack_directory, pack_file, pack_text, pack_text_with_owner};
+pub use pack::{PackMode, end_archive, pack_directory, pack_file, pack_text_file, pack_text_with_owner};
 pub use patterns::{IgnoreError, IgnoreRules, PatternError, is_pattern};
 pub use permissions::ChmodSpec;
 pub use platform::{is_host_platform, parse_platform};
 pub use reference::{Reference, ReferenceError};
 pub use save_load::{LoadedImage, LoadedLayer, PreparedSave};
 pub use store::{
-    BuildCacheEntry, BuildTempDir, BuiltLayer, ContainerLayers, Image, ImageHistoryEntry, ImageStore, ImageUser,
-    LayerPin, PendingImage, RemoveImageOptions, RemovedImageItem, architecture, drop_mount_points,
+    BuildCacheEntry, BuildTempDir, BuiltLayer, ContainerLayers, ContainerUsingImage, Image, ImageHistoryEntry,
+    ImageStore, LayerPin, PendingImage, RemoveImageOptions, RemovedImageItem, drop_mount_points, host_architecture,
 };
 pub use text::decode as decode_text;
 pub use throttle::UnpackThrottle;

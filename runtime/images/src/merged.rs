@@ -15,7 +15,7 @@ enum LayerLookup {
 }
 
 /// Looks up a path in `layers` (topmost first) without following symlinks.
-pub(crate) fn find(layers: &[PathBuf], path: &Path) -> Option<Metadata> {
+pub(crate) fn lookup_in_layers(layers: &[PathBuf], path: &Path) -> Option<Metadata> {
     for layer in layers {
         match lookup_in_layer(layer, path) {
             LayerLookup::Present(metadata) => return Some(metadata),

@@ -78,7 +78,7 @@ impl ImageStore {
         let pin = self.pin(&image.layers);
         self.check_layers(&image)?;
         if layer_format == LocalLayerFormat::Compressed {
-            self.pack_missing(&image.layers)?;
+            self.pack_missing_archives(&image.layers)?;
         }
         let failed = || ImageError::io(format!("reading image {}", image.id));
         let mut config = fs::read(self.config_path(&image.id)).map_err(failed())?;
@@ -109,7 +109,7 @@ impl ImageStore {
                 for (layer, named) in layers.iter_mut().zip(&stored.layers) {
                     layer.archive.media_type.clone_from(&named.media_type);
                 }
-                let media_type = media_type(&stored);
+                let media_type = manifest_media_type(&stored);
                 (manifest, media_type)
             }
             None => build_manifest(&config, &mut layers),
@@ -171,7 +171,7 @@ impl ImageStore {
     }
 
     /// Creates the missing layer archives, with one thread per CPU.
-    fn pack_missing(&self, layers: &[String]) -> Result<(), ImageError> {
+    fn pack_missing_archives(&self, layers: &[String]) -> Result<(), ImageError> {
         let missing: Vec<&String> = layers.iter().filter(|layer| self.archive_of(layer).is_none()).collect();
         let workers = std::thread::available_parallelism()
             .map_or(1, usize::from)
@@ -219,7 +219,7 @@ impl ImageStore {
 }
 
 /// The manifest's media type. Old OCI manifests omit it.
-pub(crate) fn media_type(manifest: &Manifest) -> String {
+pub(crate) fn manifest_media_type(manifest: &Manifest) -> String {
     match manifest.media_type.as_str() {
         "" => OCI_MANIFEST.to_owned(),
         known => known.to_owned(),

@@ -27,7 +27,7 @@ const COPY_BUFFER_BYTES: usize = 128 * 1024;
 const TAR_BLOCK_BYTES: usize = 512;
 
 /// The smallest value that does not fit an 11-digit octal tar header field.
-const OCTAL_LIMIT: u64 = 1 << 33;
+const OCTAL_FIELD_LIMIT: u64 = 1 << 33;
 
 const OPAQUE_XATTR: &[u8] = b"trusted.overlay.opaque";
 
@@ -413,7 +413,7 @@ impl Packer<'_> {
         if link.len() > MAX_NAME_BYTES || !link.is_ascii() {
             push_pax_record(&mut records, b"linkpath", link);
         }
-        if size >= OCTAL_LIMIT {
+        if size >= OCTAL_FIELD_LIMIT {
             push_pax_record(&mut records, b"size", size.to_string().as_bytes());
         }
         for (key, id) in [(&b"uid"[..], stat.st_uid), (b"gid", stat.st_gid)] {
@@ -498,7 +498,7 @@ pub(crate) fn file_header(name: &str, size: u64) -> Vec<u8> {
         ..HeaderFields::default()
     };
     let mut bytes = Vec::new();
-    if size >= OCTAL_LIMIT {
+    if size >= OCTAL_FIELD_LIMIT {
         let mut records = Vec::new();
         push_pax_record(&mut records, b"size", size.to_string().as_bytes());
         bytes.extend_from_slice(&encode_ustar_header(
@@ -519,14 +519,14 @@ pub(crate) fn file_header(name: &str, size: u64) -> Vec<u8> {
 ///
 /// # Errors
 /// If writing fails.
-pub fn pack_text(name: &str, text: &str, writer: &mut dyn Write) -> io::Result<()> {
+pub fn pack_text_file(name: &str, text: &str, writer: &mut dyn Write) -> io::Result<()> {
     let size = text.len() as u64;
     writer.write_all(&file_header(name, size))?;
     writer.write_all(text.as_bytes())?;
     writer.write_all(padding(size))
 }
 
-/// Like [`pack_text`], with an owner, group and mode. Rejects names that do not fit a ustar header.
+/// Like [`pack_text_file`], with an owner, group and mode. Rejects names that do not fit a ustar header.
 ///
 /// # Errors
 /// If writing fails or the name is too long.
@@ -579,12 +579,12 @@ fn encode_ustar_header(
     number(&mut block, 100, 7, u64::from(fields.mode));
     number(&mut block, 108, 7, u64::from(fields.owner.0.min(MAX_USTAR_ID)));
     number(&mut block, 116, 7, u64::from(fields.owner.1.min(MAX_USTAR_ID)));
-    number(&mut block, 124, 11, size.min(OCTAL_LIMIT - 1));
+    number(&mut block, 124, 11, size.min(OCTAL_FIELD_LIMIT - 1));
     number(
         &mut block,
         136,
         11,
-        u64::try_from(fields.modified).unwrap_or(0).min(OCTAL_LIMIT - 1),
+        u64::try_from(fields.modified).unwrap_or(0).min(OCTAL_FIELD_LIMIT - 1),
     );
     block[156] = typeflag;
     text(&mut block, 157, link);

@@ -2,7 +2,7 @@
 
 use berth_wire::oci::Platform;
 
-use crate::store::architecture;
+use crate::store::host_architecture;
 
 /// Known operating systems. Any other single-component platform is treated as an architecture.
 const OPERATING_SYSTEMS: [&str; 18] = [
@@ -42,8 +42,8 @@ pub fn parse_platform(text: &str) -> Option<Platform> {
     }
     let (os, arch) = match second {
         Some(arch) => (first, arch),
-        None if first.is_empty() => ("linux", architecture()),
-        None if OPERATING_SYSTEMS.contains(&first) => (first, architecture()),
+        None if first.is_empty() => ("linux", host_architecture()),
+        None if OPERATING_SYSTEMS.contains(&first) => (first, host_architecture()),
         None => ("linux", first),
     };
     let (architecture, variant) = normalize_arch(arch, variant.unwrap_or_default());
@@ -58,7 +58,7 @@ pub fn parse_platform(text: &str) -> Option<Platform> {
 /// assumed to be supported.
 #[must_use]
 pub fn is_host_platform(text: &str) -> bool {
-    parse_platform(text).is_some_and(|found| found.os == "linux" && found.architecture == architecture())
+    parse_platform(text).is_some_and(|found| found.os == "linux" && found.architecture == host_architecture())
 }
 
 /// Normalizes an architecture and variant to OCI names, as containerd does.
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn platform_aliases_are_normalized() {
-        let own = format!("linux/{}", architecture());
+        let own = format!("linux/{}", host_architecture());
         for (text, expected) in [
             ("", own.as_str()),
             ("linux", &own),

@@ -10,11 +10,11 @@ const DEFAULT_NAMESPACE: &str = "library";
 const DEFAULT_TAG: &str = "latest";
 
 /// Length limits of the registry protocol, in bytes.
-const NAME_LIMIT: usize = 255;
-const TAG_LIMIT: usize = 128;
+const MAX_NAME_BYTES: usize = 255;
+const MAX_TAG_BYTES: usize = 128;
 
 /// Number of hex digits in a full image ID. A name of exactly this form is treated as an ID.
-const ID_DIGITS: usize = 64;
+const IMAGE_ID_HEX_DIGITS: usize = 64;
 
 /// A normalized image reference. Equivalent spellings compare equal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -46,7 +46,7 @@ pub enum ReferenceError {
     #[error("invalid repository name ({0}), cannot specify 64-byte hexadecimal strings")]
     Hexadecimal(String),
     /// The name is too long.
-    #[error("invalid reference format: a name has {NAME_LIMIT} characters at most")]
+    #[error("invalid reference format: a name has {MAX_NAME_BYTES} characters at most")]
     Length,
     /// An image cannot be tagged with a digest reference; digests come from the manifest.
     #[error("refusing to create a tag with a digest reference")]
@@ -98,7 +98,7 @@ impl Reference {
             Some((first, rest)) if is_registry(first) => (first, rest),
             _ => (DEFAULT_REGISTRY, name),
         };
-        if registry == DEFAULT_REGISTRY && path.len() == ID_DIGITS && path.bytes().all(is_hexadecimal) {
+        if registry == DEFAULT_REGISTRY && path.len() == IMAGE_ID_HEX_DIGITS && path.bytes().all(is_hexadecimal) {
             return Err(ReferenceError::Hexadecimal(path.to_owned()));
         }
         let registry = if registry == LEGACY_REGISTRY {
@@ -117,7 +117,7 @@ impl Reference {
         if !is_repository(&repository) {
             return Err(format());
         }
-        if registry.len() + 1 + repository.len() > NAME_LIMIT {
+        if registry.len() + 1 + repository.len() > MAX_NAME_BYTES {
             return Err(ReferenceError::Length);
         }
         Ok(Self {
@@ -182,7 +182,7 @@ impl Reference {
 
     /// The tag or digest, as used in registry requests.
     #[must_use]
-    pub fn version(&self) -> &str {
+    pub fn tag_or_digest(&self) -> &str {
         match &self.version {
             TagOrDigest::Tag(text) | TagOrDigest::Digest(text) => text,
         }
@@ -248,11 +248,11 @@ fn is_registry(text: &str) -> bool {
 }
 
 fn is_repository(text: &str) -> bool {
-    text.split('/').all(is_component)
+    text.split('/').all(is_valid_path_component)
 }
 
 /// Whether `text` consists of lower case alphanumeric runs separated by `.`, `_`, `__` or dashes.
-fn is_component(text: &str) -> bool {
+fn is_valid_path_component(text: &str) -> bool {
     let is_name_char = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let separators = text
         .as_bytes()
@@ -267,7 +267,7 @@ fn is_component(text: &str) -> bool {
 
 fn is_tag(text: &str) -> bool {
     let is_name_char = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    (1..=TAG_LIMIT).contains(&text.len())
+    (1..=MAX_TAG_BYTES).contains(&text.len())
         && text.bytes().next().is_some_and(is_name_char)
         && text
             .bytes()
@@ -284,7 +284,7 @@ mod tests {
     use super::Reference;
 
     /// Columns: input, normalized form, short form.
-    const NAMES: &str = "
+    const NORMALIZATION_CASES: &str = "
         app                          docker.io/library/app:latest          app:latest
         app:1.0                      docker.io/library/app:1.0             app:1.0
         docker.io/library/app        docker.io/library/app:latest          app:latest
@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn equivalent_references_normalize_equally() {
-        for line in NAMES.lines().filter(|line| !line.trim().is_empty()) {
+        for line in NORMALIZATION_CASES.lines().filter(|line| !line.trim().is_empty()) {
             let columns: Vec<_> = line.split_whitespace().collect();
             let reference = Reference::parse(columns[0]).unwrap();
             assert_eq!(reference.to_string(), columns[1]);
@@ -325,7 +325,7 @@ mod tests {
         }
         let tagged = Reference::parse("localhost:5000/a/b:1").unwrap();
         assert_eq!(
-            (tagged.registry(), tagged.repository(), tagged.version()),
+            (tagged.registry(), tagged.repository(), tagged.tag_or_digest()),
             ("localhost:5000", "a/b", "1")
         );
         assert_eq!(tagged.with_tag("2").unwrap().familiar_string(), "localhost:5000/a/b:2");

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use berth_wire::oci::{Descriptor, Index, MAX_DOCUMENT, Manifest, OCI_INDEX};
 use serde::{Deserialize, Serialize};
 
-use crate::archive::{Archive, Kind};
+use crate::archive::{Archive, TarEntryKind};
 use crate::compression::{decompress, with_read_ahead};
 use crate::disk_space::check_free_space;
 use crate::error::{ArchiveError, ImageError};
@@ -19,7 +19,7 @@ use crate::incoming::IncomingLayer;
 use crate::outgoing::OutgoingImage;
 use crate::pack::{end_archive, file_header, padding};
 use crate::reference::Reference;
-use crate::store::{Image, ImageStore, architecture, digest_hex};
+use crate::store::{Image, ImageStore, digest_hex, host_architecture};
 
 /// Maximum number of entries in an image archive.
 const MAX_ARCHIVE_ENTRIES: usize = 100_000;
@@ -110,7 +110,7 @@ impl ImageStore {
         mut on_layer: impl FnMut(LoadedLayer<'_>),
     ) -> Result<Vec<LoadedImage>, ImageError> {
         let temp_dir = self.temp_path();
-        let loaded = ExtractedArchive::unpack(self.throttled(archive), &temp_dir).and_then(|members| {
+        let loaded = ExtractedArchive::unpack(self.throttle_reader(archive), &temp_dir).and_then(|members| {
             let images = list_images(&members)?;
             images
                 .into_iter()
@@ -244,7 +244,7 @@ fn index_descriptors(manifest: &Descriptor, names: &BTreeSet<Reference>) -> Vec<
     let with = |name: &Reference| Descriptor {
         annotations: BTreeMap::from([
             (NAME_ANNOTATION.to_owned(), name.to_string()),
-            (TAG_ANNOTATION.to_owned(), name.version().to_owned()),
+            (TAG_ANNOTATION.to_owned(), name.tag_or_digest().to_owned()),
         ]),
         ..manifest.clone()
     };
@@ -277,23 +277,27 @@ impl ExtractedArchive {
                 }
                 let name = normalize_entry_name(&entry.path, "");
                 match entry.kind {
-                    Kind::File => {
+                    TarEntryKind::File => {
                         let path = temp_dir.join(count.to_string());
                         let mut file = File::create_new(&path).map_err(failed())?;
                         check_free_space(&file).map_err(failed())?;
                         io::copy(&mut archive.content(), &mut file).map_err(failed())?;
                         members.files.insert(name, path);
                     }
-                    Kind::Symlink => {
+                    TarEntryKind::Symlink => {
                         let directory = name.rsplit_once('/').map_or("", |(directory, _)| directory).to_owned();
                         members
                             .links
                             .insert(name, normalize_entry_name(&entry.link, &directory));
                     }
-                    Kind::HardLink => {
+                    TarEntryKind::HardLink => {
                         members.links.insert(name, normalize_entry_name(&entry.link, ""));
                     }
-                    Kind::Directory | Kind::CharacterDevice | Kind::BlockDevice | Kind::Fifo | Kind::Unknown => {}
+                    TarEntryKind::Directory
+                    | TarEntryKind::CharacterDevice
+                    | TarEntryKind::BlockDevice
+                    | TarEntryKind::Fifo
+                    | TarEntryKind::Unknown => {}
                 }
             }
             Ok(members)
@@ -469,8 +473,8 @@ fn list_manifests(members: &ExtractedArchive, index: &Index) -> Result<Vec<Archi
             found.push(ArchivedManifest { bytes, names });
             continue;
         }
-        let native = inner.for_platform(architecture()).cloned();
-        let native = native.ok_or_else(|| ImageError::NoMatchingPlatform(architecture().to_owned()))?;
+        let native = inner.for_platform(host_architecture()).cloned();
+        let native = native.ok_or_else(|| ImageError::NoMatchingPlatform(host_architecture().to_owned()))?;
         let bytes = members.blob(&native.digest)?;
         found.push(ArchivedManifest { bytes, names });
     }

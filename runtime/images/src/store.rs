@@ -33,7 +33,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use berth_wire::docker::ImageConfig;
 use berth_wire::oci::{Manifest, Platform};
 
-use crate::builtin::Builtin;
+use crate::builtin::BuiltinImage;
 use crate::error::{ArchiveError, ImageError};
 use crate::pack::canonical_digest;
 use crate::reference::Reference;
@@ -43,21 +43,21 @@ use crate::{changes, digest, erase, init_layer};
 pub use build_cache::BuildCacheEntry;
 pub(crate) use config::ConfigDocument;
 pub use config::ImageHistoryEntry;
-pub use config::architecture;
+pub use config::host_architecture;
 pub(crate) use files::{create_directory, digest_hex, write_atomic};
 pub use layers::LayerPin;
 use layers::{Layer, LayerPinCounts};
 pub use pending_images::{BuildTempDir, BuiltLayer, PendingImage, drop_mount_points};
-pub use removal::{ImageUser, RemoveImageOptions, RemovedImageItem};
+pub use removal::{ContainerUsingImage, RemoveImageOptions, RemovedImageItem};
 
 /// The current on-disk format marker.
-const FORMAT: &str = "berth images 2\n";
+const FORMAT_MARKER: &str = "berth images 2\n";
 
 /// The previous format, still readable. It has no manifests, layer archives or digest references.
-const OLD_FORMAT: &str = "berth images 1\n";
+const FORMAT_MARKER_V1: &str = "berth images 1\n";
 
 /// Directory of the init layer. Change the name whenever its content changes.
-const INIT_LAYER: &str = "init-1";
+const INIT_LAYER_DIR: &str = "init-1";
 
 /// Daemon-only access: host users must not be able to reach setuid files in images.
 const PRIVATE_DIR_MODE: u32 = 0o700;
@@ -109,7 +109,7 @@ pub struct ImageStore {
     root: PathBuf,
     limits: ArchiveLimits,
     throttle: Option<Arc<dyn UnpackThrottle>>,
-    pub(crate) builtin: Option<Builtin>,
+    pub(crate) builtin: Option<BuiltinImage>,
     /// Serializes modifications. It may be held across disk I/O; readers do not take it.
     write_lock: Mutex<()>,
     state: Mutex<State>,
@@ -163,7 +163,7 @@ impl ImageStore {
     pub fn with_limits(root: &Path, limits: ArchiveLimits) -> Result<Self, ImageError> {
         let failed = || ImageError::io(format!("image directory {root:?}"));
         create_directory(root, PRIVATE_DIR_MODE).map_err(failed())?;
-        files::check_format(root, FORMAT, OLD_FORMAT)?;
+        files::check_format(root, FORMAT_MARKER, FORMAT_MARKER_V1)?;
         erase::erase(&root.join("tmp")).map_err(failed())?;
         for name in ["tmp", "configs", "layers", "manifests", "partial"] {
             create_directory(&root.join(name), PRIVATE_DIR_MODE).map_err(failed())?;
@@ -179,14 +179,14 @@ impl ImageStore {
             next_temp_id: AtomicU64::new(0),
             trash: Mutex::default(),
         };
-        if !root.join(INIT_LAYER).exists() {
+        if !root.join(INIT_LAYER_DIR).exists() {
             let created = store.temp_path();
-            init_layer::create(&created)
-                .and_then(|()| files::rename_durably(&created, &root.join(INIT_LAYER)))
+            init_layer::create_init_layer(&created)
+                .and_then(|()| files::rename_durably(&created, &root.join(INIT_LAYER_DIR)))
                 .map_err(failed())?;
         }
         *store.state() = store.read_state()?;
-        store.salvage_downloads().map_err(failed())?;
+        store.keep_archives_for_next_pull().map_err(failed())?;
         store.drop_old_downloads()?;
         store.trash_unused_layers().map_err(failed())?;
         store.empty_trash();
@@ -301,7 +301,7 @@ impl ImageStore {
     ) -> Result<Image, ImageError> {
         let reference = reference.map(Reference::parse_tag_target).transpose()?;
         let mut config = ImageConfig::default();
-        changes::apply(&mut config, changes)?;
+        changes::apply_instructions(&mut config, changes)?;
         let temp_dir = self.temp_path();
         let result = self.unpack_files(reader, &temp_dir).and_then(|files| {
             if files::is_docker_save_output(&temp_dir.join("diff")) {
@@ -466,7 +466,7 @@ impl ImageStore {
     pub fn history(&self, reference: &str) -> Result<Vec<(ImageHistoryEntry, u64)>, ImageError> {
         self.ensure_builtin_for(Some(reference))?;
         let state = self.state();
-        let (id, _) = state.find(reference)?;
+        let (id, _) = state.resolve_image_id(reference)?;
         let steps = state
             .images
             .get(&id)
@@ -492,7 +492,7 @@ impl ImageStore {
     pub fn resolve(&self, reference: &str) -> Result<Image, ImageError> {
         self.ensure_builtin_for(Some(reference))?;
         let state = self.state();
-        let (id, _) = state.find(reference)?;
+        let (id, _) = state.resolve_image_id(reference)?;
         state.image(&id)
     }
 
@@ -526,7 +526,7 @@ impl ImageStore {
         let layers = layers.iter().rev().filter(|layer| seen.insert(*layer));
         let layers = layers.map(|layer| self.diff_dir(layer));
         Ok(ContainerLayers {
-            lower: std::iter::once(self.root.join(INIT_LAYER)).chain(layers).collect(),
+            lower: std::iter::once(self.root.join(INIT_LAYER_DIR)).chain(layers).collect(),
             upper,
             work,
         })

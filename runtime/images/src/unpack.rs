@@ -9,7 +9,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::archive::{Archive, Entry, Kind};
+use crate::archive::{Archive, Entry, TarEntryKind};
 use crate::compression::decompress;
 use crate::digest;
 use crate::error::ArchiveError;
@@ -20,7 +20,7 @@ use entry_writer::{EntryMetadata, EntryWriter};
 const DEPTH_LIMIT: usize = 256;
 
 const WHITEOUT_PREFIX: &[u8] = b".wh.";
-const WHITEOUT_META: &[u8] = b".wh..wh.";
+const WHITEOUT_METADATA_PREFIX: &[u8] = b".wh..wh.";
 const WHITEOUT_OPAQUE: &[u8] = b".wh..wh..opq";
 
 /// Size limits for an archive.
@@ -88,11 +88,11 @@ pub(crate) fn unpack(
     limits: ArchiveLimits,
 ) -> Result<UnpackedLayer, ArchiveError> {
     let (_, plain) = decompress(reader).map_err(ArchiveError::Read)?;
-    unpack_plain(plain, root, limits)
+    unpack_uncompressed(plain, root, limits)
 }
 
 /// Unpacks an uncompressed archive.
-pub(crate) fn unpack_plain(
+pub(crate) fn unpack_uncompressed(
     reader: impl Read,
     root: OwnedFd,
     limits: ArchiveLimits,
@@ -198,25 +198,25 @@ impl Unpacker {
         let Some((name, parents)) = parts.split_last() else {
             // This tar entry describes the root directory of the layer itself.
             return match entry.kind {
-                Kind::Directory if matches!(self.destination, UnpackTarget::ExistingDir(options) if options.keep_root) => {
+                TarEntryKind::Directory if matches!(self.destination, UnpackTarget::ExistingDir(options) if options.keep_root) => {
                     Ok(())
                 }
-                Kind::Directory => {
+                TarEntryKind::Directory => {
                     let meta = self.entry_metadata(entry).map_err(rejected)?;
                     self.directories.insert(self.prefix.clone(), meta);
                     Ok(())
                 }
-                Kind::Unknown => Ok(()),
-                Kind::File
-                | Kind::HardLink
-                | Kind::Symlink
-                | Kind::CharacterDevice
-                | Kind::BlockDevice
-                | Kind::Fifo => Err(rejected("has no name")),
+                TarEntryKind::Unknown => Ok(()),
+                TarEntryKind::File
+                | TarEntryKind::HardLink
+                | TarEntryKind::Symlink
+                | TarEntryKind::CharacterDevice
+                | TarEntryKind::BlockDevice
+                | TarEntryKind::Fifo => Err(rejected("has no name")),
             };
         };
-        let is_aufs_metadata = name.starts_with(WHITEOUT_META) && name != WHITEOUT_OPAQUE;
-        if entry.kind == Kind::Unknown || (self.destination == UnpackTarget::Layer && is_aufs_metadata) {
+        let is_aufs_metadata = name.starts_with(WHITEOUT_METADATA_PREFIX) && name != WHITEOUT_OPAQUE;
+        if entry.kind == TarEntryKind::Unknown || (self.destination == UnpackTarget::Layer && is_aufs_metadata) {
             return Ok(());
         }
         let result = self.write_entry(entry, parents, name, content);
@@ -249,29 +249,29 @@ impl Unpacker {
                 .create_whiteout(validate_component(hidden).map_err(EntryError::Rejected)?);
         }
         match entry.kind {
-            Kind::Directory => {
+            TarEntryKind::Directory => {
                 self.writer.create_directory(name)?;
                 let mut path = parents;
                 path.push(name.to_vec());
                 let meta = self.entry_metadata(entry)?;
                 self.directories.insert(path, meta);
             }
-            Kind::File => {
+            TarEntryKind::File => {
                 let content = (content, entry.sparse.as_ref());
                 self.writer.write_file(name, &self.entry_metadata(entry)?, content)?;
                 self.size = self.size.saturating_add(entry.size);
             }
-            Kind::Symlink => self.writer.symlink(name, &entry.link, &self.entry_metadata(entry)?)?,
-            Kind::HardLink => {
+            TarEntryKind::Symlink => self.writer.symlink(name, &entry.link, &self.entry_metadata(entry)?)?,
+            TarEntryKind::HardLink => {
                 let target = self::path_components(&entry.link).map_err(EntryError::Rejected)?;
                 self.writer
                     .hard_link(name, &[self.prefix.as_slice(), &target].concat())?;
             }
-            Kind::CharacterDevice | Kind::BlockDevice | Kind::Fifo => {
+            TarEntryKind::CharacterDevice | TarEntryKind::BlockDevice | TarEntryKind::Fifo => {
                 self.writer
                     .create_special_file(name, entry.kind, entry.device, &self.entry_metadata(entry)?)?;
             }
-            Kind::Unknown => {}
+            TarEntryKind::Unknown => {}
         }
         Ok(())
     }
@@ -281,7 +281,7 @@ impl Unpacker {
             UnpackTarget::Layer => Ok(EntryMetadata::from_entry(entry)),
             UnpackTarget::ExistingDir(options) => EntryMetadata::from_entry(entry)
                 .owned_by(options.owner)
-                .with_mode(options.mode, entry.kind == Kind::Directory)
+                .with_mode(options.mode, entry.kind == TarEntryKind::Directory)
                 .map_to_host(options.ids),
         }
     }

@@ -4,7 +4,7 @@ use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 
 /// Capability names without `CAP_`, indexed by kernel capability number.
-const NAMES: [&str; 41] = [
+const CAPABILITY_NAMES: [&str; 41] = [
     "CHOWN",
     "DAC_OVERRIDE",
     "DAC_READ_SEARCH",
@@ -49,21 +49,25 @@ const NAMES: [&str; 41] = [
 ];
 
 /// Docker's default capability set.
-pub(crate) const DEFAULT: u64 = 0xa804_25fb;
+pub(crate) const DEFAULT_CAPABILITIES: u64 = 0xa804_25fb;
 
 /// Returns a capability's bit. The name is case-insensitive and `CAP_` is optional.
 pub(crate) fn capability_bit(name: &str) -> Option<u64> {
     let name = normalized_name(name);
-    let number = NAMES.iter().position(|known| *known == name)?;
+    let number = CAPABILITY_NAMES.iter().position(|known| *known == name)?;
     Some(1 << number)
 }
 
 /// Computes a container's capability set. Adding `ALL` grants everything not dropped by name; dropping `ALL`
 /// keeps only those added.
-pub(crate) fn resolve(add: &[String], drop: &[String], features: &HostFeatures) -> Result<u64, PlanError> {
+pub(crate) fn resolve_capability_set(
+    add: &[String],
+    drop: &[String],
+    features: &HostFeatures,
+) -> Result<u64, PlanError> {
     let (add_all, add) = parse_list("CapAdd", add)?;
     let (drop_all, drop) = parse_list("CapDrop", drop)?;
-    let available = grantable(features);
+    let available = grantable_capabilities(features);
     if let Some(name) = lowest_capability_name(add & !available) {
         return Err(PlanError::CapabilityNotHeld(name));
     }
@@ -72,13 +76,13 @@ pub(crate) fn resolve(add: &[String], drop: &[String], features: &HostFeatures) 
     } else if drop_all {
         add
     } else {
-        (DEFAULT & !drop) | add
+        (DEFAULT_CAPABILITIES & !drop) | add
     };
     Ok(requested & available)
 }
 
 /// The capabilities that the daemon can grant.
-pub(crate) fn grantable(features: &HostFeatures) -> u64 {
+pub(crate) fn grantable_capabilities(features: &HostFeatures) -> u64 {
     let known = u64::MAX
         .checked_shr(63_u32.saturating_sub(u32::from(features.last_capability)))
         .unwrap_or(0);
@@ -91,7 +95,7 @@ fn lowest_capability_name(set: u64) -> Option<&'static str> {
         return None;
     }
     let number = usize::try_from(set.trailing_zeros()).ok()?;
-    Some(NAMES.get(number).copied().unwrap_or("unknown"))
+    Some(CAPABILITY_NAMES.get(number).copied().unwrap_or("unknown"))
 }
 
 fn normalized_name(name: &str) -> String {

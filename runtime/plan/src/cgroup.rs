@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use crate::devices;
 use crate::error::PlanError;
-use crate::host_features::{CgroupLayout, Hierarchy, HostFeatures, IoWeight};
+use crate::host_features::{CgroupLayout, Hierarchy, HostFeatures, IoWeightFile};
 use crate::mounts::system_mount_flags;
 use crate::spec::{CgroupNamespace, CpuQuota, Limits, ResolvedDevice, Spec};
-use crate::step::{DeviceControl, HostMount, HostStep, MountFlags, MountOption, NewMount, Propagation, StageStep};
+use crate::step::{DeviceRuleBackend, HostMount, HostStep, MountFlags, MountOption, NewMount, Propagation, StageStep};
 
 /// The cgroup mount point inside a container.
 pub(crate) const CGROUP_MOUNT_POINT: &str = "/sys/fs/cgroup";
@@ -46,7 +46,7 @@ impl<'a> Cgroup<'a> {
         Ok(Self {
             layout: &features.cgroup,
             parents,
-            path: cgroup_of(spec, parent),
+            path: container_cgroup_path(spec, parent),
             spec,
             devices: &[],
         })
@@ -63,21 +63,25 @@ impl<'a> Cgroup<'a> {
             CgroupLayout::V1 { hierarchies } => {
                 let devices = HostStep::DeviceRules {
                     path: self.directory("devices")?,
-                    by: DeviceControl::V1Files,
+                    by: DeviceRuleBackend::V1Files,
                     rules: devices::container_device_rules(self.spec, self.devices),
                 };
                 let directories = hierarchies.iter().flat_map(|hierarchy| self.create_v1_steps(hierarchy));
-                (directories.collect::<Vec<_>>(), limits_v1(&self.spec.limits), devices)
+                (
+                    directories.collect::<Vec<_>>(),
+                    v1_limit_writes(&self.spec.limits),
+                    devices,
+                )
             }
             CgroupLayout::V2 { mount, controllers } => {
                 let devices = HostStep::DeviceRules {
                     path: mount.join(&self.path),
-                    by: DeviceControl::V2Program,
+                    by: DeviceRuleBackend::V2Program,
                     rules: devices::container_device_rules(self.spec, self.devices),
                 };
                 (
                     self.create_v2_steps(mount, controllers),
-                    limits_v2(&self.spec.limits),
+                    v2_limit_writes(&self.spec.limits),
                     devices,
                 )
             }
@@ -100,7 +104,7 @@ impl<'a> Cgroup<'a> {
     }
 
     /// The cgroup file that counts OOM kills.
-    pub(crate) fn oom_counter(&self) -> Option<PathBuf> {
+    pub(crate) fn oom_counter_path(&self) -> Option<PathBuf> {
         let file = if self.layout.is_v2() {
             "memory.events"
         } else {
@@ -112,12 +116,12 @@ impl<'a> Cgroup<'a> {
     /// Steps that join every hierarchy and then unshare the cgroup namespace.
     pub(crate) fn join_and_unshare_steps(&self) -> Vec<StageStep> {
         let mut steps = self.join_hierarchy_steps();
-        steps.extend(self.unshare());
+        steps.extend(self.unshare_namespace_step());
         steps
     }
 
     /// The step that creates a private cgroup namespace rooted at the joined cgroups, if requested.
-    pub(crate) fn unshare(&self) -> Option<StageStep> {
+    pub(crate) fn unshare_namespace_step(&self) -> Option<StageStep> {
         (self.spec.cgroup_namespace == CgroupNamespace::Private).then_some(StageStep::UnshareCgroup)
     }
 
@@ -266,7 +270,7 @@ impl<'a> Cgroup<'a> {
 /// A container's cgroup path, relative to the mount points: under its `CgroupParent` if set, otherwise under
 /// the engine's `parent`.
 #[must_use]
-pub fn cgroup_of(spec: &Spec, parent: &str) -> PathBuf {
+pub fn container_cgroup_path(spec: &Spec, parent: &str) -> PathBuf {
     parent_components(spec, parent).chain([spec.id.as_str()]).collect()
 }
 
@@ -280,7 +284,12 @@ fn parent_components<'a>(spec: &'a Spec, parent: &'a str) -> impl Iterator<Item 
 ///
 /// # Errors
 /// When the kernel has no such controller.
-pub fn update(spec: &Spec, new: &Limits, features: &HostFeatures, parent: &str) -> Result<Vec<HostStep>, PlanError> {
+pub fn plan_limit_update(
+    spec: &Spec,
+    new: &Limits,
+    features: &HostFeatures,
+    parent: &str,
+) -> Result<Vec<HostStep>, PlanError> {
     let group = Cgroup::new(spec, features, parent)?;
     let steps = changed_limit_writes(&spec.limits, new, features.cgroup.is_v2()).into_iter();
     let step = |(controller, file, value): CgroupWrite| {
@@ -292,7 +301,7 @@ pub fn update(spec: &Spec, new: &Limits, features: &HostFeatures, parent: &str) 
 
 /// Returns writes for changed limits only. A removed limit is reset to unlimited.
 fn changed_limit_writes(old: &Limits, new: &Limits, v2: bool) -> Vec<CgroupWrite> {
-    let all = if v2 { limits_v2 } else { limits_v1 };
+    let all = if v2 { v2_limit_writes } else { v1_limit_writes };
     let (before, after) = (all(old), all(new));
     let value = |writes: &[CgroupWrite], name: &str| {
         let found = writes.iter().find(|(_, file, _)| *file == name);
@@ -338,9 +347,9 @@ fn unlimited_value(file: &str) -> Option<&'static str> {
 /// Checks that the controller for every limit is available.
 pub(crate) fn check_controllers(limits: &Limits, layout: &CgroupLayout) -> Result<(), PlanError> {
     let writes = if layout.is_v2() {
-        limits_v2(limits)
+        v2_limit_writes(limits)
     } else {
-        limits_v1(limits)
+        v1_limit_writes(limits)
     };
     let missing = writes
         .into_iter()
@@ -353,11 +362,11 @@ pub(crate) fn check_controllers(limits: &Limits, layout: &CgroupLayout) -> Resul
 type CgroupWrite = (&'static str, &'static str, String);
 
 /// A new cgroup is unlimited, so the memory limit must be set before the memory+swap limit.
-fn limits_v1(limits: &Limits) -> Vec<CgroupWrite> {
+fn v1_limit_writes(limits: &Limits) -> Vec<CgroupWrite> {
     let quota = |quota: Option<u64>| quota.map_or_else(|| "-1".to_owned(), |quota| quota.to_string());
     let cpu = limits.cpu_quota;
     let number = |number: Option<u64>| number.map(|number| number.to_string());
-    let io = io_weight(limits);
+    let io = io_weight_file_and_value(limits);
     let values = [
         ("memory", "memory.limit_in_bytes", number(limits.memory)),
         ("memory", "memory.memsw.limit_in_bytes", number(limits.memory_and_swap)),
@@ -384,18 +393,18 @@ fn limits_v1(limits: &Limits) -> Vec<CgroupWrite> {
 }
 
 /// The cgroup file and value for the block I/O weight. Docker uses the v1 scale of 10 to 1000.
-fn io_weight(limits: &Limits) -> (&'static str, Option<String>) {
+fn io_weight_file_and_value(limits: &Limits) -> (&'static str, Option<String>) {
     match limits.io_weight {
         None => ("", None),
-        Some((IoWeight::Io, weight)) => {
+        Some((IoWeightFile::Io, weight)) => {
             let scaled = 1 + (u64::from(weight).saturating_sub(10)) * 9999 / 990;
-            (IoWeight::Io.file(), Some(scaled.to_string()))
+            (IoWeightFile::Io.file(), Some(scaled.to_string()))
         }
         Some((other, weight)) => (other.file(), Some(weight.to_string())),
     }
 }
 
-fn limits_v2(limits: &Limits) -> Vec<CgroupWrite> {
+fn v2_limit_writes(limits: &Limits) -> Vec<CgroupWrite> {
     let swap = limits
         .memory_and_swap
         .map(|total| total.saturating_sub(limits.memory.unwrap_or(0)));
@@ -404,7 +413,7 @@ fn limits_v2(limits: &Limits) -> Vec<CgroupWrite> {
         None => format!("max {period}"),
     };
     let number = |number: Option<u64>| number.map(|number| number.to_string());
-    let io = io_weight(limits);
+    let io = io_weight_file_and_value(limits);
     let values = [
         ("memory", "memory.max", number(limits.memory)),
         ("memory", "memory.swap.max", number(swap)),

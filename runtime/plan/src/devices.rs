@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use crate::host_features::HostFeatures;
 use crate::spec::{ResolvedDevice, Spec};
-use crate::step::{DeviceKind, DeviceRule, HostMount, MountFlags, Node, Propagation, StageStep};
+use crate::step::{DeviceKind, DeviceNode, DeviceRule, HostMount, MountFlags, Propagation, StageStep};
 
 /// The default device nodes: name, major and minor number.
-const NODES: [(&str, u32, u32); 6] = [
+const DEFAULT_DEVICE_NODES: [(&str, u32, u32); 6] = [
     ("null", 1, 3),
     ("zero", 1, 5),
     ("full", 1, 7),
@@ -17,7 +17,7 @@ const NODES: [(&str, u32, u32); 6] = [
 ];
 
 /// The default symlinks in `/dev`: name and target.
-const LINKS: [(&str, &str); 5] = [
+const DEFAULT_DEV_SYMLINKS: [(&str, &str); 5] = [
     ("fd", "/proc/self/fd"),
     ("stdin", "/proc/self/fd/0"),
     ("stdout", "/proc/self/fd/1"),
@@ -36,7 +36,7 @@ pub(crate) fn default_node_steps(features: &HostFeatures, remapped: bool) -> Vec
         if remapped {
             return bind_device(&dev.join(name), &dev.join(name));
         }
-        StageStep::MakeNode(Node {
+        StageStep::MakeNode(DeviceNode {
             path: dev.join(name),
             mode: NODE_MODE,
             major,
@@ -50,8 +50,10 @@ pub(crate) fn default_node_steps(features: &HostFeatures, remapped: bool) -> Vec
         path: dev.join(name),
     };
     let core = features.kcore.then_some(("core", "/proc/kcore"));
-    let nodes = NODES.into_iter().map(node);
-    nodes.chain(LINKS.into_iter().chain(core).map(link)).collect()
+    let nodes = DEFAULT_DEVICE_NODES.into_iter().map(node);
+    nodes
+        .chain(DEFAULT_DEV_SYMLINKS.into_iter().chain(core).map(link))
+        .collect()
 }
 
 /// Steps that create nodes for the requested host devices, with their parent directories. Default `/dev`
@@ -59,7 +61,10 @@ pub(crate) fn default_node_steps(features: &HostFeatures, remapped: bool) -> Vec
 pub(crate) fn host_device_steps(devices: &[ResolvedDevice], remapped: bool) -> Vec<StageStep> {
     let dev = Path::new("/dev");
     let is_reserved = |path: &Path| {
-        let names = NODES.iter().map(|(name, ..)| *name).chain(LINKS.map(|(name, _)| name));
+        let names = DEFAULT_DEVICE_NODES
+            .iter()
+            .map(|(name, ..)| *name)
+            .chain(DEFAULT_DEV_SYMLINKS.map(|(name, _)| name));
         let reserved = ["core", "console", "pts", "shm", "mqueue"];
         names.chain(reserved).any(|name| path == dev.join(name))
     };
@@ -78,7 +83,7 @@ pub(crate) fn host_device_steps(devices: &[ResolvedDevice], remapped: bool) -> V
             steps.push(bind_device(&device.source, &device.path));
             continue;
         }
-        steps.push(StageStep::MakeNode(Node {
+        steps.push(StageStep::MakeNode(DeviceNode {
             path: device.path.clone(),
             mode: device.mode,
             major: device.major,
@@ -124,7 +129,7 @@ pub(crate) fn container_device_rules(spec: &Spec, devices: &[ResolvedDevice]) ->
 /// Default device rules: allow the harmless devices and terminals, plus `mknod` (but not open) for any device.
 fn default_rules() -> Vec<DeviceRule> {
     /// Major and minor numbers of `/dev/tty`, `/dev/console`, `/dev/ptmx` and `/dev/pts/*`.
-    const TERMINALS: [(u32, Option<u32>); 4] = [(5, Some(0)), (5, Some(1)), (5, Some(2)), (136, None)];
+    const TTY_DEVICE_NUMBERS: [(u32, Option<u32>); 4] = [(5, Some(0)), (5, Some(1)), (5, Some(2)), (136, None)];
     let usable = |(major, minor): (u32, Option<u32>)| DeviceRule {
         kind: DeviceKind::Character,
         major: Some(major),
@@ -141,18 +146,18 @@ fn default_rules() -> Vec<DeviceRule> {
         write: false,
         mknod: true,
     };
-    let harmless = NODES
+    let harmless = DEFAULT_DEVICE_NODES
         .into_iter()
         .filter(|(_, major, _)| *major == 1)
         .map(|(_, major, minor)| (major, Some(minor)));
-    let usable = harmless.chain(TERMINALS).map(usable);
+    let usable = harmless.chain(TTY_DEVICE_NUMBERS).map(usable);
     usable
         .chain([DeviceKind::Character, DeviceKind::Block].map(mknod_only))
         .collect()
 }
 
 /// The `thermal_throttle` sysfs paths, which are masked because they reveal the host's load.
-pub(crate) fn thermal_paths(features: &HostFeatures) -> impl Iterator<Item = PathBuf> {
+pub(crate) fn thermal_throttle_paths(features: &HostFeatures) -> impl Iterator<Item = PathBuf> {
     features
         .thermal_throttle
         .iter()

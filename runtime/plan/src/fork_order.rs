@@ -38,7 +38,7 @@ pub(crate) fn insert_fork_step(
     });
     let mut fork_index = steps.len();
     if let (Some((index, program)), Some(architecture)) = (filter, features.architecture)
-        && let Some(call) = seccomp::first_blocked(program, architecture, fork_syscalls(spec, terminal))
+        && let Some(call) = seccomp::first_blocked_syscall(program, architecture, fork_syscalls(spec, terminal))
     {
         let has_capability = |bit| spec.capabilities & bit != 0;
         // The capabilities of other processes in a shared PID namespace are unknown, so assume that they can trace.

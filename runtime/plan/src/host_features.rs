@@ -19,7 +19,7 @@ pub struct HostFeatures {
     /// Whether CPU quotas are available: `cpu.cfs_quota_us` (v1) or `cpu.max` (v2) exists.
     pub cpu_quota: bool,
     /// The cgroup file for block I/O weight, if supported.
-    pub io_weight: Option<IoWeight>,
+    pub io_weight: Option<IoWeightFile>,
     /// Number of online CPUs.
     pub cpus: u32,
     /// The CPUs available for cpusets, in kernel list format (`0-3,7`); empty if unknown.
@@ -59,7 +59,7 @@ pub struct HostFeatures {
 
 /// The cgroup file that sets the block I/O weight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum IoWeight {
+pub enum IoWeightFile {
     /// cgroup v1: `blkio.weight`
     Blkio,
     /// cgroup v1 with the BFQ scheduler: `blkio.bfq.weight`
@@ -70,7 +70,7 @@ pub enum IoWeight {
     Io,
 }
 
-impl IoWeight {
+impl IoWeightFile {
     /// The file's name.
     #[must_use]
     pub fn file(self) -> &'static str {

@@ -67,7 +67,7 @@ impl Pool {
         let found = self
             .lowest_free_address(self.next.max(first), last)
             .or_else(|| self.lowest_free_address(first, last))?;
-        self.take(found);
+        self.mark_allocated(found);
         Some(Ipv4Addr::from(found))
     }
 
@@ -78,7 +78,7 @@ impl Pool {
             .range
             .is_some_and(|(first, last)| (first..=last).contains(&address))
         {
-            self.take(address)
+            self.mark_allocated(address)
         } else {
             false
         }
@@ -97,7 +97,7 @@ impl Pool {
             .is_some_and(|(first, last)| (first..=last).contains(&address))
     }
 
-    fn take(&mut self, address: u32) -> bool {
+    fn mark_allocated(&mut self, address: u32) -> bool {
         self.next = address.saturating_add(1);
         self.taken.insert(address)
     }
@@ -136,23 +136,23 @@ pub fn overlap(one: (Ipv4Addr, u8), other: (Ipv4Addr, u8)) -> bool {
 mod tests {
     use super::*;
 
-    fn address(last: u8) -> Ipv4Addr {
+    fn test_address(last: u8) -> Ipv4Addr {
         Ipv4Addr::new(10, 0, 0, last)
     }
 
     #[test]
     fn allocates_every_address_of_a_small_subnet() {
-        let mut pool = Pool::new(address(8), 29);
+        let mut pool = Pool::new(test_address(8), 29);
         let all: Vec<Ipv4Addr> = std::iter::from_fn(|| pool.allocate()).collect();
-        assert_eq!(all, (10..=14).map(address).collect::<Vec<_>>());
-        pool.release(address(12));
-        assert_eq!(pool.allocate(), Some(address(12)));
+        assert_eq!(all, (10..=14).map(test_address).collect::<Vec<_>>());
+        pool.release(test_address(12));
+        assert_eq!(pool.allocate(), Some(test_address(12)));
         assert_eq!(pool.allocate(), None);
     }
 
     #[test]
     fn released_address_is_reused_last() {
-        let mut pool = Pool::new(address(0), 24);
+        let mut pool = Pool::new(test_address(0), 24);
         let first = pool.allocate().expect("free");
         pool.release(first);
         for _ in 0..252 {
@@ -165,28 +165,32 @@ mod tests {
 
     #[test]
     fn reserved_address_is_not_allocated() {
-        let mut pool = Pool::new(address(0), 29);
-        assert!(pool.reserve(address(3)));
-        assert!(!pool.reserve(address(3)), "taken already");
-        assert!(!pool.reserve(address(1)), "the gateway");
-        assert!(!pool.reserve(address(7)), "broadcast");
+        let mut pool = Pool::new(test_address(0), 29);
+        assert!(pool.reserve(test_address(3)));
+        assert!(!pool.reserve(test_address(3)), "taken already");
+        assert!(!pool.reserve(test_address(1)), "the gateway");
+        assert!(!pool.reserve(test_address(7)), "broadcast");
         assert!(!pool.reserve(Ipv4Addr::new(10, 0, 1, 3)), "elsewhere");
         let rest: Vec<Ipv4Addr> = std::iter::from_fn(|| pool.allocate()).collect();
-        assert_eq!(rest, [4, 5, 6, 2].map(address));
+        assert_eq!(rest, [4, 5, 6, 2].map(test_address));
     }
 
     #[test]
     fn allocation_is_restricted_to_the_ip_range() {
-        let mut pool = Pool::with_range((address(0), 24), Some((address(16), 30)), [address(1), address(17)]);
-        assert_eq!(pool.allocate(), Some(address(16)));
-        assert_eq!(pool.allocate(), Some(address(18)));
-        assert_eq!(pool.allocate(), Some(address(19)));
+        let mut pool = Pool::with_range(
+            (test_address(0), 24),
+            Some((test_address(16), 30)),
+            [test_address(1), test_address(17)],
+        );
+        assert_eq!(pool.allocate(), Some(test_address(16)));
+        assert_eq!(pool.allocate(), Some(test_address(18)));
+        assert_eq!(pool.allocate(), Some(test_address(19)));
         assert_eq!(pool.allocate(), None);
-        assert!(pool.reserve(address(200)), "outside the IP range");
-        assert!(!pool.reserve(address(1)), "the gateway");
-        assert!(!pool.reserve(address(0)) && !pool.reserve(address(255)));
-        let mut pool = Pool::with_range((address(0), 30), None, [address(2)]);
-        assert_eq!((pool.allocate(), pool.allocate()), (Some(address(1)), None));
+        assert!(pool.reserve(test_address(200)), "outside the IP range");
+        assert!(!pool.reserve(test_address(1)), "the gateway");
+        assert!(!pool.reserve(test_address(0)) && !pool.reserve(test_address(255)));
+        let mut pool = Pool::with_range((test_address(0), 30), None, [test_address(2)]);
+        assert_eq!((pool.allocate(), pool.allocate()), (Some(test_address(1)), None));
     }
 
     #[test]
@@ -201,7 +205,7 @@ mod tests {
     #[test]
     fn handles_extreme_prefix_lengths() {
         for length in [30, 31, 32, 33, 255] {
-            let mut pool = Pool::new(address(0), length);
+            let mut pool = Pool::new(test_address(0), length);
             let free = std::iter::from_fn(|| pool.allocate()).count();
             assert_eq!(free, usize::from(length == 30), "/{length}");
         }
@@ -215,14 +219,14 @@ mod tests {
     /// exhausted.
     #[test]
     fn no_address_has_two_owners() {
-        let mut pool = Pool::new(address(0), 27);
+        let mut pool = Pool::new(test_address(0), 27);
         let mut owned = BTreeSet::new();
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..20_000 {
             match random.u8(..4) {
                 0 | 1 => match pool.allocate() {
                     Some(allocated) => {
-                        assert!(allocated >= address(2) && allocated <= address(30));
+                        assert!(allocated >= test_address(2) && allocated <= test_address(30));
                         assert!(owned.insert(allocated), "{allocated} has an owner");
                     }
                     None => assert_eq!(owned.len(), 29),
@@ -235,7 +239,7 @@ mod tests {
                     }
                 }
                 _ => {
-                    let requested = address(random.u8(2..=30));
+                    let requested = test_address(random.u8(2..=30));
                     assert_eq!(pool.reserve(requested), owned.insert(requested));
                 }
             }

@@ -21,28 +21,29 @@ mod spec;
 mod step;
 mod user;
 
-pub use cgroup::{cgroup_of, update};
+pub use cgroup::{container_cgroup_path, plan_limit_update};
 pub use error::PlanError;
-pub use host_features::{Architecture, CgroupLayout, Hierarchy, HostFeatures, IoWeight};
+pub use host_features::{Architecture, CgroupLayout, Hierarchy, HostFeatures, IoWeightFile};
 pub use lsm::{
-    AppArmor, DEFAULT_PROFILE, Relabel, Selinux, SelinuxContext, SelinuxLabels, level_of, may_be_relabelled,
-    mount_label, reported_profile,
+    AppArmor, DEFAULT_APPARMOR_PROFILE, RelabelMode, Selinux, SelinuxContext, SelinuxLabels, apparmor_profile_name,
+    may_be_relabelled, mount_label, parse_mcs_level,
 };
 pub use mounts::GENERATED_ETC_FILES;
-pub use network::{hosts, port_steps, resolv_conf};
-pub use plan::{account, plan, plan_exec};
-pub use remap::{IdMap, IdRange, MIN_MAPPED_IDS, OVERFLOW_ID, RangeError, find_subid_range};
+pub use network::{port_publishing_steps, render_etc_hosts, render_resolv_conf};
+pub use plan::{plan, plan_exec, resolve_uid_gid};
+pub use remap::{IdMap, IdRange, MIN_MAPPED_IDS, OVERFLOW_ID, SubidRangeError, find_subid_range};
 pub use resolve::{
     MASKED_PATHS, READ_ONLY_PATHS, ResolveContext, referenced_containers, resolve, resolve_exec, resolve_update,
-    resolve_with, volume_name,
+    resolve_with_context, validate_volume_name,
 };
-pub use seccomp::{front_filter, unknown_syscalls};
+pub use seccomp::{api_listener_filter, unknown_syscalls};
 pub use spec::{
-    CgroupNamespace, CpuQuota, DeviceRequest, Dns, ExecPlacement, ExecSpec, ExtraHost, Ipc, Limits, LinkedHost, Log,
-    MountSource, NamespaceMode, Network, Placement, PublishedPort, ResolvedDevice, Spec, UserMount, VolumeMount,
+    CgroupNamespace, CpuQuota, DeviceRequest, DnsOverrides, ExecPlanInputs, ExecSpec, ExtraHost, IpcMode, Limits,
+    LinkedHost, LogSettings, MountSource, NamespaceMode, Network, PublishedPort, ResolvedDevice, Spec, StartResources,
+    UserMount, VolumeMount,
 };
 pub use step::{
-    Command, Credentials, DeviceControl, DeviceKind, DeviceRule, Endpoint, Endpoint6, HostMount, HostStep, LogLimit,
-    MountFlags, MountOption, Namespace, NewMount, Node, PLAN_VERSION, Plan, Propagation, Protocol, Rlimit, ServicePort,
-    StageStep, Stdin, TerminalSize,
+    Command, Credentials, DeviceKind, DeviceNode, DeviceRule, DeviceRuleBackend, Endpoint, HostMount, HostStep,
+    Ipv6Endpoint, LogLimit, MountFlags, MountOption, Namespace, NewMount, PLAN_VERSION, Plan, Propagation, Protocol,
+    Rlimit, ServicePort, StageStep, StdinMode, TerminalSize,
 };

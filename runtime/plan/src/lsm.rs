@@ -12,7 +12,7 @@ use crate::spec::Spec;
 use crate::step::{MountOption, StageStep};
 
 /// The default AppArmor profile, used if it is loaded. Docker loads it.
-pub const DEFAULT_PROFILE: &str = "docker-default";
+pub const DEFAULT_APPARMOR_PROFILE: &str = "docker-default";
 
 /// The profile name that disables AppArmor confinement.
 pub(crate) const UNCONFINED: &str = "unconfined";
@@ -53,7 +53,7 @@ pub struct SelinuxLabels {
 
 /// The SELinux relabeling mode of a mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Relabel {
+pub enum RelabelMode {
     /// Shared with other containers (`z`).
     Shared,
     /// Private to this container (`Z`).
@@ -61,19 +61,19 @@ pub enum Relabel {
 }
 
 /// The MCS level that all containers can access.
-const SHARED_LEVEL: &str = "s0";
+const SHARED_MCS_LEVEL: &str = "s0";
 
 /// Number of MCS categories available for pairs. Policies have 1024; the last two are reserved to mean "no container".
 const MCS_CATEGORY_COUNT: u32 = 1022;
 
 /// The MCS level of the files of a container with labeling disabled.
-const RESERVED_LEVEL: &str = "s0:c1022,c1023";
+const LABEL_DISABLED_MCS_LEVEL: &str = "s0:c1022,c1023";
 
 /// Maximum length of an SELinux context, in bytes. The kernel's limit for an attribute is one page.
 const MAX_CONTEXT_BYTES: usize = 1024;
 
 /// System paths that must never be relabeled for a container. The list comes from Docker's SELinux library.
-const NEVER_RELABELLED: [&str; 24] = [
+const RELABEL_PROTECTED_PATHS: [&str; 24] = [
     "/",
     "/bin",
     "/boot",
@@ -162,13 +162,16 @@ pub(crate) fn select_apparmor_profile<'a>(
         Some(name) if host.profiles.contains(name) => Ok(Some(name)),
         Some(name) => Err(PlanError::NoProfile(name.to_owned())),
         None if privileged => Ok(None),
-        None => Ok(host.profiles.contains(DEFAULT_PROFILE).then_some(DEFAULT_PROFILE)),
+        None => Ok(host
+            .profiles
+            .contains(DEFAULT_APPARMOR_PROFILE)
+            .then_some(DEFAULT_APPARMOR_PROFILE)),
     }
 }
 
 /// The AppArmor profile name reported by inspect.
 #[must_use]
-pub fn reported_profile<'a>(spec: &'a Spec, features: &'a HostFeatures) -> &'a str {
+pub fn apparmor_profile_name<'a>(spec: &'a Spec, features: &'a HostFeatures) -> &'a str {
     match (&features.apparmor, &spec.apparmor) {
         (None, _) => "",
         (Some(_), Some(name)) => name,
@@ -204,14 +207,16 @@ pub(crate) fn confinement_steps(spec: &Spec, features: &HostFeatures) -> Result<
 }
 
 /// The `context=` mount option, which labels all files of a mount.
-pub(crate) fn mount_option(spec: &Spec, features: &HostFeatures) -> Option<MountOption> {
+pub(crate) fn selinux_context_option(spec: &Spec, features: &HostFeatures) -> Option<MountOption> {
     mount_label(spec, features).map(|label| MountOption::new("context", label))
 }
 
 /// The SELinux label for relabeled host files.
-pub(crate) fn file_label(label: &str, mode: Relabel) -> String {
+pub(crate) fn file_label(label: &str, mode: RelabelMode) -> String {
     match (mode, SelinuxContext::parse(label)) {
-        (Relabel::Shared, Some(context)) if context.level.is_some() => context.with_level(SHARED_LEVEL).to_string(),
+        (RelabelMode::Shared, Some(context)) if context.level.is_some() => {
+            context.with_level(SHARED_MCS_LEVEL).to_string()
+        }
         _ => label.to_owned(),
     }
 }
@@ -219,7 +224,7 @@ pub(crate) fn file_label(label: &str, mode: Relabel) -> String {
 /// Whether a host path may be relabeled for a container. Symlinks must already be resolved.
 #[must_use]
 pub fn may_be_relabelled(path: &Path) -> bool {
-    NEVER_RELABELLED.iter().all(|never| path != Path::new(never))
+    RELABEL_PROTECTED_PATHS.iter().all(|never| path != Path::new(never))
 }
 
 /// Finds an unused MCS category pair, starting from an index derived from the container ID. Returns `None` if
@@ -249,7 +254,7 @@ fn nth_mcs_level(mut number: u32) -> String {
 ///
 /// # Errors
 /// If an option is invalid or unsupported by the policy.
-pub(crate) fn labels(
+pub(crate) fn compute_selinux_labels(
     host: &Selinux,
     options: &[String],
     level: impl FnOnce() -> Option<String>,
@@ -267,7 +272,7 @@ pub(crate) fn labels(
     if disabled {
         return Ok(Some(SelinuxLabels {
             process: String::new(),
-            mount: file.with_level(RESERVED_LEVEL).to_string(),
+            mount: file.with_level(LABEL_DISABLED_MCS_LEVEL).to_string(),
         }));
     }
     let (mut process, mut file) = (process.clone(), file.clone());
@@ -297,7 +302,7 @@ pub(crate) fn labels(
 }
 
 /// Returns the label options that reproduce the label of a container whose PID or IPC namespace is shared.
-pub(crate) fn options_for_label(label: &str) -> Vec<String> {
+pub(crate) fn label_to_security_options(label: &str) -> Vec<String> {
     let Some(SelinuxContext {
         user,
         role,
@@ -314,7 +319,7 @@ pub(crate) fn options_for_label(label: &str) -> Vec<String> {
 
 /// The MCS level of an SELinux label.
 #[must_use]
-pub fn level_of(label: &str) -> Option<String> {
+pub fn parse_mcs_level(label: &str) -> Option<String> {
     SelinuxContext::parse(label)?.level
 }
 

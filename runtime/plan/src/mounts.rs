@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use crate::cgroup::{self, Cgroup};
 use crate::devices;
 use crate::host_features::HostFeatures;
-use crate::lsm::{self, Relabel};
+use crate::lsm::{self, RelabelMode};
 use crate::sharing;
-use crate::spec::{Ipc, MountSource, Placement, Spec, UserMount, VolumeMount};
+use crate::spec::{IpcMode, MountSource, Spec, StartResources, UserMount, VolumeMount};
 use crate::step::{Command, HostMount, HostStep, MountFlags, MountOption, NewMount, Propagation, StageStep};
 
 /// The GID of the `tty` group, which owns terminals. It is the same in all distributions.
@@ -37,37 +37,37 @@ pub(crate) fn system_mount_flags() -> MountFlags {
 }
 
 /// All mount steps between attaching the rootfs and `pivot_root`.
-pub(crate) fn stage_steps(
+pub(crate) fn pre_pivot_mount_steps(
     spec: &Spec,
     features: &HostFeatures,
-    placement: &Placement,
+    placement: &StartResources,
     group: &Cgroup<'_>,
 ) -> Vec<StageStep> {
     let user_mount_at = |target: &Path| spec.mounts.iter().find(|mount| mount.target == target);
     let replaced = |target: &str| user_mount_at(Path::new(target)).is_some();
     // A bind mount of the host's `/dev` also brings `pts`, `mqueue` and `shm`.
-    let host_devices = user_mount_at(Path::new(DEV));
+    let host_devices = user_mount_at(Path::new(DEV_PATH));
     let mut steps = Vec::new();
     for mut mount in system_mounts(spec) {
         if LABELED_FS_TYPES.contains(&mount.kind.as_str()) {
-            mount.options.extend(lsm::mount_option(spec, features));
+            mount.options.extend(lsm::selinux_context_option(spec, features));
         }
-        if let Some(devices) = host_devices.filter(|_| mount.target == Path::new(DEV)) {
-            steps.push(user_mount(devices, placement));
+        if let Some(devices) = host_devices.filter(|_| mount.target == Path::new(DEV_PATH)) {
+            steps.push(user_mount_step(devices, placement));
             continue;
         }
         let is_from_host = host_devices.is_some()
-            && mount.target.starts_with(DEV)
-            && (mount.target != Path::new(SHM) || spec.ipc == Ipc::Private);
+            && mount.target.starts_with(DEV_PATH)
+            && (mount.target != Path::new(SHM_PATH) || spec.ipc == IpcMode::Private);
         if is_from_host || replaced(&mount.target.to_string_lossy()) {
             continue;
         }
-        if mount.target == Path::new(PROC) && sharing::joins_pid_namespace(spec) {
+        if mount.target == Path::new(PROC_PATH) && sharing::joins_pid_namespace(spec) {
             steps.push(StageStep::SharedProcesses);
             continue;
         }
         let is_sys = mount.target == Path::new("/sys");
-        if mount.target == Path::new(SHM) {
+        if mount.target == Path::new(SHM_PATH) {
             steps.extend(shm_mount_step(spec, mount));
             continue;
         }
@@ -116,13 +116,13 @@ fn with_mount_label(mut step: StageStep, spec: &Spec, features: &HostFeatures) -
     if let StageStep::Mount(mount) = &mut step
         && LABELED_FS_TYPES.contains(&mount.kind.as_str())
     {
-        mount.options.extend(lsm::mount_option(spec, features));
+        mount.options.extend(lsm::selinux_context_option(spec, features));
     }
     step
 }
 
 /// SELinux relabeling steps for the generated `/etc` files, volumes, and bind mounts with `z` or `Z`.
-pub(crate) fn relabel_steps(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Vec<HostStep> {
+pub(crate) fn relabel_steps(spec: &Spec, features: &HostFeatures, placement: &StartResources) -> Vec<HostStep> {
     let Some(label) = lsm::mount_label(spec, features) else {
         return Vec::new();
     };
@@ -132,13 +132,15 @@ pub(crate) fn relabel_steps(spec: &Spec, features: &HostFeatures, placement: &Pl
     };
     // When joining another container's network, the `/etc` files are shared with it.
     let (directory, relabel_mode) = match &placement.joined_dir {
-        Some(directory) => (directory, Relabel::Shared),
-        None => (&placement.container_dir, Relabel::Private),
+        Some(directory) => (directory, RelabelMode::Shared),
+        None => (&placement.container_dir, RelabelMode::Private),
     };
     let etc_files = GENERATED_ETC_FILES
         .iter()
         .map(|(name, _)| relabel(directory.join(name), relabel_mode));
-    let init = spec.init.then(|| relabel(placement.init_dir.clone(), Relabel::Shared));
+    let init = spec
+        .init
+        .then(|| relabel(placement.init_dir.clone(), RelabelMode::Shared));
     let user_mounts = spec
         .mounts
         .iter()
@@ -146,7 +148,7 @@ pub(crate) fn relabel_steps(spec: &Spec, features: &HostFeatures, placement: &Pl
             (MountSource::Host { path, .. }, Some(relabel_mode)) => Some(relabel(path.clone(), relabel_mode)),
             // Docker relabels every volume.
             (MountSource::Volume(volume), relabel_mode) => {
-                let relabel_mode = relabel_mode.unwrap_or(Relabel::Shared);
+                let relabel_mode = relabel_mode.unwrap_or(RelabelMode::Shared);
                 Some(relabel(volume_path(volume, placement), relabel_mode))
             }
             (MountSource::Host { .. }, None) | (MountSource::Tmpfs { .. }, _) => None,
@@ -173,32 +175,32 @@ pub(crate) fn wrap_with_init(command: Command) -> Command {
     }
 }
 
-const PROC: &str = "/proc";
+const PROC_PATH: &str = "/proc";
 
-const DEV: &str = "/dev";
+const DEV_PATH: &str = "/dev";
 
-const SHM: &str = "/dev/shm";
+const SHM_PATH: &str = "/dev/shm";
 
 /// The `/dev/shm` mount for the IPC mode: private, the host's, or another container's.
 fn shm_mount_step(spec: &Spec, private: NewMount) -> Option<StageStep> {
     match &spec.ipc {
-        Ipc::Private | Ipc::Shareable => Some(StageStep::Mount(private)),
-        Ipc::WithoutMemory => None,
-        Ipc::Host => Some(StageStep::Bind(HostMount {
-            source: PathBuf::from(SHM),
-            target: PathBuf::from(SHM),
+        IpcMode::Private | IpcMode::Shareable => Some(StageStep::Mount(private)),
+        IpcMode::WithoutMemory => None,
+        IpcMode::Host => Some(StageStep::Bind(HostMount {
+            source: PathBuf::from(SHM_PATH),
+            target: PathBuf::from(SHM_PATH),
             recursive: false,
             flags: system_mount_flags(),
             propagation: Propagation::Private,
             top_only: false,
         })),
-        Ipc::Container(_) => Some(StageStep::SharedMemory),
+        IpcMode::Container(_) => Some(StageStep::SharedMemory),
     }
 }
 
 /// Mount steps for the generated `/etc` files and user mounts, parents before children. A user mount
 /// overrides a generated file at the same target.
-fn sorted_user_mounts(spec: &Spec, placement: &Placement) -> Vec<StageStep> {
+fn sorted_user_mounts(spec: &Spec, placement: &StartResources) -> Vec<StageStep> {
     let generated = GENERATED_ETC_FILES.into_iter().map(|(name, target)| UserMount {
         target: PathBuf::from(target),
         flags: MountFlags {
@@ -220,10 +222,10 @@ fn sorted_user_mounts(spec: &Spec, placement: &Placement) -> Vec<StageStep> {
     });
     let generated = generated.filter(|generated| spec.mounts.iter().all(|mount| mount.target != generated.target));
     // A user mount on `/dev` was already handled with the system mounts.
-    let user_mounts = spec.mounts.iter().filter(|mount| mount.target != Path::new(DEV));
+    let user_mounts = spec.mounts.iter().filter(|mount| mount.target != Path::new(DEV_PATH));
     let mut mounts: Vec<UserMount> = generated.chain(user_mounts.cloned()).collect();
     mounts.sort_by_key(|mount| mount.target.components().count());
-    mounts.iter().map(|mount| user_mount(mount, placement)).collect()
+    mounts.iter().map(|mount| user_mount_step(mount, placement)).collect()
 }
 
 fn system_mounts(spec: &Spec) -> Vec<NewMount> {
@@ -262,7 +264,7 @@ fn system_mounts(spec: &Spec) -> Vec<NewMount> {
     let mut pts = mount("devpts", "devpts", "/dev/pts", terminals, &terminal_options);
     pts.options[0] = MountOption::flag("newinstance");
     vec![
-        mount("proc", "proc", PROC, system_mount_flags(), &[]),
+        mount("proc", "proc", PROC_PATH, system_mount_flags(), &[]),
         mount("tmpfs", "tmpfs", "/dev", dev, &[("mode", "755"), ("size", DEV_SIZE)]),
         pts,
         mount("sysfs", "sysfs", "/sys", read_only, &[]),
@@ -277,7 +279,7 @@ fn system_mounts(spec: &Spec) -> Vec<NewMount> {
     ]
 }
 
-fn user_mount(mount: &UserMount, placement: &Placement) -> StageStep {
+fn user_mount_step(mount: &UserMount, placement: &StartResources) -> StageStep {
     let UserMount {
         target,
         flags,
@@ -319,6 +321,6 @@ fn user_mount(mount: &UserMount, placement: &Placement) -> StageStep {
 }
 
 /// The host path of a volume's data.
-fn volume_path(volume: &VolumeMount, placement: &Placement) -> PathBuf {
+fn volume_path(volume: &VolumeMount, placement: &StartResources) -> PathBuf {
     placement.volumes_dir.join(&volume.name).join("_data")
 }

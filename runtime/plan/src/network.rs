@@ -6,11 +6,11 @@ use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::remap::IdMap;
 use crate::sharing;
-use crate::spec::{LinkedHost, Network, Placement, PublishedPort, Spec};
+use crate::spec::{LinkedHost, Network, PublishedPort, Spec, StartResources};
 use crate::step::{Endpoint, HostStep, StageStep};
 
 /// Mode of the generated `/etc` files: readable by every user in the container.
-const FILE_MODE: u32 = 0o644;
+const ETC_FILE_MODE: u32 = 0o644;
 
 /// The default entries of `/etc/hosts`.
 const DEFAULT_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::\tip6-localnet\n\
@@ -26,13 +26,13 @@ const DEFAULT_SYSCTLS: [(&str, &str); 2] = [
 const PING_GROUP_RANGE: &str = "net/ipv4/ping_group_range";
 
 /// Address of the embedded DNS server inside a container.
-const RESOLVER: &str = "127.0.0.11";
+const EMBEDDED_DNS_ADDRESS: &str = "127.0.0.11";
 
 /// Query dotless names, such as container names, before trying search domains.
-const RESOLVER_OPTION: &str = "ndots:0";
+const RESOLV_CONF_NDOTS_OPTION: &str = "ndots:0";
 
 /// Checks that the assigned addresses and ports match the container's network mode.
-pub(crate) fn check_network_assignment(spec: &Spec, placement: &Placement) -> Result<(), PlanError> {
+pub(crate) fn check_network_assignment(spec: &Spec, placement: &StartResources) -> Result<(), PlanError> {
     let on_bridge = spec.network == Network::Bridge;
     let mismatch = |reason| {
         Err(PlanError::Placement {
@@ -58,7 +58,7 @@ pub(crate) fn check_network_assignment(spec: &Spec, placement: &Placement) -> Re
 }
 
 /// Host steps that reserve ports, create the network namespace and then forward the ports into it.
-pub(crate) fn host_steps(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Vec<HostStep> {
+pub(crate) fn host_setup_steps(spec: &Spec, features: &HostFeatures, placement: &StartResources) -> Vec<HostStep> {
     let mut steps: Vec<HostStep> = placement.ports.iter().filter_map(reserve_port_step).collect();
     // The user namespace must be created first, so that it owns the network namespace.
     let has_private_network = matches!(spec.network, Network::Bridge | Network::None);
@@ -86,7 +86,7 @@ pub(crate) fn host_steps(spec: &Spec, features: &HostFeatures, placement: &Place
 
 /// Steps that publish ports to an endpoint of a running container.
 #[must_use]
-pub fn port_steps(ports: &[PublishedPort], endpoint: &Endpoint) -> Vec<HostStep> {
+pub fn port_publishing_steps(ports: &[PublishedPort], endpoint: &Endpoint) -> Vec<HostStep> {
     let publish = ports.iter().filter_map(|port| publish_port_step(port, endpoint));
     ports.iter().filter_map(reserve_port_step).chain(publish).collect()
 }
@@ -118,16 +118,16 @@ fn publish_port_step(port: &PublishedPort, endpoint: &Endpoint) -> Option<HostSt
 }
 
 /// Steps that write the container's `hosts`, `hostname` and `resolv.conf`.
-pub(crate) fn etc_file_steps(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Vec<HostStep> {
+pub(crate) fn etc_file_steps(spec: &Spec, features: &HostFeatures, placement: &StartResources) -> Vec<HostStep> {
     if placement.joined_dir.is_some() {
         // Reuse the files of the container whose network is joined.
         return Vec::new();
     }
     let file = |name: &str, content: String| HostStep::WriteFile {
         path: placement.container_dir.join(name),
-        mode: FILE_MODE,
+        mode: ETC_FILE_MODE,
         content,
-        owner: sharing::id_map(spec, features).map(IdMap::root),
+        owner: sharing::id_map(spec, features).map(IdMap::root_host_ids),
     };
     vec![
         file("hosts", {
@@ -135,13 +135,13 @@ pub(crate) fn etc_file_steps(spec: &Spec, features: &HostFeatures, placement: &P
             if spec.network == Network::Host && spec.extra_hosts.is_empty() && !placement.hosts.is_empty() {
                 placement.hosts.clone()
             } else {
-                hosts(spec, endpoints, &placement.links, placement.host)
+                render_etc_hosts(spec, endpoints, &placement.links, placement.host)
             }
         }),
         file("hostname", format!("{}\n", spec.hostname)),
         file(
             "resolv.conf",
-            resolv_conf(spec, &placement.resolv_conf, placement.resolver),
+            render_resolv_conf(spec, &placement.resolv_conf, placement.resolver),
         ),
     ]
 }
@@ -155,7 +155,7 @@ pub(crate) fn enter_network_step(spec: &Spec) -> Option<StageStep> {
 }
 
 /// Sysctl steps: the defaults for a private network unless overridden, followed by the user's.
-pub(crate) fn sysctl_steps(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Vec<StageStep> {
+pub(crate) fn sysctl_steps(spec: &Spec, features: &HostFeatures, placement: &StartResources) -> Vec<StageStep> {
     // Disable IPv6 on interfaces without an IPv6 subnet, so that rogue router advertisements are ignored.
     let endpoints = placement.network.iter().chain(&placement.more_networks);
     let ipv4_only = endpoints.filter(|endpoint| features.ipv6 && endpoint.ipv6.is_none());
@@ -182,7 +182,7 @@ pub(crate) fn sysctl_steps(spec: &Spec, features: &HostFeatures, placement: &Pla
 /// Generates a container's `/etc/hosts`. `host` is the host's address on the default bridge, which other
 /// networks can reach too.
 #[must_use]
-pub fn hosts<'a>(
+pub fn render_etc_hosts<'a>(
     spec: &Spec,
     endpoints: impl IntoIterator<Item = &'a Endpoint>,
     links: &[LinkedHost],
@@ -220,7 +220,7 @@ fn push_hosts_line(text: &mut String, address: IpAddr, names: &str) {
 /// are dropped unless the container uses the host network. With embedded DNS, that is the only server listed
 /// and forwards to the others.
 #[must_use]
-pub fn resolv_conf(spec: &Spec, host_file: &str, resolver: bool) -> String {
+pub fn render_resolv_conf(spec: &Spec, host_file: &str, resolver: bool) -> String {
     let fields = |kind: &'static str| {
         host_file
             .lines()
@@ -252,9 +252,9 @@ pub fn resolv_conf(spec: &Spec, host_file: &str, resolver: bool) -> String {
     let mut options = list(&spec.dns.options, "options");
     let mut text: String = servers.iter().map(|server| format!("nameserver {server}\n")).collect();
     if resolver {
-        text = format!("nameserver {RESOLVER}\n");
+        text = format!("nameserver {EMBEDDED_DNS_ADDRESS}\n");
         if !options.iter().any(|option| option.starts_with("ndots:")) {
-            options.push(RESOLVER_OPTION.to_owned());
+            options.push(RESOLV_CONF_NDOTS_OPTION.to_owned());
         }
     }
     for (kind, list) in [("search", search), ("options", options)] {

@@ -17,9 +17,9 @@ use crate::cgroup::Cgroup;
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::remap::IdMap;
-use crate::spec::{ExecPlacement, ExecSpec, Placement, Spec};
-use crate::step::{Command, HostStep, PLAN_VERSION, Plan, StageStep, Stdin};
-use crate::user::{Account, Accounts};
+use crate::spec::{ExecPlanInputs, ExecSpec, Spec, StartResources};
+use crate::step::{Command, HostStep, PLAN_VERSION, Plan, StageStep, StdinMode};
+use crate::user::{Account, AccountFiles};
 use crate::{capabilities, devices, fork_order, lsm, mounts, network, seccomp, sharing};
 
 /// The default `TERM` variable for a process with a terminal, as in Docker.
@@ -34,13 +34,13 @@ const MAX_PATH_DIRS: usize = 256;
 /// # Errors
 /// If the user or a group is unknown in the container, or the assigned host resources (`placement`) do not
 /// match the spec.
-pub fn plan(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Result<Plan, PlanError> {
-    check(spec, placement)?;
-    let accounts = Accounts {
+pub fn plan(spec: &Spec, features: &HostFeatures, placement: &StartResources) -> Result<Plan, PlanError> {
+    validate_start_inputs(spec, placement)?;
+    let accounts = AccountFiles {
         passwd: &placement.passwd,
         group: &placement.group,
     };
-    let account = accounts.find(&spec.user, &spec.groups)?;
+    let account = accounts.resolve_account(&spec.user, &spec.groups)?;
     let group = Cgroup::new(spec, features, &placement.cgroup_parent)?.with_devices(&placement.devices);
     let log = spec.log;
     Ok(Plan {
@@ -52,9 +52,9 @@ pub fn plan(spec: &Spec, features: &HostFeatures, placement: &Placement) -> Resu
         log_limit: log.limit,
         stdin: spec.stdin,
         born_in: group.clone_target(),
-        oom_counter: group.oom_counter(),
-        host: host_steps(spec, features, placement, &group)?,
-        stage: stage_steps(spec, features, placement, &group, &account)?,
+        oom_counter: group.oom_counter_path(),
+        host: host_setup_steps(spec, features, placement, &group)?,
+        stage: child_process_steps(spec, features, placement, &group, &account)?,
     })
 }
 
@@ -66,13 +66,13 @@ pub fn plan_exec(
     spec: &Spec,
     features: &HostFeatures,
     exec: &ExecSpec,
-    placement: &ExecPlacement,
+    placement: &ExecPlanInputs,
 ) -> Result<Plan, PlanError> {
-    let accounts = Accounts {
+    let accounts = AccountFiles {
         passwd: &placement.passwd,
         group: &placement.group,
     };
-    let account = accounts.find(exec.user.as_ref().unwrap_or(&spec.user), &spec.groups)?;
+    let account = accounts.resolve_account(exec.user.as_ref().unwrap_or(&spec.user), &spec.groups)?;
     let group = Cgroup::new(spec, features, &placement.cgroup_parent)?;
     let mut stage = group.join_hierarchy_steps();
     stage.extend(oom_score_step(spec));
@@ -83,11 +83,11 @@ pub fn plan_exec(
     stage.extend(lsm::confinement_steps(spec, features)?);
     stage.push(StageStep::EnterContainer {
         id: spec.id.clone(),
-        root: users.map(IdMap::root),
+        root: users.map(IdMap::root_host_ids),
     });
     match exec.terminal {
         Some(size) => stage.push(StageStep::Terminal { size, console: false }),
-        None if exec.stdin == Stdin::Null => stage.push(StageStep::NullInput),
+        None if exec.stdin == StdinMode::Null => stage.push(StageStep::NullInput),
         None => {}
     }
     stage.push(session_keyring_step(spec));
@@ -97,7 +97,7 @@ pub fn plan_exec(
     let directory = exec.working_dir.as_ref().unwrap_or(&spec.working_dir);
     stage.extend(workdir_and_stdio_steps(&account, directory.clone(), true));
     let privileges = if exec.privileged {
-        switch_user_steps(capabilities::grantable(features), &account).to_vec()
+        switch_user_steps(capabilities::grantable_capabilities(features), &account).to_vec()
     } else {
         privilege_steps(spec, features, &account)?
     };
@@ -126,12 +126,12 @@ pub fn plan_exec(
 ///
 /// # Errors
 /// If the user or group is unknown in the container.
-pub fn account(passwd: &str, group: &str, user: &str) -> Result<(u32, u32), PlanError> {
-    let account = Accounts { passwd, group }.find(user, &[])?;
+pub fn resolve_uid_gid(passwd: &str, group: &str, user: &str) -> Result<(u32, u32), PlanError> {
+    let account = AccountFiles { passwd, group }.resolve_account(user, &[])?;
     Ok((account.credentials.uid, account.credentials.gid))
 }
 
-fn check(spec: &Spec, placement: &Placement) -> Result<(), PlanError> {
+fn validate_start_inputs(spec: &Spec, placement: &StartResources) -> Result<(), PlanError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
     let mismatch = |reason| {
         Err(PlanError::Placement {
@@ -148,28 +148,28 @@ fn check(spec: &Spec, placement: &Placement) -> Result<(), PlanError> {
     network::check_network_assignment(spec, placement)
 }
 
-fn host_steps(
+fn host_setup_steps(
     spec: &Spec,
     features: &HostFeatures,
-    placement: &Placement,
+    placement: &StartResources,
     group: &Cgroup<'_>,
 ) -> Result<Vec<HostStep>, PlanError> {
     let mut steps = network::etc_file_steps(spec, features, placement);
     steps.extend(mounts::relabel_steps(spec, features, placement));
     steps.extend(group.host_steps()?);
-    steps.extend(network::host_steps(spec, features, placement));
+    steps.extend(network::host_setup_steps(spec, features, placement));
     Ok(steps)
 }
 
-fn stage_steps(
+fn child_process_steps(
     spec: &Spec,
     features: &HostFeatures,
-    placement: &Placement,
+    placement: &StartResources,
     group: &Cgroup<'_>,
     account: &Account,
 ) -> Result<Vec<StageStep>, PlanError> {
     let shared = sharing::joins_pid_namespace(spec);
-    let users = sharing::enter_user_namespace(spec, features);
+    let users = sharing::enter_user_namespace_step(spec, features);
     let mut steps = Vec::new();
     if let Some(users) = &users {
         // These steps need host privileges, so they run before entering the user namespace.
@@ -178,7 +178,7 @@ fn stage_steps(
         steps.extend(rlimit_steps(spec));
         steps.push(users.clone());
     }
-    steps.extend(sharing::steps(spec));
+    steps.extend(sharing::join_namespace_steps(spec));
     if shared {
         // Set the OOM score and security labels now: later, `/proc` shows the other container's PID
         // namespace, in which this process has no entry yet.
@@ -188,10 +188,10 @@ fn stage_steps(
     steps.extend(network::enter_network_step(spec));
     match &users {
         None => steps.extend(group.join_and_unshare_steps()),
-        Some(_) => steps.extend(group.unshare()),
+        Some(_) => steps.extend(group.unshare_namespace_step()),
     }
     steps.extend([StageStep::PrivateMounts, StageStep::AttachRoot]);
-    steps.extend(mounts::stage_steps(spec, features, placement, group));
+    steps.extend(mounts::pre_pivot_mount_steps(spec, features, placement, group));
     steps.push(StageStep::PivotRoot);
     steps.extend(post_pivot_steps(spec, features, placement, group));
     steps.extend(process_setup_steps(spec, features, account, users.is_some())?);
@@ -202,7 +202,12 @@ fn stage_steps(
     } else {
         privileges
     });
-    let command = build_command(&spec.command, environment(spec, placement), account, terminal);
+    let command = build_command(
+        &spec.command,
+        env_with_link_variables(spec, placement),
+        account,
+        terminal,
+    );
     steps.push(StageStep::Exec(if spec.init {
         mounts::wrap_with_init(command)
     } else {
@@ -212,14 +217,19 @@ fn stage_steps(
 }
 
 /// Filesystem and namespace steps that run after `pivot_root`.
-fn post_pivot_steps(spec: &Spec, features: &HostFeatures, placement: &Placement, group: &Cgroup<'_>) -> Vec<StageStep> {
+fn post_pivot_steps(
+    spec: &Spec,
+    features: &HostFeatures,
+    placement: &StartResources,
+    group: &Cgroup<'_>,
+) -> Vec<StageStep> {
     let mut steps = Vec::new();
     if spec.readonly_rootfs {
         steps.push(StageStep::ReadonlyRoot);
     }
     match spec.terminal {
         Some(size) => steps.push(StageStep::Terminal { size, console: true }),
-        None if spec.stdin == Stdin::Null => steps.push(StageStep::NullInput),
+        None if spec.stdin == StdinMode::Null => steps.push(StageStep::NullInput),
         None => {}
     }
     if !spec.host_names {
@@ -240,7 +250,7 @@ fn post_pivot_steps(spec: &Spec, features: &HostFeatures, placement: &Placement,
             .cloned()
             .map(|path| StageStep::ReadonlyPath { path }),
     );
-    let thermal = devices::thermal_paths(features).filter(|_| !spec.masked_paths.is_empty());
+    let thermal = devices::thermal_throttle_paths(features).filter(|_| !spec.masked_paths.is_empty());
     steps.extend(
         spec.masked_paths
             .iter()
@@ -309,7 +319,7 @@ fn privilege_steps(spec: &Spec, features: &HostFeatures, account: &Account) -> R
         let architecture = architecture.ok_or(PlanError::NoSeccomp)?;
         let program = match &spec.seccomp_profile {
             Some(profile) => seccomp::compile_custom(profile, architecture, spec.capabilities, features)?,
-            None => seccomp::filter(architecture, spec.capabilities)?,
+            None => seccomp::default_filter(architecture, spec.capabilities)?,
         };
         Some(StageStep::Seccomp { program })
     } else {
@@ -338,7 +348,7 @@ fn switch_user_steps(capabilities: u64, account: &Account) -> [StageStep; 3] {
 }
 
 /// The container's own environment variables take precedence over those from links.
-fn environment(spec: &Spec, placement: &Placement) -> Vec<String> {
+fn env_with_link_variables(spec: &Spec, placement: &StartResources) -> Vec<String> {
     let name = |variable: &str| variable.split('=').next().unwrap_or_default().to_owned();
     let from_links = placement.link_env.iter();
     let from_links = from_links.filter(|variable| spec.env.iter().all(|own| name(own) != name(variable)));

@@ -64,14 +64,14 @@ pub struct IdMap {
 impl IdMap {
     /// The host UID and GID of the container's root.
     #[must_use]
-    pub fn root(self) -> (u32, u32) {
+    pub fn root_host_ids(self) -> (u32, u32) {
         (self.users.first, self.groups.first)
     }
 }
 
 /// Why `/etc/subuid` or `/etc/subgid` has no usable range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RangeError {
+pub enum SubidRangeError {
     /// No line matches the owner's name or ID.
     #[error("there is no range of ids for {owner:?}")]
     Missing {
@@ -95,7 +95,7 @@ pub enum RangeError {
 ///
 /// # Errors
 /// If the owner has no usable range.
-pub fn find_subid_range(text: &str, name: Option<&str>, id: Option<u32>) -> Result<IdRange, RangeError> {
+pub fn find_subid_range(text: &str, name: Option<&str>, id: Option<u32>) -> Result<IdRange, SubidRangeError> {
     let number = id.map(|id| id.to_string());
     let owner = || name.or(number.as_deref()).unwrap_or_default().to_owned();
     let mut unusable = None;
@@ -108,7 +108,7 @@ pub fn find_subid_range(text: &str, name: Option<&str>, id: Option<u32>) -> Resu
         match parse_range(rest) {
             Ok(range) => return Ok(range),
             Err(reason) => {
-                unusable.get_or_insert(RangeError::Unusable {
+                unusable.get_or_insert(SubidRangeError::Unusable {
                     owner: owner(),
                     line: index + 1,
                     reason,
@@ -116,7 +116,7 @@ pub fn find_subid_range(text: &str, name: Option<&str>, id: Option<u32>) -> Resu
             }
         }
     }
-    Err(unusable.unwrap_or_else(|| RangeError::Missing { owner: owner() }))
+    Err(unusable.unwrap_or_else(|| SubidRangeError::Missing { owner: owner() }))
 }
 
 fn parse_range(text: &str) -> Result<IdRange, &'static str> {
@@ -134,7 +134,7 @@ fn parse_decimal(text: &str) -> Result<u32, &'static str> {
 mod tests {
     use super::*;
 
-    fn check(text: &str, name: Option<&str>, id: Option<u32>) -> String {
+    fn format_range_lookup(text: &str, name: Option<&str>, id: Option<u32>) -> String {
         match find_subid_range(text, name, id) {
             Ok(range) => format!("{}+{}", range.first, range.count),
             Err(error) => error.to_string(),
@@ -144,25 +144,34 @@ mod tests {
     #[test]
     fn ranges_are_found_by_name_and_number() {
         let text = "# ranges\n\nother:1:2\nweb:100000:65536\nweb:300000:65536\n1001:500000:70000\n";
-        assert_eq!(check(text, Some("web"), Some(1000)), "100000+65536");
-        assert_eq!(check(text, Some("w"), Some(1001)), "500000+70000");
-        assert_eq!(check(text, None, Some(1001)), "500000+70000");
-        assert_eq!(check(text, Some("we"), Some(7)), "there is no range of ids for \"we\"");
-        assert_eq!(check(text, None, Some(100)), "there is no range of ids for \"100\"");
-        assert_eq!(check("", Some("web"), None), "there is no range of ids for \"web\"");
+        assert_eq!(format_range_lookup(text, Some("web"), Some(1000)), "100000+65536");
+        assert_eq!(format_range_lookup(text, Some("w"), Some(1001)), "500000+70000");
+        assert_eq!(format_range_lookup(text, None, Some(1001)), "500000+70000");
+        assert_eq!(
+            format_range_lookup(text, Some("we"), Some(7)),
+            "there is no range of ids for \"we\""
+        );
+        assert_eq!(
+            format_range_lookup(text, None, Some(100)),
+            "there is no range of ids for \"100\""
+        );
+        assert_eq!(
+            format_range_lookup("", Some("web"), None),
+            "there is no range of ids for \"web\""
+        );
     }
 
     #[test]
     fn too_small_range_is_skipped() {
         assert_eq!(
-            check("web:100000:10\nweb:300000:65536", Some("web"), None),
+            format_range_lookup("web:100000:10\nweb:300000:65536", Some("web"), None),
             "300000+65536"
         );
     }
 
     #[test]
     fn malformed_lines_are_rejected() {
-        let bad = |line: &str| check(line, Some("web"), Some(5));
+        let bad = |line: &str| format_range_lookup(line, Some("web"), Some(5));
         let message = |reason: &str| format!("line 1 has no usable range of ids for \"web\": {reason}");
         for line in ["web", "web:", "web:1", "5"] {
             assert_eq!(bad(line), message("it is not OWNER:FIRST:COUNT"), "{line}");

@@ -22,10 +22,10 @@ use crate::cgroup;
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::spec::{CgroupNamespace, Network, Spec};
-use crate::step::{Stdin, TerminalSize};
+use crate::step::{StdinMode, TerminalSize};
 
 pub use exec::resolve_exec;
-pub use mounts::volume_name;
+pub use mounts::validate_volume_name;
 pub use security::{MASKED_PATHS, READ_ONLY_PATHS};
 pub use sharing::{ResolveContext, referenced_containers};
 pub use update::resolve_update;
@@ -34,7 +34,7 @@ pub use update::resolve_update;
 const DEFAULT_SHM_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Length of the container ID prefix used as the default hostname.
-const HOSTNAME_DIGITS: usize = 12;
+const DEFAULT_HOSTNAME_LEN: usize = 12;
 
 /// Validates a create request and fills in defaults.
 ///
@@ -47,10 +47,10 @@ pub fn resolve(
     name: &str,
     features: &HostFeatures,
 ) -> Result<Spec, PlanError> {
-    resolve_with(request, image, id, name, features, &ResolveContext::default())
+    resolve_with_context(request, image, id, name, features, &ResolveContext::default())
 }
 
-fn cgroup_namespace(mode: &str) -> CgroupNamespace {
+fn parse_cgroupns_mode(mode: &str) -> CgroupNamespace {
     match mode {
         "host" => CgroupNamespace::Host,
         _ => CgroupNamespace::Private,
@@ -61,7 +61,7 @@ fn cgroup_namespace(mode: &str) -> CgroupNamespace {
 ///
 /// # Errors
 /// If an option is unsupported or invalid.
-pub fn resolve_with(
+pub fn resolve_with_context(
     request: &CreateRequest,
     image: &ImageConfig,
     id: &str,
@@ -69,25 +69,25 @@ pub fn resolve_with(
     features: &HostFeatures,
     context: &ResolveContext,
 ) -> Result<Spec, PlanError> {
-    validation::check(request, features)?;
+    validation::check_create_request(request, features)?;
     let (config, host) = (&request.config, &request.host_config);
-    let network = sharing::network(request)?;
-    let shared = sharing::resolve(request, context)?;
+    let network = sharing::resolve_network_mode(request)?;
+    let shared = sharing::resolve_namespace_modes(request, context)?;
     sharing::check_userns_conflicts(host, features, network, &shared, context)?;
-    let security = security::resolve(host, features)?;
-    let limits = limits::resolve(host, features)?;
+    let security = security::resolve_security_options(host, features)?;
+    let limits = limits::resolve_limits(host, features)?;
     cgroup::check_controllers(&limits, &features.cgroup)?;
-    let labels = labels::resolve(host, &shared, features, id, context)?;
+    let labels = labels::resolve_selinux_labels(host, &shared, features, id, context)?;
     let hostname = match &context.hostname {
         Some(hostname) if network == Network::Joined => hostname.clone(),
         _ if shared.host_uts && !features.hostname.is_empty() => features.hostname.clone(),
-        _ => process::hostname(&config.hostname, network, id, features)?,
+        _ => process::resolve_hostname(&config.hostname, network, id, features)?,
     };
     Ok(Spec {
         id: id.to_owned(),
         name: name.to_owned(),
-        command: process::command(config, image)?,
-        env: process::environment(config, image, &hostname)?,
+        command: process::resolve_argv(config, image)?,
+        env: process::build_environment(config, image, &hostname)?,
         user: if config.user.is_empty() {
             &image.user
         } else {
@@ -95,54 +95,54 @@ pub fn resolve_with(
         }
         .clone(),
         groups: host.group_add.clone().unwrap_or_default(),
-        working_dir: process::working_dir(config, image)?,
+        working_dir: process::resolve_working_dir(config, image)?,
         hostname,
-        domainname: process::domainname(&config.domainname)?,
+        domainname: process::resolve_domainname(&config.domainname)?,
         stdin: match (config.open_stdin, config.stdin_once) {
-            (false, _) => Stdin::Null,
+            (false, _) => StdinMode::Null,
             // A TTY's input cannot be closed; EOF is a control character there.
-            (true, true) if !config.tty => Stdin::Once,
-            (true, _) => Stdin::Open,
+            (true, true) if !config.tty => StdinMode::Once,
+            (true, _) => StdinMode::Open,
         },
-        terminal: config.tty.then(|| terminal_size(&host.console_size)),
+        terminal: config.tty.then(|| parse_terminal_size(&host.console_size)),
         network,
-        published: ports::resolve(request, image, network)?,
-        stop_signal: process::stop_signal(config, image)?,
+        published: ports::resolve_port_bindings(request, image, network)?,
+        stop_signal: process::resolve_stop_signal(config, image)?,
         stop_timeout: config.stop_timeout,
         limits,
-        capabilities: security::capabilities(host, features)?,
+        capabilities: security::resolve_capabilities(host, features)?,
         seccomp: security.seccomp,
         seccomp_profile: security.profile,
         apparmor: security.apparmor,
         labels,
         privileged: host.privileged,
-        devices: devices::device_requests(host)?,
+        devices: devices::resolve_device_requests(host)?,
         device_rules: devices::resolve_device_rules(host)?,
         init: host.init == Some(true),
         no_new_privileges: security.no_new_privileges,
         readonly_rootfs: host.readonly_rootfs,
-        mounts: mounts::resolve(request, image, features, &context.inherited)?,
-        shm_size: shm_size(host.shm_size)?,
-        masked_paths: security::masked_paths(host)?,
-        readonly_paths: security::readonly_paths(host)?,
-        rlimits: limits::rlimits(host.ulimits.as_deref().unwrap_or_default())?,
-        sysctls: process::sysctls(&host.sysctls, network, &shared.ipc, shared.host_uts)?,
+        mounts: mounts::resolve_user_mounts(request, image, features, &context.inherited)?,
+        shm_size: resolve_shm_size(host.shm_size)?,
+        masked_paths: security::resolve_masked_paths(host)?,
+        readonly_paths: security::resolve_readonly_paths(host)?,
+        rlimits: limits::resolve_ulimits(host.ulimits.as_deref().unwrap_or_default())?,
+        sysctls: process::resolve_sysctls(&host.sysctls, network, &shared.ipc, shared.host_uts)?,
         processes: shared.processes,
         ipc: shared.ipc,
         host_users: host.userns_mode == "host",
         host_names: shared.host_uts,
         network_of: shared.network_of,
-        log: log::resolve(host)?,
-        oom_score_adj: limits::oom_score_adj(host.oom_score_adj)?,
-        extra_hosts: dns::extra_hosts(host.extra_hosts.as_deref().unwrap_or_default(), network)?,
-        dns: dns::resolve(host)?,
-        cgroup_namespace: cgroup_namespace(&host.cgroupns_mode),
-        cgroup_parent: limits::cgroup_parent(&host.cgroup_parent)?,
+        log: log::resolve_log_config(host)?,
+        oom_score_adj: limits::validate_oom_score_adj(host.oom_score_adj)?,
+        extra_hosts: dns::parse_extra_hosts(host.extra_hosts.as_deref().unwrap_or_default(), network)?,
+        dns: dns::resolve_dns_options(host)?,
+        cgroup_namespace: parse_cgroupns_mode(&host.cgroupns_mode),
+        cgroup_parent: limits::resolve_cgroup_parent(&host.cgroup_parent)?,
     })
 }
 
 /// Converts the API's `[rows, columns]`. Out-of-range values become 0 (unknown).
-fn terminal_size(size: &[u32]) -> TerminalSize {
+fn parse_terminal_size(size: &[u32]) -> TerminalSize {
     let part = |index: usize| size.get(index).and_then(|number| u16::try_from(*number).ok());
     TerminalSize {
         rows: part(0).unwrap_or_default(),
@@ -150,7 +150,7 @@ fn terminal_size(size: &[u32]) -> TerminalSize {
     }
 }
 
-fn shm_size(size: i64) -> Result<u64, PlanError> {
+fn resolve_shm_size(size: i64) -> Result<u64, PlanError> {
     match u64::try_from(size) {
         Ok(0) => Ok(DEFAULT_SHM_BYTES),
         Ok(size) => Ok(size),

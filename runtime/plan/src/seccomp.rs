@@ -17,13 +17,13 @@ use crate::capabilities;
 use crate::error::PlanError;
 use crate::host_features::{Architecture, HostFeatures};
 use crate::spec::Spec;
-pub use front::front_filter;
+pub use front::api_listener_filter;
 use program::Action;
 use tables::SyscallTable;
-use verdict::{Syscall, verdict};
+use verdict::{Syscall, run_bpf_filter};
 
 /// The default seccomp profile: the allowed syscalls and their conditions.
-const PROFILE: &str = include_str!("seccomp/default.json");
+const DEFAULT_PROFILE_JSON: &str = include_str!("seccomp/default.json");
 
 const EPERM: u16 = 1;
 const ENOSYS: u16 = 38;
@@ -39,13 +39,14 @@ const MAX_INSTRUCTIONS: usize = 4096;
 const ACTION_MASK: u32 = 0xffff_0000;
 
 /// `SECCOMP_RET_ALLOW`: the seccomp return value that allows a syscall.
-const ALLOW: u32 = 0x7fff_0000;
+const ACTION_ALLOW: u32 = 0x7fff_0000;
 
 /// `SECCOMP_RET_LOG`: allow the syscall and log it.
-const LOG: u32 = 0x7ffc_0000;
+const ACTION_LOG: u32 = 0x7ffc_0000;
 
-static DEFAULT_PROFILE: LazyLock<Profile> =
-    LazyLock::new(|| serde_json::from_str(PROFILE).expect("the embedded profile is well-formed, as a test makes sure"));
+static DEFAULT_PROFILE: LazyLock<Profile> = LazyLock::new(|| {
+    serde_json::from_str(DEFAULT_PROFILE_JSON).expect("the embedded profile is well-formed, as a test makes sure")
+});
 
 #[derive(Debug, Deserialize)]
 struct Profile {
@@ -95,13 +96,16 @@ enum Errno {
 /// Cached filters for the default capability set. Compiling one takes about 5% of a container's start time.
 static DEFAULT_FILTERS: LazyLock<Vec<(Architecture, Vec<u64>)>> = LazyLock::new(|| {
     let architectures = [Architecture::X86_64, Architecture::Aarch64].into_iter();
-    let compiled = architectures.map(|arch| Some((arch, compile_default(arch, capabilities::DEFAULT).ok()?)));
+    let compiled =
+        architectures.map(|arch| Some((arch, compile_default(arch, capabilities::DEFAULT_CAPABILITIES).ok()?)));
     compiled.flatten().collect()
 });
 
 /// The default seccomp filter for a container with these capabilities.
-pub(crate) fn filter(architecture: Architecture, capabilities: u64) -> Result<Vec<u64>, PlanError> {
-    let mut cached = DEFAULT_FILTERS.iter().filter(|_| capabilities == capabilities::DEFAULT);
+pub(crate) fn default_filter(architecture: Architecture, capabilities: u64) -> Result<Vec<u64>, PlanError> {
+    let mut cached = DEFAULT_FILTERS
+        .iter()
+        .filter(|_| capabilities == capabilities::DEFAULT_CAPABILITIES);
     match cached.find(|(known, _)| *known == architecture) {
         Some((_, program)) => Ok(program.clone()),
         None => compile_default(architecture, capabilities),
@@ -113,7 +117,7 @@ fn compile_default(architecture: Architecture, capabilities: u64) -> Result<Vec<
     let tables = tables::for_architecture(architecture);
     let parts: Vec<_> = tables
         .iter()
-        .map(|table| (table.audit, actions(profile, table, capabilities)))
+        .map(|table| (table.audit, actions_by_syscall(profile, table, capabilities)))
         .collect();
     let program = program::compile(&parts, NEWEST_KNOWN_SYSCALL);
     if program.len() > MAX_INSTRUCTIONS {
@@ -141,7 +145,7 @@ pub(crate) fn compile_custom(
         program::X32_SYSCALL_BASE.. => Action::Fail(ENOSYS),
         _ => Action::Return(default),
     };
-    let program = program::compile_with(&parts, &missing, NEWEST_KNOWN_SYSCALL);
+    let program = program::compile_with_default_action(&parts, &missing, NEWEST_KNOWN_SYSCALL);
     if program.len() > MAX_INSTRUCTIONS {
         return Err(PlanError::FilterTooLong(program.len()));
     }
@@ -169,11 +173,11 @@ pub fn unknown_syscalls(spec: &Spec, features: &HostFeatures) -> Vec<String> {
 
 /// Whether a seccomp return value allows the syscall.
 fn allows_syscall(return_value: u32) -> bool {
-    [ALLOW, LOG].contains(&(return_value & ACTION_MASK))
+    [ACTION_ALLOW, ACTION_LOG].contains(&(return_value & ACTION_MASK))
 }
 
 /// Returns the first of the given syscalls (name and arguments) that the filter blocks.
-pub(crate) fn first_blocked<'a>(
+pub(crate) fn first_blocked_syscall<'a>(
     program: &[u64],
     architecture: Architecture,
     calls: impl IntoIterator<Item = (&'a str, [u64; 6])>,
@@ -182,7 +186,7 @@ pub(crate) fn first_blocked<'a>(
     let passes = |name: &str, arguments| {
         let number = table.numbers.get(name).copied()?;
         let abi = table.audit;
-        let (return_value, _) = verdict(program, Syscall { abi, number, arguments })?;
+        let (return_value, _) = run_bpf_filter(program, Syscall { abi, number, arguments })?;
         Some(allows_syscall(return_value))
     };
     let mut calls = calls.into_iter();
@@ -192,7 +196,7 @@ pub(crate) fn first_blocked<'a>(
 }
 
 /// The action for each syscall of one ABI. Syscalls not in the map are denied.
-fn actions(profile: &Profile, table: &SyscallTable, capabilities: u64) -> BTreeMap<u32, Action> {
+fn actions_by_syscall(profile: &Profile, table: &SyscallTable, capabilities: u64) -> BTreeMap<u32, Action> {
     let held = |name: &str| capabilities::capability_bit(name).is_some_and(|bit| capabilities & bit != 0);
     let is_exempt = |capability: &Option<String>| capability.as_deref().is_some_and(held);
     let mut actions = BTreeMap::new();

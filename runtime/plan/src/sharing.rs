@@ -2,20 +2,20 @@
 
 use crate::host_features::HostFeatures;
 use crate::remap::IdMap;
-use crate::spec::{Ipc, NamespaceMode, Spec};
+use crate::spec::{IpcMode, NamespaceMode, Spec};
 use crate::step::{Namespace, StageStep};
 
 /// Steps that join shared namespaces. They come first; all other namespaces are created by `clone`.
-pub(crate) fn steps(spec: &Spec) -> Vec<StageStep> {
+pub(crate) fn join_namespace_steps(spec: &Spec) -> Vec<StageStep> {
     let processes = match &spec.processes {
         NamespaceMode::Own => None,
         NamespaceMode::Host => Some(None),
         NamespaceMode::Container(id) => Some(Some(id)),
     };
     let ipc = match &spec.ipc {
-        Ipc::Private | Ipc::Shareable | Ipc::WithoutMemory => None,
-        Ipc::Host => Some(None),
-        Ipc::Container(id) => Some(Some(id)),
+        IpcMode::Private | IpcMode::Shareable | IpcMode::WithoutMemory => None,
+        IpcMode::Host => Some(None),
+        IpcMode::Container(id) => Some(Some(id)),
     };
     let uts = spec.host_names.then_some(None);
     let network = spec.network_of.as_ref().map(Some);
@@ -45,10 +45,10 @@ pub(crate) fn id_map(spec: &Spec, features: &HostFeatures) -> Option<IdMap> {
 
 /// The step that enters the user namespace. Joining another container's namespace also means joining its user
 /// namespace, because the kernel checks capabilities in the owning one.
-pub(crate) fn enter_user_namespace(spec: &Spec, features: &HostFeatures) -> Option<StageStep> {
+pub(crate) fn enter_user_namespace_step(spec: &Spec, features: &HostFeatures) -> Option<StageStep> {
     let map = id_map(spec, features)?;
     Some(StageStep::EnterUsers {
         with: spec.network_of.clone(),
-        root: map.root(),
+        root: map.root_host_ids(),
     })
 }

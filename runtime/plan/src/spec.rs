@@ -6,11 +6,11 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::host_features::IoWeight;
-use crate::lsm::{Relabel, SelinuxLabels};
+use crate::host_features::IoWeightFile;
+use crate::lsm::{RelabelMode, SelinuxLabels};
 use crate::step::{
     DeviceKind, DeviceRule, Endpoint, LogLimit, MountFlags, MountOption, Propagation, Protocol, Rlimit, ServicePort,
-    Stdin, TerminalSize, is_zero,
+    StdinMode, TerminalSize, is_zero,
 };
 
 /// A container's full configuration. It is stored in the container's record, and every start builds a plan from it.
@@ -37,7 +37,7 @@ pub struct Spec {
     /// The domain name; at most 64 bytes, may be empty.
     pub domainname: String,
     /// How stdin is connected.
-    pub stdin: Stdin,
+    pub stdin: StdinMode,
     /// The initial TTY size, if the container has a TTY.
     #[serde(default)]
     pub terminal: Option<TerminalSize>,
@@ -76,7 +76,7 @@ pub struct Spec {
     /// Extra `/etc/hosts` entries.
     pub extra_hosts: Vec<ExtraHost>,
     /// Overrides for `/etc/resolv.conf`.
-    pub dns: Dns,
+    pub dns: DnsOverrides,
     /// The cgroup namespace mode.
     pub cgroup_namespace: CgroupNamespace,
     /// The parent cgroup, normalized and relative to the hierarchy root. Empty means the root; `None` means
@@ -85,7 +85,7 @@ pub struct Spec {
     pub cgroup_parent: Option<String>,
     /// Log storage settings.
     #[serde(default)]
-    pub log: Log,
+    pub log: LogSettings,
     /// Privileged mode: all host devices, no device cgroup rules, and writable `/proc` and `/sys`.
     #[serde(default)]
     pub privileged: bool,
@@ -106,7 +106,7 @@ pub struct Spec {
     pub processes: NamespaceMode,
     /// The IPC namespace mode.
     #[serde(default)]
-    pub ipc: Ipc,
+    pub ipc: IpcMode,
     /// Uses the host's user namespace even if remapping is enabled (`--userns=host`).
     #[serde(default)]
     pub host_users: bool,
@@ -138,7 +138,7 @@ pub enum NamespaceMode {
 
 /// A container's IPC namespace mode.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ipc {
+pub enum IpcMode {
     /// A private IPC namespace that other containers cannot join.
     #[default]
     Private,
@@ -192,14 +192,14 @@ pub struct ResolvedDevice {
 
 /// A container's log storage settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Log {
+pub struct LogSettings {
     /// Whether the container's output is written to a log file.
     pub kept: bool,
     /// Rotation limits; `None` for unlimited.
     pub limit: Option<LogLimit>,
 }
 
-impl Default for Log {
+impl Default for LogSettings {
     fn default() -> Self {
         Self {
             kept: true,
@@ -264,7 +264,7 @@ pub struct UserMount {
     pub source: MountSource,
     /// The SELinux relabeling mode (`z` or `Z`), if SELinux is enabled.
     #[serde(default)]
-    pub relabel: Option<Relabel>,
+    pub relabel: Option<RelabelMode>,
 }
 
 /// The source of a mount.
@@ -336,7 +336,7 @@ pub struct Limits {
     /// The NUMA memory nodes that the container may use, such as `0-1`.
     pub cpuset_mems: Option<String>,
     /// The cgroup file for the block I/O weight, and the weight (10 to 1000).
-    pub io_weight: Option<(IoWeight, u16)>,
+    pub io_weight: Option<(IoWeightFile, u16)>,
     /// Maximum number of processes and threads.
     pub pids: Option<u64>,
 }
@@ -361,7 +361,7 @@ pub struct ExtraHost {
 
 /// Overrides for `/etc/resolv.conf`. Empty lists are inherited from the host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Dns {
+pub struct DnsOverrides {
     /// Name servers.
     pub servers: Vec<IpAddr>,
     /// Search domains; `.` alone for none.
@@ -372,7 +372,7 @@ pub struct Dns {
 
 /// The host resources and files resolved for one start of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Placement {
+pub struct StartResources {
     /// The existing directory for the container's log, `hosts`, `hostname` and `resolv.conf`.
     pub container_dir: PathBuf,
     /// The container's `/etc/passwd`; empty when there is none.
@@ -434,7 +434,7 @@ pub struct ExecSpec {
     /// The exec's working directory, absolute and normalized; `None` for the container's.
     pub working_dir: Option<PathBuf>,
     /// How stdin is connected.
-    pub stdin: Stdin,
+    pub stdin: StdinMode,
     /// The initial TTY size, if the process has a TTY.
     pub terminal: Option<TerminalSize>,
     /// Grants all capabilities that the daemon has.
@@ -443,7 +443,7 @@ pub struct ExecSpec {
 
 /// The data about a running container that is needed to plan an exec.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExecPlacement {
+pub struct ExecPlanInputs {
     /// The container's `/etc/passwd`; empty when there is none.
     pub passwd: String,
     /// The container's `/etc/group`; empty when there is none.

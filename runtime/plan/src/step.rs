@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::remap::IdMap;
 
-pub use endpoint::{Endpoint, Endpoint6, ServicePort};
+pub use endpoint::{Endpoint, Ipv6Endpoint, ServicePort};
 
 /// The [`Plan`] format version shared by this crate and the executor.
 pub const PLAN_VERSION: u32 = 1;
@@ -30,7 +30,7 @@ pub struct Plan {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_limit: Option<LogLimit>,
     /// How the container's stdin is connected.
-    pub stdin: Stdin,
+    pub stdin: StdinMode,
     /// cgroup v2: the cgroup that the process is cloned into. On v1 it joins through [`StageStep::JoinCgroup`].
     pub born_in: Option<PathBuf>,
     /// The file with the `oom_kill N` counter: `memory.oom_control` on v1, `memory.events` on v2. With
@@ -55,7 +55,7 @@ pub struct LogLimit {
 
 /// The container's standard input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stdin {
+pub enum StdinMode {
     /// `/dev/null`, opened by the [`StageStep::NullInput`] step.
     Null,
     /// A pipe that is closed when the first attached client sends EOF or disconnects.
@@ -114,7 +114,7 @@ pub enum HostStep {
         /// The container's cgroup directory; on v1, in the devices hierarchy.
         path: PathBuf,
         /// How the device rules are enforced: cgroup v1 files or a BPF program.
-        by: DeviceControl,
+        by: DeviceRuleBackend,
         /// The devices that the container may access.
         rules: Vec<DeviceRule>,
     },
@@ -177,7 +177,7 @@ pub(crate) fn is_zero(number: &u16) -> bool {
 
 /// How device cgroup rules are enforced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DeviceControl {
+pub enum DeviceRuleBackend {
     /// cgroup v1: `devices.deny` and `devices.allow`.
     V1Files,
     /// cgroup v2: a BPF program attached to the cgroup.
@@ -278,7 +278,7 @@ pub enum StageStep {
         mode: u32,
     },
     /// Creates a device node in an existing directory.
-    MakeNode(Node),
+    MakeNode(DeviceNode),
     /// Creates a symlink in an existing directory.
     Symlink {
         /// The symlink's target.
@@ -470,7 +470,7 @@ pub struct NewMount {
 
 /// A device node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
+pub struct DeviceNode {
     /// The node's path in the container.
     pub path: PathBuf,
     /// Permission bits of the device node.

@@ -4,7 +4,7 @@ use crate::error::PlanError;
 use crate::step::Credentials;
 
 /// Longer lines of passwd and group are skipped: real ones are far shorter, except for groups with many members.
-const MAX_LINE: usize = 64 * 1024;
+const MAX_LINE_BYTES: usize = 64 * 1024;
 
 /// Maximum lines read, so that a huge `passwd` or `group` file cannot be used to attack the daemon.
 const MAX_LINES: usize = 100_000;
@@ -23,7 +23,7 @@ pub(crate) struct Account {
 
 /// The contents of a container's account files.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Accounts<'a> {
+pub(crate) struct AccountFiles<'a> {
     /// The contents of the container's `/etc/passwd`.
     pub(crate) passwd: &'a str,
     /// The contents of the container's `/etc/group`.
@@ -45,25 +45,25 @@ struct Group<'a> {
     members: &'a str,
 }
 
-impl Accounts<'_> {
+impl AccountFiles<'_> {
     /// Resolves `user` or `user:group` (names or IDs; empty means root), plus the supplementary groups.
-    pub(crate) fn find(self, text: &str, extra_groups: &[String]) -> Result<Account, PlanError> {
+    pub(crate) fn resolve_account(self, text: &str, extra_groups: &[String]) -> Result<Account, PlanError> {
         let (user, group) = match text.split_once(':') {
             Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
             None => (text, None),
         };
-        let (uid, entry) = self.user(user)?;
+        let (uid, entry) = self.lookup_user(user)?;
         let gid = match (group, &entry) {
-            (Some(group), _) => self.group(group)?,
+            (Some(group), _) => self.lookup_gid(group)?,
             (None, Some(entry)) => numeric_id(entry.gid)?,
             (None, None) => 0,
         };
         let mut groups = vec![gid];
         if let (None, Some(entry)) = (group, &entry) {
-            groups.extend(self.memberships(entry.name));
+            groups.extend(self.supplementary_gids(entry.name));
         }
         for name in extra_groups {
-            groups.push(self.group(name).map_err(|error| {
+            groups.push(self.lookup_gid(name).map_err(|error| {
                 if let PlanError::NoSuchGroup(name) = error {
                     PlanError::NoSuchSupplementaryGroup(name)
                 } else {
@@ -86,8 +86,8 @@ impl Accounts<'_> {
     }
 }
 
-impl<'a> Accounts<'a> {
-    fn user(self, text: &str) -> Result<(u32, Option<User<'a>>), PlanError> {
+impl<'a> AccountFiles<'a> {
+    fn lookup_user(self, text: &str) -> Result<(u32, Option<User<'a>>), PlanError> {
         let by_number = |uid: u32| self.users().find(|user| user.uid.parse() == Ok(uid));
         if text.is_empty() {
             return Ok((0, by_number(0)));
@@ -101,7 +101,7 @@ impl<'a> Accounts<'a> {
         Ok((numeric_id(user.uid)?, Some(user)))
     }
 
-    fn group(self, text: &str) -> Result<u32, PlanError> {
+    fn lookup_gid(self, text: &str) -> Result<u32, PlanError> {
         if is_number(text) {
             return numeric_id(text);
         }
@@ -112,14 +112,14 @@ impl<'a> Accounts<'a> {
 
     /// The groups that list the user as a member. Groups with an invalid GID are skipped, since they cannot
     /// grant any access.
-    fn memberships(self, user: &str) -> impl Iterator<Item = u32> {
+    fn supplementary_gids(self, user: &str) -> impl Iterator<Item = u32> {
         self.groups()
             .filter(move |group| group.members.split(',').any(|member| member.trim() == user))
             .filter_map(|group| numeric_id(group.gid).ok())
     }
 
     fn users(self) -> impl Iterator<Item = User<'a>> {
-        entry_lines(self.passwd).filter_map(|line| {
+        account_file_lines(self.passwd).filter_map(|line| {
             let mut fields = line.split(':');
             Some(User {
                 name: non_empty_name(fields.next()?)?,
@@ -131,7 +131,7 @@ impl<'a> Accounts<'a> {
     }
 
     fn groups(self) -> impl Iterator<Item = Group<'a>> {
-        entry_lines(self.group).filter_map(|line| {
+        account_file_lines(self.group).filter_map(|line| {
             let mut fields = line.split(':');
             Some(Group {
                 name: non_empty_name(fields.next()?)?,
@@ -142,10 +142,10 @@ impl<'a> Accounts<'a> {
     }
 }
 
-fn entry_lines(text: &str) -> impl Iterator<Item = &str> {
+fn account_file_lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines()
         .take(MAX_LINES)
-        .filter(|line| line.len() <= MAX_LINE)
+        .filter(|line| line.len() <= MAX_LINE_BYTES)
         .map(|line| line.trim())
         .filter(|line| !line.starts_with('#') && !line.contains('\0'))
 }
@@ -179,18 +179,19 @@ fn deduplicate(numbers: Vec<u32>) -> Vec<u32> {
 mod tests {
     use super::*;
 
-    const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\n# comment\n\nweb:x:33:34:web:/srv:/bin/false\n\
+    const ETC_PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\n# comment\n\nweb:x:33:34:web:/srv:/bin/false\n\
         huge:x:4294967296:0::/:\nminus:x:-1:0::/:\nall:x:4294967295:0::/:\nbadgid:x:7:99999999999::/:\nshort:x\n\
         homeless:x:40:40\n123:x:50:50::/by-name:\n";
-    const GROUP: &str = "root:x:0:\nwww:x:34:\nadm:x:4:root,web\ndisk:x:6: web ,other\nhuge:x:4294967296:web\nno:x\n";
+    const ETC_GROUP: &str =
+        "root:x:0:\nwww:x:34:\nadm:x:4:root,web\ndisk:x:6: web ,other\nhuge:x:4294967296:web\nno:x\n";
 
-    fn find(text: &str, more: &[&str]) -> String {
-        let accounts = Accounts {
-            passwd: PASSWD,
-            group: GROUP,
+    fn describe_resolved_user(text: &str, more: &[&str]) -> String {
+        let accounts = AccountFiles {
+            passwd: ETC_PASSWD,
+            group: ETC_GROUP,
         };
         let more: Vec<String> = more.iter().map(|group| (*group).to_owned()).collect();
-        match accounts.find(text, &more) {
+        match accounts.resolve_account(text, &more) {
             Ok(Account { credentials, home }) => {
                 let Credentials { uid, gid, groups } = credentials;
                 format!("{uid}:{gid} {groups:?} {home}")
@@ -228,7 +229,7 @@ mod tests {
             ("short", "unable to find user short: no matching entries in passwd file"),
             ("web:no", "unable to find group no: no matching entries in group file"),
         ] {
-            assert_eq!(find(text, &[]), expected, "{text:?}");
+            assert_eq!(describe_resolved_user(text, &[]), expected, "{text:?}");
         }
     }
 
@@ -248,22 +249,25 @@ mod tests {
             ("badgid", "99999999999"),
             ("web:huge", "4294967296"),
         ] {
-            assert_eq!(find(text, &[]), out_of_range(number), "{text:?}");
+            assert_eq!(describe_resolved_user(text, &[]), out_of_range(number), "{text:?}");
         }
     }
 
     #[test]
     fn resolves_supplementary_groups() {
-        assert_eq!(find("web", &["root", "4", "100"]), "33:34 [34, 4, 6, 0, 100] /srv");
         assert_eq!(
-            find("web", &["none"]),
+            describe_resolved_user("web", &["root", "4", "100"]),
+            "33:34 [34, 4, 6, 0, 100] /srv"
+        );
+        assert_eq!(
+            describe_resolved_user("web", &["none"]),
             "Unable to find group none: no matching entries in group file"
         );
     }
 
     #[test]
     fn handles_malformed_passwd_files() {
-        let long = format!("{}:x:0:0::/:\nweb:x:1:1::/w:\n", "a".repeat(MAX_LINE));
+        let long = format!("{}:x:0:0::/:\nweb:x:1:1::/w:\n", "a".repeat(MAX_LINE_BYTES));
         let many = "x\n".repeat(MAX_LINES) + "web:x:1:1::/w:\n";
         for (passwd, expected) in [
             (long.as_str(), Ok(1)),
@@ -276,8 +280,8 @@ mod tests {
                 Err(PlanError::IdOutOfRange("\u{661}".to_owned())),
             ),
         ] {
-            let accounts = Accounts { passwd, group: ":::\n" };
-            let found = accounts.find("web", &[]);
+            let accounts = AccountFiles { passwd, group: ":::\n" };
+            let found = accounts.resolve_account("web", &[]);
             assert_eq!(found.map(|account| account.credentials.uid), expected);
         }
     }

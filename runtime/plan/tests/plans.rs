@@ -9,31 +9,31 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use berth_plan::{
-    AppArmor, Architecture, CgroupLayout, DeviceKind, DeviceRule, Endpoint, ExecPlacement, Hierarchy, HostFeatures,
-    IdMap, IdRange, IoWeight, Network, Placement, PlanError, PublishedPort, ResolvedDevice, Selinux, SelinuxContext,
-    Spec, plan, plan_exec, resolve, resolve_exec,
+    AppArmor, Architecture, CgroupLayout, DeviceKind, DeviceRule, Endpoint, ExecPlanInputs, Hierarchy, HostFeatures,
+    IdMap, IdRange, IoWeightFile, Network, PlanError, PublishedPort, ResolvedDevice, Selinux, SelinuxContext, Spec,
+    StartResources, plan, plan_exec, resolve, resolve_exec,
 };
 use berth_wire::docker::{CreateRequest, ExecConfig, ExecStart, ImageConfig};
 use serde_json::Value;
 
-const ID: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
+const CONTAINER_ID: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
-const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\nweb:x:33:34:web:/srv:/bin/false\n";
-const GROUP: &str = "root:x:0:\nwww:x:34:\nadm:x:4:root,web\ndisk:x:6:other\n";
-const HOSTS: &str = "127.0.0.1 localhost the-host\n10.1.1.9 nas\n";
+const ETC_PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\nweb:x:33:34:web:/srv:/bin/false\n";
+const ETC_GROUP: &str = "root:x:0:\nwww:x:34:\nadm:x:4:root,web\ndisk:x:6:other\n";
+const ETC_HOSTS: &str = "127.0.0.1 localhost the-host\n10.1.1.9 nas\n";
 const RESOLV_CONF: &str = "# made by hand\nnameserver 127.0.0.53\nnameserver 10.1.1.1\nsearch a.example b.example\n\
     options edns0\n";
 
-const USERS: IdRange = IdRange {
+const UID_RANGE: IdRange = IdRange {
     first: 100_000,
     count: 65_536,
 };
-const GROUPS: IdRange = IdRange {
+const GID_RANGE: IdRange = IdRange {
     first: 200_000,
     count: 65_536,
 };
 
-fn features(v2: bool) -> HostFeatures {
+fn test_host_features(v2: bool) -> HostFeatures {
     let hierarchy = |directory: &str, controllers: &[&str], name: Option<&str>| Hierarchy {
         controllers: controllers.iter().map(|name| (*name).to_owned()).collect(),
         name: name.map(ToOwned::to_owned),
@@ -59,7 +59,7 @@ fn features(v2: bool) -> HostFeatures {
         cgroup: if v2 { v2_layout() } else { v1_layout() },
         swap_limit: true,
         cpu_quota: true,
-        io_weight: v2.then_some(IoWeight::Io),
+        io_weight: v2.then_some(IoWeightFile::Io),
         cpus: 2,
         cpu_list: "0-1".to_owned(),
         node_list: "0".to_owned(),
@@ -81,7 +81,7 @@ fn features(v2: bool) -> HostFeatures {
     }
 }
 
-fn selinux(contexts: &str) -> Selinux {
+fn test_selinux_policy(contexts: &str) -> Selinux {
     if contexts == "none" {
         return Selinux::default();
     }
@@ -92,7 +92,7 @@ fn selinux(contexts: &str) -> Selinux {
 }
 
 /// A test case parsed from a golden file.
-struct Case {
+struct GoldenCase {
     request: CreateRequest,
     image: ImageConfig,
     v2: bool,
@@ -105,7 +105,7 @@ struct Case {
     exec: Option<ExecConfig>,
 }
 
-impl Case {
+impl GoldenCase {
     /// Parses the lines `request {…}`, `image {…}`, `exec {…}`, `cgroup v2`, `users` and `host MODULE…`.
     fn read(text: &str) -> Self {
         let line = |key: &str| text.lines().find_map(|line| line.strip_prefix(key));
@@ -122,10 +122,10 @@ impl Case {
 
     /// The host features for this case, with the security modules from its `host` line.
     fn features(&self) -> HostFeatures {
-        let mut features = features(self.v2);
+        let mut features = test_host_features(self.v2);
         features.users = self.users.then_some(IdMap {
-            users: USERS,
-            groups: GROUPS,
+            users: UID_RANGE,
+            groups: GID_RANGE,
         });
         for module in self.modules.split(' ') {
             match module.split_once('=').unwrap_or((module, "")) {
@@ -134,7 +134,7 @@ impl Case {
                         profiles: profiles.split(',').map(ToOwned::to_owned).collect(),
                     });
                 }
-                ("selinux", contexts) => features.selinux = Some(selinux(contexts)),
+                ("selinux", contexts) => features.selinux = Some(test_selinux_policy(contexts)),
                 _ => {}
             }
         }
@@ -158,7 +158,7 @@ impl Case {
         if request.config.cmd.is_none() && request.config.entrypoint.is_none() && self.image.entrypoint.is_none() {
             request.config.cmd = Self::plain(self.v2).request.config.cmd;
         }
-        let spec = resolve(&request, &self.image, ID, "name", &features)?;
+        let spec = resolve(&request, &self.image, CONTAINER_ID, "name", &features)?;
         if let Some(exec) = &self.exec {
             return exec_plan(exec, &spec, &features);
         }
@@ -166,11 +166,11 @@ impl Case {
             host_port: if port.host_port == 0 { free } else { port.host_port },
             ..port.clone()
         });
-        let placement = Placement {
+        let placement = StartResources {
             container_dir: PathBuf::from("/data/c"),
-            passwd: PASSWD.to_owned(),
-            group: GROUP.to_owned(),
-            network: (spec.network == Network::Bridge).then(endpoint),
+            passwd: ETC_PASSWD.to_owned(),
+            group: ETC_GROUP.to_owned(),
+            network: (spec.network == Network::Bridge).then(test_endpoint),
             more_networks: Vec::new(),
             resolver: false,
             links: Vec::new(),
@@ -178,10 +178,10 @@ impl Case {
             link_env: Vec::new(),
             host: Ipv4Addr::new(172, 29, 0, 1),
             resolv_conf: RESOLV_CONF.to_owned(),
-            hosts: HOSTS.to_owned(),
+            hosts: ETC_HOSTS.to_owned(),
             cgroup_parent: "berth".to_owned(),
             ports: ports.collect(),
-            devices: devices(&spec),
+            devices: resolve_fake_devices(&spec),
             joined_dir: (spec.network == Network::Joined).then(|| PathBuf::from("/data/other")),
             volumes_dir: PathBuf::from("/data/volumes"),
             init_dir: PathBuf::from("/data/init"),
@@ -191,7 +191,7 @@ impl Case {
 }
 
 /// Resolves every requested device to a fake node with major number 10.
-fn devices(spec: &Spec) -> Vec<ResolvedDevice> {
+fn resolve_fake_devices(spec: &Spec) -> Vec<ResolvedDevice> {
     let found = spec.devices.iter().zip(100..).map(|(request, minor)| ResolvedDevice {
         source: request.host.clone(),
         path: request.container.clone(),
@@ -223,15 +223,15 @@ fn devices(spec: &Spec) -> Vec<ResolvedDevice> {
 
 fn exec_plan(exec: &ExecConfig, spec: &Spec, features: &HostFeatures) -> Result<Vec<String>, PlanError> {
     let exec = resolve_exec(exec, &ExecStart::default(), "EXEC", spec)?;
-    let placement = ExecPlacement {
-        passwd: PASSWD.to_owned(),
-        group: GROUP.to_owned(),
+    let placement = ExecPlanInputs {
+        passwd: ETC_PASSWD.to_owned(),
+        group: ETC_GROUP.to_owned(),
         cgroup_parent: "berth".to_owned(),
     };
     plan_exec(spec, features, &exec, &placement).map(|plan| render_plan_lines(&plan))
 }
 
-fn endpoint() -> Endpoint {
+fn test_endpoint() -> Endpoint {
     Endpoint {
         bridge: "berth0".to_owned(),
         host_interface: "veth01234567890".to_owned(),
@@ -260,13 +260,13 @@ fn render_plan_lines(plan: &berth_plan::Plan) -> Vec<String> {
     }
     for part in ["host", "stage"] {
         for step in value[part].as_array().expect("a list") {
-            lines.push(format!("{part} {}", step_line(step)));
+            lines.push(format!("{part} {}", render_step(step)));
         }
     }
-    lines.iter().map(|line| line.replace(ID, "ID")).collect()
+    lines.iter().map(|line| line.replace(CONTAINER_ID, "ID")).collect()
 }
 
-fn step_line(step: &Value) -> String {
+fn render_step(step: &Value) -> String {
     let Some((name, fields)) = step.as_object().and_then(|object| object.iter().next()) else {
         return render_value(step);
     };
@@ -368,21 +368,21 @@ fn diff_lines(before: &[String], after: &[String]) -> Vec<String> {
     lines
 }
 
-fn render(name: &str, text: &str) -> String {
-    let case = Case::read(text);
+fn render_golden_file(name: &str, text: &str) -> String {
+    let case = GoldenCase::read(text);
     let header = text.split("\n\n").next().unwrap_or_default().trim_end();
     let body = match case.plan() {
         Err(error) => vec![format!("refused: {error}")],
         Ok(lines) if name.starts_with("plain") || case.exec.is_some() => lines,
         // Diff against the plain user namespace plan, so that the common steps appear only once.
         Ok(lines) if name.starts_with("users-") => {
-            let plain = Case {
+            let plain = GoldenCase {
                 users: true,
-                ..Case::plain(case.v2)
+                ..GoldenCase::plain(case.v2)
             };
             diff_lines(&plain.plan().expect("a plan"), &lines)
         }
-        Ok(lines) => diff_lines(&Case::plain(case.v2).plan().expect("a plan"), &lines),
+        Ok(lines) => diff_lines(&GoldenCase::plain(case.v2).plan().expect("a plan"), &lines),
     };
     format!("{header}\n\n{}\n", body.join("\n"))
 }
@@ -403,7 +403,7 @@ fn plans_match_golden_files() {
         let path = entry.expect("an entry").path();
         let name = path.file_name().expect("a name").to_string_lossy().into_owned();
         let text = fs::read_to_string(&path).expect("a text");
-        let rendered = render(&name, &text);
+        let rendered = render_golden_file(&name, &text);
         if rendered != text {
             let actual_path = write_actual(&name, &rendered);
             mismatches.push(format!("{name}: now {}\n{rendered}", actual_path.display()));
@@ -430,10 +430,10 @@ fn invalid_requests_match_golden_errors() {
             let (request, users) = request
                 .strip_prefix("users ")
                 .map_or((request, false), |request| (request, true));
-            let case = Case {
+            let case = GoldenCase {
                 v2,
                 users,
-                ..Case::read(&format!("request {request}"))
+                ..GoldenCase::read(&format!("request {request}"))
             };
             let result = match case.plan() {
                 Ok(_) => "accepted".to_owned(),

@@ -19,7 +19,7 @@ pub(crate) enum Challenge {
 }
 
 /// Selects a challenge from the response headers, preferring Bearer over Basic.
-pub(crate) fn challenge(headers: &HeaderMap) -> Option<Challenge> {
+pub(crate) fn select_challenge(headers: &HeaderMap) -> Option<Challenge> {
     let texts = headers
         .get_all(WWW_AUTHENTICATE)
         .into_iter()
@@ -106,7 +106,7 @@ mod tests {
         for text in texts {
             headers.append(WWW_AUTHENTICATE, HeaderValue::from_str(text).unwrap());
         }
-        challenge(&headers)
+        select_challenge(&headers)
     }
 
     #[test]

@@ -11,7 +11,7 @@ use tokio::sync::mpsc::{self, Sender};
 use tokio::time::{sleep, timeout};
 
 use crate::error::{RegistryError, RegistryErrorKind};
-use crate::repository::{RegistryEndpoint, Repository, digest_of};
+use crate::repository::{RegistryEndpoint, Repository, sha256_digest};
 use crate::requests::{RegistryRequest, empty_body};
 
 /// Idle timeout while reading a blob from a registry.
@@ -55,7 +55,7 @@ impl Repository {
         };
         let (done, bytes) = tokio::join!(downloading, collecting);
         done?;
-        let actual = digest_of(&bytes);
+        let actual = sha256_digest(&bytes);
         if actual != blob.digest {
             let reason = format!("blob {} has the unexpected digest {actual}", blob.digest);
             return Err(RegistryError::unexpected(host, reason));
@@ -74,7 +74,7 @@ impl Repository {
             let before = offset;
             let mut failed = None;
             for endpoint in &self.endpoints {
-                match self.read_from(endpoint, blob, &mut offset, to).await {
+                match self.download_from_offset(endpoint, blob, &mut offset, to).await {
                     Ok(()) => return Ok(()),
                     Err(error @ RegistryError::Local(_)) => return Err(error),
                     Err(error) => failed = Some(error),
@@ -94,7 +94,7 @@ impl Repository {
         }
     }
 
-    async fn read_from(
+    async fn download_from_offset(
         &self,
         endpoint: &RegistryEndpoint,
         blob: &Descriptor,

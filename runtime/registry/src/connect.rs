@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tower_service::Service;
 
-use crate::hosts::host_of;
+use crate::hosts::host_without_port;
 use crate::trust::TlsConfigCache;
 
 /// Timeout for connecting, including the TLS handshake.
@@ -120,7 +120,7 @@ impl Connector {
 
     async fn connect_direct(&self, uri: Uri) -> Result<RegistryConnection, BoxError> {
         let is_secure = uri.scheme_str() == Some("https");
-        let host = host_of(uri.host().unwrap_or_default()).to_owned();
+        let host = host_without_port(uri.host().unwrap_or_default()).to_owned();
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
         let addresses = tokio::net::lookup_host((host.as_str(), port)).await;
         let addresses = addresses.map_err(|error| format!("dial tcp: lookup {host}: {}", os_error_message(&error)))?;
@@ -138,14 +138,14 @@ impl Connector {
     async fn tls_handshake(&self, stream: impl Stream + 'static, uri: &Uri) -> Result<RegistryConnection, BoxError> {
         let authority = uri.authority().map(http::uri::Authority::as_str).unwrap_or_default();
         let connector = self.trust.connector(authority)?;
-        let name = ServerName::try_from(host_of(uri.host().unwrap_or_default()).to_owned())?;
+        let name = ServerName::try_from(host_without_port(uri.host().unwrap_or_default()).to_owned())?;
         Ok(RegistryConnection::new(connector.connect(name, stream).await?))
     }
 }
 
 /// Returns the proxy for a URI. Loopback addresses are never proxied.
 pub(crate) fn proxy_for(proxies: &Matcher, uri: &Uri) -> Option<hyper_util::client::proxy::matcher::Intercept> {
-    let host = host_of(uri.host()?);
+    let host = host_without_port(uri.host()?);
     let is_loopback = host == "localhost"
         || host
             .parse::<std::net::IpAddr>()

@@ -24,7 +24,7 @@ const MAX_BUFFERED_CHUNKS: usize = 16;
 
 /// A file download whose response headers have arrived.
 #[derive(Debug)]
-pub struct WebFile {
+pub struct FileDownload {
     /// The file name, from the URL or else from `Content-Disposition`.
     pub name: Option<String>,
     /// The `Last-Modified` header, such as `Tue, 05 Mar 2024 10:00:00 GMT`.
@@ -36,7 +36,7 @@ pub struct WebFile {
 
 /// A blocking reader for a download in progress. Do not use it on an async worker thread.
 #[derive(Debug)]
-pub struct WebReader {
+pub struct DownloadReader {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
     chunk: io::Cursor<Bytes>,
 }
@@ -46,7 +46,7 @@ impl Registries {
     ///
     /// # Errors
     /// If the server is unreachable, does not have the file, or reports a length above `limit` bytes.
-    pub async fn download(&self, url: &str, limit: u64) -> Result<WebFile, RegistryError> {
+    pub async fn download(&self, url: &str, limit: u64) -> Result<FileDownload, RegistryError> {
         let parsed = encode_url(url).parse::<Uri>();
         let parsed = parsed.map_err(|error| RegistryError::unexpected(url, error.to_string()))?;
         let host = parsed.authority().map(http::uri::Authority::as_str).unwrap_or_default();
@@ -69,9 +69,9 @@ impl Registries {
         let header = |name: HeaderName| response.headers().get(name)?.to_str().ok().map(ToOwned::to_owned);
         let length = header(CONTENT_LENGTH).and_then(|text| text.parse::<u64>().ok());
         if length.is_some_and(|length| length > limit) {
-            return Err(too_long(url, limit));
+            return Err(file_too_large_error(url, limit));
         }
-        Ok(WebFile {
+        Ok(FileDownload {
             name: name.or_else(|| attachment_file_name(&header(CONTENT_DISPOSITION)?)),
             modified: header(LAST_MODIFIED),
             url: url.to_owned(),
@@ -81,10 +81,10 @@ impl Registries {
     }
 }
 
-impl WebFile {
+impl FileDownload {
     /// Converts the download into a blocking reader. Reads fail if the file exceeds the size limit or is truncated.
     #[must_use]
-    pub fn into_reader(self) -> WebReader {
+    pub fn into_reader(self) -> DownloadReader {
         let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
         tokio::spawn(async move {
             if let Err(error) = self.read(&sender).await {
@@ -92,7 +92,7 @@ impl WebFile {
                 drop(sender.send(Err(io::Error::other(error))).await);
             }
         });
-        WebReader {
+        DownloadReader {
             chunks,
             chunk: io::Cursor::default(),
         }
@@ -108,7 +108,7 @@ impl WebFile {
             let Ok(chunk) = frame.into_data() else { continue };
             remaining = remaining
                 .checked_sub(chunk.len() as u64)
-                .ok_or_else(|| too_long(&self.url, self.limit))?;
+                .ok_or_else(|| file_too_large_error(&self.url, self.limit))?;
             if sender.send(Ok(chunk)).await.is_err() {
                 return Ok(());
             }
@@ -116,7 +116,7 @@ impl WebFile {
     }
 }
 
-impl Read for WebReader {
+impl Read for DownloadReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let count = self.chunk.read(buffer)?;
@@ -131,7 +131,7 @@ impl Read for WebReader {
     }
 }
 
-fn too_long(url: &str, limit: u64) -> RegistryError {
+fn file_too_large_error(url: &str, limit: u64) -> RegistryError {
     RegistryError::unexpected(url, format!("the file is longer than {limit} bytes"))
 }
 
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     /// Starts a server that sends one fixed response, and returns its URL.
-    fn server(response: &'static str) -> String {
+    fn start_one_shot_server(response: &'static str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/file", listener.local_addr().unwrap());
         std::thread::spawn(move || {
@@ -198,7 +198,7 @@ mod tests {
 
     #[tokio::test]
     async fn download_enforces_size_limit() {
-        const LIMIT: u64 = 10;
+        const MAX_DOWNLOAD_BYTES: u64 = 10;
         for (response, expected) in [
             (
                 "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0123456789",
@@ -219,7 +219,10 @@ mod tests {
             ),
         ] {
             let registries = Registries::new(RegistryOptions::default());
-            let read = match registries.download(&server(response), LIMIT).await {
+            let read = match registries
+                .download(&start_one_shot_server(response), MAX_DOWNLOAD_BYTES)
+                .await
+            {
                 Ok(file) => {
                     let mut reader = file.into_reader();
                     let read = tokio::task::spawn_blocking(move || io::read_to_string(&mut reader));

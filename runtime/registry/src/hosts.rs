@@ -4,22 +4,22 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 /// The default registry, as written in image references.
-pub(crate) const HUB: &str = "docker.io";
+pub(crate) const DOCKER_HUB: &str = "docker.io";
 
 /// The key under which clients store Docker Hub credentials.
-const HUB_KEY: &str = "https://index.docker.io/v1/";
+const DOCKER_HUB_CREDENTIALS_KEY: &str = "https://index.docker.io/v1/";
 
 /// The host of Docker Hub's registry API.
-const HUB_HOST: &str = "registry-1.docker.io";
+const DOCKER_HUB_API_HOST: &str = "registry-1.docker.io";
 
 /// The host of Docker Hub's search API.
-pub(crate) const HUB_INDEX: &str = "index.docker.io";
+pub(crate) const DOCKER_HUB_SEARCH_HOST: &str = "index.docker.io";
 
 /// Normalizes a login address, which may be a URL, to a registry name.
-pub(crate) fn registry_of(address: &str) -> &str {
+pub(crate) fn normalize_registry_name(address: &str) -> &str {
     let plain = address.trim_start_matches("https://").trim_start_matches("http://");
     match plain.split('/').next().unwrap_or(plain) {
-        "" | HUB | HUB_INDEX | HUB_HOST => HUB,
+        "" | DOCKER_HUB | DOCKER_HUB_SEARCH_HOST | DOCKER_HUB_API_HOST => DOCKER_HUB,
         host => host,
     }
 }
@@ -27,8 +27,8 @@ pub(crate) fn registry_of(address: &str) -> &str {
 /// The key under which clients store the credentials for an address.
 #[must_use]
 pub fn login_key(address: &str) -> &str {
-    match registry_of(address) {
-        HUB => HUB_KEY,
+    match normalize_registry_name(address) {
+        DOCKER_HUB => DOCKER_HUB_CREDENTIALS_KEY,
         host => host,
     }
 }
@@ -103,13 +103,13 @@ impl RegistryOptions {
 
     /// The hosts to pull a registry's images from, in order: mirrors first, the registry itself last.
     pub(crate) fn hosts(&self, registry: &str) -> Vec<Host> {
-        let is_hub = registry == HUB;
+        let is_hub = registry == DOCKER_HUB;
         let mirrors = self.mirrors.iter().filter(|_| is_hub).filter_map(|url| {
             let host = parse_mirror(url)?;
             let insecure = self.is_insecure(&host.authority);
             Some(Host { insecure, ..host })
         });
-        let authority = if is_hub { HUB_HOST } else { registry };
+        let authority = if is_hub { DOCKER_HUB_API_HOST } else { registry };
         let insecure = self.is_insecure(authority);
         let upstream = Host {
             authority: authority.to_owned(),
@@ -122,7 +122,7 @@ impl RegistryOptions {
     }
 
     pub(crate) fn is_insecure(&self, authority: &str) -> bool {
-        let host = host_of(authority);
+        let host = host_without_port(authority);
         let address: Option<IpAddr> = host.parse().ok();
         if host == "localhost" || address.is_some_and(|address| address.is_loopback()) {
             return true;
@@ -137,7 +137,7 @@ impl RegistryOptions {
 }
 
 /// The host part of a URL authority, without port and brackets.
-pub(crate) fn host_of(authority: &str) -> &str {
+pub(crate) fn host_without_port(authority: &str) -> &str {
     let host = match authority.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
         _ => authority,
@@ -184,7 +184,7 @@ fn cidr_contains((network, length): (IpAddr, u32), address: IpAddr) -> bool {
 mod tests {
     use super::*;
 
-    fn options(insecure: &[&str], mirrors: &[&str]) -> RegistryOptions {
+    fn registry_options(insecure: &[&str], mirrors: &[&str]) -> RegistryOptions {
         let all = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
         RegistryOptions {
             insecure: all(insecure),
@@ -196,9 +196,9 @@ mod tests {
     #[test]
     fn login_key_normalizes_registry_addresses() {
         for (address, key) in [
-            ("", HUB_KEY),
-            ("docker.io", HUB_KEY),
-            ("https://index.docker.io/v1/", HUB_KEY),
+            ("", DOCKER_HUB_CREDENTIALS_KEY),
+            ("docker.io", DOCKER_HUB_CREDENTIALS_KEY),
+            ("https://index.docker.io/v1/", DOCKER_HUB_CREDENTIALS_KEY),
             ("localhost:5000", "localhost:5000"),
             ("https://registry.example.org/v2/", "registry.example.org"),
         ] {
@@ -208,8 +208,8 @@ mod tests {
 
     #[test]
     fn resolves_registry_names_to_hosts() {
-        let options = options(&[], &["https://mirror.example.org/hub/"]);
-        let hosts = options.hosts(HUB);
+        let options = registry_options(&[], &["https://mirror.example.org/hub/"]);
+        let hosts = options.hosts(DOCKER_HUB);
         let actual: Vec<_> = hosts
             .iter()
             .map(|host| (host.authority.as_str(), host.prefix.as_str(), host.is_mirror))
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn matches_insecure_registries() {
-        let options = options(&["10.1.0.0/16", "registry.lan", "other.lan:5000", "fd00::/8"], &[]);
+        let options = registry_options(&["10.1.0.0/16", "registry.lan", "other.lan:5000", "fd00::/8"], &[]);
         options.validate().unwrap();
         for host in [
             "10.1.2.3:5000",
@@ -255,10 +255,10 @@ mod tests {
     #[test]
     fn invalid_entries_are_rejected() {
         for invalid in ["10.0.0.0/33", "http://x", "a b", ""] {
-            assert!(options(&[invalid], &[]).validate().is_err(), "{invalid:?}");
+            assert!(registry_options(&[invalid], &[]).validate().is_err(), "{invalid:?}");
         }
         for invalid in ["mirror", "ftp://mirror", ""] {
-            assert!(options(&[], &[invalid]).validate().is_err(), "{invalid:?}");
+            assert!(registry_options(&[], &[invalid]).validate().is_err(), "{invalid:?}");
         }
     }
 }

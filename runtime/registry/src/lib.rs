@@ -18,7 +18,7 @@ mod trust;
 mod uploads;
 
 pub use credentials::{Credentials, CredentialsError, decode_map_header, encode_map_header};
-pub use downloads::{WebFile, WebReader};
+pub use downloads::{DownloadReader, FileDownload};
 pub use error::{RegistryError, RegistryErrorKind};
 pub use hosts::{RegistryOptions, RegistryOptionsError, login_key};
 pub use repository::{FetchedManifest, Registries, Repository};

@@ -20,11 +20,11 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
-use crate::auth::challenge;
+use crate::auth::select_challenge;
 use crate::connect::Connector;
 use crate::credentials::Credentials;
 use crate::error::{RegistryError, RegistryErrorKind};
-use crate::hosts::{Host, RegistryOptions, registry_of};
+use crate::hosts::{Host, RegistryOptions, normalize_registry_name};
 use crate::requests::{RegistryRequest, empty_body, response_error};
 use crate::trust::TlsConfigCache;
 
@@ -74,7 +74,7 @@ pub struct FetchedManifest {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Tags {
+struct TagListResponse {
     #[serde(deserialize_with = "nullable")]
     tags: Vec<String>,
 }
@@ -127,7 +127,7 @@ impl Registries {
     /// If the registry rejects the credentials or is unreachable.
     pub async fn login(&self, credentials: Credentials) -> Result<Option<String>, RegistryError> {
         let address = credentials.serveraddress.clone();
-        let repository = self.repository(registry_of(&address), "", Some(credentials));
+        let repository = self.repository(normalize_registry_name(&address), "", Some(credentials));
         repository.login().await
     }
 }
@@ -140,11 +140,11 @@ impl Repository {
 
     async fn login(&self) -> Result<Option<String>, RegistryError> {
         let endpoint = self.upstream();
-        let root = self.url(endpoint, "/v2/").await?;
+        let root = self.endpoint_url(endpoint, "/v2/").await?;
         let response = self
             .send_with_redirects(endpoint, &Method::GET, root.clone(), HeaderMap::new(), empty_body())
             .await?;
-        let auth_challenge = match (response.status(), challenge(response.headers())) {
+        let auth_challenge = match (response.status(), select_challenge(response.headers())) {
             (StatusCode::UNAUTHORIZED, Some(auth_challenge)) => auth_challenge,
             (status, _) if status.is_success() => return Ok(None),
             _ => return Err(response_error(&endpoint.host.authority, response).await),
@@ -205,7 +205,7 @@ impl Repository {
             .trim()
             .to_owned();
         let bytes = self.read_limited_body(response, MAX_DOCUMENT).await?;
-        let digest = digest_of(&bytes);
+        let digest = sha256_digest(&bytes);
         if version.starts_with("sha256:") && digest != version {
             let reason = format!("manifest {version} came with the digest {digest}");
             return Err(RegistryError::unexpected(&self.upstream().host.authority, reason));
@@ -233,9 +233,9 @@ impl Repository {
             let response = self
                 .request(endpoint, &RegistryRequest::new(Method::GET, path, "pull"), empty_body())
                 .await?;
-            next = next_page(response.headers());
+            next = next_page_url(response.headers());
             let bytes = self.read_limited_body(response, MAX_DOCUMENT).await?;
-            let page: Tags = serde_json::from_slice(&bytes).map_err(|error| {
+            let page: TagListResponse = serde_json::from_slice(&bytes).map_err(|error| {
                 RegistryError::unexpected(&endpoint.host.authority, format!("list of tags: {error}"))
             })?;
             tags.extend(page.tags);
@@ -285,18 +285,18 @@ fn manifest_request(method: Method, version: &str) -> RegistryRequest {
 }
 
 /// Extracts the next page's URL from a `Link: <URL>; rel="next"` header.
-fn next_page(headers: &HeaderMap) -> Option<String> {
+fn next_page_url(headers: &HeaderMap) -> Option<String> {
     let link = headers.get(LINK)?.to_str().ok()?;
     let (url, rest) = link.trim().strip_prefix('<')?.split_once('>')?;
     let is_next = rest.contains("next");
     is_next.then(|| url.to_owned())
 }
 
-pub(crate) fn digest_of(bytes: &[u8]) -> String {
-    digest_text(Sha256::digest(bytes).as_slice())
+pub(crate) fn sha256_digest(bytes: &[u8]) -> String {
+    format_sha256_digest(Sha256::digest(bytes).as_slice())
 }
 
-pub(crate) fn digest_text(digest: &[u8]) -> String {
+pub(crate) fn format_sha256_digest(digest: &[u8]) -> String {
     use std::fmt::Write as _;
     digest.iter().fold("sha256:".to_owned(), |mut text, byte| {
         // Writing to a string does not fail.

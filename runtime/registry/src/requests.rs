@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use crate::auth::{Challenge, challenge};
+use crate::auth::{Challenge, select_challenge};
 use crate::connect::proxy_for;
 use crate::error::RegistryError;
 use crate::repository::{Body, RESPONSE_TIMEOUT, RegistryEndpoint, Repository};
@@ -123,8 +123,8 @@ impl Repository {
         body: Body,
     ) -> Result<Response<Incoming>, RegistryError> {
         let host = &endpoint.host.authority;
-        let url = self.url_of(endpoint, &request.path).await?;
-        let root = self.url(endpoint, "/v2/").await?;
+        let url = self.repository_url(endpoint, &request.path).await?;
+        let root = self.endpoint_url(endpoint, "/v2/").await?;
         check_no_tls_downgrade(endpoint, &root, &url)?;
         if !may_forward_credentials(&root, &url) {
             let response = self
@@ -151,7 +151,7 @@ impl Repository {
             )
             .await?;
         let challenge = match response.status() {
-            StatusCode::UNAUTHORIZED => challenge(response.headers()),
+            StatusCode::UNAUTHORIZED => select_challenge(response.headers()),
             status if status.is_success() => return Ok(response),
             _ => None,
         };
@@ -193,16 +193,16 @@ impl Repository {
     }
 
     /// Resolves a repository-relative path or an absolute URL.
-    pub(crate) async fn url_of(&self, endpoint: &RegistryEndpoint, path: &str) -> Result<Uri, RegistryError> {
+    pub(crate) async fn repository_url(&self, endpoint: &RegistryEndpoint, path: &str) -> Result<Uri, RegistryError> {
         if path.starts_with('/') && !path.starts_with("/v2/") {
-            self.url(endpoint, &format!("/v2/{}{path}", self.name)).await
+            self.endpoint_url(endpoint, &format!("/v2/{}{path}", self.name)).await
         } else {
-            self.url(endpoint, path).await
+            self.endpoint_url(endpoint, path).await
         }
     }
 
     /// Builds the URL of a path on an endpoint. An insecure host is probed once for TLS support.
-    pub(crate) async fn url(&self, endpoint: &RegistryEndpoint, path: &str) -> Result<Uri, RegistryError> {
+    pub(crate) async fn endpoint_url(&self, endpoint: &RegistryEndpoint, path: &str) -> Result<Uri, RegistryError> {
         let host = &endpoint.host.authority;
         let parse = |text: String| {
             text.parse::<Uri>()

@@ -7,10 +7,10 @@ use http::{HeaderMap, Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
-use crate::auth::challenge;
+use crate::auth::select_challenge;
 use crate::credentials::Credentials;
 use crate::error::RegistryError;
-use crate::hosts::{HUB, HUB_INDEX};
+use crate::hosts::{DOCKER_HUB, DOCKER_HUB_SEARCH_HOST};
 use crate::repository::{Registries, Repository};
 use crate::requests::empty_body;
 
@@ -48,9 +48,9 @@ pub fn searched_registry(term: &str) -> &str {
 fn split_term(term: &str) -> (&str, &str) {
     let named = term.split_once('/');
     match named.filter(|(first, _)| first.contains(['.', ':']) || *first == "localhost") {
-        Some((HUB | HUB_INDEX, query)) => (HUB_INDEX, strip_library_prefix(query)),
+        Some((DOCKER_HUB | DOCKER_HUB_SEARCH_HOST, query)) => (DOCKER_HUB_SEARCH_HOST, strip_library_prefix(query)),
         Some(named) => named,
-        None => (HUB_INDEX, strip_library_prefix(term)),
+        None => (DOCKER_HUB_SEARCH_HOST, strip_library_prefix(term)),
     }
 }
 
@@ -63,11 +63,13 @@ impl Repository {
     async fn search(&self, query: &str, limit: u8) -> Result<Vec<SearchResult>, RegistryError> {
         let endpoint = self.upstream();
         let query = utf8_percent_encode(query, NON_ALPHANUMERIC);
-        let url = self.url(endpoint, &format!("/v1/search?q={query}&n={limit}")).await?;
+        let url = self
+            .endpoint_url(endpoint, &format!("/v1/search?q={query}&n={limit}"))
+            .await?;
         let request = self.send_with_redirects(endpoint, &Method::GET, url.clone(), HeaderMap::new(), empty_body());
         let mut response = request.await?;
         if response.status() == StatusCode::UNAUTHORIZED
-            && let Some(challenge) = challenge(response.headers())
+            && let Some(challenge) = select_challenge(response.headers())
         {
             let auth = self.authorize(endpoint, &challenge, Some("")).await?;
             let headers = HeaderMap::from_iter([(AUTHORIZATION, auth.header)]);
@@ -96,10 +98,10 @@ mod tests {
     #[test]
     fn search_term_selects_the_registry() {
         for (term, expected) in [
-            ("redis", (HUB_INDEX, "redis")),
-            ("team/app", (HUB_INDEX, "team/app")),
-            ("library/redis", (HUB_INDEX, "redis")),
-            ("docker.io/library/redis", (HUB_INDEX, "redis")),
+            ("redis", (DOCKER_HUB_SEARCH_HOST, "redis")),
+            ("team/app", (DOCKER_HUB_SEARCH_HOST, "team/app")),
+            ("library/redis", (DOCKER_HUB_SEARCH_HOST, "redis")),
+            ("docker.io/library/redis", (DOCKER_HUB_SEARCH_HOST, "redis")),
             ("localhost/app", ("localhost", "app")),
             ("localhost:5000/team/app", ("localhost:5000", "team/app")),
             ("registry.example.org/", ("registry.example.org", "")),

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use crate::auth::Challenge;
 use crate::credentials::Credentials;
 use crate::error::RegistryError;
-use crate::hosts::host_of;
+use crate::hosts::host_without_port;
 use crate::repository::{RegistryEndpoint, Repository};
 use crate::requests::response_error;
 
@@ -87,7 +87,7 @@ impl Repository {
             query.extend([("offline_token", "true"), ("client_id", "berth")]);
         }
         let request = token_request(host, realm, query, credentials)?;
-        self.token(endpoint, realm, request).await
+        self.fetch_token(endpoint, realm, request).await
     }
 
     /// Whether the token server may receive the password: it must use TLS or be configured as insecure.
@@ -98,12 +98,12 @@ impl Repository {
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let authority = authority.rsplit('@').next().unwrap_or_default();
         let is_on_insecure_registry_host =
-            endpoint.host.insecure && host_of(authority) == host_of(&endpoint.host.authority);
+            endpoint.host.insecure && host_without_port(authority) == host_without_port(&endpoint.host.authority);
         uri.scheme_str() == Some("https") || is_on_insecure_registry_host || self.options.is_insecure(authority)
     }
 
     /// Fetches a bearer token from the token server.
-    async fn token(
+    async fn fetch_token(
         &self,
         endpoint: &RegistryEndpoint,
         realm: &str,

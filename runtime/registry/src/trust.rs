@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use berth_tls::{
-    CaServerVerifier, InsecureVerifier, Pem, TlsIdentity, TrustedCas, VERSIONS, provider, system_ca_bundle,
+    CaServerVerifier, InsecureVerifier, Pem, SUPPORTED_TLS_VERSIONS, TlsIdentity, TrustedCas, provider,
+    system_ca_bundle,
 };
 use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
@@ -87,7 +88,7 @@ impl TlsConfigCache {
             ))))
         };
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(VERSIONS)
+            .with_protocol_versions(SUPPORTED_TLS_VERSIONS)
             .map_err(|error| error.to_string())?
             .dangerous()
             .with_custom_certificate_verifier(verifier);

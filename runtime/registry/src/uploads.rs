@@ -65,7 +65,7 @@ impl Repository {
             Err(error) => return Err(error),
         }
         for other in from.iter().filter(|other| **other != self.name) {
-            if self.mount(blob, other).await? {
+            if self.mount_blob_from(blob, other).await? {
                 return Ok(UploadOutcome::Mounted);
             }
         }
@@ -78,7 +78,7 @@ impl Repository {
         }
     }
 
-    async fn mount(&self, blob: &Descriptor, other: &str) -> Result<bool, RegistryError> {
+    async fn mount_blob_from(&self, blob: &Descriptor, other: &str) -> Result<bool, RegistryError> {
         let path = format!("/blobs/uploads/?mount={}&from={other}", blob.digest);
         let request = RegistryRequest {
             mount_source: Some(other.to_owned()),
@@ -102,7 +102,7 @@ impl Repository {
         let request = RegistryRequest::new(Method::POST, "/blobs/uploads/", "pull,push").header(CONTENT_LENGTH, "0");
         let started = self.request(endpoint, &request, empty_body()).await?;
         let location = started.headers().get(LOCATION).and_then(|value| value.to_str().ok());
-        let base = self.url_of(endpoint, "/blobs/uploads/").await?;
+        let base = self.repository_url(endpoint, "/blobs/uploads/").await?;
         let location = location.and_then(|location| resolve_location(&base, location));
         let location =
             location.ok_or_else(|| RegistryError::unexpected(host, "the response has no upload location"))?;

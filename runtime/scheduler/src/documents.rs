@@ -10,7 +10,7 @@ use crate::rule::Rule;
 
 /// The value that a host writes to its lease key when its daemon exits but its containers keep running. No
 /// containers move to or from such a host.
-pub const AWAY: &str = "away";
+pub const LEASE_DAEMON_STOPPED: &str = "away";
 
 /// The host attribute that advertises support for [`Handover`], in which a moved container is created on its
 /// new host before the old one stops. Until all hosts have it, a drain or rebalance removes the old container
@@ -19,7 +19,7 @@ pub const HANDOVER_ATTRIBUTE: &str = "handover";
 
 /// The labels and the availability that operators have given a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settings {
+pub struct StoredHostSettings {
     /// The settings exposed to clients.
     #[serde(flatten)]
     pub host: HostSettings,
@@ -46,7 +46,7 @@ pub struct Request {
     /// Affinity rules on a host's containers and images.
     pub affinities: Vec<Rule>,
     /// Which hosts had the container's volumes, networks and other host-local resources when it was requested.
-    pub pins: Vec<Pin>,
+    pub pins: Vec<ResourceLocation>,
     /// Whether the container is rescheduled when its host is lost.
     pub reschedule: ReschedulePolicy,
     /// The service that the container is a replica of: `spread` puts replicas on different hosts.
@@ -105,7 +105,7 @@ pub enum LocalResource {
 /// A host-local resource that a create request uses, such as a volume or bridge network, and the hosts that
 /// had it at request time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pin {
+pub struct ResourceLocation {
     /// The host-local resource.
     pub tie: LocalResource,
     /// A human-readable description of the resource.
@@ -174,7 +174,7 @@ pub struct Plan {
 /// A host's report that it has the current instance of a container. Any instance on another host has been
 /// ordered to be removed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Report {
+pub struct ContainerReport {
     /// The placement that the instance was created for.
     #[serde(rename = "place")]
     pub placement: Placement,
@@ -241,7 +241,7 @@ pub struct Handover {
 
 /// Files that Compose has copied into a container before its first start: inline configs and secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Upload {
+pub struct UploadedArchive {
     /// The query string of the upload request, which contains the destination path.
     pub query: String,
     /// The archive, in base64.
@@ -309,7 +309,7 @@ pub enum RunState {
 
 /// A host's failure to create or start a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Failure {
+pub struct PlacementFailure {
     /// The store index of the placement that failed.
     #[serde(rename = "place")]
     pub placement: u64,
@@ -361,7 +361,7 @@ pub struct Rejection {
 
 /// Identifies the process that is the active scheduler.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SchedulerRole {
+pub struct SchedulerIdentity {
     /// The scheduler's host.
     pub host: String,
     /// The value of the scheduler host's lease key, which changes on every daemon restart.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::cluster::PlacementRow;
 
-use crate::group::{Group, colocation_groups};
+use crate::group::{ColocationGroup, colocation_groups};
 use crate::host_selection::{HostCheck, PlacementQuery};
 use crate::ledger::ResourceLedger;
 use crate::networks;
@@ -12,7 +12,7 @@ use crate::state::{Container, ContainerState, State};
 
 /// Explains the placement of every container in the cluster.
 #[must_use]
-pub fn explain(state: &State) -> Vec<PlacementRow> {
+pub fn explain_placements(state: &State) -> Vec<PlacementRow> {
     let mut fail_over: BTreeMap<&str, String> = BTreeMap::new();
     let ledger = ResourceLedger::from_state(state);
     for group in colocation_groups(state.containers.iter()) {
@@ -27,7 +27,7 @@ pub fn explain(state: &State) -> Vec<PlacementRow> {
             host: container.host().map_or("", |host| state.host_name(host)).to_owned(),
             is_settled: container.state() == ContainerState::Settled
                 && container.order.is_none()
-                && !is_arriving(state, container),
+                && !is_starting_on_new_host(state, container),
             reasons: plan.reasons,
             fail_over: fail_over.remove(id.as_str()).unwrap_or_default(),
             waits: state
@@ -71,14 +71,14 @@ fn is_plan_current(state: &State, container: &Container) -> bool {
         .is_none_or(|(settings, plan)| plan.index >= settings.index)
 }
 
-fn is_arriving(state: &State, container: &Container) -> bool {
-    container.is_starting_after_move() && container.host().is_some_and(|host| !state.is_lost(host))
+fn is_starting_on_new_host(state: &State, container: &Container) -> bool {
+    container.is_starting_after_move() && container.host().is_some_and(|host| !state.is_host_lost(host))
 }
 
 /// Describes why a moved container is not serving requests yet.
 fn describe_move_progress(state: &State, container: &Container) -> Option<String> {
     let host = state.host_name(container.host()?);
-    if container.is_settled() && is_arriving(state, container) {
+    if container.is_created_on_assigned_host() && is_starting_on_new_host(state, container) {
         return Some(format!("is starting on {host}"));
     }
     let is_in_group = container.plan.as_ref().is_some_and(|plan| plan.handover.len() > 1);
@@ -90,7 +90,7 @@ fn describe_move_progress(state: &State, container: &Container) -> Option<String
         .map(|trouble| format!("{trouble} on {host}"))
 }
 
-fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>) -> String {
+fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &ColocationGroup<'a>) -> String {
     let state = ledger.state;
     if let Some(bound) = group.pin_reason() {
         return format!("it waits for that host: {bound}");
@@ -104,7 +104,7 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>) -> Stri
     let mut demand = PlacementQuery::new(ledger, group.members.iter().map(|member| (member.id, member.container)));
     demand.filters = vec![
         HostCheck::NoneOf(String::new(), vec![group.current_host()]),
-        HostCheck::can_fetch(state, group, 0),
+        HostCheck::can_fetch_images(state, group, 0),
         HostCheck::has_no_id_conflict(state, group),
     ];
     let Some(first) = failover_host(ledger, group, &demand) else {
@@ -135,11 +135,15 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>) -> Stri
 }
 
 /// The host that a group would fail over to. The standby may have run out of capacity since it was chosen.
-fn failover_host<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>, demand: &PlacementQuery<'a>) -> Option<&'a str> {
+fn failover_host<'a>(
+    ledger: &ResourceLedger<'a>,
+    group: &ColocationGroup<'a>,
+    demand: &PlacementQuery<'a>,
+) -> Option<&'a str> {
     let plan = group.first().container.plan.as_ref();
     let standby = plan.and_then(|plan| ledger.host_usage(&plan.standby));
     let standby = standby.filter(|account| demand.fits(ledger, account));
     standby
         .map(|account| account.host.id.as_str())
-        .or_else(|| demand.choose(ledger).host)
+        .or_else(|| demand.select_host(ledger).host)
 }

@@ -23,7 +23,7 @@ impl<'a> GroupMember<'a> {
             container,
             request: container.request.as_ref()?,
             placement: container.placement.as_ref()?,
-            observed: container.observed()?,
+            observed: container.reported_status()?,
         })
     }
 
@@ -33,7 +33,7 @@ impl<'a> GroupMember<'a> {
 
     /// Whether the container is restarted on another host when its host is lost.
     pub(crate) fn fails_over(&self) -> bool {
-        if !self.container.is_settled() {
+        if !self.container.is_created_on_assigned_host() {
             return self.container.plan.as_ref().is_some_and(|plan| plan.starts);
         }
         self.is_running() && (self.observed.restarts || self.request.reschedule == ReschedulePolicy::Always)
@@ -42,7 +42,8 @@ impl<'a> GroupMember<'a> {
     /// Whether a drain or rebalance starts the container on the new host. A `--rm` container is excluded,
     /// because a client is waiting for it to exit.
     pub(crate) fn starts_after_handover(&self) -> bool {
-        self.fails_over() || self.container.is_settled() && self.is_running() && !self.observed.is_temporary
+        self.fails_over()
+            || self.container.is_created_on_assigned_host() && self.is_running() && !self.observed.is_temporary
     }
 
     /// The reason why the container is pinned to its host, if any.
@@ -54,11 +55,11 @@ impl<'a> GroupMember<'a> {
 
 /// Containers that must be colocated, oldest first.
 #[derive(Debug, Clone)]
-pub(crate) struct Group<'a> {
+pub(crate) struct ColocationGroup<'a> {
     pub(crate) members: Vec<GroupMember<'a>>,
 }
 
-impl<'a> Group<'a> {
+impl<'a> ColocationGroup<'a> {
     /// The oldest container of the group, which is never empty.
     pub(crate) fn first(&self) -> GroupMember<'a> {
         self.members[0]
@@ -92,10 +93,10 @@ impl<'a> Group<'a> {
     }
 
     /// Whether the group's host has created all members.
-    pub(crate) fn is_settled(&self) -> bool {
+    pub(crate) fn is_created_on_one_host(&self) -> bool {
         let home = self.current_host();
         let mut members = self.members.iter();
-        members.all(|member| member.container.is_settled() && member.placement.host == home)
+        members.all(|member| member.container.is_created_on_assigned_host() && member.placement.host == home)
     }
 
     /// Whether the group's records come from a backup and its host, now lost, has not confirmed them.
@@ -110,7 +111,7 @@ impl<'a> Group<'a> {
     }
 
     /// The members started by a failover: those that fail over themselves, plus their running transitive dependencies.
-    pub(crate) fn started_by_fail_over(&self) -> BTreeSet<&'a str> {
+    pub(crate) fn ids_to_start_on_failover(&self) -> BTreeSet<&'a str> {
         let mut pending: Vec<&GroupMember<'a>> = self.members.iter().filter(|member| member.fails_over()).collect();
         let mut started = BTreeSet::new();
         while let Some(member) = pending.pop() {
@@ -130,7 +131,9 @@ impl<'a> Group<'a> {
 }
 
 /// Partitions containers into groups, oldest first.
-pub(crate) fn colocation_groups<'a>(containers: impl Iterator<Item = (&'a String, &'a Container)>) -> Vec<Group<'a>> {
+pub(crate) fn colocation_groups<'a>(
+    containers: impl Iterator<Item = (&'a String, &'a Container)>,
+) -> Vec<ColocationGroup<'a>> {
     let mut members: Vec<GroupMember<'a>> = containers
         .filter_map(|(id, container)| GroupMember::from_container(id, container))
         .collect();
@@ -157,7 +160,7 @@ pub(crate) fn colocation_groups<'a>(containers: impl Iterator<Item = (&'a String
         }
     }
     let groups = groups.into_iter().filter(|members| !members.is_empty());
-    groups.map(|members| Group { members }).collect()
+    groups.map(|members| ColocationGroup { members }).collect()
 }
 
 fn find_root(parents: &mut [usize], mut index: usize) -> usize {
@@ -183,7 +186,7 @@ pub fn pinned_containers_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a st
 
 /// A host's containers that a failover starts only because other containers depend on them.
 #[must_use]
-pub fn dependencies_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
+pub fn failover_dependencies_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
     let on_host = state
         .containers
         .iter()
@@ -193,7 +196,7 @@ pub fn dependencies_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
         .iter()
         .filter(|group| group.members.len() > 1)
     {
-        let started = group.started_by_fail_over();
+        let started = group.ids_to_start_on_failover();
         let others = group.members.iter().filter(|member| !member.fails_over());
         dependencies.extend(others.map(|member| member.id).filter(|id| started.contains(id)));
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use berth_wire::cluster::{Availability, Strategy};
 
 use crate::documents::Request;
-use crate::group::Group;
+use crate::group::ColocationGroup;
 use crate::ledger::{HostUsage, ResourceLedger, accounted_hosts, reserved_resources};
 use crate::rule::Rule;
 use crate::state::{Container, State};
@@ -63,7 +63,7 @@ pub(crate) struct HostSelection<'a> {
 
 impl HostSelection<'_> {
     /// Why no host fits.
-    pub(crate) fn rejection(&self) -> String {
+    pub(crate) fn rejection_message(&self) -> String {
         format!("no host fits: {}", self.reasons.join("; "))
     }
 }
@@ -93,7 +93,7 @@ impl<'a> PlacementQuery<'a> {
         self.members.iter().map(|(.., request)| *request)
     }
 
-    fn rules(&self, is_soft: bool) -> impl Iterator<Item = HostCheck<'a>> {
+    fn rule_checks(&self, is_soft: bool) -> impl Iterator<Item = HostCheck<'a>> {
         self.requests().flat_map(move |request| {
             let wanted = move |rule: &&Rule| rule.is_soft() == is_soft;
             let constraints = request.constraints.iter().filter(wanted).map(HostCheck::Constraint);
@@ -105,7 +105,7 @@ impl<'a> PlacementQuery<'a> {
     pub(crate) fn reachability_preferences(&self, state: &'a State) -> [HostCheck<'a>; 2] {
         [true, false].map(|client_host_only| {
             let counts = |host: &str| {
-                state.is_ready(host) && (!client_host_only || self.requests().any(|request| request.asked == host))
+                state.is_host_ready(host) && (!client_host_only || self.requests().any(|request| request.asked == host))
             };
             let faults = state.faults.iter().filter(|(host, _)| counts(host));
             let hosts = faults
@@ -124,7 +124,7 @@ impl<'a> PlacementQuery<'a> {
 
     fn hard_filters(&self) -> Vec<HostCheck<'a>> {
         let mut checks = self.filters.clone();
-        checks.extend(self.rules(false));
+        checks.extend(self.rule_checks(false));
         checks.extend([HostCheck::Ready, HostCheck::Active, HostCheck::SupportedVersion]);
         let architectures = self.requests().map(|request| request.image.architecture.as_str());
         checks.extend(
@@ -151,7 +151,7 @@ impl<'a> PlacementQuery<'a> {
     }
 
     /// The replaced containers whose resources are accounted to this host.
-    fn replaced_on(&self, account: &HostUsage<'_>) -> impl Iterator<Item = &'a Container> {
+    fn replaced_containers_on(&self, account: &HostUsage<'_>) -> impl Iterator<Item = &'a Container> {
         let is_there = |item: &&Container| accounted_hosts(item).any(|host| host == account.host.id);
         self.replaced.iter().copied().filter(is_there)
     }
@@ -163,7 +163,7 @@ impl<'a> PlacementQuery<'a> {
         account: &HostUsage<'_>,
     ) -> bool {
         let id = account.host.id.as_str();
-        let freed = || self.replaced_on(account).filter_map(reserved_resources);
+        let freed = || self.replaced_containers_on(account).filter_map(reserved_resources);
         match check {
             HostCheck::OneOf(_, hosts) => hosts.contains(&id),
             HostCheck::NoneOf(_, hosts) => !hosts.contains(&id),
@@ -251,14 +251,14 @@ impl<'a> PlacementQuery<'a> {
         (standby_count, spread, Reverse(packed), is_remote, host.name.as_str())
     }
 
-    pub(crate) fn choose(&self, ledger: &ResourceLedger<'a>) -> HostSelection<'a> {
+    pub(crate) fn select_host(&self, ledger: &ResourceLedger<'a>) -> HostSelection<'a> {
         let mut candidates: Vec<&HostUsage<'a>> = ledger.accounts.iter().collect();
         let (mut reasons, mut may_change) = (Vec::new(), false);
         let hard = self.hard_filters().into_iter().map(|check| (check, true));
         let soft = self
             .reachability_preferences(ledger.state)
             .into_iter()
-            .chain(self.rules(true))
+            .chain(self.rule_checks(true))
             .chain(self.preferences.iter().cloned())
             .map(|check| (check, false));
         for (check, is_hard) in hard.chain(soft) {
@@ -292,7 +292,7 @@ impl<'a> PlacementQuery<'a> {
 
 impl<'a> HostCheck<'a> {
     /// Excludes hosts that failed to fetch one of the group's images after store index `since`.
-    pub(crate) fn can_fetch(state: &'a State, group: &Group<'_>, since: u64) -> Self {
+    pub(crate) fn can_fetch_images(state: &'a State, group: &ColocationGroup<'_>, since: u64) -> Self {
         let failures = state
             .faults
             .iter()
@@ -309,7 +309,7 @@ impl<'a> HostCheck<'a> {
     }
 
     /// Excludes hosts that have an unmanaged local container with the same id as a group member.
-    pub(crate) fn has_no_id_conflict(state: &'a State, group: &Group<'_>) -> Self {
+    pub(crate) fn has_no_id_conflict(state: &'a State, group: &ColocationGroup<'_>) -> Self {
         let hosts = state
             .faults
             .iter()

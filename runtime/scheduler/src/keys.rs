@@ -32,7 +32,7 @@ pub fn document_key(kind: &str, id: &str) -> String {
 
 /// The key that identifies the active scheduler.
 #[must_use]
-pub fn scheduler() -> String {
+pub fn active_scheduler() -> String {
     format!("{DIRECTORY}/scheduler")
 }
 
@@ -44,13 +44,13 @@ pub fn membership() -> String {
 
 /// The key that exists during a rotation of the cluster CA.
 #[must_use]
-pub fn next_ca() -> String {
+pub fn ca_rotation() -> String {
     document_key("authority", "next")
 }
 
 /// The key of the placement strategy.
 #[must_use]
-pub fn strategy() -> String {
+pub fn placement_strategy() -> String {
     format!("{DIRECTORY}/strategy")
 }
 

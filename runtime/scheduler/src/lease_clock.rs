@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::documents::Request;
-use crate::reconcile::{Agent, may_run};
+use crate::reconcile::{Agent, may_run_on_host};
 use crate::state::State;
 
 /// The label that enables at-most-one-instance fencing when set to `true`.
-pub const SINGLE_LABEL: &str = "berth.single";
+pub const SINGLE_INSTANCE_LABEL: &str = "berth.single";
 
 /// How long before the earliest possible lease expiry an instance is killed, to allow for clock drift and the
 /// time a kill takes.
@@ -21,8 +21,8 @@ const FENCING_MARGIN: Duration = Duration::from_secs(1);
 impl Request {
     /// Whether two instances of the container must never run at once.
     #[must_use]
-    pub fn is_single(&self) -> bool {
-        self.create["Labels"][SINGLE_LABEL] == "true"
+    pub fn is_single_instance(&self) -> bool {
+        self.create["Labels"][SINGLE_INSTANCE_LABEL] == "true"
     }
 }
 
@@ -48,13 +48,13 @@ pub struct LeaseClock {
 }
 
 impl LeaseClock {
-    fn observe(&mut self, state: &State) {
+    fn clear_index_if_caught_up(&mut self, state: &State) {
         self.awaited_index = self.awaited_index.filter(|index| state.index < *index);
     }
 
     /// Call before sending a write that acquires or renews the lease.
     pub fn start_write(&mut self, state: &State, now: Duration) -> LeaseWrite {
-        self.observe(state);
+        self.clear_index_if_caught_up(state);
         LeaseWrite {
             sent_at: now,
             is_visible: now >= self.valid_until || self.awaited_index.is_some(),
@@ -62,7 +62,7 @@ impl LeaseClock {
     }
 
     /// Records that the store applied the lease write at `index`, with a TTL of at least `lease`.
-    pub fn confirm(&mut self, write: LeaseWrite, lease: Duration, index: u64, now: Duration) {
+    pub fn confirm_write(&mut self, write: LeaseWrite, lease: Duration, index: u64, now: Duration) {
         if now >= self.valid_until {
             // The lease may have expired in the meantime and been recreated by a delayed write.
             if !write.is_visible {
@@ -85,18 +85,20 @@ impl LeaseClock {
 
     /// Whether the lease is guaranteed valid now, and the cached state has caught up to the lease's last reacquisition.
     pub fn is_guaranteed_valid(&mut self, state: &State, now: Duration) -> bool {
-        self.observe(state);
+        self.clear_index_if_caught_up(state);
         self.awaited_index.is_none() && now < self.valid_until
     }
 
     /// The time by which the container must be killed unless the host's lease is renewed; zero if it may not
     /// start. Deadlines returned earlier stay valid.
-    pub fn deadline(&mut self, state: &State, agent: Agent<'_>, id: &str, generation: u64) -> Duration {
-        self.observe(state);
+    pub fn kill_deadline(&mut self, state: &State, agent: Agent<'_>, id: &str, generation: u64) -> Duration {
+        self.clear_index_if_caught_up(state);
         let instance = (id.to_owned(), generation);
         // A container that is being moved to another host keeps its fencing deadline so that it can stop
         // gracefully; the new host waits for it to stop.
-        if self.held.contains(&instance) || self.awaited_index.is_none() && may_run(state, agent, id, generation) {
+        if self.held.contains(&instance)
+            || self.awaited_index.is_none() && may_run_on_host(state, agent, id, generation)
+        {
             self.held.insert(instance);
             return self.valid_until;
         }
@@ -104,7 +106,7 @@ impl LeaseClock {
     }
 
     /// Records that a planned move stopped a container. It may restart here only if it is placed here again.
-    pub fn release(&mut self, id: &str) {
+    pub fn forget_container(&mut self, id: &str) {
         self.retain(|held| held != id);
     }
 
@@ -119,8 +121,8 @@ mod tests {
     use super::*;
     use crate::keys;
 
-    const LEASE: Duration = Duration::from_secs(9);
-    const AGENT: Agent<'_> = Agent {
+    const LEASE_TTL: Duration = Duration::from_secs(9);
+    const TEST_AGENT: Agent<'_> = Agent {
         host: "a",
         lease: "word",
     };
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn instance_runs_under_valid_lease_and_waits_for_state_after_possible_expiry() {
+    fn container_may_run_only_with_valid_lease_and_up_to_date_cluster_state() {
         let at = Duration::from_secs;
         let (mut state, mut lease_clock) = (State::default(), LeaseClock::default());
         let host = serde_json::to_string(&berth_wire::cluster::HostDocument::default()).expect("a document");
@@ -139,8 +141,11 @@ mod tests {
         set_placement(&mut state, "a", 2);
         let mut renew = |state: &State, sent, confirmed, index| {
             let write = lease_clock.start_write(state, at(sent));
-            lease_clock.confirm(write, LEASE, index, at(confirmed));
-            (write.is_visible, lease_clock.deadline(state, AGENT, "c", 1).as_secs())
+            lease_clock.confirm_write(write, LEASE_TTL, index, at(confirmed));
+            (
+                write.is_visible,
+                lease_clock.kill_deadline(state, TEST_AGENT, "c", 1).as_secs(),
+            )
         };
         assert_eq!(renew(&state, 100, 101, 3), (true, 0), "the state is behind");
         state.apply(&keys::document_key("leases", "a"), Some("word"), 3);
@@ -164,12 +169,12 @@ mod tests {
     }
 
     #[test]
-    fn lease_is_guaranteed_from_state_catch_up_until_earliest_expiry() {
+    fn lease_counts_as_valid_once_cached_state_catches_up_and_until_it_could_expire() {
         let at = Duration::from_secs;
         let (mut state, mut lease_clock) = (State::default(), LeaseClock::default());
         assert!(!lease_clock.is_guaranteed_valid(&state, at(100)));
         let write = lease_clock.start_write(&state, at(100));
-        lease_clock.confirm(write, LEASE, 3, at(100));
+        lease_clock.confirm_write(write, LEASE_TTL, 3, at(100));
         set_placement(&mut state, "a", 2);
         assert!(!lease_clock.is_guaranteed_valid(&state, at(101)));
         set_placement(&mut state, "b", 3);

@@ -38,7 +38,7 @@ pub(crate) fn reserved_resources(container: &Container) -> Option<(&Reserved, im
         .requirements()
         .filter(|_| container.run_state() != RunState::Ended)?;
     let chosen = container
-        .observed()
+        .reported_status()
         .into_iter()
         .flat_map(|observed| &observed.chosen_ports);
     let ports = requirements.reserved.ports.iter().chain(chosen);
@@ -67,7 +67,7 @@ impl<'a> HostUsage<'a> {
             host,
             settings: state.settings.get(&host.id).map(|settings| &settings.value.host),
             status,
-            is_ready: state.is_ready(&host.id),
+            is_ready: state.is_host_ready(&host.id),
             memory: local.map_or(0, |local| local.memory),
             nano_cpus: local.map_or(0, |local| local.nano_cpus),
             ports: ports.map(|port| (port.as_str(), 1)).collect(),
@@ -156,18 +156,18 @@ impl<'a> ResourceLedger<'a> {
         ledger
     }
 
-    fn position(&self, host: &str) -> Option<usize> {
+    fn host_index(&self, host: &str) -> Option<usize> {
         self.accounts
             .binary_search_by(|account| account.host.id.as_str().cmp(host))
             .ok()
     }
 
     pub(crate) fn host_usage(&self, host: &str) -> Option<&HostUsage<'a>> {
-        self.accounts.get(self.position(host)?)
+        self.accounts.get(self.host_index(host)?)
     }
 
     pub(crate) fn host_usage_mut(&mut self, host: &str) -> Option<&mut HostUsage<'a>> {
-        let at = self.position(host)?;
+        let at = self.host_index(host)?;
         self.accounts.get_mut(at)
     }
 
@@ -180,7 +180,7 @@ impl<'a> ResourceLedger<'a> {
 
 /// Reserved memory in bytes and nano-CPUs, by host id.
 #[must_use]
-pub fn reserved_by_host(state: &State) -> BTreeMap<&str, (u64, u64)> {
+pub fn reservations_by_host(state: &State) -> BTreeMap<&str, (u64, u64)> {
     let accounts = ResourceLedger::from_state(state).accounts.into_iter();
     accounts
         .map(|account| (account.host.id.as_str(), (account.memory, account.nano_cpus)))

@@ -35,20 +35,24 @@ mod writes;
 mod tests;
 
 pub use documents::{
-    AWAY, ContainerStatus, Eviction, Failure, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults, Image, LocalResource,
-    MoveOrder, Pin, Placement, Plan, Rejection, Report, Request, Requirements, ReschedulePolicy, RunState,
-    SchedulerRole, Settings, StoredStatus, Upload,
+    ContainerReport, ContainerStatus, Eviction, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults, Image,
+    LEASE_DAEMON_STOPPED, LocalResource, MoveOrder, Placement, PlacementFailure, Plan, Rejection, Request,
+    Requirements, ReschedulePolicy, ResourceLocation, RunState, SchedulerIdentity, StoredHostSettings, StoredStatus,
+    UploadedArchive,
 };
-pub use explain::{explain, explain_rejection};
-pub use group::{dependencies_on, pinned_containers_on};
+pub use explain::{explain_placements, explain_rejection};
+pub use group::{failover_dependencies_on, pinned_containers_on};
 pub use host_selection::meets_constraints;
-pub use lease_clock::{LeaseClock, LeaseWrite, SINGLE_LABEL};
-pub use ledger::reserved_by_host;
-pub use networks::{is_fixed_endpoint, needs_subnet};
-pub use rebalance::rebalance;
-pub use reconcile::{Agent, Instance, LocalState, ReconcileStep, is_superseded, may_run};
+pub use lease_clock::{LeaseClock, LeaseWrite, SINGLE_INSTANCE_LABEL};
+pub use ledger::reservations_by_host;
+pub use networks::{endpoint_has_static_ip, must_keep_subnet};
+pub use rebalance::propose_rebalance;
+pub use reconcile::{Agent, Instance, LocalState, ReconcileStep, is_superseded, may_run_on_host};
 pub use restore::writes_after_restore;
 pub use rule::{Rule, RuleError};
 pub use scheduler::Scheduler;
 pub use state::{Container, ContainerState, State, Stored};
-pub use writes::{cancel_start, fence, force_remove_container, move_order, release, submit, upload, withdraw_request};
+pub use writes::{
+    cancel_start, force_remove_container, placement_precondition, release_from_cluster, save_uploaded_archive,
+    submit_create_request, submit_move_order, withdraw_request,
+};

@@ -3,19 +3,19 @@
 use serde_json::Value;
 
 use crate::documents::LocalResource;
-use crate::group::Group;
+use crate::group::ColocationGroup;
 use crate::state::{Container, State};
 
 /// Whether a container's network endpoint settings specify a static IP address.
 #[must_use]
-pub fn is_fixed_endpoint(endpoint: &Value) -> bool {
+pub fn endpoint_has_static_ip(endpoint: &Value) -> bool {
     let addresses = ["IPv4Address", "IPv6Address"].map(|family| endpoint["IPAMConfig"][family].as_str());
     addresses.into_iter().flatten().any(|address| !address.is_empty())
 }
 
 fn has_fixed_address(container: &Container, id: &str, name: &str) -> bool {
-    if let Some(observed) = container.observed() {
-        return is_fixed_endpoint(&observed.changes["endpoints"][name]);
+    if let Some(observed) = container.reported_status() {
+        return endpoint_has_static_ip(&observed.changes["endpoints"][name]);
     }
     // A request may refer to a network by its full or short id.
     container.request.as_ref().is_some_and(|request| {
@@ -23,13 +23,13 @@ fn has_fixed_address(container: &Container, id: &str, name: &str) -> bool {
         let references = [name, id, id.get(..12).unwrap_or(id)];
         references
             .iter()
-            .any(|reference| is_fixed_endpoint(&endpoints[*reference]))
+            .any(|reference| endpoint_has_static_ip(&endpoints[*reference]))
     })
 }
 
 /// Whether any container has a static address in the network, which must then keep its subnet on another host.
 #[must_use]
-pub fn needs_subnet(state: &State, id: &str, name: &str) -> bool {
+pub fn must_keep_subnet(state: &State, id: &str, name: &str) -> bool {
     let tie = LocalResource::Network(id.to_owned());
     state.containers.values().any(|container| {
         let is_member = container
@@ -40,7 +40,7 @@ pub fn needs_subnet(state: &State, id: &str, name: &str) -> bool {
 }
 
 /// The id and name of each network that a group uses.
-fn networks_of<'a>(group: &Group<'a>) -> impl Iterator<Item = (&'a str, &'a str)> {
+fn networks_used_by_group<'a>(group: &ColocationGroup<'a>) -> impl Iterator<Item = (&'a str, &'a str)> {
     let bodies = group
         .members
         .iter()
@@ -51,23 +51,23 @@ fn networks_of<'a>(group: &Group<'a>) -> impl Iterator<Item = (&'a str, &'a str)
 }
 
 /// The name of one of the group's networks that `host` already uses for a different network.
-pub(crate) fn conflicting_name<'a>(state: &State, group: &Group<'a>, host: &str) -> Option<&'a str> {
+pub(crate) fn conflicting_name<'a>(state: &State, group: &ColocationGroup<'a>, host: &str) -> Option<&'a str> {
     let reported = &state.status.get(host)?.inventory.networks;
     let is_taken = |(id, name): &(&str, &str)| {
         reported
             .iter()
             .any(|(other, other_name)| other != id && other_name == name)
     };
-    networks_of(group).find(is_taken).map(|(_, name)| name)
+    networks_used_by_group(group).find(is_taken).map(|(_, name)| name)
 }
 
 /// The name of a network in which a group member has a static address. Hosts do not report their subnets.
-pub(crate) fn network_with_static_address<'a>(group: &Group<'a>) -> Option<&'a str> {
+pub(crate) fn network_with_static_address<'a>(group: &ColocationGroup<'a>) -> Option<&'a str> {
     let is_fixed = |(id, name): &(&str, &str)| {
         group
             .members
             .iter()
             .any(|member| has_fixed_address(member.container, id, name))
     };
-    networks_of(group).find(is_fixed).map(|(_, name)| name)
+    networks_used_by_group(group).find(is_fixed).map(|(_, name)| name)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::cluster::{MoveRow, Strategy};
 
-use crate::group::{Group, colocation_groups};
+use crate::group::{ColocationGroup, colocation_groups};
 use crate::host_selection::{HostCheck, PlacementQuery};
 use crate::ledger::{ResourceLedger, reserved_resources};
 use crate::state::State;
@@ -14,7 +14,7 @@ use crate::state::State;
 /// the target ends up with fewer containers than the source had. Proposes nothing under `binpack`, which is
 /// unbalanced by design.
 #[must_use]
-pub fn rebalance(state: &State) -> Vec<MoveRow> {
+pub fn propose_rebalance(state: &State) -> Vec<MoveRow> {
     if state.strategy == Strategy::Binpack {
         return Vec::new();
     }
@@ -24,13 +24,13 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
         .iter()
         .map(|account| (account.host.id.as_str(), account.count))
         .collect();
-    let mut movable: BTreeMap<&str, Vec<Group<'_>>> = BTreeMap::new();
+    let mut movable: BTreeMap<&str, Vec<ColocationGroup<'_>>> = BTreeMap::new();
     for group in colocation_groups(state.containers.iter()) {
-        if group.is_settled()
+        if group.is_created_on_one_host()
             && group.fails_over()
             && group.auto_remove_member().is_none()
             && group.pin_reason().is_none()
-            && state.is_ready(group.current_host())
+            && state.is_host_ready(group.current_host())
         {
             movable.entry(group.current_host()).or_default().push(group);
         }
@@ -75,14 +75,18 @@ pub fn rebalance(state: &State) -> Vec<MoveRow> {
 }
 
 /// Selects a rebalance target. The move is optional, so last-resort hosts, such as unreachable ones, are excluded.
-fn select_target<'a>(ledger: &ResourceLedger<'a>, group: &Group<'a>, less_loaded: Vec<&'a str>) -> Option<&'a str> {
+fn select_target<'a>(
+    ledger: &ResourceLedger<'a>,
+    group: &ColocationGroup<'a>,
+    less_loaded: Vec<&'a str>,
+) -> Option<&'a str> {
     let state = ledger.state;
     let mut demand = PlacementQuery::new(ledger, group.members.iter().map(|member| (member.id, member.container)));
     demand.filters = demand.reachability_preferences(state).into();
     demand.filters.extend([
         HostCheck::OneOf(String::new(), less_loaded),
-        HostCheck::can_fetch(state, group, 0),
+        HostCheck::can_fetch_images(state, group, 0),
         HostCheck::has_no_id_conflict(state, group),
     ]);
-    demand.choose(ledger).host
+    demand.select_host(ledger).host
 }

@@ -16,7 +16,10 @@ use std::sync::Arc;
 
 use berth_wire::transaction::Transaction;
 
-use crate::documents::{ContainerStatus, Failure, Health, Image, Placement, Plan, Report, Request, RunState, Upload};
+use crate::documents::{
+    ContainerReport, ContainerStatus, Health, Image, Placement, PlacementFailure, Plan, Request, RunState,
+    UploadedArchive,
+};
 use crate::keys;
 use crate::ledger::reserved_resources;
 use crate::state::{Container, ContainerState, State};
@@ -30,7 +33,7 @@ pub struct Instance {
     /// The client's create request.
     pub request: Arc<Request>,
     /// Files that Compose copied into the container.
-    pub uploads: Arc<Vec<Upload>>,
+    pub uploads: Arc<Vec<UploadedArchive>>,
     /// The current status; `None` if a client has removed the container.
     pub observed: Option<ContainerStatus>,
     /// If this instance was created for a drain or rebalance move that has not completed: the store index of
@@ -52,7 +55,7 @@ pub struct LocalState {
     /// Local instances, by container id.
     pub instances: BTreeMap<String, Instance>,
     /// The last step that failed for each container.
-    pub failures: BTreeMap<String, Failure>,
+    pub failures: BTreeMap<String, PlacementFailure>,
     /// For each container, the index of the placement under which `Start` or `Stop` last succeeded.
     pub completed: BTreeMap<String, u64>,
     /// The ids of the engine's images.
@@ -60,19 +63,19 @@ pub struct LocalState {
 }
 
 impl LocalState {
-    fn failure(&self, id: &str, container: &Container) -> Option<&Failure> {
+    fn current_failure(&self, id: &str, container: &Container) -> Option<&PlacementFailure> {
         let index = container.placement.as_ref()?.index;
         self.failures.get(id).filter(|failure| failure.placement == index)
     }
 
-    fn has_completed(&self, id: &str, container: &Container) -> bool {
+    fn has_completed_start_or_stop(&self, id: &str, container: &Container) -> bool {
         let index = container.placement.as_ref().map(|placement| &placement.index);
         index.is_some() && self.completed.get(id) == index
     }
 
     /// Whether an aborted move stopped the container, or is stopping it, and it has not restarted since. A
     /// container that exited on its own stays stopped.
-    fn is_interrupted(&self, id: &str, container: &Container) -> bool {
+    fn is_stopped_by_aborted_move(&self, id: &str, container: &Container) -> bool {
         // Every aborted move to another host ends with a new status report, so a stop that is newer than the
         // report belongs to the current move.
         let stopped_for = self.instances.get(id).and_then(|instance| instance.stopped_for);
@@ -81,7 +84,7 @@ impl LocalState {
         container.state() == ContainerState::Resuming
             && is_stopped_by_move
             && container.run_state() == RunState::Running
-            && !self.has_completed(id, container)
+            && !self.has_completed_start_or_stop(id, container)
     }
 
     /// Whether this host has to start its instance of a container that is placed here.
@@ -89,7 +92,7 @@ impl LocalState {
         let run_state = self.instances.get(id).and_then(Instance::run_state);
         if container.state() == ContainerState::Resuming {
             let is_down = run_state.is_some_and(|run_state| run_state != RunState::Running);
-            return is_down && self.is_interrupted(id, container);
+            return is_down && self.is_stopped_by_aborted_move(id, container);
         }
         run_state == Some(RunState::Created) && container.plan.as_ref().is_some_and(|plan| plan.starts)
     }
@@ -117,7 +120,7 @@ pub enum ReconcileStep {
     /// After a restore: send this transaction once this host's volumes are reported to the store.
     Confirm(Transaction),
     /// Record this failure in [`LocalState::failures`].
-    Fail(Failure),
+    Fail(PlacementFailure),
     /// The container's move to this host has completed: clear [`Instance::staged`], so that the instance is
     /// no longer provisional.
     Adopt,
@@ -151,19 +154,19 @@ pub fn is_superseded(state: &State, id: &str, instance: &Placement) -> bool {
 /// Whether an instance may start after a reboot: the cached state must include this process's lease and place
 /// the container here.
 #[must_use]
-pub fn may_run(state: &State, agent: Agent<'_>, id: &str, generation: u64) -> bool {
+pub fn may_run_on_host(state: &State, agent: Agent<'_>, id: &str, generation: u64) -> bool {
     let is_allowed = |container: &Container| {
         let placement = container.placement.as_ref();
         placement.is_some_and(|placement| placement.host == agent.host && placement.generation == generation)
             && (!container.is_handing_over() || container.is_old_instance_stopped())
     };
-    agent.is_current(state) && state.containers.get(id).is_some_and(is_allowed)
+    agent.sees_own_lease(state) && state.containers.get(id).is_some_and(is_allowed)
 }
 
 impl Agent<'_> {
     /// Whether the cached state includes this process's lease, and therefore every write before the lease was acquired.
     #[must_use]
-    pub fn is_current(&self, state: &State) -> bool {
+    pub fn sees_own_lease(&self, state: &State) -> bool {
         state.leases.get(self.host).is_some_and(|lease| lease == self.lease) && state.hosts.contains_key(self.host)
     }
 
@@ -190,7 +193,7 @@ impl Agent<'_> {
             .collect();
         let is_correction =
             |(_, step): &(String, ReconcileStep)| matches!(step, ReconcileStep::Write(_) | ReconcileStep::Release(_));
-        if state.restored.contains_key(self.host) && self.is_current(state) && !steps.iter().any(is_correction) {
+        if state.restored.contains_key(self.host) && self.sees_own_lease(state) && !steps.iter().any(is_correction) {
             // The store's records of this host's containers are now accurate. This step has no container id.
             let confirm = self
                 .new_transaction()
@@ -224,7 +227,7 @@ impl Agent<'_> {
                     .build(),
             ));
         }
-        if !self.is_current(state) {
+        if !self.sees_own_lease(state) {
             return None;
         }
         let empty = Container::default();
@@ -232,7 +235,7 @@ impl Agent<'_> {
         let is_here = container.host() == Some(self.host);
         if let Some(instance) = instance {
             let index = container.placement.as_ref().map(|placement| placement.index);
-            match (instance.staged, self.is_reported(container, instance)) {
+            match (instance.staged, self.is_instance_in_store(container, instance)) {
                 (None, true) => {}
                 (Some(_), true) => return Some(ReconcileStep::Adopt),
                 (staged, false) if staged == index && is_here && container.is_handing_over() => {}
@@ -247,11 +250,13 @@ impl Agent<'_> {
             }
         }
         match container.state() {
-            ContainerState::HandingOver if is_here => return self.take_over(state, local, id, container),
-            ContainerState::HandingOver if container.instance_host() == Some(self.host) => {
-                return self.hand_over(state, local, id, container);
+            ContainerState::HandingOver if is_here => {
+                return self.next_step_as_move_target(state, local, id, container);
             }
-            _ if is_here => return self.reconcile_placed(state, local, id, container),
+            ContainerState::HandingOver if container.instance_host() == Some(self.host) => {
+                return self.next_step_as_move_source(state, local, id, container);
+            }
+            _ if is_here => return self.reconcile_assigned_container(state, local, id, container),
             ContainerState::Pending
             | ContainerState::Assigned
             | ContainerState::HandingOver
@@ -264,7 +269,7 @@ impl Agent<'_> {
         (is_standby && !local.images.contains(&image.id)).then(|| ReconcileStep::Prefetch(image.clone()))
     }
 
-    fn is_reported(&self, container: &Container, instance: &Instance) -> bool {
+    fn is_instance_in_store(&self, container: &Container, instance: &Instance) -> bool {
         let placement = container.report.as_ref().map(|report| &report.placement);
         placement.is_some_and(|placement| placement.host == self.host && placement.generation == instance.generation)
     }
@@ -284,16 +289,19 @@ impl Agent<'_> {
         let other = container.report.as_ref().map(|report| &report.placement);
         // If another live host has a later generation of this container, that one wins, unless it was never
         // started and this one was: a container created from a restored request has no client to start it.
-        let is_later = other.is_some_and(|other| other.generation > instance.generation && !state.is_lost(&other.host));
+        let is_later =
+            other.is_some_and(|other| other.generation > instance.generation && !state.is_host_lost(&other.host));
         let is_in_use = container.run_state() != RunState::Created || observed.run_state == RunState::Created;
         // After a restore, treat an unfinished move to this host as aborted if the old host has since
         // confirmed that the container runs there.
         let is_aborted = instance.staged.is_some()
             && state.restored.contains_key(self.host)
-            && !state.is_unconfirmed(container)
-            && container.instance_host().is_some_and(|holder| state.is_ready(holder))
+            && !state.is_unconfirmed_since_restore(container)
+            && container
+                .instance_host()
+                .is_some_and(|holder| state.is_host_ready(holder))
             && container.run_state() == RunState::Running;
-        if (is_later && is_in_use || is_aborted) && container.is_settled() {
+        if (is_later && is_in_use || is_aborted) && container.is_created_on_assigned_host() {
             return ReconcileStep::Remove;
         }
         let placement = Placement {
@@ -337,7 +345,7 @@ impl Agent<'_> {
         writes
             .set(keys::container(id, "plan"), &plan)
             .set(keys::container(id, "place"), &placement);
-        let report = Report {
+        let report = ContainerReport {
             placement,
             is_created: true,
             observed: Some(observed.clone()),
@@ -366,9 +374,9 @@ impl Agent<'_> {
     }
 
     /// The transaction that reports a failure, unless it is already in the store.
-    fn report_failure(&self, id: &str, container: &Container, failure: &Failure) -> Option<Transaction> {
+    fn report_failure(&self, id: &str, container: &Container, failure: &PlacementFailure) -> Option<Transaction> {
         let key = keys::container(id, "failure");
-        container.failed().is_none().then(|| {
+        container.current_failure().is_none().then(|| {
             self.new_transaction()
                 .if_placement_unchanged(id, container)
                 .set(key, failure)
@@ -376,7 +384,7 @@ impl Agent<'_> {
         })
     }
 
-    fn reconcile_placed(
+    fn reconcile_assigned_container(
         &self,
         state: &State,
         local: &LocalState,
@@ -384,16 +392,18 @@ impl Agent<'_> {
         container: &Container,
     ) -> Option<ReconcileStep> {
         let request = container.request.as_ref()?;
-        let instance = local.instances.get(id).filter(|_| container.is_claimed());
-        if instance.map_or(container.is_settled(), |instance| instance.observed.is_none()) {
+        let instance = local.instances.get(id).filter(|_| container.is_accepted_by_host());
+        if instance.map_or(container.is_created_on_assigned_host(), |instance| {
+            instance.observed.is_none()
+        }) {
             return Some(self.delete_records(state, local, id, container));
         }
         let is_unstarted = instance
             .is_none_or(|instance| instance.run_state() == Some(RunState::Created) || local.needs_start(id, container));
-        if let Some(failure) = local.failure(id, container).filter(|_| is_unstarted) {
+        if let Some(failure) = local.current_failure(id, container).filter(|_| is_unstarted) {
             return self.report_failure(id, container, failure).map(ReconcileStep::Write);
         }
-        let has_moved = container.observed().is_some();
+        let has_moved = container.reported_status().is_some();
         match (
             container.state(),
             instance.and_then(|instance| instance.observed.as_ref()),
@@ -402,7 +412,7 @@ impl Agent<'_> {
             (ContainerState::Assigned, _) if has_moved && !local.images.contains(&request.image.id) => {
                 Some(ReconcileStep::Fetch)
             }
-            (ContainerState::Assigned, _) => self.claim(state, id, container).map(ReconcileStep::Write),
+            (ContainerState::Assigned, _) => self.accept_assignment(state, id, container).map(ReconcileStep::Write),
             (ContainerState::Resuming, _) if is_unstarted && local.needs_start(id, container) => self
                 .may_start(state, local, id, container)
                 .then_some(ReconcileStep::Start),
@@ -436,8 +446,10 @@ impl Agent<'_> {
             // The container exited before it moved, and the scheduler has reserved nothing for it.
             observed.run_state = RunState::Ended;
         }
-        let is_stale_failure = container.failed().is_some() && !is_unstarted;
-        if container.state() == ContainerState::Settled && container.observed() == Some(&observed) && !is_stale_failure
+        let is_stale_failure = container.current_failure().is_some() && !is_unstarted;
+        if container.state() == ContainerState::Settled
+            && container.reported_status() == Some(&observed)
+            && !is_stale_failure
         {
             return (needs_start && self.may_start(state, local, id, container)).then_some(ReconcileStep::Start);
         }
@@ -446,7 +458,7 @@ impl Agent<'_> {
         }
         // Conditional on the previous report: otherwise a delayed write could mark a running container as
         // never started.
-        let report = Report {
+        let report = ContainerReport {
             placement: container.placement.as_deref()?.clone(),
             is_created: true,
             observed: Some(observed),
@@ -463,26 +475,26 @@ impl Agent<'_> {
     }
 
     /// Claims the container for this host. After that, it cannot return to the previous host.
-    fn claim(&self, state: &State, id: &str, container: &Container) -> Option<Transaction> {
+    fn accept_assignment(&self, state: &State, id: &str, container: &Container) -> Option<Transaction> {
         let (placement, plan) = (container.placement.as_ref()?, container.plan.as_ref()?);
         let mut writes = self.new_transaction();
         writes.if_unchanged(id, container);
         if let Some(report) = &container.report {
             let old = &report.placement;
             if !plan.is_final {
-                writes.evict_reported(id, report);
+                writes.evict_from_previous_host(id, report);
             } else if state.eviction(&old.host, id).is_none() {
                 writes.if_missing(keys::eviction(&old.host, id));
-            } else if state.is_lost(&old.host) && !state.registrations.contains_key(&old.host) {
+            } else if state.is_host_lost(&old.host) && !state.registrations.contains_key(&old.host) {
                 writes.if_lost_and_unregistered(&old.host);
             } else {
                 return None;
             }
         }
-        let report = Report {
+        let report = ContainerReport {
             placement: Placement::clone(placement),
             is_created: false,
-            observed: container.observed().cloned(),
+            observed: container.reported_status().cloned(),
         };
         Some(
             writes

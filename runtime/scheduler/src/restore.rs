@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use berth_wire::cluster::Availability;
 use berth_wire::transaction::Write;
 
-use crate::documents::Settings;
+use crate::documents::StoredHostSettings;
 use crate::keys;
 use crate::state::State;
 use crate::writes::TransactionBuilder;
@@ -33,7 +33,7 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
     }
     for (host, settings) in &state.settings {
         if settings.host.availability == Availability::Drain {
-            let mut paused = Settings::clone(settings);
+            let mut paused = StoredHostSettings::clone(settings);
             paused.host.availability = Availability::Pause;
             writes.set(keys::document_key("settings", host), &paused);
         }
@@ -41,14 +41,14 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
     // Drop requests for containers that did not exist yet at backup time. A host that has created one since
     // will re-add it to the store.
     for (id, container) in &state.containers {
-        if container.observed().is_none() {
+        if container.reported_status().is_none() {
             writes.delete_container(id);
             continue;
         }
         if container.order.is_some() {
             writes.delete(keys::container(id, "order"));
         }
-        if !container.is_claimed() && container.intact_instance().is_some() {
+        if !container.is_accepted_by_host() && container.unevicted_instance().is_some() {
             let plan = container.aborted_plan("its move was aborted: the store was restored".to_owned());
             writes.revert_placement(id, container, &plan);
         }

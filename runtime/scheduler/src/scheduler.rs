@@ -19,7 +19,7 @@ mod timers;
 use berth_wire::cluster::HostDocument;
 use berth_wire::transaction::Transaction;
 
-use crate::documents::SchedulerRole;
+use crate::documents::SchedulerIdentity;
 use crate::keys;
 use crate::state::State;
 use crate::writes::TransactionBuilder;
@@ -37,7 +37,7 @@ const SCHEDULER_TIMEOUT: u64 = 2_500;
 /// The scheduler of one process.
 #[derive(Debug)]
 pub struct Scheduler {
-    role: SchedulerRole,
+    role: SchedulerIdentity,
     /// The term in which the last transactions were issued.
     term: Option<u64>,
     /// A term in which the outcome of a write is unknown.
@@ -52,7 +52,7 @@ impl Scheduler {
     #[must_use]
     pub fn new(host: &str, lease: &str) -> Self {
         Self {
-            role: SchedulerRole {
+            role: SchedulerIdentity {
                 host: host.to_owned(),
                 lease: lease.to_owned(),
             },
@@ -84,8 +84,8 @@ impl Scheduler {
             SchedulingRound::new(state, &mut self.timers, losses).decide()
         } else if own.is_some() || self.should_campaign(state) {
             let mut writes = TransactionBuilder::default();
-            writes.if_key_unchanged(keys::scheduler(), state.scheduler.as_ref());
-            vec![writes.set(keys::scheduler(), &self.role).build()]
+            writes.if_key_unchanged(keys::active_scheduler(), state.scheduler.as_ref());
+            vec![writes.set(keys::active_scheduler(), &self.role).build()]
         } else {
             Vec::new()
         };
@@ -128,7 +128,7 @@ impl Scheduler {
         }
         let own_rank = state.hosts.get(&self.role.host).map(|host| election_rank(host));
         let hosts = state.hosts.iter();
-        let before = hosts.filter(|(id, host)| Some(election_rank(host)) < own_rank && state.is_ready(id));
+        let before = hosts.filter(|(id, host)| Some(election_rank(host)) < own_rank && state.is_host_ready(id));
         let steps = (1..=MAX_STAGGER_STEPS).zip(before).last().map_or(0, |(steps, _)| steps);
         self.timers
             .has_elapsed(Timer::NoScheduler(term), steps * ELECTION_STAGGER_MS)

@@ -13,9 +13,9 @@ use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 
 use crate::documents::{
-    AWAY, ContainerStatus, Eviction, Failure, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults, MoveOrder, Placement,
-    Plan, Rejection, Report, Request, Requirements, ReschedulePolicy, RunState, SchedulerRole, Settings, StoredStatus,
-    Upload,
+    ContainerReport, ContainerStatus, Eviction, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults, LEASE_DAEMON_STOPPED,
+    MoveOrder, Placement, PlacementFailure, Plan, Rejection, Request, Requirements, ReschedulePolicy, RunState,
+    SchedulerIdentity, StoredHostSettings, StoredStatus, UploadedArchive,
 };
 
 /// A document with the store index at which it was written.
@@ -54,15 +54,15 @@ pub struct Container {
     /// The scheduler's decisions besides the host assignment, such as the standby host, and its reasons.
     pub plan: Option<Stored<Plan>>,
     /// The agent's report on the current instance.
-    pub report: Option<Stored<Report>>,
+    pub report: Option<Stored<ContainerReport>>,
     /// The last failure to create or start the container.
-    pub failure: Option<Stored<Failure>>,
+    pub failure: Option<Stored<PlacementFailure>>,
     /// An operator's order to move the container.
     pub order: Option<Stored<MoveOrder>>,
     /// The progress of a planned move.
     pub handover: Option<Stored<Handover>>,
     /// Files that Compose copied into the container, to copy again whenever it is recreated on another host.
-    pub uploads: Option<Stored<Vec<Upload>>>,
+    pub uploads: Option<Stored<Vec<UploadedArchive>>>,
 }
 
 /// A container's scheduling state, derived from its documents.
@@ -121,7 +121,7 @@ impl Container {
     /// instance has stopped.
     #[must_use]
     pub fn active_host(&self) -> Option<&str> {
-        if self.is_handing_over() && self.is_old_instance_stopped() && self.failed().is_none() {
+        if self.is_handing_over() && self.is_old_instance_stopped() && self.current_failure().is_none() {
             self.host()
         } else {
             self.instance_host()
@@ -130,9 +130,9 @@ impl Container {
 
     /// Whether the container would fail over if its host were lost while it is running.
     #[must_use]
-    pub fn restarts_elsewhere(&self) -> bool {
+    pub fn would_fail_over(&self) -> bool {
         let reschedule = self.request.as_ref().map(|request| request.reschedule);
-        self.observed().is_some_and(|observed| {
+        self.reported_status().is_some_and(|observed| {
             let is_movable = observed.requirements.bound.is_none() && reschedule != Some(ReschedulePolicy::Never);
             is_movable && (observed.restarts || reschedule == Some(ReschedulePolicy::Always))
         })
@@ -142,21 +142,21 @@ impl Container {
     #[must_use]
     pub fn is_moving(&self) -> bool {
         let is_underway = self.state() != ContainerState::Settled || self.is_starting_after_move();
-        self.is_handing_over() || is_underway && self.observed().is_some() && self.failed().is_none()
+        self.is_handing_over() || is_underway && self.reported_status().is_some() && self.current_failure().is_none()
     }
 
     /// Whether the container has moved and is not ready for requests yet.
     pub(crate) fn is_starting_after_move(&self) -> bool {
         let is_starting = self
-            .observed()
+            .reported_status()
             .is_some_and(|observed| observed.health == Health::Starting);
         is_starting && self.plan.as_ref().is_some_and(|plan| plan.starts)
     }
 
     /// Describes the problem if a container started by a move has failed or is unhealthy.
     pub(crate) fn problem_after_move(&self) -> Option<String> {
-        let is_moved = self.is_settled() && self.plan.as_ref().is_some_and(|plan| plan.starts);
-        let observed = self.observed().filter(|_| is_moved)?;
+        let is_moved = self.is_created_on_assigned_host() && self.plan.as_ref().is_some_and(|plan| plan.starts);
+        let observed = self.reported_status().filter(|_| is_moved)?;
         if observed.run_state == RunState::Ended && observed.exit_code != 0 {
             return Some(format!("has exited with code {}", observed.exit_code));
         }
@@ -165,7 +165,7 @@ impl Container {
 
     /// The last observed status; `None` until the container is first created.
     #[must_use]
-    pub fn observed(&self) -> Option<&ContainerStatus> {
+    pub fn reported_status(&self) -> Option<&ContainerStatus> {
         self.report.as_ref()?.observed.as_ref()
     }
 
@@ -173,14 +173,16 @@ impl Container {
     #[must_use]
     pub fn name(&self) -> &str {
         let requested = self.request.as_ref().map_or("", |request| &request.name);
-        self.observed().map_or(requested, |observed| &observed.name)
+        self.reported_status().map_or(requested, |observed| &observed.name)
     }
 
     /// The container's current resource and colocation requirements.
     #[must_use]
     pub fn requirements(&self) -> Option<&Requirements> {
         let requested = self.request.as_ref().map(|request| &request.requirements);
-        self.observed().map(|observed| &observed.requirements).or(requested)
+        self.reported_status()
+            .map(|observed| &observed.requirements)
+            .or(requested)
     }
 
     /// The id of the assigned host.
@@ -192,12 +194,13 @@ impl Container {
     /// The last observed run state.
     #[must_use]
     pub fn run_state(&self) -> RunState {
-        self.observed().map_or(RunState::Created, |observed| observed.run_state)
+        self.reported_status()
+            .map_or(RunState::Created, |observed| observed.run_state)
     }
 
     /// Whether the assigned host has claimed the container.
     #[must_use]
-    pub fn is_claimed(&self) -> bool {
+    pub fn is_accepted_by_host(&self) -> bool {
         let placement = self.placement.as_deref();
         self.report
             .as_ref()
@@ -206,20 +209,20 @@ impl Container {
 
     /// Whether the assigned host has created the container.
     #[must_use]
-    pub fn is_settled(&self) -> bool {
+    pub fn is_created_on_assigned_host(&self) -> bool {
         matches!(self.state(), ContainerState::Settled | ContainerState::Resuming)
     }
 
     /// The placement of the container's instance, if it was created and has not been evicted.
-    pub(crate) fn intact_instance(&self) -> Option<&Placement> {
-        let is_evicted = !self.is_claimed() && self.plan.as_ref().is_some_and(|plan| plan.is_final);
+    pub(crate) fn unevicted_instance(&self) -> Option<&Placement> {
+        let is_evicted = !self.is_accepted_by_host() && self.plan.as_ref().is_some_and(|plan| plan.is_final);
         let report = self.report.as_ref().filter(|report| report.is_created && !is_evicted)?;
         Some(&report.placement)
     }
 
     /// Why the currently assigned host could not create or start the container.
     #[must_use]
-    pub fn failed(&self) -> Option<&Failure> {
+    pub fn current_failure(&self) -> Option<&PlacementFailure> {
         let placement = self.placement.as_ref()?;
         self.failure
             .as_deref()
@@ -267,11 +270,11 @@ pub struct State {
     /// For each host, the key of the lease that its service discovery entries are attached to.
     pub registrations: OrdMap<String, Stored<String>>,
     /// Operator settings for each host.
-    pub settings: OrdMap<String, Stored<Settings>>,
+    pub settings: OrdMap<String, Stored<StoredHostSettings>>,
     /// The strategy for choosing among eligible hosts.
     pub strategy: Strategy,
     /// The active scheduler.
-    pub scheduler: Option<Stored<SchedulerRole>>,
+    pub scheduler: Option<Stored<SchedulerIdentity>>,
     /// The containers created through the cluster-wide Docker API socket, by id.
     pub containers: OrdMap<String, Container>,
     /// Pending evictions, by host id and container id.
@@ -292,7 +295,7 @@ fn parse_document<T: DeserializeOwned>(value: Option<&str>, index: u64) -> Optio
     Some(Stored { index, value })
 }
 
-fn put<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: Option<V>) {
+fn insert_or_remove<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: Option<V>) {
     match value {
         Some(value) => drop(map.insert(key, value)),
         None => drop(map.remove(&key)),
@@ -315,37 +318,37 @@ impl State {
                     .as_ref()
                     .zip(self.status.get(rest))
                     .is_some_and(|(new, old)| new.inventory == old.inventory && new.containers == old.containers);
-                put(&mut self.status, id, status);
+                insert_or_remove(&mut self.status, id, status);
                 if is_same {
                     return;
                 }
             }
-            "hosts" => put(
+            "hosts" => insert_or_remove(
                 &mut self.hosts,
                 id,
                 parse_document(value, index).map(|stored| stored.value),
             ),
-            "leases" => put(&mut self.leases, id, value.map(str::to_owned)),
+            "leases" => insert_or_remove(&mut self.leases, id, value.map(str::to_owned)),
             "registrations" => {
                 let value = value.map(|value| Arc::new(value.to_owned()));
-                put(&mut self.registrations, id, value.map(|value| Stored { index, value }));
+                insert_or_remove(&mut self.registrations, id, value.map(|value| Stored { index, value }));
             }
-            "faults" => put(&mut self.faults, id, parse_document(value, index)),
-            "settings" => put(&mut self.settings, id, parse_document(value, index)),
+            "faults" => insert_or_remove(&mut self.faults, id, parse_document(value, index)),
+            "settings" => insert_or_remove(&mut self.settings, id, parse_document(value, index)),
             "strategy" => self.strategy = parse_document(value, index).map(|stored| *stored).unwrap_or_default(),
             "scheduler" => self.scheduler = parse_document(value, index),
             "containers" => self.apply_to_container(rest, value, index),
             "evictions" => {
                 let (host, id) = rest.split_once('.').unwrap_or_default();
-                put(
+                insert_or_remove(
                     &mut self.evictions,
                     (host.to_owned(), id.to_owned()),
                     parse_document(value, index),
                 );
             }
-            "refusals" => put(&mut self.rejections, id, parse_document(value, index)),
-            "names" => put(&mut self.claimed_names, id, value.map(drop)),
-            "restored" => put(&mut self.restored, id, value.map(drop)),
+            "refusals" => insert_or_remove(&mut self.rejections, id, parse_document(value, index)),
+            "names" => insert_or_remove(&mut self.claimed_names, id, value.map(drop)),
+            "restored" => insert_or_remove(&mut self.restored, id, value.map(drop)),
             _ => return,
         }
         self.version += 1;
@@ -371,18 +374,18 @@ impl State {
 
     /// The host has no lease, or does not belong to the cluster any more.
     #[must_use]
-    pub fn is_lost(&self, host: &str) -> bool {
+    pub fn is_host_lost(&self, host: &str) -> bool {
         !self.leases.contains_key(host)
     }
 
     /// Whether the host's process is running and connected to the store.
     #[must_use]
-    pub fn is_ready(&self, host: &str) -> bool {
-        self.leases.get(host).is_some_and(|lease| lease != AWAY) && self.hosts.contains_key(host)
+    pub fn is_host_ready(&self, host: &str) -> bool {
+        self.leases.get(host).is_some_and(|lease| lease != LEASE_DAEMON_STOPPED) && self.hosts.contains_key(host)
     }
 
     /// Whether the record of a container comes from a backup, and its host has not confirmed it.
-    pub(crate) fn is_unconfirmed(&self, container: &Container) -> bool {
+    pub(crate) fn is_unconfirmed_since_restore(&self, container: &Container) -> bool {
         container
             .instance_host()
             .is_some_and(|host| self.restored.contains_key(host))
@@ -392,7 +395,8 @@ impl State {
     /// from a backup.
     pub(crate) fn unconfirmed_lost_host<'a>(&self, container: &'a Container) -> Option<&'a str> {
         let mut hosts = container.host().into_iter().chain(container.instance_host());
-        hosts.find(|host| self.restored.contains_key(*host) && self.is_lost(host) && self.hosts.contains_key(*host))
+        hosts
+            .find(|host| self.restored.contains_key(*host) && self.is_host_lost(host) && self.hosts.contains_key(*host))
     }
 
     /// Why a container is pending. After a restore, the scheduler may be unable to write the reason into its plan.
@@ -445,7 +449,7 @@ impl State {
     pub fn containers_remaining_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a ContainerSummary> {
         self.containers_listed_on(host).filter(move |container| {
             let active = self.containers.get(&container.id).and_then(Container::active_host);
-            !self.is_lost(host) || active.is_none_or(|active| active == host)
+            !self.is_host_lost(host) || active.is_none_or(|active| active == host)
         })
     }
 

@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use berth_wire::transaction::{Condition, DeleteWrite, SetWrite, Transaction, Write};
 use serde::Serialize;
 
-use crate::documents::{Eviction, Health, MoveOrder, Placement, Plan, Report, Request, RunState, Upload};
+use crate::documents::{
+    ContainerReport, Eviction, Health, MoveOrder, Placement, Plan, Request, RunState, UploadedArchive,
+};
 use crate::keys;
-use crate::reconcile::start_order::chain_from_failure;
+use crate::reconcile::start_order::failed_dependency_chain;
 use crate::state::{Container, State, Stored};
 
 /// Seconds after which a move order that could not be carried out expires.
-const ORDER_TTL: u64 = 600;
+const MOVE_ORDER_TTL_SECONDS: u64 = 600;
 /// Maximum number of restored hosts that one transaction writes evictions for. The store allows 100
 /// conditions and writes.
 pub(crate) const MAX_EVICTIONS: usize = 85;
@@ -103,7 +105,7 @@ impl TransactionBuilder {
 
     /// Evicts a reported instance because another host is taking over the container. The instance may never
     /// have been created.
-    pub(crate) fn evict_reported(&mut self, id: &str, report: &Report) -> &mut Self {
+    pub(crate) fn evict_from_previous_host(&mut self, id: &str, report: &ContainerReport) -> &mut Self {
         let eviction = Eviction {
             is_unmade: report.observed.is_none(),
             has_moved: true,
@@ -119,10 +121,10 @@ impl TransactionBuilder {
 
     /// Evicts the new instance of a planned move, if one is in progress.
     pub(crate) fn evict_move_target(&mut self, id: &str, container: &Container) -> &mut Self {
-        self.evict_move_target_with(id, container, Eviction::default())
+        self.write_move_target_eviction(id, container, Eviction::default())
     }
 
-    fn evict_move_target_with(&mut self, id: &str, container: &Container, eviction: Eviction) -> &mut Self {
+    fn write_move_target_eviction(&mut self, id: &str, container: &Container, eviction: Eviction) -> &mut Self {
         match container.placement.as_ref().filter(|_| container.is_handing_over()) {
             Some(placement) => self.write_eviction(id, placement, eviction),
             None => self,
@@ -191,7 +193,7 @@ impl TransactionBuilder {
             let is_unmade = report.observed.is_none();
             self.write_eviction(id, &report.placement, Eviction { is_unmade, ..eviction });
         }
-        self.evict_move_target_with(id, container, eviction)
+        self.write_move_target_eviction(id, container, eviction)
     }
 
     pub(crate) fn build(&mut self) -> Transaction {
@@ -201,7 +203,7 @@ impl TransactionBuilder {
 
 /// Submits a container request. The store rejects it if the id already has a request or a rejection.
 #[must_use]
-pub fn submit(id: &str, request: &Request) -> Transaction {
+pub fn submit_create_request(id: &str, request: &Request) -> Transaction {
     let key = keys::container(id, "request");
     let mut writes = TransactionBuilder::default();
     writes
@@ -234,9 +236,9 @@ pub fn force_remove_container(state: &State, id: &str, with_volumes: bool) -> Op
 /// failed, which guarantees that no start is in progress.
 #[must_use]
 pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
-    let container = state.containers.get(id).filter(|one| one.is_claimed())?;
-    let chain = chain_from_failure(state, (id, container), &mut BTreeSet::new())?;
-    let mut report = Report::clone(container.report.as_ref()?);
+    let container = state.containers.get(id).filter(|one| one.is_accepted_by_host())?;
+    let chain = failed_dependency_chain(state, (id, container), &mut BTreeSet::new())?;
+    let mut report = ContainerReport::clone(container.report.as_ref()?);
     let observed = report.observed.as_mut()?;
     (observed.run_state, observed.health) = (RunState::Ended, Health::Unchecked);
     let plan = Plan {
@@ -260,7 +262,7 @@ pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
 
 /// Deletes a container's records without evicting it, because its host is leaving the cluster and keeps it.
 #[must_use]
-pub fn release(id: &str, container: &Container) -> Transaction {
+pub fn release_from_cluster(id: &str, container: &Container) -> Transaction {
     TransactionBuilder::default()
         .if_unchanged(id, container)
         .delete_container(id)
@@ -269,17 +271,17 @@ pub fn release(id: &str, container: &Container) -> Transaction {
 
 /// Asks the scheduler to move a container and the rest of its group.
 #[must_use]
-pub fn move_order(id: &str, container: &Container, to: &str) -> Transaction {
+pub fn submit_move_order(id: &str, container: &Container, to: &str) -> Transaction {
     let order = MoveOrder { to: to.to_owned() };
     TransactionBuilder::default()
         .if_placement_unchanged(id, container)
-        .set_with_ttl(keys::container(id, "order"), &order, ORDER_TTL)
+        .set_with_ttl(keys::container(id, "order"), &order, MOVE_ORDER_TTL_SECONDS)
         .build()
 }
 
 /// Stores uploaded files for future instances of a container.
 #[must_use]
-pub fn upload(id: &str, container: &Container, upload: Upload) -> Transaction {
+pub fn save_uploaded_archive(id: &str, container: &Container, upload: UploadedArchive) -> Transaction {
     let key = keys::container(id, "uploads");
     let mut uploads = container.uploads.as_deref().cloned().unwrap_or_default();
     uploads.push(upload);
@@ -292,7 +294,7 @@ pub fn upload(id: &str, container: &Container, upload: Upload) -> Transaction {
 
 /// The transaction condition for adding a container to service discovery: its host assignment must be unchanged.
 #[must_use]
-pub fn fence(id: &str, placement: &Placement) -> Condition {
+pub fn placement_precondition(id: &str, placement: &Placement) -> Condition {
     Condition {
         key: keys::container(id, "place"),
         prev_value: Some(to_json(placement)),

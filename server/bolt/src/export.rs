@@ -4,27 +4,27 @@ use std::io::{self, Write};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::file::{Layout, Writer};
-use crate::records::{History, KEY, Tables, Version};
+use crate::file::{FileLayout, Writer};
+use crate::records::{History, KEY_BUCKET, SnapshotTables, Version};
 
 /// A snapshot whose page layout has been computed, ready to be written.
 #[derive(Debug)]
-pub struct Export<'a, H> {
-    tables: &'a Tables,
+pub struct SnapshotExport<'a, H> {
+    tables: &'a SnapshotTables,
     history: &'a H,
-    layout: Layout,
+    layout: FileLayout,
 }
 
-impl<'a, H: History> Export<'a, H> {
+impl<'a, H: History> SnapshotExport<'a, H> {
     /// Computes the file layout, which takes one pass over all key versions.
     ///
     /// # Errors
     /// If a record is 4 GiB or larger.
-    pub fn new(tables: &'a Tables, history: &'a H) -> io::Result<Self> {
+    pub fn new(tables: &'a SnapshotTables, history: &'a H) -> io::Result<Self> {
         let mut export = Self {
             tables,
             history,
-            layout: Layout::default(),
+            layout: FileLayout::default(),
         };
         export.layout = export.write_pages(io::sink())?;
         Ok(export)
@@ -46,9 +46,9 @@ impl<'a, H: History> Export<'a, H> {
         Ok(hashing.1.finalize().into())
     }
 
-    fn write_pages(&self, out: impl Write) -> io::Result<Layout> {
+    fn write_pages(&self, out: impl Write) -> io::Result<FileLayout> {
         let mut writer = Writer::new(out, self.layout)?;
-        writer.write_bucket(KEY, self.history.versions().map(Version::into_record))?;
+        writer.write_bucket(KEY_BUCKET, self.history.versions().map(Version::into_record))?;
         for (name, records) in self.tables.buckets() {
             writer.write_bucket(name, records)?;
         }

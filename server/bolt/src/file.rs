@@ -15,15 +15,15 @@ mod read;
 mod write;
 
 pub(crate) use read::{Bucket, Reader};
-pub(crate) use write::{Layout, Writer};
+pub(crate) use write::{FileLayout, Writer};
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 
-const BRANCH: u16 = 0x01;
-const LEAF: u16 = 0x02;
-const META: u16 = 0x04;
-const FREE_LIST: u16 = 0x10;
+const BRANCH_PAGE_FLAG: u16 = 0x01;
+const LEAF_PAGE_FLAG: u16 = 0x02;
+const META_PAGE_FLAG: u16 = 0x04;
+const FREE_LIST_PAGE_FLAG: u16 = 0x10;
 
 /// Marks a leaf element whose value is a bucket.
 const IS_BUCKET: u32 = 0x01;

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use crc32c::crc32c_append;
 
-use crate::records::{History, KEY, Record, Tables, Version};
+use crate::records::{History, KEY_BUCKET, Record, SnapshotTables, Version};
 
 fn hash_record(hash: u32, (key, value): Record) -> u32 {
     crc32c_append(crc32c_append(hash, &key), &value)
@@ -31,14 +31,14 @@ pub fn hash_kv(history: &impl History, compacted: Option<i64>, revision: i64) ->
     let counted = versions().filter(|version| !is_old(version) || !version.is_tombstone && is_current(version));
     counted
         .map(Version::into_record)
-        .fold(crc32c::crc32c(KEY.as_bytes()), hash_record)
+        .fold(crc32c::crc32c(KEY_BUCKET.as_bytes()), hash_record)
 }
 
 /// A hash of all buckets, equal on members that have applied the same entries. etcd's also covers its members and versions, so
 /// the two cannot be compared.
-pub fn hash(tables: &Tables, history: &impl History) -> u32 {
+pub fn hash_all_buckets(tables: &SnapshotTables, history: &impl History) -> u32 {
     let keys = history.versions().map(Version::into_record);
-    let hash = keys.fold(crc32c::crc32c(KEY.as_bytes()), hash_record);
+    let hash = keys.fold(crc32c::crc32c(KEY_BUCKET.as_bytes()), hash_record);
     tables.buckets().into_iter().fold(hash, |hash, (name, records)| {
         records
             .into_iter()

@@ -10,8 +10,8 @@ use crate::error::ReadError;
 use crate::export::HashingWriter;
 use crate::file::{Bucket, Reader};
 use crate::records::{
-    AUTH, AUTH_ENABLED, AUTH_REVISION, FINISHED_COMPACT_REV, KEY, LEASE, META, ROLES, SCHEDULED_COMPACT_REV, Tables,
-    USERS, Version, read_revision,
+    AUTH_BUCKET, AUTH_ENABLED_KEY, AUTH_REVISION_KEY, FINISHED_COMPACT_REV, KEY_BUCKET, LEASE_BUCKET, META_BUCKET,
+    ROLES_BUCKET, SCHEDULED_COMPACT_REV, SnapshotTables, USERS_BUCKET, Version, read_revision,
 };
 
 /// A bbolt database's size is a multiple of this sector size, so a remainder in the file size shows that a
@@ -24,19 +24,19 @@ const MAX_ERROR_KEY_BYTES: usize = 64;
 
 /// An opened snapshot, with everything except the keys loaded.
 #[derive(Debug)]
-pub struct Import<R> {
+pub struct SnapshotImport<R> {
     reader: Reader<R>,
     buckets: BTreeMap<Vec<u8>, Bucket>,
     /// Leases, users, roles and the compacted revision. etcd may not have finished compacting, so the keys
     /// can still include older versions.
-    pub tables: Tables,
+    pub tables: SnapshotTables,
     /// The revision of the store.
     pub revision: i64,
     /// The SHA-256 of the database.
     pub digest: [u8; 32],
 }
 
-impl<R: Read + Seek> Import<R> {
+impl<R: Read + Seek> SnapshotImport<R> {
     /// Opens a snapshot. With `skip_hash_check` the checksum may be missing, as in a copy from a data
     /// directory; if present, it must still match.
     ///
@@ -61,11 +61,14 @@ impl<R: Read + Seek> Import<R> {
             return Err(ReadError::NoChecksum);
         }
         let buckets = reader.buckets()?;
-        if [KEY, META].iter().any(|name| !buckets.contains_key(name.as_bytes())) {
+        if [KEY_BUCKET, META_BUCKET]
+            .iter()
+            .any(|name| !buckets.contains_key(name.as_bytes()))
+        {
             return Err(ReadError::NotEtcdSnapshot);
         }
         // A bucket with a corrupt name would be read as empty, which could silently disable authentication.
-        if let Some(name) = [LEASE, AUTH, USERS, ROLES]
+        if let Some(name) = [LEASE_BUCKET, AUTH_BUCKET, USERS_BUCKET, ROLES_BUCKET]
             .into_iter()
             .find(|name| !has_checksum && !buckets.contains_key(name.as_bytes()))
         {
@@ -74,7 +77,7 @@ impl<R: Read + Seek> Import<R> {
         let mut import = Self {
             reader,
             buckets,
-            tables: Tables::default(),
+            tables: SnapshotTables::default(),
             revision: 0,
             digest,
         };
@@ -82,7 +85,7 @@ impl<R: Read + Seek> Import<R> {
         // Compaction may have removed every version of the latest revisions.
         let mut revision = import.tables.compacted.unwrap_or(1).max(1);
         let mut gap = None;
-        import.for_each_record(KEY, |key, value| {
+        import.for_each_record(KEY_BUCKET, |key, value| {
             let (main, ..) = read_revision(key)?;
             // An empty record marks a revision jump from `--bump-revision`.
             if main.saturating_sub(revision) > 1 && !value.is_empty() {
@@ -103,30 +106,30 @@ impl<R: Read + Seek> Import<R> {
     /// # Errors
     /// If the file is unreadable or corrupt.
     pub fn for_each_version(mut self, mut visit: impl FnMut(Version) -> bool) -> Result<(), ReadError> {
-        self.for_each_record(KEY, |key, value| {
+        self.for_each_record(KEY_BUCKET, |key, value| {
             let version = Version::from_record(key, value)?;
             // `etcdutl snapshot restore --bump-revision` leaves an empty record.
             (value.is_empty() || visit(version)).then_some(())
         })
     }
 
-    fn read_tables(&mut self) -> Result<Tables, ReadError> {
-        let mut tables = Tables::default();
-        self.for_each_record(META, |key, value| {
+    fn read_tables(&mut self) -> Result<SnapshotTables, ReadError> {
+        let mut tables = SnapshotTables::default();
+        self.for_each_record(META_BUCKET, |key, value| {
             if [SCHEDULED_COMPACT_REV, FINISHED_COMPACT_REV].contains(&key) {
                 tables.compacted = tables.compacted.max(Some(read_revision(value)?.0));
             }
             Some(())
         })?;
-        self.for_each_record(AUTH, |key, value| {
-            if key == AUTH_ENABLED {
+        self.for_each_record(AUTH_BUCKET, |key, value| {
+            if key == AUTH_ENABLED_KEY {
                 tables.is_auth_enabled = [[0], [1]].iter().position(|flag| flag == value)? == 1;
             }
-            [AUTH_ENABLED, AUTH_REVISION].contains(&key).then_some(())
+            [AUTH_ENABLED_KEY, AUTH_REVISION_KEY].contains(&key).then_some(())
         })?;
-        tables.leases = self.decode_bucket(LEASE)?;
-        tables.users = self.decode_bucket(USERS)?;
-        tables.roles = self.decode_bucket(ROLES)?;
+        tables.leases = self.decode_bucket(LEASE_BUCKET)?;
+        tables.users = self.decode_bucket(USERS_BUCKET)?;
+        tables.roles = self.decode_bucket(ROLES_BUCKET)?;
         Ok(tables)
     }
 

@@ -14,8 +14,8 @@ mod records;
 mod tests;
 
 pub use error::ReadError;
-pub use export::Export;
+pub use export::SnapshotExport;
 pub use file::{MAGIC_PREFIX_BYTES, is_database};
-pub use hash::{hash, hash_kv};
-pub use import::Import;
-pub use records::{History, Lease, Role, Tables, User, UserOptions, Version};
+pub use hash::{hash_all_buckets, hash_kv};
+pub use import::SnapshotImport;
+pub use records::{History, Lease, Role, SnapshotTables, User, UserOptions, Version};

@@ -15,22 +15,22 @@ use berth_etcd3::auth::Permission;
 use berth_etcd3::kv::KeyValue;
 use prost::Message;
 
-pub(crate) const KEY: &str = "key";
-pub(crate) const META: &str = "meta";
-pub(crate) const LEASE: &str = "lease";
-pub(crate) const AUTH: &str = "auth";
-pub(crate) const USERS: &str = "authUsers";
-pub(crate) const ROLES: &str = "authRoles";
+pub(crate) const KEY_BUCKET: &str = "key";
+pub(crate) const META_BUCKET: &str = "meta";
+pub(crate) const LEASE_BUCKET: &str = "lease";
+pub(crate) const AUTH_BUCKET: &str = "auth";
+pub(crate) const USERS_BUCKET: &str = "authUsers";
+pub(crate) const ROLES_BUCKET: &str = "authRoles";
 
 /// Buckets written empty, because etcd's tools expect them to exist.
 const EMPTY_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
 
 pub(crate) const SCHEDULED_COMPACT_REV: &[u8] = b"scheduledCompactRev";
 pub(crate) const FINISHED_COMPACT_REV: &[u8] = b"finishedCompactRev";
-pub(crate) const AUTH_ENABLED: &[u8] = b"authEnabled";
-pub(crate) const AUTH_REVISION: &[u8] = b"authRevision";
+pub(crate) const AUTH_ENABLED_KEY: &[u8] = b"authEnabled";
+pub(crate) const AUTH_REVISION_KEY: &[u8] = b"authRevision";
 
-const TOMBSTONE: u8 = b't';
+const TOMBSTONE_MARKER: u8 = b't';
 
 /// A key and value in a bucket.
 pub(crate) type Record = (Vec<u8>, Vec<u8>);
@@ -57,7 +57,7 @@ pub trait History {
 
 /// Everything in a snapshot but the keys.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Tables {
+pub struct SnapshotTables {
     /// The revision of the last compaction, if there was one.
     pub compacted: Option<i64>,
     /// The leases. Each attached key stores its lease id.
@@ -124,7 +124,7 @@ impl Version {
         if !self.is_tombstone {
             return (key, self.kv.encode_to_vec());
         }
-        key.push(TOMBSTONE);
+        key.push(TOMBSTONE_MARKER);
         let bare = KeyValue {
             key: self.kv.key,
             ..KeyValue::default()
@@ -136,7 +136,7 @@ impl Version {
         let (main, sub, suffix) = read_revision(key)?;
         let is_tombstone = match suffix {
             [] => false,
-            [TOMBSTONE] => true,
+            [TOMBSTONE_MARKER] => true,
             _ => return None,
         };
         let kv = KeyValue::decode(value).ok()?;
@@ -161,26 +161,32 @@ pub(crate) fn read_revision(bytes: &[u8]) -> Option<(i64, i64, &[u8])> {
     (main >= 0 && sub >= 0).then_some((main, sub, rest))
 }
 
-impl Tables {
+impl SnapshotTables {
     /// All buckets except `key`, each with its records sorted.
     pub(crate) fn buckets(&self) -> Vec<(&'static str, Vec<Record>)> {
         let compacted = self.compacted.iter().flat_map(|compacted| {
             [FINISHED_COMPACT_REV, SCHEDULED_COMPACT_REV].map(|name| (name.to_vec(), revision_key(*compacted, 0)))
         });
         let auth = vec![
-            (AUTH_ENABLED.to_vec(), vec![u8::from(self.is_auth_enabled)]),
+            (AUTH_ENABLED_KEY.to_vec(), vec![u8::from(self.is_auth_enabled)]),
             // etcd treats a token with auth revision 0 as no token.
-            (AUTH_REVISION.to_vec(), 1_u64.to_be_bytes().to_vec()),
+            (AUTH_REVISION_KEY.to_vec(), 1_u64.to_be_bytes().to_vec()),
         ];
         let mut buckets = vec![
-            (META, compacted.collect()),
+            (META_BUCKET, compacted.collect()),
             (
-                LEASE,
+                LEASE_BUCKET,
                 sorted_records(&self.leases, |lease| lease.id.to_be_bytes().into()),
             ),
-            (AUTH, auth),
-            (USERS, sorted_records(&self.users, |user| user.name.clone().into())),
-            (ROLES, sorted_records(&self.roles, |role| role.name.clone().into())),
+            (AUTH_BUCKET, auth),
+            (
+                USERS_BUCKET,
+                sorted_records(&self.users, |user| user.name.clone().into()),
+            ),
+            (
+                ROLES_BUCKET,
+                sorted_records(&self.roles, |role| role.name.clone().into()),
+            ),
         ];
         buckets.extend(EMPTY_BUCKETS.map(|name| (name, Vec::new())));
         buckets

@@ -8,7 +8,7 @@ use std::io::Cursor;
 use berth_etcd3::kv::KeyValue;
 
 use super::*;
-use mutate::{Mutator, Naming, corpus, rounds};
+use mutate::{Mutator, PrintInputOnPanic, corpus, rounds};
 
 impl History for Vec<Version> {
     fn versions(&self) -> impl Iterator<Item = Version> {
@@ -16,8 +16,8 @@ impl History for Vec<Version> {
     }
 }
 
-fn read(file: &[u8], skip_hash_check: bool) -> Result<(Tables, Vec<Version>, i64), ReadError> {
-    let import = Import::open(Cursor::new(file), skip_hash_check)?;
+fn read_snapshot(file: &[u8], skip_hash_check: bool) -> Result<(SnapshotTables, Vec<Version>, i64), ReadError> {
+    let import = SnapshotImport::open(Cursor::new(file), skip_hash_check)?;
     let (tables, revision, mut versions) = (import.tables.clone(), import.revision, Vec::new());
     import.for_each_version(|version| {
         versions.push(version);
@@ -26,8 +26,8 @@ fn read(file: &[u8], skip_hash_check: bool) -> Result<(Tables, Vec<Version>, i64
     Ok((tables, versions, revision))
 }
 
-fn write_snapshot(tables: &Tables, versions: &Vec<Version>) -> Vec<u8> {
-    let export = Export::new(tables, versions).unwrap();
+fn write_snapshot(tables: &SnapshotTables, versions: &Vec<Version>) -> Vec<u8> {
+    let export = SnapshotExport::new(tables, versions).unwrap();
     let mut file = Vec::new();
     let checksum = export.write(&mut file).unwrap();
     assert_eq!(file.len() as u64, export.bytes());
@@ -55,7 +55,7 @@ fn generate_put_versions(count: i64, bytes: impl Fn(i64) -> usize) -> Vec<Versio
 #[test]
 fn reads_etcd_snapshots_and_matches_etcd_hashes() {
     for (name, file) in corpus("bolt") {
-        let (tables, versions, revision) = read(&file, false).unwrap();
+        let (tables, versions, revision) = read_snapshot(&file, false).unwrap();
         assert_eq!((revision, tables.compacted), (13, Some(6)), "{name}");
         assert_eq!(tables.leases, [Lease { id: 7, ttl: 600 }], "{name}");
         assert!(tables.is_auth_enabled, "{name}");
@@ -74,7 +74,7 @@ fn reads_etcd_snapshots_and_matches_etcd_hashes() {
         ] {
             assert_eq!(hash_kv(&versions, tables.compacted, at), hash, "{name} at {at}");
         }
-        let again = read(&write_snapshot(&tables, &versions), false).unwrap();
+        let again = read_snapshot(&write_snapshot(&tables, &versions), false).unwrap();
         assert_eq!(again, (tables, versions, revision), "{name}");
     }
 }
@@ -84,38 +84,41 @@ fn trees_of_every_shape_round_trip() {
     // With one version per leaf, a branch fills at 99 versions, and its parent at about 99 × 98.
     for count in [0, 1, 2, 98, 99, 100, 101, 197, 198, 199] {
         let versions = generate_put_versions(count, |_| 2100);
-        let file = write_snapshot(&Tables::default(), &versions);
-        assert_eq!(read(&file, false).unwrap().1, versions, "{count}");
+        let file = write_snapshot(&SnapshotTables::default(), &versions);
+        assert_eq!(read_snapshot(&file, false).unwrap().1, versions, "{count}");
     }
     for versions in [
         generate_put_versions(10_000, |_| 2100),
         generate_put_versions(300, |main| (main * main % 9001).try_into().unwrap()),
     ] {
-        let file = write_snapshot(&Tables::default(), &versions);
-        assert!(read(&file[..file.len() - 32], true).unwrap().1 == versions);
+        let file = write_snapshot(&SnapshotTables::default(), &versions);
+        assert!(read_snapshot(&file[..file.len() - 32], true).unwrap().1 == versions);
     }
 }
 
 #[test]
-fn full_hash_covers_the_tables() {
+fn full_hash_covers_leases_as_well_as_keys() {
     let versions = generate_put_versions(2, |_| 1);
-    let leased = Tables {
+    let leased = SnapshotTables {
         leases: vec![Lease { id: 1, ttl: 5 }],
-        ..Tables::default()
+        ..SnapshotTables::default()
     };
-    assert_ne!(hash(&leased, &versions), hash(&Tables::default(), &versions));
     assert_ne!(
-        hash(&leased, &versions),
-        hash(&leased, &generate_put_versions(2, |_| 2))
+        hash_all_buckets(&leased, &versions),
+        hash_all_buckets(&SnapshotTables::default(), &versions)
+    );
+    assert_ne!(
+        hash_all_buckets(&leased, &versions),
+        hash_all_buckets(&leased, &generate_put_versions(2, |_| 2))
     );
 }
 
 #[test]
 fn errors_describe_the_corruption() {
     // Page order: two meta pages, the freelist, three key leaves, their branch, and so on.
-    let file = write_snapshot(&Tables::default(), &generate_put_versions(3, |_| 2100));
+    let file = write_snapshot(&SnapshotTables::default(), &generate_put_versions(3, |_| 2100));
     let without_checksum = &file[..file.len() - 32];
-    let error_of = |file: &[u8], skip| read(file, skip).unwrap_err().to_string();
+    let error_of = |file: &[u8], skip| read_snapshot(file, skip).unwrap_err().to_string();
     let error_with_byte = |file: &[u8], at: usize, byte: u8| {
         let mut file = file.to_vec();
         file[at] = byte;
@@ -178,20 +181,20 @@ fn errors_describe_the_corruption() {
 #[test]
 fn page_header_bit_flip_never_silently_loses_records() {
     let own = write_snapshot(
-        &Tables {
+        &SnapshotTables {
             compacted: Some(20),
-            ..Tables::default()
+            ..SnapshotTables::default()
         },
         &generate_put_versions(24, |_| 900),
     );
     for mut file in corpus("bolt").into_iter().map(|(_, file)| file).chain([own]) {
         file.truncate(file.len() - 32);
-        let original = read(&file, true).unwrap();
+        let original = read_snapshot(&file, true).unwrap();
         for at in (0..file.len()).step_by(4096).flat_map(|page| page + 8..page + 12) {
             for bit in 0..8 {
                 file[at] ^= 1 << bit;
                 assert!(
-                    read(&file, true).ok().is_none_or(|actual| actual == original),
+                    read_snapshot(&file, true).ok().is_none_or(|actual| actual == original),
                     "byte {at}, bit {bit}"
                 );
                 file[at] ^= 1 << bit;
@@ -201,7 +204,7 @@ fn page_header_bit_flip_never_silently_loses_records() {
     let mut versions = generate_put_versions(5, |_| 1);
     versions.remove(2);
     assert!(matches!(
-        read(&write_snapshot(&Tables::default(), &versions), false),
+        read_snapshot(&write_snapshot(&SnapshotTables::default(), &versions), false),
         Err(ReadError::RevisionGap(5))
     ));
 }
@@ -209,27 +212,30 @@ fn page_header_bit_flip_never_silently_loses_records() {
 #[test]
 fn fuzz_any_file_is_read_or_rejected() {
     let mut seeds: Vec<Vec<u8>> = corpus("bolt").into_iter().map(|(_, file)| file).collect();
-    seeds.push(write_snapshot(&Tables::default(), &generate_put_versions(8, |_| 900)));
+    seeds.push(write_snapshot(
+        &SnapshotTables::default(),
+        &generate_put_versions(8, |_| 900),
+    ));
     seeds.iter_mut().for_each(|file| file.truncate(file.len() - 32));
     let mut mutator = Mutator::new("bolt", seeds.clone(), &[], 1 << 17);
     let (mut valid, mut rejected) = (0, 0);
     for round in 0..rounds(2000) {
         let mut input = mutator.next();
-        if !mutator.noise.once_in(4) {
+        if !mutator.rng.one_in(4) {
             // Mutations that shift pages are rejected immediately, so these overwrite node headers and
             // element tables in place.
-            let noise = &mut mutator.noise;
-            input.clone_from(noise.pick(&seeds));
-            for _ in 0..=noise.below(3) {
-                let reach = *noise.pick(&[16, 64, 600]);
-                let at = noise.below(input.len() / 4096) * 4096 + noise.below(reach);
-                let bytes = noise.edge().to_le_bytes();
-                let length = *noise.pick(&[1, 2, 4, 8]);
+            let rng = &mut mutator.rng;
+            input.clone_from(rng.pick(&seeds));
+            for _ in 0..=rng.below(3) {
+                let reach = *rng.pick(&[16, 64, 600]);
+                let at = rng.below(input.len() / 4096) * 4096 + rng.below(reach);
+                let bytes = rng.boundary_value().to_le_bytes();
+                let length = *rng.pick(&[1, 2, 4, 8]);
                 input[at..at + length].copy_from_slice(&bytes[..length]);
             }
         }
-        let _naming = Naming { round, input: &input };
-        match read(&input, true) {
+        let _naming = PrintInputOnPanic { round, input: &input };
+        match read_snapshot(&input, true) {
             Ok((_, versions, revision)) => {
                 assert!(versions.is_sorted_by_key(|version| (version.main, version.sub)));
                 assert!(versions.iter().all(|version| version.main <= revision));

@@ -41,7 +41,7 @@ impl RunQueue {
 
 /// A stream's request buffer. It also serves as the waker of the stream's call.
 #[derive(Debug)]
-pub(crate) struct Inbox {
+pub(crate) struct RequestInbox {
     stream: u32,
     queue: Arc<RunQueue>,
     is_queued: AtomicBool,
@@ -55,9 +55,9 @@ struct RequestBuffer {
     reader: Option<Waker>,
 }
 
-impl Inbox {
-    pub(crate) fn new(stream: u32, queue: &Arc<RunQueue>) -> Arc<Inbox> {
-        Arc::new(Inbox {
+impl RequestInbox {
+    pub(crate) fn new(stream: u32, queue: &Arc<RunQueue>) -> Arc<RequestInbox> {
+        Arc::new(RequestInbox {
             stream,
             queue: Arc::clone(queue),
             is_queued: AtomicBool::new(false),
@@ -94,7 +94,7 @@ impl Inbox {
     }
 }
 
-impl Wake for Inbox {
+impl Wake for RequestInbox {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -109,7 +109,7 @@ impl Wake for Inbox {
 
 /// The request body of a call. Reading it opens the flow-control window for more.
 #[derive(Debug)]
-pub struct RequestBody(pub(crate) Arc<Inbox>);
+pub struct RequestBody(pub(crate) Arc<RequestInbox>);
 
 impl http_body::Body for RequestBody {
     type Data = Bytes;

@@ -1,9 +1,9 @@
 //! The open streams of a connection: scheduling, and flow control in both directions (RFC 9113, 5.2).
 
 use crate::Service;
-use crate::body::{Inbox, RequestBody, RunQueue};
-use crate::frame::{DEFAULT_WINDOW, MAX_31_BITS, Reason, Violation};
-use crate::output::Output;
+use crate::body::{RequestBody, RequestInbox, RunQueue};
+use crate::frame::{DEFAULT_WINDOW, ErrorCode, MAX_31_BITS, ProtocolViolation};
+use crate::output::OutputBuffer;
 use berth_grpc::{Code, Status};
 use bytes::{Buf as _, Bytes};
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -35,7 +35,7 @@ const MAX_PENDING_BYTES: usize = 4 << 20;
 
 /// Minimum bytes sent to count as progress rather than a stall. Applies to each response, and to the whole
 /// connection between two stall checks.
-const PROGRESS_BYTES: usize = 16 << 10;
+const MIN_SEND_PROGRESS_BYTES: usize = 16 << 10;
 
 /// A receive window, of the connection or of a stream.
 #[derive(Debug)]
@@ -60,10 +60,10 @@ impl RecvWindow {
         self.unread + self.consumed + bytes <= self.size as usize
     }
 
-    fn send_window_update(&mut self, stream: u32, output: &mut Output) {
+    fn send_window_update(&mut self, stream: u32, output: &mut OutputBuffer) {
         if let Ok(consumed @ WINDOW_UPDATE_THRESHOLD..) = u32::try_from(self.consumed) {
             let growth = consumed.min(MAX_STREAM_WINDOW.saturating_sub(self.size));
-            output.window_update(stream, consumed + growth);
+            output.send_window_update(stream, consumed + growth);
             self.size += growth;
             self.consumed = 0;
         }
@@ -78,13 +78,13 @@ enum CallState<S: Service> {
 
 struct Stream<S: Service> {
     state: CallState<S>,
-    inbox: Arc<Inbox>,
+    inbox: Arc<RequestInbox>,
     recv_window: RecvWindow,
     /// The client has sent END_STREAM.
     is_complete: bool,
     /// Window credit granted by the client beyond the initial window, minus the bytes sent.
     credit: i64,
-    /// Whether the stream is queued in [`Calls::send_queue`], waiting for send capacity.
+    /// Whether the stream is queued in [`ActiveCalls::send_queue`], waiting for send capacity.
     is_in_send_queue: bool,
     /// The number of stall checks that found unsent data since the stream last made progress.
     stalled_checks: u32,
@@ -105,7 +105,7 @@ enum PollOutcome {
     Finished,
 }
 
-pub(crate) struct Calls<S: Service> {
+pub(crate) struct ActiveCalls<S: Service> {
     service: S,
     streams: BTreeMap<u32, Stream<S>>,
     pub(crate) queue: Arc<RunQueue>,
@@ -130,9 +130,9 @@ pub(crate) struct Calls<S: Service> {
     sent: u64,
 }
 
-impl<S: Service> Calls<S> {
-    pub(crate) fn new(service: S) -> Calls<S> {
-        Calls {
+impl<S: Service> ActiveCalls<S> {
+    pub(crate) fn new(service: S) -> ActiveCalls<S> {
+        ActiveCalls {
             service,
             streams: BTreeMap::new(),
             queue: Arc::default(),
@@ -160,10 +160,10 @@ impl<S: Service> Calls<S> {
 
     /// Runs a stall check. Returns the unsent bytes of responses that made no progress since the previous check.
     pub(crate) fn stalled_bytes(&mut self) -> usize {
-        let has_sent = std::mem::take(&mut self.sent) >= PROGRESS_BYTES as u64;
+        let has_sent = std::mem::take(&mut self.sent) >= MIN_SEND_PROGRESS_BYTES as u64;
         self.longest_stall = 0;
         let check = |stream: &mut Stream<S>| {
-            let unsent = stream.unsent();
+            let unsent = stream.unsent_bytes();
             // A stream queued behind others is not stalled as long as the connection makes progress.
             let is_waiting = unsent > 0 && !(has_sent && stream.is_in_send_queue);
             stream.stalled_checks = if is_waiting { stream.stalled_checks + 1 } else { 0 };
@@ -182,7 +182,7 @@ impl<S: Service> Calls<S> {
         timeout: Option<Duration>,
         is_complete: bool,
     ) {
-        let inbox = Inbox::new(id, &self.queue);
+        let inbox = RequestInbox::new(id, &self.queue);
         inbox.deliver(&[], is_complete);
         inbox.wake_by_ref();
         let call = self.service.call(path, metadata, RequestBody(Arc::clone(&inbox)));
@@ -207,18 +207,18 @@ impl<S: Service> Calls<S> {
         id: u32,
         (bytes, length): (&[u8], usize),
         is_last: bool,
-        output: &mut Output,
-    ) -> Result<(), Violation> {
+        output: &mut OutputBuffer,
+    ) -> Result<(), ProtocolViolation> {
         if !self.recv_window.has_capacity(length) {
-            return Err(Reason::FlowControl.violation("the client has sent more than the connection's window"));
+            return Err(ErrorCode::FlowControl.violation("the client has sent more than the connection's window"));
         }
         self.recv_window.consumed += length;
         match self.streams.get_mut(&id) {
             // The stream is closed, but the client may not know yet.
             None => {}
-            Some(stream) if stream.is_complete => self.reset(id, Reason::StreamClosed, output),
+            Some(stream) if stream.is_complete => self.reset(id, ErrorCode::StreamClosed, output),
             Some(stream) if !stream.recv_window.has_capacity(length) => {
-                self.reset(id, Reason::FlowControl, output);
+                self.reset(id, ErrorCode::FlowControl, output);
             }
             Some(stream) => {
                 stream.recv_window.consumed += length - bytes.len();
@@ -235,27 +235,27 @@ impl<S: Service> Calls<S> {
     }
 
     /// Handles a WINDOW_UPDATE for the connection.
-    pub(crate) fn handle_connection_window_update(&mut self, bytes: u32) -> Result<(), Violation> {
+    pub(crate) fn handle_connection_window_update(&mut self, bytes: u32) -> Result<(), ProtocolViolation> {
         self.window += i64::from(bytes);
         if bytes == 0 {
-            Err(Reason::Protocol.violation("WINDOW_UPDATE has a zero increment"))
+            Err(ErrorCode::Protocol.violation("WINDOW_UPDATE has a zero increment"))
         } else if self.window > MAX_31_BITS.into() {
-            Err(Reason::FlowControl.violation("the connection's window exceeds 2 GiB"))
+            Err(ErrorCode::FlowControl.violation("the connection's window exceeds 2 GiB"))
         } else {
             Ok(())
         }
     }
 
     /// Handles a WINDOW_UPDATE for a stream.
-    pub(crate) fn handle_stream_window_update(&mut self, id: u32, bytes: u32, output: &mut Output) {
+    pub(crate) fn handle_stream_window_update(&mut self, id: u32, bytes: u32, output: &mut OutputBuffer) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
         stream.credit += i64::from(bytes);
         if bytes == 0 {
-            self.reset(id, Reason::Protocol, output);
+            self.reset(id, ErrorCode::Protocol, output);
         } else if self.initial_window + stream.credit > MAX_31_BITS.into() {
-            self.reset(id, Reason::FlowControl, output);
+            self.reset(id, ErrorCode::FlowControl, output);
         } else {
             stream.resume();
         }
@@ -267,9 +267,9 @@ impl<S: Service> Calls<S> {
     }
 
     /// Closes a stream and sends RST_STREAM with the error code.
-    pub(crate) fn reset(&mut self, id: u32, reason: Reason, output: &mut Output) {
+    pub(crate) fn reset(&mut self, id: u32, reason: ErrorCode, output: &mut OutputBuffer) {
         if self.close(id) {
-            output.reset(id, reason);
+            output.send_rst_stream(id, reason);
         }
     }
 
@@ -280,7 +280,7 @@ impl<S: Service> Calls<S> {
         };
         self.unread -= stream.recv_window.unread;
         self.pending -= stream.pending_bytes();
-        self.unsent_bytes -= stream.unsent();
+        self.unsent_bytes -= stream.unsent_bytes();
         // Prune closed streams, or a client that grants no credit and cancels its calls would grow the send
         // queue without limit.
         if self.send_queue.len() > 2 * self.streams.len() {
@@ -290,17 +290,17 @@ impl<S: Service> Calls<S> {
     }
 
     /// Whether any stream can make progress.
-    pub(crate) fn can_run(&self, output: &Output) -> bool {
+    pub(crate) fn can_run(&self, output: &OutputBuffer) -> bool {
         !self.ready_streams.is_empty() || self.can_send(output) || !self.queue.is_empty()
     }
 
     /// Whether streams are waiting to send and capacity is available.
-    fn can_send(&self, output: &Output) -> bool {
+    fn can_send(&self, output: &OutputBuffer) -> bool {
         !self.send_queue.is_empty() && self.window > 0 && output.free_space() > 0
     }
 
     /// Polls each ready stream. Newly woken streams go first, so that a short response does not wait behind long ones.
-    pub(crate) fn run(&mut self, output: &mut Output) {
+    pub(crate) fn run(&mut self, output: &mut OutputBuffer) {
         if std::mem::take(&mut self.initial_window_grew) {
             self.streams.values().for_each(Stream::resume);
         }
@@ -321,7 +321,7 @@ impl<S: Service> Calls<S> {
         }
     }
 
-    fn poll_stream(&mut self, id: u32, is_from_send_queue: bool, output: &mut Output) {
+    fn poll_stream(&mut self, id: u32, is_from_send_queue: bool, output: &mut OutputBuffer) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
@@ -330,13 +330,13 @@ impl<S: Service> Calls<S> {
         } else {
             stream.inbox.clear_queued();
         }
-        self.unsent_bytes -= stream.unsent();
+        self.unsent_bytes -= stream.unsent_bytes();
         self.pending -= stream.pending_bytes();
         let window = self.window;
         let turn = stream.drive(id, self.initial_window, &mut self.window, output);
         self.sent += window.abs_diff(self.window);
         self.pending += stream.pending_bytes();
-        self.unsent_bytes += stream.unsent();
+        self.unsent_bytes += stream.unsent_bytes();
         if stream.recv_window.unread > 0 {
             let read = stream.recv_window.unread - stream.inbox.unread_bytes();
             stream.recv_window.unread -= read;
@@ -346,7 +346,7 @@ impl<S: Service> Calls<S> {
         match turn {
             PollOutcome::Finished if stream.is_complete => drop(self.close(id)),
             // The response is complete, so the client need not send the rest of the request.
-            PollOutcome::Finished => self.reset(id, Reason::NoError, output),
+            PollOutcome::Finished => self.reset(id, ErrorCode::NoError, output),
             PollOutcome::Pending => stream.send_window_update(id, output),
             PollOutcome::NeedsCapacity => {
                 stream.send_window_update(id, output);
@@ -359,7 +359,7 @@ impl<S: Service> Calls<S> {
 }
 
 impl<S: Service> Stream<S> {
-    fn send_window_update(&mut self, id: u32, output: &mut Output) {
+    fn send_window_update(&mut self, id: u32, output: &mut OutputBuffer) {
         if !self.is_complete {
             self.recv_window.send_window_update(id, output);
         }
@@ -374,7 +374,7 @@ impl<S: Service> Stream<S> {
             .unwrap_or(0)
     }
 
-    fn unsent(&self) -> usize {
+    fn unsent_bytes(&self) -> usize {
         match &self.state {
             CallState::Calling(_) => 0,
             CallState::Responding(_, unsent) => unsent.len(),
@@ -383,14 +383,14 @@ impl<S: Service> Stream<S> {
 
     /// Wakes the stream after its send window has grown, if it has unsent data.
     fn resume(&self) {
-        if self.unsent() > 0 {
+        if self.unsent_bytes() > 0 {
             self.inbox.wake_by_ref();
         }
     }
 
     /// Polls the call and sends as much of its response as the windows and output buffer allow. The next
     /// chunk is requested only after the previous one is sent.
-    fn drive(&mut self, id: u32, initial_window: i64, window: &mut i64, output: &mut Output) -> PollOutcome {
+    fn drive(&mut self, id: u32, initial_window: i64, window: &mut i64, output: &mut OutputBuffer) -> PollOutcome {
         let waker = Waker::from(Arc::clone(&self.inbox));
         let context = &mut Context::from_waker(&waker);
         if self
@@ -401,7 +401,7 @@ impl<S: Service> Stream<S> {
             let status = Status::new(Code::DeadlineExceeded, "context deadline exceeded");
             match self.state {
                 CallState::Calling(_) => output.send_trailers_only(id, status),
-                CallState::Responding(..) => output.trailers(id, Err(status)),
+                CallState::Responding(..) => output.send_trailers(id, Err(status)),
             }
             return PollOutcome::Finished;
         }
@@ -423,7 +423,7 @@ impl<S: Service> Stream<S> {
                         Poll::Pending => return PollOutcome::Pending,
                         Poll::Ready(Some(Ok(chunk))) => *unsent = chunk,
                         Poll::Ready(end) => {
-                            output.trailers(id, end.transpose().map(drop));
+                            output.send_trailers(id, end.transpose().map(drop));
                             return PollOutcome::Finished;
                         }
                     }
@@ -440,7 +440,7 @@ impl<S: Service> Stream<S> {
                     output.send_data(id, &unsent[..count]);
                     unsent.advance(count);
                     self.sent_since_progress += count;
-                    if unsent.is_empty() || self.sent_since_progress >= PROGRESS_BYTES {
+                    if unsent.is_empty() || self.sent_since_progress >= MIN_SEND_PROGRESS_BYTES {
                         (self.sent_since_progress, self.stalled_checks) = (0, 0);
                     }
                     if unsent.is_empty() {

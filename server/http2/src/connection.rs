@@ -1,7 +1,7 @@
 //! Drives an HTTP/2 session on a socket: read, poll the calls, write.
 
 use crate::Service;
-use crate::frame::Violation;
+use crate::frame::ProtocolViolation;
 use crate::session::Session;
 use std::io;
 use std::mem::MaybeUninit;
@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The read buffer size. The buffer is on the stack, so an idle connection holds none.
-const READ_BYTES: usize = 32 << 10;
+const READ_BUFFER_BYTES: usize = 32 << 10;
 
 /// Read-poll-write iterations before yielding to other connections.
 const MAX_ITERATIONS_PER_POLL: usize = 4;
@@ -23,7 +23,7 @@ pub enum Error {
     Socket(#[from] io::Error),
     /// The client violated the protocol.
     #[error(transparent)]
-    Client(#[from] Violation),
+    Client(#[from] ProtocolViolation),
 }
 
 /// A client's HTTP/2 connection, starting at the preface. The future serves it until it closes.
@@ -84,7 +84,7 @@ impl<I, S: Service> Connection<I, S> {
 impl<I: AsyncRead + AsyncWrite + Unpin, S: Service> Connection<I, S> {
     /// Reads from the socket once. Returns false at EOF.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, Error>> {
-        let mut buffer = [MaybeUninit::uninit(); READ_BYTES];
+        let mut buffer = [MaybeUninit::uninit(); READ_BUFFER_BYTES];
         let mut buffer = ReadBuf::uninit(&mut buffer);
         ready!(Pin::new(&mut self.socket).poll_read(context, &mut buffer))?;
         if let Err(violation) = self.session.receive(buffer.filled()) {
@@ -98,8 +98,8 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service> Connection<I, S> {
     /// Writes and flushes all buffered output.
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let output = &mut self.session.output;
-        while !output.unsent().is_empty() {
-            match ready!(Pin::new(&mut self.socket).poll_write(context, output.unsent()))? {
+        while !output.unsent_data().is_empty() {
+            match ready!(Pin::new(&mut self.socket).poll_write(context, output.unsent_data()))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 count => output.advance(count),
             }

@@ -45,7 +45,7 @@ pub(crate) mod setting {
 
 /// An HTTP/2 error code for RST_STREAM or GOAWAY.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum ErrorCode {
     NoError = 0,
     Protocol = 1,
     FlowControl = 3,
@@ -60,18 +60,19 @@ pub(crate) enum Reason {
 /// A protocol violation by the client, which closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub struct Violation {
-    pub(crate) reason: Reason,
+pub struct ProtocolViolation {
+    pub(crate) reason: ErrorCode,
     pub(crate) text: &'static str,
 }
 
-impl Reason {
-    pub(crate) const fn violation(self, text: &'static str) -> Violation {
-        Violation { reason: self, text }
+impl ErrorCode {
+    pub(crate) const fn violation(self, text: &'static str) -> ProtocolViolation {
+        ProtocolViolation { reason: self, text }
     }
 }
 
-const WRONG_LENGTH: Violation = Reason::FrameSize.violation("a frame has the wrong length for its type");
+const FRAME_LENGTH_ERROR: ProtocolViolation =
+    ErrorCode::FrameSize.violation("a frame has the wrong length for its type");
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame<'a> {
@@ -83,7 +84,7 @@ pub(crate) struct Frame<'a> {
 
 impl<'a> Frame<'a> {
     /// Parses and consumes the first frame in `bytes`, if it is complete.
-    pub(crate) fn parse(bytes: &mut &'a [u8]) -> Result<Option<Frame<'a>>, Violation> {
+    pub(crate) fn parse(bytes: &mut &'a [u8]) -> Result<Option<Frame<'a>>, ProtocolViolation> {
         let Some((&[high, middle, low, kind, flags, stream @ ..], rest)) =
             bytes.split_first_chunk::<FRAME_HEADER_BYTES>()
         else {
@@ -91,7 +92,7 @@ impl<'a> Frame<'a> {
         };
         let length = usize::from_be_bytes([0, 0, 0, 0, 0, high, middle, low]);
         if length > MAX_PAYLOAD {
-            return Err(Reason::FrameSize.violation("a frame exceeds 16 KiB"));
+            return Err(ErrorCode::FrameSize.violation("a frame exceeds 16 KiB"));
         }
         let Some((payload, rest)) = rest.split_at_checked(length) else {
             return Ok(None);
@@ -110,31 +111,31 @@ impl<'a> Frame<'a> {
     }
 
     /// The payload of a fixed-length frame type.
-    pub(crate) fn fixed_payload<const N: usize>(&self) -> Result<[u8; N], Violation> {
-        self.payload.try_into().map_err(|_| WRONG_LENGTH)
+    pub(crate) fn fixed_payload<const N: usize>(&self) -> Result<[u8; N], ProtocolViolation> {
+        self.payload.try_into().map_err(|_| FRAME_LENGTH_ERROR)
     }
 
     /// The payload of SETTINGS.
-    pub(crate) fn settings(&self) -> Result<impl Iterator<Item = (u16, u32)>, Violation> {
+    pub(crate) fn settings(&self) -> Result<impl Iterator<Item = (u16, u32)>, ProtocolViolation> {
         let (settings, []) = self.payload.as_chunks::<6>() else {
-            return Err(WRONG_LENGTH);
+            return Err(FRAME_LENGTH_ERROR);
         };
         let read = |&[high, low, value @ ..]: &[u8; 6]| (u16::from_be_bytes([high, low]), u32::from_be_bytes(value));
         Ok(settings.iter().map(read))
     }
 
     /// The payload of DATA or HEADERS, without padding and priority.
-    pub(crate) fn unpadded_payload(&self) -> Result<&'a [u8], Violation> {
+    pub(crate) fn unpadded_payload(&self) -> Result<&'a [u8], ProtocolViolation> {
         let mut content = self.payload;
         let mut padding = 0;
         if self.has_flag(flag::PADDED) {
-            padding = usize::from(*content.split_off_first().ok_or(WRONG_LENGTH)?);
+            padding = usize::from(*content.split_off_first().ok_or(FRAME_LENGTH_ERROR)?);
         }
         if self.kind == kind::HEADERS && self.has_flag(flag::PRIORITY) {
-            content.split_off(..5).ok_or(WRONG_LENGTH)?;
+            content.split_off(..5).ok_or(FRAME_LENGTH_ERROR)?;
         }
         let length = content.len().checked_sub(padding);
-        Ok(&content[..length.ok_or(Reason::Protocol.violation("a frame is shorter than its padding"))?])
+        Ok(&content[..length.ok_or(ErrorCode::Protocol.violation("a frame is shorter than its padding"))?])
     }
 }
 

@@ -1,6 +1,6 @@
 //! Collects and validates a request's header fields.
 
-use crate::frame::Reason;
+use crate::frame::ErrorCode;
 use crate::hpack;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use std::time::Duration;
@@ -14,7 +14,7 @@ pub(crate) const CONTENT_TYPE: &[u8] = b"application/grpc";
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum HeaderError {
     TooLong,
-    Reset(Reason),
+    Reset(ErrorCode),
 }
 
 #[derive(Debug, Default)]
@@ -61,9 +61,9 @@ impl RequestHeaders {
             return Err(HeaderError::TooLong);
         }
         let path = self.path.filter(|path| !path.is_empty() && !self.is_malformed);
-        let path = path.ok_or(HeaderError::Reset(Reason::Protocol))?;
+        let path = path.ok_or(HeaderError::Reset(ErrorCode::Protocol))?;
         if !self.is_grpc {
-            return Err(HeaderError::Reset(Reason::Http11Required));
+            return Err(HeaderError::Reset(ErrorCode::Http11Required));
         }
         Ok((path, self.metadata))
     }

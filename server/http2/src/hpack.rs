@@ -4,7 +4,7 @@ mod huffman;
 mod table;
 
 use table::Table;
-pub(crate) use table::{TABLE_BYTES, field_size};
+pub(crate) use table::{DYNAMIC_TABLE_BYTES, field_size};
 
 /// Decodes the header blocks of one connection. Blocks can refer to earlier ones through the dynamic table.
 #[derive(Debug, Default)]
@@ -78,14 +78,14 @@ fn decode_string<'a, 'b: 'a>(block: &mut &'b [u8], scratch: &'a mut Vec<u8>) -> 
 
 /// The first byte of a literal header field.
 #[derive(Clone, Copy)]
-pub(crate) enum Literal {
+pub(crate) enum LiteralIndexing {
     /// With incremental indexing: the field is added to the client's dynamic table.
     Indexed = 0x40,
     NotIndexed = 0,
 }
 
 /// Appends a literal header field, without Huffman coding.
-pub(crate) fn encode(literal: Literal, name: &[u8], value: &[u8], block: &mut Vec<u8>) {
+pub(crate) fn encode(literal: LiteralIndexing, name: &[u8], value: &[u8], block: &mut Vec<u8>) {
     block.push(literal as u8);
     for text in [name, value] {
         block.push(text.len().min(0x7f).to_le_bytes()[0]);
@@ -102,7 +102,7 @@ pub(crate) fn encode(literal: Literal, name: &[u8], value: &[u8], block: &mut Ve
 
 #[cfg(test)]
 mod tests {
-    use super::{Decoder, Literal, encode};
+    use super::{Decoder, LiteralIndexing, encode};
 
     fn decode(decoder: &mut Decoder, block: &[u8]) -> Option<String> {
         let mut fields = Vec::new();
@@ -161,7 +161,7 @@ mod tests {
     fn strings_of_all_lengths_round_trip() {
         for length in [0, 126, 127, 128, 254, 255, 16_510, 16_511] {
             let (value, mut block) = ("v".repeat(length), Vec::new());
-            encode(Literal::Indexed, b"n", value.as_bytes(), &mut block);
+            encode(LiteralIndexing::Indexed, b"n", value.as_bytes(), &mut block);
             assert_eq!(decode(&mut Decoder::default(), &block), Some(format!("n={value}")));
         }
     }

@@ -20,7 +20,7 @@ mod session;
 
 pub use body::RequestBody;
 pub use connection::{Connection, Error};
-pub use frame::Violation;
+pub use frame::ProtocolViolation;
 pub use headers::parse_timeout;
 
 use berth_grpc::Status;

@@ -1,8 +1,8 @@
 //! The buffer of outgoing frames.
 
-use crate::frame::{FRAME_HEADER_BYTES, MAX_PAYLOAD, Reason, flag, kind};
+use crate::frame::{ErrorCode, FRAME_HEADER_BYTES, MAX_PAYLOAD, flag, kind};
 use crate::headers::CONTENT_TYPE;
-use crate::hpack::{self, Literal};
+use crate::hpack::{self, LiteralIndexing};
 use berth_grpc::Status;
 use http::HeaderMap;
 
@@ -14,9 +14,9 @@ const MAX_BUFFER_BYTES: usize = 2 * MAX_RESPONSE_BUFFER_BYTES;
 const MAX_IDLE_CAPACITY: usize = 4 << 10;
 
 /// HPACK encodings of `:status: 200`, a table size update to zero, and the newest dynamic table entry.
-const STATUS_200: u8 = 0x80 | 8;
-const TABLE_SIZE_ZERO: u8 = 0x20;
-const NEWEST_ENTRY: u8 = 0x80 | 62;
+const HPACK_STATUS_200: u8 = 0x80 | 8;
+const HPACK_TABLE_SIZE_ZERO: u8 = 0x20;
+const HPACK_NEWEST_ENTRY: u8 = 0x80 | 62;
 
 /// The contents of the client's HPACK dynamic table. The server adds only two fields, which all responses share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,7 +32,7 @@ enum PeerTableState {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Output {
+pub(crate) struct OutputBuffer {
     bytes: Vec<u8>,
     /// The number of buffered bytes already written to the socket.
     sent: usize,
@@ -41,8 +41,8 @@ pub(crate) struct Output {
     block: Vec<u8>,
 }
 
-impl Output {
-    pub(crate) fn unsent(&self) -> &[u8] {
+impl OutputBuffer {
+    pub(crate) fn unsent_data(&self) -> &[u8] {
         &self.bytes[self.sent..]
     }
 
@@ -91,16 +91,16 @@ impl Output {
         }
     }
 
-    pub(crate) fn reset(&mut self, stream: u32, reason: Reason) {
+    pub(crate) fn send_rst_stream(&mut self, stream: u32, reason: ErrorCode) {
         self.write_frame(kind::RST_STREAM, 0, stream, &(reason as u32).to_be_bytes());
     }
 
     /// Sends a WINDOW_UPDATE for a stream, or for the connection if `stream` is 0.
-    pub(crate) fn window_update(&mut self, stream: u32, bytes: u32) {
+    pub(crate) fn send_window_update(&mut self, stream: u32, bytes: u32) {
         self.write_frame(kind::WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
     }
 
-    pub(crate) fn go_away(&mut self, last_stream: u32, reason: Reason, text: &str) {
+    pub(crate) fn send_goaway(&mut self, last_stream: u32, reason: ErrorCode, text: &str) {
         let payload = [
             &last_stream.to_be_bytes(),
             &(reason as u32).to_be_bytes(),
@@ -116,15 +116,15 @@ impl Output {
 
     /// Sends the response headers that precede the messages.
     pub(crate) fn send_headers(&mut self, stream: u32) {
-        self.send_header_block(stream, 0, Output::add_response_headers);
+        self.send_header_block(stream, 0, OutputBuffer::add_response_headers);
     }
 
     /// Sends the trailers that follow the messages.
-    pub(crate) fn trailers(&mut self, stream: u32, end: Result<(), Status>) {
+    pub(crate) fn send_trailers(&mut self, stream: u32, end: Result<(), Status>) {
         self.send_header_block(stream, flag::END_STREAM, |output| match (end, output.peer_table) {
-            (Ok(()), PeerTableState::Both) => output.block.push(NEWEST_ENTRY),
+            (Ok(()), PeerTableState::Both) => output.block.push(HPACK_NEWEST_ENTRY),
             (Ok(()), PeerTableState::ContentType) => {
-                hpack::encode(Literal::Indexed, b"grpc-status", b"0", &mut output.block);
+                hpack::encode(LiteralIndexing::Indexed, b"grpc-status", b"0", &mut output.block);
                 output.peer_table = PeerTableState::Both;
             }
             (end, _) => output.add_status(end),
@@ -140,14 +140,14 @@ impl Output {
     }
 
     fn add_response_headers(&mut self) {
-        self.block.push(STATUS_200);
+        self.block.push(HPACK_STATUS_200);
         let literal = match self.peer_table {
-            PeerTableState::ContentType => return self.block.push(NEWEST_ENTRY),
-            PeerTableState::Both => return self.block.push(NEWEST_ENTRY + 1),
-            PeerTableState::Shrunk | PeerTableState::Unused => Literal::NotIndexed,
+            PeerTableState::ContentType => return self.block.push(HPACK_NEWEST_ENTRY),
+            PeerTableState::Both => return self.block.push(HPACK_NEWEST_ENTRY + 1),
+            PeerTableState::Shrunk | PeerTableState::Unused => LiteralIndexing::NotIndexed,
             PeerTableState::Empty => {
                 self.peer_table = PeerTableState::ContentType;
-                Literal::Indexed
+                LiteralIndexing::Indexed
             }
         };
         hpack::encode(literal, b"content-type", CONTENT_TYPE, &mut self.block);
@@ -157,16 +157,21 @@ impl Output {
         let mut fields = HeaderMap::new();
         berth_grpc::write_status(result, &mut fields);
         for (name, value) in &fields {
-            hpack::encode(Literal::NotIndexed, name.as_ref(), value.as_bytes(), &mut self.block);
+            hpack::encode(
+                LiteralIndexing::NotIndexed,
+                name.as_ref(),
+                value.as_bytes(),
+                &mut self.block,
+            );
         }
     }
 
     /// Sends a header block as a HEADERS frame and any CONTINUATION frames needed.
-    fn send_header_block(&mut self, stream: u32, flags: u8, add: impl FnOnce(&mut Output)) {
+    fn send_header_block(&mut self, stream: u32, flags: u8, add: impl FnOnce(&mut OutputBuffer)) {
         self.block.clear();
         if self.peer_table == PeerTableState::Shrunk {
             self.peer_table = PeerTableState::Unused;
-            self.block.push(TABLE_SIZE_ZERO);
+            self.block.push(HPACK_TABLE_SIZE_ZERO);
         }
         add(self);
         let block = std::mem::take(&mut self.block);

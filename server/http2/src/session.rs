@@ -1,14 +1,14 @@
 //! Handles the frames received from the client.
 
 use crate::Service;
-use crate::calls::{CONNECTION_WINDOW, Calls, MAX_CONCURRENT_CALLS};
+use crate::calls::{ActiveCalls, CONNECTION_WINDOW, MAX_CONCURRENT_CALLS};
 use crate::frame::{
-    DEFAULT_WINDOW, FRAME_HEADER_BYTES, Frame, MAX_31_BITS, MAX_PAYLOAD, PREFACE, Reason, Violation, flag, kind,
-    read_u31, setting,
+    DEFAULT_WINDOW, ErrorCode, FRAME_HEADER_BYTES, Frame, MAX_31_BITS, MAX_PAYLOAD, PREFACE, ProtocolViolation, flag,
+    kind, read_u31, setting,
 };
 use crate::headers::{HeaderError, MAX_HEADER_LIST_BYTES, RequestHeaders};
-use crate::hpack::{Decoder, TABLE_BYTES};
-use crate::output::Output;
+use crate::hpack::{DYNAMIC_TABLE_BYTES, Decoder};
+use crate::output::OutputBuffer;
 use berth_grpc::{Code, Status};
 
 /// Maximum total frame bytes of one header block. A block between [`MAX_HEADER_LIST_BYTES`] and this fails
@@ -19,7 +19,7 @@ const MAX_HEADER_BLOCK_BYTES: usize = 128 << 10;
 const SHUTDOWN_PING: [u8; 8] = *b"farewell";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum ShutdownPhase {
     Open,
     /// The first GOAWAY was sent: the client must start no new calls.
     GoAwaySent,
@@ -36,8 +36,8 @@ struct PartialHeaderBlock {
 }
 
 pub(crate) struct Session<S: Service> {
-    pub(crate) calls: Calls<S>,
-    pub(crate) output: Output,
+    pub(crate) calls: ActiveCalls<S>,
+    pub(crate) output: OutputBuffer,
     decoder: Decoder,
     /// The part of the preface not yet received.
     preface: &'static [u8],
@@ -46,7 +46,7 @@ pub(crate) struct Session<S: Service> {
     block: Option<PartialHeaderBlock>,
     /// The highest stream id that the client has opened.
     last_stream: u32,
-    phase: Phase,
+    phase: ShutdownPhase,
 }
 
 impl<S: Service> Session<S> {
@@ -56,26 +56,26 @@ impl<S: Service> Session<S> {
             (setting::MAX_HEADER_LIST_SIZE, MAX_HEADER_LIST_BYTES.into()),
         ];
         let settings = settings.map(|(name, value)| [&name.to_be_bytes()[..], &value.to_be_bytes()].concat());
-        let mut output = Output::default();
+        let mut output = OutputBuffer::default();
         output.write_frame(kind::SETTINGS, 0, 0, &settings.concat());
-        output.window_update(0, CONNECTION_WINDOW - DEFAULT_WINDOW);
+        output.send_window_update(0, CONNECTION_WINDOW - DEFAULT_WINDOW);
         Session {
-            calls: Calls::new(service),
+            calls: ActiveCalls::new(service),
             output,
             decoder: Decoder::default(),
             preface: PREFACE,
             partial: Vec::new(),
             block: None,
             last_stream: 0,
-            phase: Phase::Open,
+            phase: ShutdownPhase::Open,
         }
     }
 
     /// Starts a graceful shutdown with GOAWAY and PING (RFC 9113, 6.8).
     pub(crate) fn start_shutdown(&mut self) {
-        if self.phase == Phase::Open {
-            self.phase = Phase::GoAwaySent;
-            self.output.go_away(MAX_31_BITS, Reason::NoError, "");
+        if self.phase == ShutdownPhase::Open {
+            self.phase = ShutdownPhase::GoAwaySent;
+            self.output.send_goaway(MAX_31_BITS, ErrorCode::NoError, "");
             self.output.write_frame(kind::PING, 0, 0, &SHUTDOWN_PING);
         }
     }
@@ -88,26 +88,26 @@ impl<S: Service> Session<S> {
 
     /// Whether shutdown is complete: the final GOAWAY was sent and no calls remain.
     pub(crate) fn is_finished(&self) -> bool {
-        matches!(self.phase, Phase::Closing(_)) && self.calls.count() == 0
+        matches!(self.phase, ShutdownPhase::Closing(_)) && self.calls.count() == 0
     }
 
     /// Processes bytes from the client, split at any point. On a protocol violation, queues a GOAWAY with the error.
-    pub(crate) fn receive(&mut self, bytes: &[u8]) -> Result<(), Violation> {
+    pub(crate) fn receive(&mut self, bytes: &[u8]) -> Result<(), ProtocolViolation> {
         self.process_bytes(bytes).inspect_err(|violation| {
             let last = match self.phase {
-                Phase::Closing(last) => last,
-                Phase::Open | Phase::GoAwaySent => self.last_stream,
+                ShutdownPhase::Closing(last) => last,
+                ShutdownPhase::Open | ShutdownPhase::GoAwaySent => self.last_stream,
             };
-            self.output.go_away(last, violation.reason, violation.text);
+            self.output.send_goaway(last, violation.reason, violation.text);
         })
     }
 
-    fn process_bytes(&mut self, mut bytes: &[u8]) -> Result<(), Violation> {
+    fn process_bytes(&mut self, mut bytes: &[u8]) -> Result<(), ProtocolViolation> {
         while let Some(expected) = self.preface.first()
             && let Some(byte) = bytes.split_off_first()
         {
             if byte != expected {
-                return Err(Reason::Protocol.violation("invalid HTTP/2 connection preface"));
+                return Err(ErrorCode::Protocol.violation("invalid HTTP/2 connection preface"));
             }
             self.preface = &self.preface[1..];
         }
@@ -128,16 +128,16 @@ impl<S: Service> Session<S> {
     }
 
     /// Handles all complete frames and returns the remaining bytes.
-    fn handle_complete_frames<'a>(&mut self, mut bytes: &'a [u8]) -> Result<&'a [u8], Violation> {
+    fn handle_complete_frames<'a>(&mut self, mut bytes: &'a [u8]) -> Result<&'a [u8], ProtocolViolation> {
         while let Some(frame) = Frame::parse(&mut bytes)? {
             self.handle_frame(frame)?;
         }
         Ok(bytes)
     }
 
-    fn handle_frame(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
+    fn handle_frame(&mut self, frame: Frame<'_>) -> Result<(), ProtocolViolation> {
         if let Some(block) = self.block.take() {
-            return self.continue_block(block, frame);
+            return self.handle_continuation(block, frame);
         }
         let was_opened = frame.stream % 2 == 1 && frame.stream <= self.last_stream;
         let is_last = frame.has_flag(flag::END_STREAM);
@@ -173,9 +173,9 @@ impl<S: Service> Session<S> {
             (kind::PRIORITY, 1..) => drop(frame.fixed_payload::<5>()?),
             // Ignore GOAWAY: the client closes the connection once its calls finish.
             (kind::GOAWAY, 0) => {}
-            (kind::PUSH_PROMISE, _) => return Err(Reason::Protocol.violation("a client cannot push")),
+            (kind::PUSH_PROMISE, _) => return Err(ErrorCode::Protocol.violation("a client cannot push")),
             (..=kind::CONTINUATION, _) => {
-                return Err(Reason::Protocol.violation("frame type is not allowed on this stream"));
+                return Err(ErrorCode::Protocol.violation("frame type is not allowed on this stream"));
             }
             // Unknown frame types are protocol extensions, and are ignored.
             _ => {}
@@ -183,14 +183,18 @@ impl<S: Service> Session<S> {
         Ok(())
     }
 
-    fn continue_block(&mut self, mut block: PartialHeaderBlock, frame: Frame<'_>) -> Result<(), Violation> {
+    fn handle_continuation(
+        &mut self,
+        mut block: PartialHeaderBlock,
+        frame: Frame<'_>,
+    ) -> Result<(), ProtocolViolation> {
         if (frame.kind, frame.stream) != (kind::CONTINUATION, block.stream) {
-            return Err(Reason::Protocol.violation("expected a CONTINUATION frame"));
+            return Err(ErrorCode::Protocol.violation("expected a CONTINUATION frame"));
         }
         block.bytes.extend_from_slice(frame.payload);
         block.frames += 1;
         if block.bytes.len() + block.frames * FRAME_HEADER_BYTES > MAX_HEADER_BLOCK_BYTES {
-            return Err(Reason::EnhanceYourCalm.violation("header block exceeds 128 KiB"));
+            return Err(ErrorCode::EnhanceYourCalm.violation("header block exceeds 128 KiB"));
         }
         if frame.has_flag(flag::END_HEADERS) {
             return self.handle_headers(block.stream, &block.bytes, block.is_last);
@@ -199,57 +203,61 @@ impl<S: Service> Session<S> {
         Ok(())
     }
 
-    fn handle_headers(&mut self, stream: u32, block: &[u8], is_last: bool) -> Result<(), Violation> {
+    fn handle_headers(&mut self, stream: u32, block: &[u8], is_last: bool) -> Result<(), ProtocolViolation> {
         // Decode even a block that will be discarded, because it updates the HPACK table.
         let mut headers = RequestHeaders::default();
         let decoded = self.decoder.decode(block, |name, value| headers.add(name, value));
-        decoded.ok_or(Reason::Compression.violation("cannot decode the header block"))?;
+        decoded.ok_or(ErrorCode::Compression.violation("cannot decode the header block"))?;
         let output = &mut self.output;
         if stream <= self.last_stream {
             // These are trailers, which gRPC requests do not use.
             if is_last {
                 return self.calls.deliver(stream, (&[], 0), true, output);
             }
-            self.calls.reset(stream, Reason::Protocol, output);
+            self.calls.reset(stream, ErrorCode::Protocol, output);
             return Ok(());
         }
         self.last_stream = stream;
         let timeout = headers.timeout;
         match headers.into_call() {
-            _ if matches!(self.phase, Phase::Closing(_)) || self.calls.count() >= MAX_CONCURRENT_CALLS.into() => {
-                output.reset(stream, Reason::RefusedStream);
+            _ if matches!(self.phase, ShutdownPhase::Closing(_))
+                || self.calls.count() >= MAX_CONCURRENT_CALLS.into() =>
+            {
+                output.send_rst_stream(stream, ErrorCode::RefusedStream);
             }
             Ok((path, metadata)) => self.calls.open(stream, &path, metadata, timeout, is_last),
-            Err(HeaderError::Reset(reason)) => output.reset(stream, reason),
+            Err(HeaderError::Reset(reason)) => output.send_rst_stream(stream, reason),
             Err(HeaderError::TooLong) => {
                 output.send_trailers_only(
                     stream,
                     Status::new(Code::ResourceExhausted, "the metadata has more than 16 KiB"),
                 );
                 if !is_last {
-                    output.reset(stream, Reason::NoError);
+                    output.send_rst_stream(stream, ErrorCode::NoError);
                 }
             }
         }
         Ok(())
     }
 
-    fn handle_settings(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
+    fn handle_settings(&mut self, frame: Frame<'_>) -> Result<(), ProtocolViolation> {
         if frame.has_flag(flag::ACK) {
             return frame.fixed_payload::<0>().map(drop);
         }
         for (name, value) in frame.settings()? {
             match name {
-                setting::HEADER_TABLE_SIZE if (value as usize) < TABLE_BYTES => self.output.disable_dynamic_table(),
+                setting::HEADER_TABLE_SIZE if (value as usize) < DYNAMIC_TABLE_BYTES => {
+                    self.output.disable_dynamic_table()
+                }
                 setting::INITIAL_WINDOW_SIZE if value > MAX_31_BITS => {
-                    return Err(Reason::FlowControl.violation("the initial window exceeds 2 GiB"));
+                    return Err(ErrorCode::FlowControl.violation("the initial window exceeds 2 GiB"));
                 }
                 setting::INITIAL_WINDOW_SIZE => self.calls.set_initial_window(value),
                 setting::ENABLE_PUSH if value > 1 => {
-                    return Err(Reason::Protocol.violation("ENABLE_PUSH is neither 0 nor 1"));
+                    return Err(ErrorCode::Protocol.violation("ENABLE_PUSH is neither 0 nor 1"));
                 }
                 setting::MAX_FRAME_SIZE if !(MAX_PAYLOAD..1 << 24).contains(&(value as usize)) => {
-                    return Err(Reason::Protocol.violation("MAX_FRAME_SIZE is not between 16 KiB and 16 MiB"));
+                    return Err(ErrorCode::Protocol.violation("MAX_FRAME_SIZE is not between 16 KiB and 16 MiB"));
                 }
                 _ => {}
             }
@@ -258,13 +266,13 @@ impl<S: Service> Session<S> {
         Ok(())
     }
 
-    fn handle_ping(&mut self, frame: Frame<'_>) -> Result<(), Violation> {
+    fn handle_ping(&mut self, frame: Frame<'_>) -> Result<(), ProtocolViolation> {
         let payload = frame.fixed_payload()?;
         if !frame.has_flag(flag::ACK) {
             self.output.write_frame(kind::PING, flag::ACK, 0, &payload);
-        } else if payload == SHUTDOWN_PING && self.phase == Phase::GoAwaySent {
-            self.phase = Phase::Closing(self.last_stream);
-            self.output.go_away(self.last_stream, Reason::NoError, "");
+        } else if payload == SHUTDOWN_PING && self.phase == ShutdownPhase::GoAwaySent {
+            self.phase = ShutdownPhase::Closing(self.last_stream);
+            self.output.send_goaway(self.last_stream, ErrorCode::NoError, "");
         }
         Ok(())
     }

@@ -88,7 +88,7 @@ impl Builder {
         if let Some((last, _)) = self.last.filter(|(last, _)| *last < modified) {
             keyspace.history.finish_revision(last, &keyspace.live);
         }
-        let previous = keyspace.set_live(&version);
+        let previous = keyspace.set_current_version(&version);
         if !is_old {
             self.last = Some((modified, order));
             keyspace.history.push(Change { version, previous });

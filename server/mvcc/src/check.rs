@@ -15,14 +15,14 @@ pub fn check_range(range: &RangeRequest) -> Result<(), Error> {
 /// Validates a transaction. Each nesting level counts its longest list (compare, success or failure), and the
 /// sum along any nesting path must not exceed `max_ops`.
 pub fn check_txn(txn: &TxnRequest, max_ops: usize) -> Result<(), Error> {
-    check_lists(txn, max_ops)?;
+    check_compares_and_ops(txn, max_ops)?;
     if txn.success.len() == 1 && txn.failure.is_empty() && txn.success[0].request_txn.is_none() {
         return Ok(());
     }
     WriteSet::from_branches(txn).map(drop)
 }
 
-fn check_lists(txn: &TxnRequest, max_ops: usize) -> Result<(), Error> {
+fn check_compares_and_ops(txn: &TxnRequest, max_ops: usize) -> Result<(), Error> {
     let max_len = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     let remaining = max_ops.checked_sub(max_len).ok_or(Error::TooManyOps)?;
     txn.compare.iter().try_for_each(|compare| check_key(&compare.key))?;
@@ -31,7 +31,7 @@ fn check_lists(txn: &TxnRequest, max_ops: usize) -> Result<(), Error> {
         Operation::Range(range) => check_range(range),
         Operation::Put(put) => check_put(put),
         Operation::Delete(delete) => check_key(&delete.key),
-        Operation::Txn(nested) => check_lists(nested, remaining),
+        Operation::Txn(nested) => check_compares_and_ops(nested, remaining),
     })
 }
 

@@ -7,11 +7,11 @@ use berth_etcd3::kv::{Operation, RequestOp, TxnRequest};
 
 /// Comparing or hashing this many bytes costs as much as visiting one key. All members must use the same
 /// value, since it decides which transactions in the Raft log are rejected.
-pub(crate) const BYTES_PER_STEP: u64 = 256;
+pub(crate) const BYTES_PER_COST_STEP: u64 = 256;
 
 /// An upper bound on a transaction's cost, covering both branches. It is deterministic for a given state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Cost {
+pub struct TxnCost {
     /// The cost of keys visited by comparisons, and of bytes compared or retained.
     steps: u64,
     /// Bytes of existing values that `ignore_value` puts carry into a new key version, where they count
@@ -19,7 +19,7 @@ pub struct Cost {
     kept_bytes: u64,
 }
 
-impl Cost {
+impl TxnCost {
     /// Whether the transaction's cost depends on the stored keys. If not, the cost is always zero.
     pub fn depends_on_state(txn: &TxnRequest) -> bool {
         let has_range = |txn: &TxnRequest| txn.compare.iter().any(|compare| !compare.range_end.is_empty());
@@ -32,7 +32,7 @@ impl Cost {
     }
 
     fn add(&mut self, bytes: usize, max_steps: u64) -> Option<()> {
-        self.steps += 1 + bytes as u64 / BYTES_PER_STEP;
+        self.steps += 1 + bytes as u64 / BYTES_PER_COST_STEP;
         (self.steps <= max_steps).then_some(())
     }
 }
@@ -41,7 +41,7 @@ impl Keyspace {
     /// Rejects a transaction that costs more than `max_steps` (counting stops there), or whose `ignore_value`
     /// puts would exceed the quota.
     pub fn check_cost(&self, txn: &TxnRequest, max_steps: u64, quota: u64) -> Result<(), Error> {
-        let mut cost = Cost::default();
+        let mut cost = TxnCost::default();
         self.add_cost(txn, max_steps, &mut cost).ok_or(Error::TooMuchWork)?;
         if cost.kept_bytes > quota.saturating_sub(self.bytes()) {
             return Err(Error::NoSpace);
@@ -49,7 +49,7 @@ impl Keyspace {
         Ok(())
     }
 
-    fn add_cost(&self, txn: &TxnRequest, max_steps: u64, cost: &mut Cost) -> Option<()> {
+    fn add_cost(&self, txn: &TxnRequest, max_steps: u64, cost: &mut TxnCost) -> Option<()> {
         for compare in txn.compare.iter().filter(|compare| !compare.range_end.is_empty()) {
             let compared = compare.value.as_deref().unwrap_or_default().len();
             for version in self.versions_in_span(Span::new(&compare.key, &compare.range_end)) {

@@ -15,7 +15,7 @@ const fn bytes_tag(field: u8) -> u8 {
 }
 
 /// The encoded `type` field of a delete event.
-const DELETE: [u8; 2] = [varint_tag(1), 1];
+const DELETE_EVENT_TYPE_FIELD: [u8; 2] = [varint_tag(1), 1];
 
 /// Size limit for caching an encoded batch of watch events. The cache would keep larger batches in memory
 /// even after compaction.
@@ -52,7 +52,11 @@ impl EventEncoder {
 impl Change {
     /// Appends [`Change::event`] to the `events` of an encoded `WatchResponse`.
     fn append_event(&self, with_previous: bool, out: &mut Vec<u8>) {
-        let kind = if self.version.is_tombstone() { &DELETE[..] } else { &[] };
+        let kind = if self.version.is_tombstone() {
+            &DELETE_EVENT_TYPE_FIELD[..]
+        } else {
+            &[]
+        };
         let previous = self.previous.as_ref().filter(|_| with_previous);
         let versions = [(2, Some(&self.version)), (3, previous)];
         let versions = versions.map(|(field, version)| version.map(|version| (field, version, version.message_len())));
@@ -76,17 +80,23 @@ impl Version {
     /// Appends the protobuf encoding of [`Version::to_key_value`].
     pub fn append_message(&self, out: &mut Vec<u8>) {
         put_bytes(out, 1, self.key());
-        put_number(out, 2, self.create_revision());
-        put_number(out, 3, self.mod_revision());
-        put_number(out, 4, self.number());
+        put_int64_field(out, 2, self.create_revision());
+        put_int64_field(out, 3, self.mod_revision());
+        put_int64_field(out, 4, self.version_number());
         put_bytes(out, 5, self.value());
-        put_number(out, 6, self.lease());
+        put_int64_field(out, 6, self.lease());
     }
 
     /// The encoded length of the message. Zero and empty fields are omitted.
     pub fn message_len(&self) -> usize {
         let texts = [self.key().len(), self.value().len()].into_iter();
-        let numbers = [self.create_revision(), self.mod_revision(), self.number(), self.lease()].into_iter();
+        let numbers = [
+            self.create_revision(),
+            self.mod_revision(),
+            self.version_number(),
+            self.lease(),
+        ]
+        .into_iter();
         let numbers = numbers
             .filter(|number| *number != 0)
             .map(|number| 1 + varint_len(number.cast_unsigned()));
@@ -117,7 +127,7 @@ fn put_tagged_varint(out: &mut Vec<u8>, tag: u8, mut number: u64) {
     out.push(number.to_le_bytes()[0]);
 }
 
-fn put_number(out: &mut Vec<u8>, field: u8, number: i64) {
+fn put_int64_field(out: &mut Vec<u8>, field: u8, number: i64) {
     if number != 0 {
         put_tagged_varint(out, varint_tag(field), number.cast_unsigned());
     }

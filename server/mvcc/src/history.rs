@@ -83,7 +83,7 @@ impl History {
     }
 
     fn retained_bytes_through(&self, revision: i64) -> u64 {
-        let last = self.position(revision.saturating_add(1)).checked_sub(1);
+        let last = self.first_index_at_revision(revision.saturating_add(1)).checked_sub(1);
         last.map_or(self.freed, |last| self.slots[last].total_retained.max(self.freed))
     }
 
@@ -105,7 +105,7 @@ impl History {
     }
 
     /// The position of the first change at or after a revision.
-    pub(crate) fn position(&self, revision: i64) -> usize {
+    pub(crate) fn first_index_at_revision(&self, revision: i64) -> usize {
         partition_point(&self.slots, |slot| slot.change.version.mod_revision() < revision)
     }
 
@@ -116,23 +116,23 @@ impl History {
 
     /// The changes at or after a revision.
     pub(crate) fn changes_since(&self, revision: i64) -> impl Iterator<Item = &Change> {
-        (self.position(revision)..self.slots.len()).map(|position| &self.slots[position].change)
+        (self.first_index_at_revision(revision)..self.slots.len()).map(|position| &self.slots[position].change)
     }
 
     /// An owned iterator over all changes, which does not borrow the history.
-    pub(crate) fn all(&self) -> impl Iterator<Item = Change> + use<> {
+    pub(crate) fn all_changes(&self) -> impl Iterator<Item = Change> + use<> {
         self.slots.clone().into_iter().map(|slot| slot.change)
     }
 
     /// The nearest checkpoint or live state at or after a revision, and the positions of the changes to undo
     /// from there.
     fn rewind_start<'a>(&'a self, revision: i64, live: &'a LiveKeys) -> (&'a LiveKeys, std::ops::Range<usize>) {
-        let first = self.position(revision.saturating_add(1));
+        let first = self.first_index_at_revision(revision.saturating_add(1));
         match self
             .checkpoints
             .get(partition_point(&self.checkpoints, |(at, _)| *at < revision))
         {
-            Some((at, checkpoint)) => (checkpoint, first..self.position(at + 1)),
+            Some((at, checkpoint)) => (checkpoint, first..self.first_index_at_revision(at + 1)),
             None => (live, first..self.slots.len()),
         }
     }
@@ -172,8 +172,8 @@ impl History {
     /// without their previous versions.
     pub(crate) fn compact(&mut self, revision: i64) {
         self.freed = self.retained_bytes_through(revision);
-        self.slots = self.slots.skip(self.position(revision));
-        for position in 0..self.position(revision + 1) {
+        self.slots = self.slots.skip(self.first_index_at_revision(revision));
+        for position in 0..self.first_index_at_revision(revision + 1) {
             self.slots[position].change.previous = None;
         }
         self.checkpoints = self

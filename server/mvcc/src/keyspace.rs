@@ -41,9 +41,9 @@ pub struct WriteCounts {
 }
 
 /// An iterator over the key versions of a keyspace; see [`Keyspace::stored_versions`].
-pub struct Versions(Box<dyn Iterator<Item = Version> + Send + Sync>);
+pub struct KeyVersionIter(Box<dyn Iterator<Item = Version> + Send + Sync>);
 
-impl Iterator for Versions {
+impl Iterator for KeyVersionIter {
     type Item = Version;
 
     fn next(&mut self) -> Option<Version> {
@@ -51,7 +51,7 @@ impl Iterator for Versions {
     }
 }
 
-impl fmt::Debug for Versions {
+impl fmt::Debug for KeyVersionIter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Versions")
     }
@@ -89,12 +89,12 @@ impl Keyspace {
     }
 
     /// The oldest revision that can be read and watched; 0 before the first compaction.
-    pub fn compacted(&self) -> i64 {
+    pub fn compacted_revision(&self) -> i64 {
         self.compacted
     }
 
     /// Whether the keyspace is still in its initial state.
-    pub fn is_untouched(&self) -> bool {
+    pub fn is_in_initial_state(&self) -> bool {
         self.revision == FIRST_REVISION && self.compacted == 0 && self.grant_count() == 0
     }
 
@@ -110,7 +110,7 @@ impl Keyspace {
 
     /// The newest versions of the keys in a span, in key order.
     pub fn versions_in_span<'a>(&'a self, span: Span<'a>) -> impl Iterator<Item = &'a Version> {
-        span.within(&self.live)
+        span.versions_in(&self.live)
     }
 
     /// The uncompacted changes at or after a revision.
@@ -135,7 +135,7 @@ impl Keyspace {
     }
 
     /// Counters of writes.
-    pub fn counts(&self) -> WriteCounts {
+    pub fn write_counts(&self) -> WriteCounts {
         self.counts
     }
 
@@ -148,15 +148,15 @@ impl Keyspace {
 
     /// The versions that a [`crate::Builder`] needs: those older than the compaction in key order, then the
     /// history. Costs about as much as a full scan.
-    pub fn stored_versions(&self) -> Versions {
+    pub fn stored_versions(&self) -> KeyVersionIter {
         let compacted = self.compacted;
         let base = match compacted {
             0 => LiveKeys::new(),
             _ => self.history.rewind(compacted, &self.live, Span::new(b"", b"\0")),
         };
         let base = base.into_iter().map(|(_, version)| version);
-        let history = self.history.all().map(|change| change.version);
-        Versions(Box::new(
+        let history = self.history.all_changes().map(|change| change.version);
+        KeyVersionIter(Box::new(
             base.filter(move |version| version.mod_revision() < compacted)
                 .chain(history),
         ))
@@ -185,7 +185,7 @@ impl Keyspace {
     }
 
     /// Makes a version the current one for its key, and returns the previous one. Does not update the history.
-    pub(crate) fn set_live(&mut self, version: &Version) -> Option<Version> {
+    pub(crate) fn set_current_version(&mut self, version: &Version) -> Option<Version> {
         let previous = if version.is_tombstone() {
             self.live.remove(version.key())
         } else {
@@ -201,8 +201,8 @@ impl Keyspace {
     }
 
     /// Applies a version of the revision being written to the live keys, leases and history.
-    pub(crate) fn record(&mut self, version: Version) -> Option<Version> {
-        let previous = self.set_live(&version);
+    pub(crate) fn record_version(&mut self, version: Version) -> Option<Version> {
+        let previous = self.set_current_version(&version);
         self.leases
             .reattach_key(&version, previous.as_ref().map_or(0, Version::lease));
         self.revision = version.mod_revision();

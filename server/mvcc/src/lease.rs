@@ -10,7 +10,7 @@ use imbl::{OrdMap, OrdSet};
 pub const MAX_LEASE_SECONDS: i64 = 9_000_000_000;
 
 /// The bytes that each lease counts towards the quota.
-const LEASE_BYTES: u64 = 200;
+const QUOTA_BYTES_PER_LEASE: u64 = 200;
 
 /// An etcd v3 lease: its TTL and attached keys.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ pub(crate) struct Leases {
 
 impl Leases {
     pub(crate) fn bytes(&self) -> u64 {
-        self.by_id.len() as u64 * LEASE_BYTES
+        self.by_id.len() as u64 * QUOTA_BYTES_PER_LEASE
     }
 
     pub(crate) fn digest(&self) -> u64 {
@@ -122,7 +122,7 @@ impl Keyspace {
         self.leases.digest_sum = self.leases.digest_sum.wrapping_sub(lease.digest(id));
         self.write_txn(|keyspace, step| {
             for key in &lease.keys {
-                keyspace.record(Version::tombstone(key.clone(), step.revision, step.next_sub_revision()));
+                keyspace.record_version(Version::tombstone(key.clone(), step.revision, step.next_sub_revision()));
             }
         });
         Ok(())

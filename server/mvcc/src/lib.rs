@@ -22,10 +22,10 @@ mod watch;
 
 pub use builder::{Builder, InvalidKeyspace};
 pub use check::{check_range, check_txn};
-pub use cost::Cost;
+pub use cost::TxnCost;
 pub use encode::EventEncoder;
 pub use history::Change;
-pub use keyspace::{Keyspace, Versions, WriteCounts};
+pub use keyspace::{KeyVersionIter, Keyspace, WriteCounts};
 pub use lease::{Lease, MAX_LEASE_SECONDS};
 pub use range::RangeResult;
 pub use span::Span;

@@ -123,13 +123,13 @@ impl Keyspace {
 
     /// Whether a key range has few enough keys to be cheap to read.
     pub fn has_few_keys(&self, span: Span<'_>) -> bool {
-        span.end.is_empty() || span.within(&self.live).nth(MAX_CHEAP_READ_STEPS).is_none()
+        span.end.is_empty() || span.versions_in(&self.live).nth(MAX_CHEAP_READ_STEPS).is_none()
     }
 
     /// Whether a range read is cheap, taking only microseconds.
     pub fn is_cheap_range(&self, range: &RangeRequest) -> bool {
         let is_near = || self.history.rewind_distance(range.revision, &self.live) <= MAX_CHEAP_READ_STEPS;
-        !sorts_values(range)
+        !sorts_by_value(range)
             && (range.revision <= 0 || is_near())
             && self.has_few_keys(Span::new(&range.key, &range.range_end))
     }
@@ -145,7 +145,7 @@ impl Keyspace {
             undone = self.history.rewind_distance(range.revision, &self.live);
             Cow::Owned(self.history.rewind(range.revision, &self.live, span))
         };
-        let count = span.within(&live).count();
+        let count = span.versions_in(&live).count();
         let mut result = RangeResult {
             count: i64::try_from(count).unwrap_or(i64::MAX),
             keys_only: range.keys_only,
@@ -162,7 +162,7 @@ impl Keyspace {
             let result_len = count.min(limit);
             result.more = count > limit;
             result.buffered = span
-                .within(&live)
+                .versions_in(&live)
                 .take(result_len.min(KEYS_PER_BATCH))
                 .cloned()
                 .collect();
@@ -174,10 +174,13 @@ impl Keyspace {
                 });
             }
         } else {
-            let mut versions: Vec<&Version> = span.within(&live).filter(|each| passes_filters(range, each)).collect();
-            if sorts_values(range) {
+            let mut versions: Vec<&Version> = span
+                .versions_in(&live)
+                .filter(|each| passes_filters(range, each))
+                .collect();
+            if sorts_by_value(range) {
                 let bytes: u64 = versions.iter().map(|version| version.bytes()).sum();
-                result.steps += bytes / crate::cost::BYTES_PER_STEP * u64::from((count + 1).ilog2());
+                result.steps += bytes / crate::cost::BYTES_PER_COST_STEP * u64::from((count + 1).ilog2());
             }
             versions.sort_by(|a, b| compare_versions(range, a, b));
             result.more = versions.len() > limit;
@@ -198,7 +201,7 @@ fn is_plain_scan(range: &RangeRequest) -> bool {
     filters == [0; 4] && range.sort_target == SortTarget::Key as i32 && range.sort_order != SortOrder::Descend as i32
 }
 
-fn sorts_values(range: &RangeRequest) -> bool {
+fn sorts_by_value(range: &RangeRequest) -> bool {
     range.sort_target == SortTarget::Value as i32
 }
 
@@ -215,7 +218,7 @@ fn passes_filters(range: &RangeRequest, version: &Version) -> bool {
 fn compare_versions(range: &RangeRequest, a: &Version, b: &Version) -> Ordering {
     let ascending = match SortTarget::of(range.sort_target) {
         Some(SortTarget::Key) | None => a.key().cmp(b.key()),
-        Some(SortTarget::Version) => a.number().cmp(&b.number()),
+        Some(SortTarget::Version) => a.version_number().cmp(&b.version_number()),
         Some(SortTarget::Create) => a.create_revision().cmp(&b.create_revision()),
         Some(SortTarget::Mod) => a.mod_revision().cmp(&b.mod_revision()),
         Some(SortTarget::Value) => a.value().cmp(b.value()),

@@ -24,7 +24,7 @@ impl<'a> Span<'a> {
     }
 
     /// The upper bound of the range.
-    pub fn upper(self) -> Bound<&'a [u8]> {
+    pub fn upper_bound(self) -> Bound<&'a [u8]> {
         match self.end {
             [] => Bound::Included(self.key),
             [0] => Bound::Unbounded,
@@ -47,11 +47,11 @@ impl<'a> Span<'a> {
     }
 
     /// The live versions in the range, in key order.
-    pub(crate) fn within<'l>(self, live: &'l LiveKeys) -> impl Iterator<Item = &'l Version> + use<'a, 'l> {
+    pub(crate) fn versions_in<'l>(self, live: &'l LiveKeys) -> impl Iterator<Item = &'l Version> + use<'a, 'l> {
         let is_single = self.end.is_empty();
         let single = is_single.then(|| live.get(self.key)).flatten();
-        let many =
-            (!is_single && !self.is_empty()).then(|| live.range::<_, [u8]>((Bound::Included(self.key), self.upper())));
+        let many = (!is_single && !self.is_empty())
+            .then(|| live.range::<_, [u8]>((Bound::Included(self.key), self.upper_bound())));
         single
             .into_iter()
             .chain(many.into_iter().flatten().map(|(_, version)| version))

@@ -12,7 +12,7 @@ use berth_etcd3::{Error, ResponseHeader};
 use std::cmp::Ordering;
 
 /// Estimated bytes that each operation adds to a transaction's response, not counting the key-value pairs it returns.
-const OPERATION_BYTES: u64 = 32;
+const OP_RESPONSE_OVERHEAD_BYTES: u64 = 32;
 
 /// The result of a transaction.
 #[derive(Clone, Debug)]
@@ -47,12 +47,12 @@ struct TxnPlan<'a> {
 impl Keyspace {
     /// Runs a transaction that [`crate::check_txn`] has validated. On error, nothing changes.
     pub fn txn(&mut self, txn: &TxnRequest) -> Result<TxnOutcome, Error> {
-        let plan = self.plan(txn)?;
+        let plan = self.plan_txn(txn)?;
         self.counts.txns += 1;
-        Ok(self.write_txn(|keyspace, step| keyspace.run(plan, step)))
+        Ok(self.write_txn(|keyspace, step| keyspace.execute_txn_plan(plan, step)))
     }
 
-    fn plan<'a>(&self, txn: &'a TxnRequest) -> Result<TxnPlan<'a>, Error> {
+    fn plan_txn<'a>(&self, txn: &'a TxnRequest) -> Result<TxnPlan<'a>, Error> {
         let succeeded = txn.compare.iter().all(|compare| self.evaluate_compare(compare));
         let list = if succeeded { &txn.success } else { &txn.failure };
         let planned = |operation| {
@@ -60,7 +60,7 @@ impl Keyspace {
                 Operation::Range(range) => self.check_revision(range.revision)?,
                 Operation::Put(put) => self.check_put(put)?,
                 Operation::Delete(_) => {}
-                Operation::Txn(nested) => return Ok((operation, Some(self.plan(nested)?))),
+                Operation::Txn(nested) => return Ok((operation, Some(self.plan_txn(nested)?))),
             }
             Ok((operation, None))
         };
@@ -92,14 +92,14 @@ impl Keyspace {
         versions.all(|version| compare_matches(compare, Some(version)))
     }
 
-    fn run(&mut self, plan: TxnPlan<'_>, step: &mut PendingRevision) -> TxnOutcome {
+    fn execute_txn_plan(&mut self, plan: TxnPlan<'_>, step: &mut PendingRevision) -> TxnOutcome {
         let mut results = Vec::with_capacity(plan.operations.len());
         for (operation, nested) in plan.operations {
             let result = match (operation, nested) {
                 (Operation::Range(range), _) => OpResult::Range(Box::new((self.clone(), range.clone()))),
                 (Operation::Put(put), _) => self.put(put, step),
                 (Operation::Delete(delete), _) => self.delete(delete, step),
-                (Operation::Txn(_), Some(nested)) => OpResult::Txn(self.run(nested, step)),
+                (Operation::Txn(_), Some(nested)) => OpResult::Txn(self.execute_txn_plan(nested, step)),
                 (Operation::Txn(_), None) => continue,
             };
             results.push((self.revision, result));
@@ -117,7 +117,7 @@ impl Keyspace {
             key: old.map_or_else(|| put.key[..].into(), Version::shared_key),
             created: old.map_or(step.revision, Version::create_revision),
             modified: step.revision,
-            number: old.map_or(0, Version::number) + 1,
+            number: old.map_or(0, Version::version_number) + 1,
             lease: old.filter(|_| put.ignore_lease).map_or(put.lease, Version::lease),
             sub_revision: step.next_sub_revision(),
         };
@@ -125,7 +125,7 @@ impl Keyspace {
             Some(old) => old.with_same_value(fields),
             None => Version::new(fields, &put.value),
         };
-        OpResult::Put(self.record(version).filter(|_| put.prev_kv))
+        OpResult::Put(self.record_version(version).filter(|_| put.prev_kv))
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest, step: &mut PendingRevision) -> OpResult {
@@ -133,7 +133,7 @@ impl Keyspace {
         let span = Span::new(&delete.key, &delete.range_end);
         let deleted: Vec<Version> = self.versions_in_span(span).cloned().collect();
         for version in &deleted {
-            self.record(Version::tombstone(
+            self.record_version(Version::tombstone(
                 version.shared_key(),
                 step.revision,
                 step.next_sub_revision(),
@@ -146,7 +146,7 @@ impl Keyspace {
 fn compare_matches(compare: &Compare, version: Option<&Version>) -> bool {
     let numbers = |of: fn(&Version) -> i64, expected: Option<i64>| version.map_or(0, of).cmp(&expected.unwrap_or(0));
     let order = match CompareTarget::of(compare.target) {
-        Some(CompareTarget::Version) => numbers(Version::number, compare.version),
+        Some(CompareTarget::Version) => numbers(Version::version_number, compare.version),
         Some(CompareTarget::Create) => numbers(Version::create_revision, compare.create_revision),
         Some(CompareTarget::Mod) => numbers(Version::mod_revision, compare.mod_revision),
         Some(CompareTarget::Lease) => numbers(Version::lease, compare.lease),
@@ -189,7 +189,7 @@ impl TxnOutcome {
             OpResult::Delete(_, deleted) => Ok(deleted.iter().map(Version::bytes).sum()),
             OpResult::Txn(nested) => nested.response_bytes(steps),
         });
-        Ok(bytes.sum::<Result<u64, Error>>()? + self.results.len() as u64 * OPERATION_BYTES)
+        Ok(bytes.sum::<Result<u64, Error>>()? + self.results.len() as u64 * OP_RESPONSE_OVERHEAD_BYTES)
     }
 
     /// Builds the client response. Inner headers contain only the revision, and a nested transaction's header is empty.

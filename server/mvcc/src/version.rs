@@ -68,11 +68,11 @@ impl Version {
         if self.value().len() < MIN_SHARED_BYTES {
             return Version::new(fields, self.value());
         }
-        let value_owner = Some(self.value_holder().clone());
+        let value_owner = Some(self.version_storing_value().clone());
         Version(ThinArc::from_header_and_slice(Header { fields, value_owner }, &[]))
     }
 
-    fn value_holder(&self) -> &Version {
+    fn version_storing_value(&self) -> &Version {
         self.0.header.header.value_owner.as_ref().unwrap_or(self)
     }
 
@@ -103,7 +103,7 @@ impl Version {
 
     /// The value.
     pub fn value(&self) -> &[u8] {
-        &self.value_holder().0.slice
+        &self.version_storing_value().0.slice
     }
 
     /// The revision at which the key was created.
@@ -122,7 +122,7 @@ impl Version {
     }
 
     /// etcd's `version` field: the number of writes to the key since it was created.
-    pub fn number(&self) -> i64 {
+    pub fn version_number(&self) -> i64 {
         self.fields().number
     }
 
@@ -162,7 +162,12 @@ impl Version {
 
     /// A hash that almost certainly differs between different versions.
     pub(crate) fn digest(&self) -> u64 {
-        let numbers = [self.create_revision(), self.mod_revision(), self.number(), self.lease()];
+        let numbers = [
+            self.create_revision(),
+            self.mod_revision(),
+            self.version_number(),
+            self.lease(),
+        ];
         let hash = numbers
             .into_iter()
             .map(i64::cast_unsigned)

@@ -12,7 +12,7 @@ use crate::keyspace::Keyspace;
 use crate::span::Span;
 use crate::version::Version;
 use berth_etcd3::Bytes;
-use feed::{BatchRequest, ChangeBatch, Feed};
+use feed::{BatchRequest, ChangeBatch, KeyRangeFeed};
 use index::FeedIndex;
 use slab::Slab;
 use std::ops::ControlFlow;
@@ -24,7 +24,7 @@ const MAX_SCANNED_CHANGES: usize = 1_024;
 
 /// Maximum total bytes of already compacted changes that stay queued for watches that have not read them yet.
 /// Beyond this limit, those watches get a compaction error.
-const MAX_RETAINED_BYTES: u64 = 16 << 20;
+const MAX_QUEUED_COMPACTED_BYTES: u64 = 16 << 20;
 
 /// Maximum key matching steps for distributing one batch of changes to the watch queues. If a batch needs
 /// more, each watch scans the history itself, outside the event loop.
@@ -115,7 +115,7 @@ struct Watch<T> {
 pub struct Watches<T> {
     keyspace: Arc<Keyspace>,
     slots: Slab<Watch<T>>,
-    feeds: Slab<Feed>,
+    feeds: Slab<KeyRangeFeed>,
     index: FeedIndex,
     summary: HistorySummary,
 }
@@ -148,7 +148,7 @@ impl<T> Watches<T> {
     }
 
     /// The number of lagging watches, and the number of changes queued for the others.
-    pub fn backlog(&self) -> (usize, usize) {
+    pub fn lag_counts(&self) -> (usize, usize) {
         let (mut behind, mut waiting) = (0, 0);
         for (_, watch) in &self.slots {
             let feed = &self.feeds[watch.feed];
@@ -163,7 +163,7 @@ impl<T> Watches<T> {
 
     /// Opens a watch. Its owner must call [`Watches::next_batch`] once without waiting for a wake-up.
     pub fn open(&mut self, spec: WatchSpec, owner: T) -> WatchSlot {
-        let feed_id = self.index.add(&spec, || self.feeds.insert(Feed::default()));
+        let feed_id = self.index.add(&spec, || self.feeds.insert(KeyRangeFeed::default()));
         let feed = &mut self.feeds[feed_id];
         feed.watches += 1;
         let cursor = if spec.start <= self.keyspace.revision() {
@@ -200,15 +200,16 @@ impl<T> Watches<T> {
     /// Advances to a newer keyspace, and wakes the owners of idle watches that now have changes.
     pub fn advance(&mut self, keyspace: &Arc<Keyspace>, mut wake: impl FnMut(&T)) {
         let next = self.keyspace.revision() + 1;
-        if keyspace.compacted() > self.keyspace.compacted() {
-            self.compact(keyspace.compacted());
+        if keyspace.compacted_revision() > self.keyspace.compacted_revision() {
+            self.compact(keyspace.compacted_revision());
         }
         self.keyspace = Arc::clone(keyspace);
         if self.count() == 0 || next > keyspace.revision() {
             return;
         }
-        let changes = keyspace.history.len() - keyspace.history.position(next);
-        if next < keyspace.compacted() || changes.saturating_mul(self.index.lookup_cost()) > MAX_DISPATCH_STEPS {
+        let changes = keyspace.history.len() - keyspace.history.first_index_at_revision(next);
+        if next < keyspace.compacted_revision() || changes.saturating_mul(self.index.lookup_cost()) > MAX_DISPATCH_STEPS
+        {
             return self.mark_all_behind(next, wake);
         }
         let mut matching = Vec::new();
@@ -229,21 +230,21 @@ impl<T> Watches<T> {
         }
     }
 
-    /// Frees queued changes up to the compaction revision, but keeps up to [`MAX_RETAINED_BYTES`] for watches
+    /// Frees queued changes up to the compaction revision, but keeps up to [`MAX_QUEUED_COMPACTED_BYTES`] for watches
     /// that have not read them yet.
     fn compact(&mut self, revision: i64) {
         self.summary.compact(revision);
         let kept = self
             .feeds
             .iter()
-            .map(|(feed_id, feed)| (feed.bytes_through(revision), feed_id));
+            .map(|(feed_id, feed)| (feed.bytes_through_revision(revision), feed_id));
         let mut kept: Vec<(u64, usize)> = kept.filter(|(bytes, _)| *bytes > 0).collect();
         kept.sort_unstable();
         let mut total = 0;
         for (bytes, feed_id) in kept {
             total += bytes;
-            if total > MAX_RETAINED_BYTES {
-                self.feeds[feed_id].drop_through(revision);
+            if total > MAX_QUEUED_COMPACTED_BYTES {
+                self.feeds[feed_id].drop_through_revision(revision);
             }
         }
     }
@@ -286,24 +287,25 @@ impl<T> Watches<T> {
                     max_bytes,
                 };
                 let accepts = |version: &Version| spec.accepts(version);
-                (batch.changes, batch.bytes, next) = feed.batch(request, |feed| {
+                (batch.changes, batch.bytes, next) = feed.get_or_build_batch(request, |feed| {
                     collect_batch(feed.changes_since(from), accepts, max_bytes)
                 });
                 batch.fanout = feed.fanout;
                 watch.cursor = next.map_or(WatchCursor::Idle, |next| feed.add_reader(next));
                 feed.remove_reader(from);
             }
-            WatchCursor::Queued(from) | WatchCursor::Behind(from) if from < keyspace.compacted() => {
-                return Err(WatchCompacted(keyspace.compacted()));
+            WatchCursor::Queued(from) | WatchCursor::Behind(from) if from < keyspace.compacted_revision() => {
+                return Err(WatchCompacted(keyspace.compacted_revision()));
             }
             WatchCursor::Queued(from) | WatchCursor::Behind(from) => {
                 let accepts = |version: &Version| spec.span().contains(version.key()) && spec.accepts(version);
-                (batch.changes, batch.bytes, next) = match self.summary.skip(keyspace, spec.span(), from) {
-                    ControlFlow::Break(from) if from <= keyspace.revision() => (Arc::default(), 0, Some(from)),
-                    ControlFlow::Break(from) | ControlFlow::Continue(from) => {
-                        collect_batch(keyspace.changes_since(from), accepts, max_bytes)
-                    }
-                };
+                (batch.changes, batch.bytes, next) =
+                    match self.summary.skip_unrelated_revisions(keyspace, spec.span(), from) {
+                        ControlFlow::Break(from) if from <= keyspace.revision() => (Arc::default(), 0, Some(from)),
+                        ControlFlow::Break(from) | ControlFlow::Continue(from) => {
+                            collect_batch(keyspace.changes_since(from), accepts, max_bytes)
+                        }
+                    };
                 watch.cursor = next.map_or(WatchCursor::Idle, WatchCursor::Behind);
             }
         }

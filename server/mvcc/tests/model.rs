@@ -10,12 +10,12 @@ use fastrand::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-type Keys = BTreeMap<Bytes, KeyValue>;
+type KeyValueMap = BTreeMap<Bytes, KeyValue>;
 
 #[derive(Clone)]
 struct Model {
     /// The keys at each revision; revisions 0 and 1 are empty.
-    states: Vec<Keys>,
+    states: Vec<KeyValueMap>,
     /// Each change, as the new and the previous key-value.
     events: Vec<(KeyValue, Option<KeyValue>)>,
     leases: BTreeSet<i64>,
@@ -31,11 +31,11 @@ impl Model {
         i64::try_from(self.states.len()).expect("a small count") - 1
     }
 
-    fn keys_at(&self, revision: i64) -> &Keys {
+    fn keys_at(&self, revision: i64) -> &KeyValueMap {
         &self.states[usize::try_from(revision).expect("not negative")]
     }
 
-    fn apply_change(&mut self, keys: &mut Keys, after: KeyValue) {
+    fn apply_change(&mut self, keys: &mut KeyValueMap, after: KeyValue) {
         let before = match after.version {
             0 => keys.remove(&after.key),
             _ => keys.insert(after.key.clone(), after.clone()),
@@ -43,7 +43,7 @@ impl Model {
         self.events.push((after, before));
     }
 
-    fn delete(&mut self, keys: &mut Keys, matches: impl Fn(&KeyValue) -> bool) {
+    fn delete(&mut self, keys: &mut KeyValueMap, matches: impl Fn(&KeyValue) -> bool) {
         for deleted in keys.clone().into_values().filter(matches) {
             let tombstone = KeyValue {
                 key: deleted.key,
@@ -55,7 +55,10 @@ impl Model {
     }
 
     /// Applies writes to a copy, which becomes the next revision if they succeed and change something.
-    fn apply_writes(&mut self, write: impl FnOnce(&mut Model, &mut Keys) -> Result<(), Error>) -> Result<(), Error> {
+    fn apply_writes(
+        &mut self,
+        write: impl FnOnce(&mut Model, &mut KeyValueMap) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let (mut keys, events) = (self.keys_at(self.revision()).clone(), self.events.len());
         write(self, &mut keys).inspect_err(|_| self.events.truncate(events))?;
         if self.events.len() > events {
@@ -64,7 +67,7 @@ impl Model {
         Ok(())
     }
 
-    fn txn(&mut self, txn: &TxnRequest, keys: &mut Keys) -> Result<(), Error> {
+    fn txn(&mut self, txn: &TxnRequest, keys: &mut KeyValueMap) -> Result<(), Error> {
         let holds = |compare: &Compare| {
             let before = self.keys_at(self.revision()).get(&compare.key);
             before.map_or(0, |kv| kv.version) > compare.version.expect("a version")
@@ -214,8 +217,12 @@ fn check_random_read(rng: &mut Rng, keyspace: &Keyspace, model: &Model) {
 }
 
 fn rebuild_keyspace(keyspace: &Keyspace) -> Keyspace {
-    let mut builder =
-        Builder::new(keyspace.revision(), keyspace.compacted(), keyspace.grant_count()).expect("valid revisions");
+    let mut builder = Builder::new(
+        keyspace.revision(),
+        keyspace.compacted_revision(),
+        keyspace.grant_count(),
+    )
+    .expect("valid revisions");
     for (id, lease) in keyspace.leases() {
         builder.add_lease(id, lease.ttl, Some(lease.serial)).expect("a lease");
     }
@@ -262,7 +269,7 @@ fn writes_historical_reads_watches_and_snapshots_match_the_model() {
         let rng = &mut Rng::with_seed(seed);
         let mut keyspace = Keyspace::default();
         let mut model = Model {
-            states: vec![Keys::new(); 2],
+            states: vec![KeyValueMap::new(); 2],
             events: Vec::new(),
             leases: BTreeSet::new(),
             compacted: 0,
@@ -353,7 +360,7 @@ fn unread_watch_lags_but_misses_no_events() {
     delete_all(&mut keyspace);
     let mut woken = 0;
     watches.advance(&Arc::new(keyspace), |()| woken += 1);
-    assert_eq!((woken, watches.backlog()), (1, (1, 0)));
+    assert_eq!((woken, watches.lag_counts()), (1, (1, 0)));
     let batches = std::iter::repeat_with(|| watches.next_batch(slot, 1 << 20).unwrap().changes.len());
     let sizes: Vec<usize> = batches.take_while(|size| *size > 0).collect();
     assert_eq!(sizes.iter().sum::<usize>(), 5_000);
@@ -412,7 +419,7 @@ fn watches_sharing_a_span_miss_no_events_at_any_read_rate() {
                 changes.extend(std::iter::repeat_n((keyspace.revision(), true), count));
             }
             watches.advance(&Arc::new(keyspace.clone()), |number| readers[*number].is_due = true);
-            fell_behind |= watches.backlog().0 > 1;
+            fell_behind |= watches.lag_counts().0 > 1;
             for (number, reader) in readers.iter_mut().enumerate() {
                 if reader.is_due && rng.usize(..=number * number / 4) == 0 {
                     reader.read_batch(&mut watches, [1, 5_000, 1 << 20][rng.usize(..3)]);
@@ -438,7 +445,7 @@ fn watches_sharing_a_span_miss_no_events_at_any_read_rate() {
                 reader.spec
             );
         }
-        assert!(fell_behind && watches.backlog() == (0, 0), "seed {seed}");
+        assert!(fell_behind && watches.lag_counts() == (0, 0), "seed {seed}");
     }
 }
 

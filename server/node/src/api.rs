@@ -9,7 +9,7 @@ pub(crate) mod watch_body;
 
 use crate::backup::MAX_CONCURRENT_BACKUPS;
 use crate::budget::Pool;
-use crate::config::{HostPages, NodeConfig, SetLogLevel};
+use crate::config::{HostInfoHandler, LogLevelCallback, NodeConfig};
 use crate::handle::Handle;
 use crate::http::cors::Cors;
 use crate::http::host_whitelist::HostWhitelist;
@@ -18,7 +18,7 @@ use berth_replica::Role;
 use berth_tls::CertificateExpiry;
 use berth_wire::prometheus::Page;
 use body::Body;
-use hosts_key::HostsKey;
+use hosts_key::HostKeyAuthenticator;
 use http::{HeaderName, HeaderValue};
 use hyper::Response;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const MAX_LONG_LISTINGS: usize = 1;
 
 /// State shared by the HTTP handlers.
 #[derive(Debug)]
-pub(crate) struct App {
+pub(crate) struct AppState {
     pub(crate) handle: Handle,
     pub(crate) name: String,
     pub(crate) member_id: String,
@@ -40,7 +40,7 @@ pub(crate) struct App {
     pub(crate) started: time::OffsetDateTime,
     pub(crate) cors: Cors,
     pub(crate) host_whitelist: HostWhitelist,
-    pub(crate) set_log_level: Option<SetLogLevel>,
+    pub(crate) set_log_level: Option<LogLevelCallback>,
     pub(crate) extra_metrics: Option<fn(&mut Page)>,
     pub(crate) passwords: auth::Passwords,
     /// Limits concurrent backup downloads.
@@ -52,15 +52,15 @@ pub(crate) struct App {
     /// Certificate expiry of each TLS port.
     pub(crate) certificates: Vec<CertificateExpiry>,
     /// The key that authenticates container hosts, if the cluster has any.
-    pub(crate) hosts_key: Option<HostsKey>,
+    pub(crate) hosts_key: Option<HostKeyAuthenticator>,
     pub(crate) ca_keys: Option<std::path::PathBuf>,
-    pub(crate) host_pages: Option<Arc<dyn HostPages>>,
+    pub(crate) host_pages: Option<Arc<dyn HostInfoHandler>>,
 }
 
-impl App {
-    pub(crate) fn new(handle: Handle, config: &NodeConfig, has_cluster_records: bool) -> App {
+impl AppState {
+    pub(crate) fn new(handle: Handle, config: &NodeConfig, has_cluster_records: bool) -> AppState {
         let cluster_id = format!("{:x}", handle.identity.cluster);
-        App {
+        AppState {
             name: config.name.clone(),
             member_id: format!("{:x}", handle.identity.member),
             // Hexadecimal digits are always a valid header value, so the fallback is never used.
@@ -69,7 +69,7 @@ impl App {
             host_whitelist: HostWhitelist::new(&config.host_whitelist),
             set_log_level: config.set_log_level.clone(),
             extra_metrics: config.extra_metrics,
-            started: keys_render::datetime_from_ms(crate::clock::wall_ms()),
+            started: keys_render::datetime_from_ms(crate::clock::unix_time_ms()),
             passwords: auth::Passwords::new(),
             backups: Arc::new(Semaphore::new(MAX_CONCURRENT_BACKUPS)),
             long_listings: Arc::new(Semaphore::new(MAX_LONG_LISTINGS)),
@@ -83,8 +83,8 @@ impl App {
             hosts_key: config
                 .hosts
                 .as_ref()
-                .map(|hosts| HostsKey(hosts.keys.clone()))
-                .or_else(|| has_cluster_records.then(HostsKey::none)),
+                .map(|hosts| HostKeyAuthenticator(hosts.keys.clone()))
+                .or_else(|| has_cluster_records.then(HostKeyAuthenticator::reject_all)),
             ca_keys: config.hosts.as_ref().map(|hosts| hosts.ca_keys.clone()),
             host_pages: config.hosts.as_ref().map(|hosts| Arc::clone(&hosts.pages)),
             handle,

@@ -11,7 +11,7 @@ pub(crate) const MAX_INLINE_DROP_KEYS: usize = 10_000;
 const READER_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// The thread works for this long, then sleeps [`PAUSE_FACTOR`] times as long as it worked.
-const WORK_SLICE: Duration = Duration::from_micros(500);
+const WORK_TIME_SLICE: Duration = Duration::from_micros(500);
 const PAUSE_FACTOR: u32 = 9;
 
 /// Moves the last reference to a state to a new thread, which drops it chunk by chunk, freeing the data that
@@ -23,7 +23,7 @@ pub(crate) fn drop_in_background<P: Iterator>(chunks: impl FnOnce() -> P + Send 
         for chunk in chunks() {
             drop(chunk);
             let worked = slice_start.elapsed();
-            if worked >= WORK_SLICE {
+            if worked >= WORK_TIME_SLICE {
                 std::thread::sleep(worked * PAUSE_FACTOR);
                 slice_start = Instant::now();
             }

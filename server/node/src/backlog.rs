@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 /// Tracks bytes buffered for slow readers. At the limit, the longest-stalled connection is closed and lagging
 /// streams end.
 #[derive(Debug)]
-pub(crate) struct Backlog {
+pub(crate) struct SlowReaderBacklog {
     limit: usize,
     entries: Mutex<BacklogEntries>,
 }
@@ -34,22 +34,22 @@ impl BacklogEntries {
 /// A response that its client is not reading, counted in the backlog until dropped.
 #[derive(Debug)]
 pub(crate) struct StalledResponse {
-    backlog: Arc<Backlog>,
+    backlog: Arc<SlowReaderBacklog>,
     number: u64,
     evicted: oneshot::Receiver<()>,
 }
 
 /// Counts an undelivered watch event's bytes towards the backlog limit until dropped.
 #[derive(Debug)]
-pub(crate) struct EventCharge {
-    backlog: Arc<Backlog>,
+pub(crate) struct EventMemoryGuard {
+    backlog: Arc<SlowReaderBacklog>,
     bytes: usize,
 }
 
-impl Backlog {
+impl SlowReaderBacklog {
     /// Creates a backlog with a limit in bytes.
-    pub(crate) fn new(limit: usize) -> Backlog {
-        Backlog {
+    pub(crate) fn new(limit: usize) -> SlowReaderBacklog {
+        SlowReaderBacklog {
             limit,
             entries: Mutex::default(),
         }
@@ -83,7 +83,7 @@ impl Backlog {
     /// Adds a watch event's size to the backlog, once for all its watchers. If that exceeds the limit, only
     /// the oldest stalled response is evicted, because a closed connection takes a moment to free its queued
     /// events.
-    pub(crate) fn add_event(self: &Arc<Self>, bytes: usize) -> EventCharge {
+    pub(crate) fn add_event(self: &Arc<Self>, bytes: usize) -> EventMemoryGuard {
         let mut entries = self.entries();
         entries.bytes += bytes;
         let is_over = entries.bytes > self.limit;
@@ -91,7 +91,7 @@ impl Backlog {
         if is_over {
             self.evict_oldest();
         }
-        EventCharge {
+        EventMemoryGuard {
             backlog: Arc::clone(self),
             bytes,
         }
@@ -126,7 +126,7 @@ impl Drop for StalledResponse {
     }
 }
 
-impl Drop for EventCharge {
+impl Drop for EventMemoryGuard {
     fn drop(&mut self) {
         self.backlog.entries().bytes -= self.bytes;
     }
@@ -143,7 +143,7 @@ impl Future for StalledResponse {
 
 #[cfg(test)]
 mod tests {
-    use super::Backlog;
+    use super::SlowReaderBacklog;
     use std::pin::Pin;
     use std::sync::Arc;
     use std::task::{Context, Waker};
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn oldest_stalled_response_is_evicted() {
-        let backlog = Arc::new(Backlog::new(100));
+        let backlog = Arc::new(SlowReaderBacklog::new(100));
         let mut first = backlog.add_response(40);
         let mut second = backlog.add_response(60);
         assert_eq!(
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn each_event_over_limit_evicts_one_response() {
-        let backlog = Arc::new(Backlog::new(100));
+        let backlog = Arc::new(SlowReaderBacklog::new(100));
         let (mut first, mut second) = (backlog.add_response(1), backlog.add_response(1));
         let event = backlog.add_event(98);
         assert!(!is_evicted(&mut first));

@@ -17,7 +17,7 @@ mod tests;
 
 pub use restore::{RestoreError, RestoreOptions, RestoredMember, restore};
 
-use berth_store::{CHUNK_BYTES, Chunks, Store};
+use berth_store::{CHUNK_BYTES, SnapshotChunks, Store};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -41,11 +41,11 @@ const CHUNK_NUMBER_BYTES: usize = 8;
 
 /// Maximum accepted header size; real headers are much smaller.
 const MAX_HEADER_BYTES: usize = 64 << 10;
-const END_BYTES: usize = 48;
+const END_FRAME_PAYLOAD_BYTES: usize = 48;
 
 /// Size of the blocks in which a backup is generated while it is downloaded. This limits the extra memory
 /// that a backup needs.
-const BLOCK_BYTES: usize = 64 << 10;
+const DOWNLOAD_BLOCK_BYTES: usize = 64 << 10;
 
 /// A backup's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +115,7 @@ pub enum BackupError {
 /// A backup being streamed to a client, generated incrementally as it is read.
 #[derive(Debug)]
 pub(crate) struct BackupBody {
-    chunks: Chunks,
+    chunks: SnapshotChunks,
     header: Option<BackupHeader>,
     hash: Sha256,
     count: u64,
@@ -126,7 +126,7 @@ pub(crate) struct BackupBody {
 impl BackupBody {
     pub(crate) fn new(header: BackupHeader, store: &Store) -> BackupBody {
         BackupBody {
-            chunks: store.chunks(),
+            chunks: store.snapshot_chunks(),
             header: Some(header),
             hash: Sha256::new(),
             count: 0,
@@ -140,7 +140,7 @@ impl BackupBody {
         if self.is_finished {
             return None;
         }
-        let mut out = Vec::with_capacity(BLOCK_BYTES + 2 * CHUNK_BYTES);
+        let mut out = Vec::with_capacity(DOWNLOAD_BLOCK_BYTES + 2 * CHUNK_BYTES);
         if let Some(header) = self.header.take() {
             out.extend_from_slice(if header.encrypted { MAGIC_ENCRYPTED } else { MAGIC });
             // Serializing numbers and strings cannot fail.
@@ -150,7 +150,7 @@ impl BackupBody {
                 &[&serde_json::to_vec(&header).unwrap_or_default()],
             );
         }
-        while out.len() < BLOCK_BYTES {
+        while out.len() < DOWNLOAD_BLOCK_BYTES {
             let Some((number, chunk)) = self.chunks.next() else {
                 self.hash.update(&out);
                 let hash = std::mem::take(&mut self.hash).finalize();
@@ -318,7 +318,7 @@ fn max_frame_len(state: ParseState, kind: u8) -> Result<usize, &'static str> {
         (ParseState::Done, _) => Err("bytes follow the end"),
         (ParseState::Header, HEADER_FRAME) => Ok(MAX_HEADER_BYTES),
         (ParseState::Chunks, CHUNK_FRAME) => Ok(CHUNK_NUMBER_BYTES + CHUNK_BYTES),
-        (ParseState::Chunks, END_FRAME) => Ok(END_BYTES),
+        (ParseState::Chunks, END_FRAME) => Ok(END_FRAME_PAYLOAD_BYTES),
         (ParseState::Magic | ParseState::Header | ParseState::Chunks, _) => Err("unexpected frame kind"),
     }
 }

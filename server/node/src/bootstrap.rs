@@ -7,11 +7,11 @@ mod join;
 mod srv;
 mod tunnel;
 
-pub(crate) use discovery::watch;
+pub(crate) use discovery::discover_without_registering;
 pub(crate) use force::force_new_cluster;
 
 use crate::config::{InitialCluster, InitialMember, NodeConfig};
-use crate::disk::{Disk, Identity, MemberOrigin, NewMember};
+use crate::disk::{Disk, Identity, MemberBootstrapInfo, NewMember};
 use crate::error::{BootstrapError, NodeError};
 use crate::random::random;
 use crate::tls::Tls;
@@ -25,7 +25,7 @@ use std::time::Duration;
 /// The store index before the first client write. A fresh single-member etcd starts here because its own
 /// records (peer URLs, name and client URLs, cluster version) use the earlier indexes, and client test suites
 /// rely on it.
-pub(crate) const FIRST_INDEX: u64 = 3;
+pub(crate) const INITIAL_STORE_INDEX: u64 = 3;
 
 /// Maximum tick length, so that TTLs expire promptly even with a long heartbeat interval.
 const MAX_TICK_MS: Millis = 100;
@@ -50,14 +50,14 @@ pub(crate) fn replica_limits(config: &NodeConfig) -> Limits {
         // Raft requires the election timeout to exceed the heartbeat interval.
         election_ticks: count(election.div_ceil(tick_ms).max(heartbeat_ticks + 1)),
         snapshot_count: config.snapshot_count,
-        log_bytes: config.clients.shares().log.min(Limits::default().log_bytes),
+        log_bytes: config.clients.memory_shares().log.min(Limits::default().log_bytes),
         request_timeout_ms: election.saturating_mul(2).saturating_add(BASE_REQUEST_TIMEOUT_MS),
         ..Limits::default()
     }
 }
 
 /// Resolves the initial cluster from DNS SRV records or a discovery URL, if either is configured.
-pub(crate) async fn discover(config: &mut NodeConfig) -> Result<(), BootstrapError> {
+pub(crate) async fn discover_initial_cluster(config: &mut NodeConfig) -> Result<(), BootstrapError> {
     if let Some((srv, token, existing)) = config.discovery_srv.take() {
         if Disk::has_member(&config.data_dir) {
             return Ok(());
@@ -66,7 +66,9 @@ pub(crate) async fn discover(config: &mut NodeConfig) -> Result<(), BootstrapErr
             return Err(BootstrapError::SrvConflict);
         }
         let own_urls = advertised_peer_urls(config)?;
-        let cluster = srv.members(&config.name, &own_urls, &token, existing).await?;
+        let cluster = srv
+            .lookup_initial_cluster(&config.name, &own_urls, &token, existing)
+            .await?;
         let local_member = cluster.members.iter().find(|member| member.name == config.name);
         // Advertise the URLs from the SRV records, since the other members use those.
         config.advertise_peer_urls = local_member.map_or(own_urls, |member| member.peer_urls.clone());
@@ -235,7 +237,7 @@ fn hash_id(bytes: &[u8]) -> u64 {
 
 /// The peer URL for a listen address.
 fn peer_url(config: &NodeConfig, address: SocketAddr) -> String {
-    crate::listen::url(address, config.tls.peer_listen)
+    crate::listen::address_to_url(address, config.tls.peer_listen)
 }
 
 /// The attributes this member publishes. The ID is filled in once the data directory is open.
@@ -264,7 +266,7 @@ pub(crate) fn local_member_attributes(
     }
 }
 
-pub(crate) fn replica_config(origin: &MemberOrigin, limits: Limits) -> Result<ReplicaConfig, NodeError> {
+pub(crate) fn replica_config(origin: &MemberBootstrapInfo, limits: Limits) -> Result<ReplicaConfig, NodeError> {
     let id = origin.identity.member;
     let voters = if origin.joined {
         Vec::new()

@@ -20,19 +20,19 @@ mod response;
 mod tests;
 mod upload;
 
-pub(crate) use account::{Account, ConnectionClass, MemoryGuard};
+pub(crate) use account::{ConnectionClass, ConnectionMemory, MemoryGuard};
 pub(crate) use limit::memory_limit;
-pub(crate) use pin::StatePin;
+pub(crate) use pin::StoreVersionPin;
 pub(crate) use pool::{Permit, Pool};
 pub(crate) use response::Reservation;
-pub(crate) use upload::{SMALL_REQUEST_BYTES, Stalled, Upload};
+pub(crate) use upload::{RequestBodyMemory, SMALL_REQUEST_BYTES, UploadStalled};
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// How long a request waits for memory before failing with "too many requests".
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const MEMORY_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Memory limit for all tasks that keep running after their client disconnects, and the overhead counted per task.
 const DETACHED_TASK_POOL_BYTES: usize = 2 << 20;
@@ -82,9 +82,9 @@ impl MemoryShares {
 }
 
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct MemoryBudget {
     pub(crate) shares: MemoryShares,
-    accounts: account::Accounts,
+    accounts: account::ConnectionMemoryTable,
     /// Memory pool for large request bodies, reserved incrementally as bytes arrive. Requests never wait for
     /// this pool; they fall back to `uploads`.
     arrived: Pool,
@@ -92,11 +92,11 @@ pub(crate) struct Budget {
     uploads: Pool,
     pub(crate) small_writes: Pool,
     pub(crate) large_writes: Pool,
-    /// Memory pool for tasks that keep running after their client disconnects; see [`Budget::detach`].
+    /// Memory pool for tasks that keep running after their client disconnects; see [`MemoryBudget::run_detached`].
     detached: Pool,
     responses: Pool,
     unsent: Mutex<response::UnsentResponses>,
-    pins: Mutex<pin::Pins>,
+    pins: Mutex<pin::PinnedStoreVersions>,
     /// The memory quota that all unauthenticated connections share.
     unauthenticated: account::ConnectionQuota,
     next_id: AtomicU64,
@@ -108,11 +108,11 @@ pub(crate) struct Budget {
     pub(crate) snapshot_backlog: AtomicU64,
 }
 
-impl Budget {
-    pub(crate) fn new(shares: MemoryShares) -> Budget {
-        Budget {
+impl MemoryBudget {
+    pub(crate) fn new(shares: MemoryShares) -> MemoryBudget {
+        MemoryBudget {
             shares,
-            accounts: account::Accounts::default(),
+            accounts: account::ConnectionMemoryTable::default(),
             arrived: Pool::new(shares.requests),
             uploads: Pool::new(shares.requests),
             small_writes: Pool::new(shares.writes),
@@ -130,7 +130,7 @@ impl Budget {
     }
 
     /// The bytes that connections, requests, writes and responses hold now.
-    pub(crate) fn used(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         let pools = [
             &self.arrived,
             &self.uploads,
@@ -142,7 +142,7 @@ impl Budget {
     }
 
     /// Waits for `bytes` of memory, then runs `work` on its own task, which continues if the client disconnects.
-    pub(crate) async fn detach<T: Send + 'static>(
+    pub(crate) async fn run_detached<T: Send + 'static>(
         &self,
         bytes: usize,
         work: impl Future<Output = T> + Send + 'static,

@@ -18,7 +18,7 @@ mod streaming;
 
 pub(crate) use listener::ServerHandle;
 
-use crate::api::{App, error};
+use crate::api::{AppState, error};
 use crate::listen::BoundListener;
 use crate::pages::{backup, debug, health, hosts, log_level, metrics, ui, version};
 use crate::tls::Tls;
@@ -31,36 +31,36 @@ use std::sync::Arc;
 /// All routes except `/v2/keys`, the hot path, and `/berth/transaction`, which reads its body the same way.
 /// `PortService` passes those directly to `keys::respond` and `transaction::respond`. The handlers reject
 /// unsupported methods with etcd's messages.
-fn routes(app: Arc<App>) -> Router {
+fn routes(app: Arc<AppState>) -> Router {
     Router::new()
-        .route("/v2/members", any(members::members))
-        .route("/v2/members/", any(members::members))
-        .route("/v2/members/{*rest}", any(members::member))
-        .route("/v2/machines", any(members::machines))
-        .route("/v2/auth/users", any(auth::api::users))
-        .route("/v2/auth/users/", any(auth::api::users))
-        .route("/v2/auth/users/{*rest}", any(auth::api::users))
-        .route("/v2/auth/roles", any(auth::api::roles))
-        .route("/v2/auth/roles/", any(auth::api::roles))
-        .route("/v2/auth/roles/{*rest}", any(auth::api::roles))
-        .route("/v2/auth/enable", any(auth::api::enable))
-        .route("/v2/stats/self", any(stats::self_stats))
-        .route("/v2/stats/leader", any(stats::leader))
-        .route("/v2/stats/store", any(stats::store))
-        .route("/version", any(version::version))
-        .route("/health", any(health::health))
-        .route("/metrics", any(metrics::metrics))
-        .route("/debug/vars", any(debug::vars))
-        .route("/berth/backup", any(backup::backup))
+        .route("/v2/members", any(members::serve_members))
+        .route("/v2/members/", any(members::serve_members))
+        .route("/v2/members/{*rest}", any(members::serve_member))
+        .route("/v2/machines", any(members::serve_machines))
+        .route("/v2/auth/users", any(auth::api::serve_users))
+        .route("/v2/auth/users/", any(auth::api::serve_users))
+        .route("/v2/auth/users/{*rest}", any(auth::api::serve_users))
+        .route("/v2/auth/roles", any(auth::api::serve_roles))
+        .route("/v2/auth/roles/", any(auth::api::serve_roles))
+        .route("/v2/auth/roles/{*rest}", any(auth::api::serve_roles))
+        .route("/v2/auth/enable", any(auth::api::serve_auth_enable))
+        .route("/v2/stats/self", any(stats::serve_self_stats))
+        .route("/v2/stats/leader", any(stats::serve_leader_stats))
+        .route("/v2/stats/store", any(stats::serve_store_stats))
+        .route("/version", any(version::serve_version))
+        .route("/health", any(health::serve_health))
+        .route("/metrics", any(metrics::serve_metrics))
+        .route("/debug/vars", any(debug::serve_debug_vars))
+        .route("/berth/backup", any(backup::serve_backup))
         .route("/berth/members", any(members::member_roles))
-        .route("/berth/hosts", any(hosts::hosts))
-        .route("/berth/hosts/{*path}", any(hosts::page))
-        .route("/config/local/log", any(log_level::log_level))
-        .route("/ui", any(ui::page))
+        .route("/berth/hosts", any(hosts::serve_host_list))
+        .route("/berth/hosts/{*path}", any(hosts::serve_host_info))
+        .route("/config/local/log", any(log_level::serve_set_log_level))
+        .route("/ui", any(ui::serve_index_html))
         .route("/ui/", any(ui::redirect_trailing_slash))
-        .route("/ui/{name}", any(ui::file))
-        .route("/mod/v2/lock/{*name}", any(lock::lock))
-        .route("/mod/v2/leader/{*name}", any(leader::leader))
+        .route("/ui/{name}", any(ui::serve_asset))
+        .route("/mod/v2/lock/{*name}", any(lock::serve_lock))
+        .route("/mod/v2/leader/{*name}", any(leader::serve_leader_election))
         .fallback(error::page_not_found)
         .with_state(app)
 }
@@ -70,16 +70,20 @@ fn routes(app: Arc<App>) -> Router {
 const MAX_METRICS_CONNECTIONS: usize = 64;
 
 /// Routes for the metrics listeners.
-fn metrics_routes(app: Arc<App>) -> Router {
+fn metrics_routes(app: Arc<AppState>) -> Router {
     Router::new()
-        .route("/health", any(health::health))
-        .route("/metrics", any(metrics::metrics))
+        .route("/health", any(health::serve_health))
+        .route("/metrics", any(metrics::serve_metrics))
         .fallback(error::page_not_found)
         .with_state(app)
 }
 
 /// Serves `/metrics` and `/health` until shutdown.
-pub(crate) fn serve_metrics(listeners: Vec<BoundListener>, tls: Option<&Arc<Tls>>, app: &Arc<App>) -> ServerHandle {
+pub(crate) fn serve_metrics(
+    listeners: Vec<BoundListener>,
+    tls: Option<&Arc<Tls>>,
+    app: &Arc<AppState>,
+) -> ServerHandle {
     let shared = Arc::clone(&app.handle.shared);
     let port_service = PortService::metrics(metrics_routes(Arc::clone(app)));
     listener::serve(
@@ -93,7 +97,7 @@ pub(crate) fn serve_metrics(listeners: Vec<BoundListener>, tls: Option<&Arc<Tls>
 }
 
 /// Serves clients until shutdown.
-pub(crate) fn serve_clients(listeners: Vec<BoundListener>, tls: Option<&Arc<Tls>>, app: Arc<App>) -> ServerHandle {
+pub(crate) fn serve_clients(listeners: Vec<BoundListener>, tls: Option<&Arc<Tls>>, app: Arc<AppState>) -> ServerHandle {
     let shared = Arc::clone(&app.handle.shared);
     let clock = app.handle.clock;
     let routes = routes(Arc::clone(&app));

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Changes in the estimated offset between cluster time and the local clock are ignored below this size, so
 /// that the key expiration times shown to clients do not jitter with scheduling delays.
-const OFFSET_SLACK_MS: i64 = 20;
+const MIN_CLOCK_OFFSET_CHANGE_MS: i64 = 20;
 
 /// Only wall clock jumps larger than this shift the key expiration times shown to clients. Gradual adjustment
 /// (slewing) stays below it.
-const WALL_SLACK_MS: i64 = 500;
+const WALL_CLOCK_JUMP_THRESHOLD_MS: i64 = 500;
 
 /// The monotonic clock.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +25,7 @@ impl Clock {
 
     /// Monotonic milliseconds since the node's start.
     pub(crate) fn now(&self) -> Millis {
-        millis(self.origin.elapsed())
+        duration_to_millis(self.origin.elapsed())
     }
 
     /// The time since the node's start.
@@ -35,7 +35,7 @@ impl Clock {
 }
 
 /// The wall clock, in milliseconds since 1970.
-pub(crate) fn wall_ms() -> i64 {
+pub(crate) fn unix_time_ms() -> i64 {
     match SystemTime::now().duration_since(UNIX_EPOCH) {
         Ok(since) => i64::try_from(since.as_millis()).unwrap_or(i64::MAX),
         Err(before) => -i64::try_from(before.duration().as_millis()).unwrap_or(i64::MAX),
@@ -48,7 +48,7 @@ const LAG_THRESHOLD_MS: i64 = 2_000;
 
 /// If the timestamps of applied states stay behind the local estimate for this long, assume that cluster time
 /// (the replicated clock for TTLs) was paused.
-const LAG_WINDOW_MS: Millis = 5_000;
+const PAUSE_DETECTION_WINDOW_MS: Millis = 5_000;
 
 /// Offsets between the local clocks and cluster time, which drives lease expiry. Used only for rendering responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl ClockOffsets {
     pub(crate) fn new(cluster_ms: u64, now: Millis) -> ClockOffsets {
         ClockOffsets {
             cluster: to_i64_saturating(cluster_ms) - to_i64_saturating(now),
-            wall: wall_ms() - to_i64_saturating(now),
+            wall: unix_time_ms() - to_i64_saturating(now),
         }
     }
 
@@ -76,15 +76,15 @@ impl ClockOffsets {
     /// Records that cluster time (the replicated clock for TTLs) is paused at `cluster_ms`.
     pub(crate) fn observe_paused(&mut self, cluster_ms: u64, now: Millis) {
         let observed = to_i64_saturating(cluster_ms) - to_i64_saturating(now);
-        if (observed - self.cluster).abs() > WALL_SLACK_MS {
+        if (observed - self.cluster).abs() > WALL_CLOCK_JUMP_THRESHOLD_MS {
             self.cluster = observed;
         }
     }
 
     /// Adjusts the offset after a wall clock jump.
     pub(crate) fn sync_wall_clock(&mut self, now: Millis) {
-        let wall = wall_ms() - to_i64_saturating(now);
-        if (wall - self.wall).abs() > WALL_SLACK_MS {
+        let wall = unix_time_ms() - to_i64_saturating(now);
+        if (wall - self.wall).abs() > WALL_CLOCK_JUMP_THRESHOLD_MS {
             self.wall = wall;
         }
     }
@@ -105,7 +105,7 @@ impl ClockOffsets {
 
 /// Estimates the cluster time offset from the timestamps of applied states.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct TimeObserver {
+pub(crate) struct ClockOffsetEstimator {
     pub(crate) offsets: ClockOffsets,
     /// The cluster time of the newest state.
     newest_ms: u64,
@@ -114,9 +114,9 @@ pub(crate) struct TimeObserver {
     behind: Option<(Millis, i64)>,
 }
 
-impl TimeObserver {
-    pub(crate) fn new(offsets: ClockOffsets) -> TimeObserver {
-        TimeObserver {
+impl ClockOffsetEstimator {
+    pub(crate) fn new(offsets: ClockOffsets) -> ClockOffsetEstimator {
+        ClockOffsetEstimator {
             offsets,
             newest_ms: 0,
             behind: None,
@@ -131,7 +131,7 @@ impl TimeObserver {
         self.newest_ms = cluster_ms;
         let observed = to_i64_saturating(cluster_ms) - to_i64_saturating(now);
         let estimate = &mut self.offsets.cluster;
-        if observed > *estimate + OFFSET_SLACK_MS {
+        if observed > *estimate + MIN_CLOCK_OFFSET_CHANGE_MS {
             *estimate = observed;
         }
         if observed + LAG_THRESHOLD_MS >= *estimate {
@@ -141,14 +141,14 @@ impl TimeObserver {
         let (since, largest) = self.behind.unwrap_or((now, observed));
         let largest = largest.max(observed);
         self.behind = Some((since, largest));
-        if now.saturating_sub(since) >= LAG_WINDOW_MS {
+        if now.saturating_sub(since) >= PAUSE_DETECTION_WINDOW_MS {
             *estimate = largest;
             self.behind = None;
         }
     }
 }
 
-fn millis(duration: Duration) -> Millis {
+fn duration_to_millis(duration: Duration) -> Millis {
     Millis::try_from(duration.as_millis()).unwrap_or(Millis::MAX)
 }
 
@@ -158,11 +158,11 @@ fn to_i64_saturating(millis: u64) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClockOffsets, TimeObserver};
+    use super::{ClockOffsetEstimator, ClockOffsets};
 
     #[test]
     fn expiration_is_stable_under_small_delays() {
-        let mut times = TimeObserver::new(ClockOffsets::new(1_000, 0));
+        let mut times = ClockOffsetEstimator::new(ClockOffsets::new(1_000, 0));
         let shown = times.offsets.to_wall_ms(5_000);
         times.observe(2_000, 1_003);
         times.observe(3_010, 2_000);
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn expiration_shifts_after_time_pause_but_not_during_catch_up() {
-        let mut times = TimeObserver::new(ClockOffsets::new(100_000, 0));
+        let mut times = ClockOffsetEstimator::new(ClockOffsets::new(100_000, 0));
         let shown = times.offsets.to_wall_ms(200_000);
         // The member was offline and is catching up.
         for old in 1..50 {

@@ -57,7 +57,7 @@ pub struct NodeConfig {
     /// TLS certificates and listeners.
     pub tls: NodeTls,
     /// Callback for `PUT /config/local/log`; `None` rejects the request.
-    pub set_log_level: Option<SetLogLevel>,
+    pub set_log_level: Option<LogLevelCallback>,
     /// Callback that adds other metrics of this process to `/metrics`.
     pub extra_metrics: Option<fn(&mut Page)>,
     /// Set if this member is part of a cluster of container hosts.
@@ -69,38 +69,38 @@ pub struct NodeConfig {
 pub struct HostsSettings {
     /// Keys that authenticate a host through the `Berth-Hosts-Key` header. Only hosts may access
     /// `/_berth/cluster`, and they may change the membership regardless of the store's auth settings.
-    pub keys: watch::Receiver<HostsKeys>,
+    pub keys: watch::Receiver<AcceptedHostKeys>,
     /// The file with the CA's private keys. The first key encrypts the cluster's records in backups.
     pub ca_keys: PathBuf,
     /// Promotes new members to voters only if the voter count ends up odd, since two voters are less
     /// available than one. Can be disabled at runtime.
     pub odd_voters: Arc<AtomicBool>,
     /// Serves the web UI's requests about hosts.
-    pub pages: Arc<dyn HostPages>,
+    pub pages: Arc<dyn HostInfoHandler>,
 }
 
 /// The shared secrets that authenticate hosts. Several are valid during CA rotation.
 #[derive(Clone, Default)]
-pub struct HostsKeys {
+pub struct AcceptedHostKeys {
     /// The currently valid keys.
     pub accepted: Vec<String>,
     /// Number of credential revocations so far. Each one closes all host and peer connections.
     pub revocations: u64,
 }
 
-impl std::fmt::Debug for HostsKeys {
+impl std::fmt::Debug for AcceptedHostKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("HostsKeys")
     }
 }
 
 /// Resolves to a content type and body, or `None` if not found.
-pub type HostPage<'a> = Pin<Box<dyn Future<Output = Option<(&'static str, Vec<u8>)>> + Send + 'a>>;
+pub type HostInfoFuture<'a> = Pin<Box<dyn Future<Output = Option<(&'static str, Vec<u8>)>> + Send + 'a>>;
 
 /// Provides host information to the web UI.
-pub trait HostPages: std::fmt::Debug + Send + Sync {
+pub trait HostInfoHandler: std::fmt::Debug + Send + Sync {
     /// Handles a path under `/berth/hosts/`. Reading container logs requires `may_see_secrets`.
-    fn respond<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostPage<'a>;
+    fn respond<'a>(&'a self, path: &'a str, may_see_secrets: bool) -> HostInfoFuture<'a>;
 }
 
 impl NodeConfig {
@@ -166,7 +166,7 @@ impl Default for ClientLimits {
 }
 
 impl ClientLimits {
-    pub(crate) fn shares(&self) -> MemoryShares {
+    pub(crate) fn memory_shares(&self) -> MemoryShares {
         MemoryShares::new(self.memory, self.v3.quota_bytes)
     }
 }
@@ -286,12 +286,12 @@ pub enum LogLevel {
 
 /// Callback that changes the process's log level. The logger is owned by the code that starts the node.
 #[derive(Clone)]
-pub struct SetLogLevel(Arc<dyn Fn(LogLevel) -> bool + Send + Sync>);
+pub struct LogLevelCallback(Arc<dyn Fn(LogLevel) -> bool + Send + Sync>);
 
-impl SetLogLevel {
+impl LogLevelCallback {
     /// Wraps a callback that returns whether it succeeded.
-    pub fn new(set: impl Fn(LogLevel) -> bool + Send + Sync + 'static) -> SetLogLevel {
-        SetLogLevel(Arc::new(set))
+    pub fn new(set: impl Fn(LogLevel) -> bool + Send + Sync + 'static) -> LogLevelCallback {
+        LogLevelCallback(Arc::new(set))
     }
 
     pub(crate) fn set(&self, level: LogLevel) -> bool {
@@ -299,7 +299,7 @@ impl SetLogLevel {
     }
 }
 
-impl std::fmt::Debug for SetLogLevel {
+impl std::fmt::Debug for LogLevelCallback {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("SetLogLevel")
     }

@@ -27,9 +27,9 @@ mod stats;
 mod tests;
 mod throttle;
 
-pub(crate) use claim_marker::ClaimMarker;
+pub(crate) use claim_marker::StaleDataMarker;
 pub use error::DiskError;
-pub(crate) use identity::{Identity, MemberOrigin, NewMember};
+pub(crate) use identity::{Identity, MemberBootstrapInfo, NewMember};
 pub(crate) use known_peers::KnownPeers;
 pub(crate) use preallocate::FreeSpace;
 pub(crate) use snapshots::Snapshots;
@@ -39,7 +39,7 @@ use crate::holder;
 use berth_replica::wal::SavedSnapshots as _;
 use berth_replica::{Persist, Recovered, SnapshotMeta};
 use berth_store::Store;
-use error::{corrupt, io_error};
+use error::{corruption_error, io_error};
 use log::Log;
 use rustix::fs::FlockOperation;
 use std::fs::File;
@@ -50,10 +50,10 @@ use throttle::IoThrottle;
 
 /// Marker file: another cluster still lists this member, as after a restore from a backup, so it must not
 /// serve its stale data to clients.
-const CLAIMED_MARKER: &str = "claimed";
+const STALE_DATA_MARKER_FILE: &str = "claimed";
 
 /// Marker file: `--force-new-cluster` has been applied.
-const FORCED_MARKER: &str = "forced";
+const FORCE_NEW_CLUSTER_MARKER: &str = "forced";
 
 /// Marker file that prevents a removed member from starting.
 const REMOVED_MARKER: &str = "removed";
@@ -63,7 +63,7 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// Free disk space reserved for other programs and for snapshots, which allow log compaction. Below it, new
 /// proposals are rejected.
-const RESERVE_BYTES: u64 = 32 << 20;
+const RESERVED_DISK_SPACE_BYTES: u64 = 32 << 20;
 
 /// How long a write waits for disk space once the spare segment is also used up.
 const DISK_SPACE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -87,7 +87,7 @@ impl Default for Options {
         let hidden = hidden.and_then(|bytes| bytes.parse::<u64>().ok());
         Options {
             segment_bytes: hidden.map_or(SEGMENT_BYTES, |bytes| bytes.clamp(1 << 20, SEGMENT_BYTES)),
-            reserve_bytes: RESERVE_BYTES,
+            reserve_bytes: RESERVED_DISK_SPACE_BYTES,
             space_timeout: DISK_SPACE_TIMEOUT,
         }
     }
@@ -111,9 +111,9 @@ pub(crate) struct Disk {
 #[derive(Debug)]
 pub(crate) struct OpenedDisk {
     pub(crate) disk: Disk,
-    pub(crate) origin: MemberOrigin,
+    pub(crate) origin: MemberBootstrapInfo,
     pub(crate) known_peers: KnownPeers,
-    pub(crate) claim_marker: ClaimMarker,
+    pub(crate) claim_marker: StaleDataMarker,
     /// The state recovered from disk.
     pub(crate) recovered: Recovered,
 }
@@ -135,18 +135,18 @@ impl Disk {
     }
 
     /// The path of the `--force-new-cluster` marker file, if it exists.
-    pub(crate) fn forced_marker(data_dir: &Path) -> Option<PathBuf> {
-        let path = data_dir.join(FORCED_MARKER);
+    pub(crate) fn find_force_new_cluster_marker(data_dir: &Path) -> Option<PathBuf> {
+        let path = data_dir.join(FORCE_NEW_CLUSTER_MARKER);
         path.exists().then_some(path)
     }
 
     /// Records that `--force-new-cluster` was applied, so that a leftover flag does not apply it again. Blocks.
-    pub(crate) fn mark_forced(&self) -> Result<(), DiskError> {
-        files::write_atomic(&self.data_dir.join(FORCED_MARKER), b"")
+    pub(crate) fn record_force_new_cluster(&self) -> Result<(), DiskError> {
+        files::write_atomic(&self.data_dir.join(FORCE_NEW_CLUSTER_MARKER), b"")
     }
 
     /// Assigns the member a new random cluster ID and returns it. Blocks.
-    pub(crate) fn leave_cluster(&self, origin: &MemberOrigin) -> Result<u64, DiskError> {
+    pub(crate) fn leave_cluster(&self, origin: &MemberBootstrapInfo) -> Result<u64, DiskError> {
         let cluster = files::random_nonzero_u64()?;
         let new_member = NewMember {
             identity: Some(Identity {
@@ -158,7 +158,7 @@ impl Disk {
             joins: origin.joined,
             token: None,
         };
-        MemberOrigin::create(&self.data_dir.join("member"), &new_member)?;
+        MemberBootstrapInfo::create(&self.data_dir.join("member"), &new_member)?;
         Ok(cluster)
     }
 
@@ -169,10 +169,10 @@ impl Disk {
 
     fn open_with(data_dir: &Path, new_member: &NewMember, options: Options) -> Result<OpenedDisk, DiskError> {
         files::create_dir(data_dir)?;
-        let lock = lock(data_dir)?;
+        let lock = lock_data_dir(data_dir)?;
         let identity_path = data_dir.join("member");
         let (log_dir, snapshots_dir) = (data_dir.join("log"), data_dir.join("snapshots"));
-        let origin = MemberOrigin::read(&identity_path)?;
+        let origin = MemberBootstrapInfo::read(&identity_path)?;
         let known_peers = KnownPeers::open(&data_dir.join("acquaintances"))?;
         files::create_dir(&log_dir)?;
         files::create_dir(&snapshots_dir)?;
@@ -184,9 +184,15 @@ impl Disk {
             // An interrupted first start may leave an empty log. With a non-empty log, a new identity would
             // violate the member's earlier votes and acknowledgements.
             None if replay.is_empty() && snapshots.newest_first().is_empty() => {
-                MemberOrigin::create(&identity_path, new_member)?
+                MemberBootstrapInfo::create(&identity_path, new_member)?
             }
-            None => return Err(corrupt(&identity_path, 0, "the identity of this member is gone")),
+            None => {
+                return Err(corruption_error(
+                    &identity_path,
+                    0,
+                    "the identity of this member is gone",
+                ));
+            }
         };
         let recovered = log.recover(replay, &snapshots)?;
         let disk = Disk {
@@ -202,7 +208,7 @@ impl Disk {
             disk,
             origin,
             known_peers,
-            claim_marker: ClaimMarker::new(data_dir.join(CLAIMED_MARKER)),
+            claim_marker: StaleDataMarker::new(data_dir.join(STALE_DATA_MARKER_FILE)),
             recovered,
         })
     }
@@ -212,9 +218,9 @@ impl Disk {
         self.stop_on_error(|disk| {
             let mark = match &persist.snapshot {
                 Some((mark, store)) => {
-                    disk.snapshots.set_awaited(true);
-                    disk.save_received(mark, store)?;
-                    disk.snapshots.set_awaited(false);
+                    disk.snapshots.set_throttle_disabled(true);
+                    disk.save_received_snapshot(mark, store)?;
+                    disk.snapshots.set_throttle_disabled(false);
                     Some(mark)
                 }
                 None => None,
@@ -228,7 +234,7 @@ impl Disk {
     /// Schedules removal of segments that only hold entries up to `through`, except those needed by the older
     /// of the two snapshots.
     pub(crate) fn compact(&mut self, through: u64) -> Result<(), DiskError> {
-        self.stop_on_error(|disk| disk.log.compact(through, disk.snapshots.keep_from()))
+        self.stop_on_error(|disk| disk.log.compact(through, disk.snapshots.first_log_index_to_keep()))
     }
 
     /// A handle for the thread that writes snapshots.
@@ -242,8 +248,8 @@ impl Disk {
     }
 
     /// Whether the log, even if it cannot grow, has space for small writes in addition to those in flight.
-    pub(crate) fn has_reserve(&self) -> bool {
-        self.log.has_reserve()
+    pub(crate) fn has_reserved_wal_space(&self) -> bool {
+        self.log.has_reserved_space()
     }
 
     /// Counters for the metrics page.
@@ -261,7 +267,7 @@ impl Disk {
     }
 
     /// Saves a received snapshot, retrying while the disk is full, since that may be temporary.
-    fn save_received(&self, mark: &SnapshotMeta, store: &Store) -> Result<(), DiskError> {
+    fn save_received_snapshot(&self, mark: &SnapshotMeta, store: &Store) -> Result<(), DiskError> {
         let mut waited = Duration::ZERO;
         loop {
             match self.snapshots.save(mark, store) {
@@ -275,7 +281,7 @@ impl Disk {
     }
 }
 
-fn lock(data_dir: &Path) -> Result<File, DiskError> {
+fn lock_data_dir(data_dir: &Path) -> Result<File, DiskError> {
     let path = data_dir.join("lock");
     let file = files::create(&path)?;
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {

@@ -1,12 +1,12 @@
 //! Executes the replica's effects: WAL writes, replies, watch events, publishing the view, and snapshots.
 
 use crate::background_drop::{MAX_INLINE_DROP_KEYS, drop_in_background};
-use crate::clock::TimeObserver;
+use crate::clock::ClockOffsetEstimator;
 use crate::disk::{Disk, DiskError};
 use crate::membership::ChangeOutcome;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
-use crate::requests::{PendingReply, Published, Request, Shared, WatchResponse};
+use crate::requests::{PendingReply, PublishedState, Request, SharedNodeState, WatchResponse};
 use crate::watch_hub::WatchHub;
 use berth_replica::{
     ChangeError, ChangeReply, Effect, Input, Millis, Persist, Replica, Reply, ReplyError, RequestId, Role,
@@ -28,7 +28,7 @@ const SNAPSHOT_NICENESS: i32 = 10;
 /// The store index and Raft status that readers can see, compared to decide whether a new state must be
 /// published. Unapplied proposals do not change it.
 #[derive(PartialEq)]
-struct StateVersion {
+struct PublishedStateVersion {
     index: u64,
     applied: u64,
     term: u64,
@@ -37,9 +37,9 @@ struct StateVersion {
     ready: bool,
 }
 
-impl StateVersion {
-    fn new(index: u64, status: &Status) -> StateVersion {
-        StateVersion {
+impl PublishedStateVersion {
+    fn new(index: u64, status: &Status) -> PublishedStateVersion {
+        PublishedStateVersion {
             index,
             applied: status.applied,
             term: status.term,
@@ -52,15 +52,15 @@ impl StateVersion {
 
 pub(crate) struct Effects {
     disk: Disk,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedNodeState>,
     pub(crate) hub: WatchHub,
     /// Writes awaiting a reply. The replica limits their number.
     pub(crate) proposals: HashMap<RequestId, PendingReply>,
     /// Quorum reads awaiting a reply. The replica limits their number.
     pub(crate) reads: HashMap<RequestId, oneshot::Sender<Result<Millis, ReplyError>>>,
-    times: TimeObserver,
+    times: ClockOffsetEstimator,
     /// The version of the last published state.
-    published: StateVersion,
+    published: PublishedStateVersion,
     /// The keyspace last passed to the v3 watches.
     watched_keyspace: Arc<Keyspace>,
     /// Channel on which the snapshot thread reports completion.
@@ -85,14 +85,14 @@ pub(crate) struct Effects {
 impl Effects {
     pub(crate) fn new(
         disk: Disk,
-        shared: Arc<Shared>,
+        shared: Arc<SharedNodeState>,
         requests: SyncSender<Request>,
         peers: Peers,
         runtime: tokio::runtime::Handle,
     ) -> Effects {
         let published = shared.published.load();
         let times = published.times;
-        let position = StateVersion::new(published.view.index(), &published.status);
+        let position = PublishedStateVersion::new(published.view.index(), &published.status);
         let fed = Arc::clone(published.view.v3());
         drop(published);
         Effects {
@@ -103,7 +103,7 @@ impl Effects {
             is_removed: false,
             proposals: HashMap::new(),
             reads: HashMap::new(),
-            times: TimeObserver::new(times),
+            times: ClockOffsetEstimator::new(times),
             published: position,
             watched_keyspace: fed,
             requests,
@@ -118,8 +118,8 @@ impl Effects {
     }
 
     /// Whether the WAL still has space for TTL renewals even if the disk is full.
-    pub(crate) fn has_reserve(&self) -> bool {
-        self.disk.has_reserve()
+    pub(crate) fn has_reserved_wal_space(&self) -> bool {
+        self.disk.has_reserved_wal_space()
     }
 
     /// Publishes the state to readers. Must run before any reply that reflects it.
@@ -131,34 +131,34 @@ impl Effects {
         budget.history_bytes.store(store.history_bytes(), Ordering::Relaxed);
         budget
             .snapshot_backlog
-            .store(replica.snapshot_backlog(), Ordering::Relaxed);
+            .store(replica.bytes_applied_during_snapshot(), Ordering::Relaxed);
         let status = replica.status();
-        let position = StateVersion::new(replica.store().index(), &status);
+        let position = PublishedStateVersion::new(replica.store().index(), &status);
         if position == self.published {
             return;
         }
         self.times.observe(replica.store().cluster_ms(), now);
         self.published = position;
-        let before = self.shared.published.swap(Arc::new(Published {
+        let before = self.shared.published.swap(Arc::new(PublishedState {
             view: replica.view(),
             status,
-            level: replica.level(),
+            level: replica.feature_level(),
             times: self.times.offsets,
         }));
-        free_removed(&before.view, &self.shared);
+        free_store_after_mass_delete(&before.view, &self.shared);
     }
 
     /// Advances the v3 watches to the published keyspace, including changes compacted in the same batch.
-    pub(crate) fn feed_watches(&mut self, effects: &[Effect], keyspace: &Arc<Keyspace>) {
+    pub(crate) fn notify_v3_watches(&mut self, effects: &[Effect], keyspace: &Arc<Keyspace>) {
         if Arc::ptr_eq(&self.watched_keyspace, keyspace) {
             return;
         }
         for effect in effects {
             if let Effect::PreCompactionKeyspace(before) = effect {
-                self.shared.v3.advance(before);
+                self.shared.v3.notify_watches(before);
             }
         }
-        self.shared.v3.advance(keyspace);
+        self.shared.v3.notify_watches(keyspace);
         self.watched_keyspace = Arc::clone(keyspace);
     }
 
@@ -172,7 +172,7 @@ impl Effects {
         }
         if *times != before {
             let published = self.shared.published.load_full();
-            self.shared.published.store(Arc::new(Published {
+            self.shared.published.store(Arc::new(PublishedState {
                 view: published.view.clone(),
                 status: published.status,
                 level: published.level,
@@ -191,7 +191,7 @@ impl Effects {
                 Effect::Reply(reply) => self.reply_to_write(reply),
                 Effect::ReadReady { id } => self.reply_to_read(id, Ok(0)),
                 Effect::LeaseReady { id, left_ms } => self.reply_to_read(id, Ok(left_ms)),
-                Effect::PreCompactionKeyspace(keyspace) => self.free_compacted(keyspace),
+                Effect::PreCompactionKeyspace(keyspace) => self.free_compacted_history(keyspace),
                 Effect::ReadFailed { id, error } => self.reply_to_read(id, Err(error)),
                 Effect::WatchOpened {
                     watch,
@@ -232,14 +232,14 @@ impl Effects {
                 }
                 Effect::ChangeReply(reply) => self.reply_to_change(reply),
                 Effect::MembershipChanged => self.membership_changed = true,
-                Effect::NotifyRemoved { to } => self.peers.send_removed(to),
+                Effect::NotifyRemoved { to } => self.peers.send_removal_notice(to),
                 Effect::Removed => self.handle_removal(),
                 Effect::Fatal(error) => exit_with_error("fatal replica error", &error),
             }
         }
         let pending = self.proposals.len() as u64;
         self.shared.metrics.pending.store(pending, Ordering::Relaxed);
-        writes.into_iter().map(|persist| self.write(persist)).last()
+        writes.into_iter().map(|persist| self.write_to_wal(persist)).last()
     }
 
     /// Takes the replica inputs produced while executing the last batch.
@@ -250,11 +250,11 @@ impl Effects {
     /// Shuts down, waiting for the snapshot thread because it uses the data directory.
     pub(crate) fn finish(mut self) {
         self.hub.shutdown();
-        self.disk.snapshots().set_awaited(true);
+        self.disk.snapshots().set_throttle_disabled(true);
         self.join_snapshot();
     }
 
-    fn free_compacted(&self, before: Arc<Keyspace>) {
+    fn free_compacted_history(&self, before: Arc<Keyspace>) {
         if before.history_len() > self.watched_keyspace.history_len() + MAX_INLINE_DROP_KEYS {
             drop_in_background(move || Arc::unwrap_or_clone(before).into_chunks());
         } else {
@@ -276,7 +276,7 @@ impl Effects {
         self.internal_change.take_if(|id| *id == reply.id);
         if let Some(reply_tx) = self.changes.remove(&reply.id) {
             // The client may have disconnected.
-            drop(reply_tx.send(self.change_outcome(reply.outcome)));
+            drop(reply_tx.send(self.membership_change_outcome(reply.outcome)));
         }
     }
 
@@ -288,7 +288,7 @@ impl Effects {
         elapsed < cluster.timeouts.election_ms
     }
 
-    fn change_outcome(&self, outcome: Result<(), ChangeError>) -> ChangeOutcome {
+    fn membership_change_outcome(&self, outcome: Result<(), ChangeError>) -> ChangeOutcome {
         if matches!(outcome, Err(ChangeError::QuorumAtRisk { .. })) && self.is_new_leader() {
             ChangeOutcome::Again
         } else {
@@ -313,7 +313,7 @@ impl Effects {
         std::process::exit(1)
     }
 
-    fn write(&mut self, persist: Persist) -> u64 {
+    fn write_to_wal(&mut self, persist: Persist) -> u64 {
         Metrics::add(&self.shared.metrics.batches, 1);
         Metrics::add(&self.shared.metrics.entries, persist.entries.len() as u64);
         // After a failed write or fsync the on-disk state is unknown, so the only safe option is to exit and recover.
@@ -355,7 +355,7 @@ impl Effects {
             if let Err(error) = &result {
                 tracing::error!(index, error = %chain(error), "snapshot not saved; keeping the log until a snapshot succeeds");
             }
-            free_removed(&store.view(), &shared);
+            free_store_after_mass_delete(&store.view(), &shared);
             let saved = result.is_ok();
             // The event loop may already have stopped.
             drop(requests.send(Request::SnapshotDone { index, saved }));
@@ -380,7 +380,7 @@ impl Effects {
 
 /// After a mass delete, frees the previous version of the store on a background thread. Does nothing unless
 /// it has many more keys than the current version.
-fn free_removed(before: &View, shared: &Shared) {
+fn free_store_after_mass_delete(before: &View, shared: &SharedNodeState) {
     if before.len() > shared.published.load().view.len() + MAX_INLINE_DROP_KEYS {
         let before = before.clone();
         drop_in_background(move || before.into_chunks());

@@ -14,7 +14,7 @@ pub enum NodeError {
     #[error("no client address to listen on")]
     NoAddress,
     /// An address cannot be bound: it is in use, not local, or not permitted.
-    #[error("{flag} {address}{}", holder_suffix(.holder.as_deref()))]
+    #[error("{flag} {address}{}", in_use_by_suffix(.holder.as_deref()))]
     Listen {
         /// The flag that specified the address.
         flag: String,
@@ -268,7 +268,7 @@ impl NodeError {
     }
 }
 
-fn holder_suffix(holder: Option<&str>) -> String {
+fn in_use_by_suffix(holder: Option<&str>) -> String {
     holder.map_or_else(String::new, |holder| format!(": in use by {holder}"))
 }
 

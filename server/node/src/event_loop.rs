@@ -23,17 +23,17 @@ mod group_commit;
 mod members;
 mod queue;
 
-use crate::bootstrap::{self, FIRST_INDEX};
+use crate::bootstrap::{self, INITIAL_STORE_INDEX};
 use crate::clock::{Clock, ClockOffsets};
 use crate::config::ClientLimits;
 use crate::disk::{Disk, FreeSpace, NewMember, OpenedDisk};
 use crate::effects::Effects;
 use crate::error::NodeError;
 use crate::forwarded_writes::ForwardedWrites;
-use crate::handle::{Handle, MAX_REQUESTS};
+use crate::handle::{Handle, MAX_QUEUED_REQUESTS};
 use crate::peers::{Cluster, Peers, Timeouts};
 use crate::pending_writes::PendingWrites;
-use crate::requests::{Published, Request, Shared, StateSnapshot, stage, value_bytes};
+use crate::requests::{PublishedState, Request, SharedNodeState, StateSnapshot, stage, value_bytes};
 use crate::tls::Tls;
 use crate::v3_shared::ServingState;
 use berth_replica::{Input, Limits, Member, MessageType, Millis, Replica, RequestId, Role};
@@ -168,16 +168,16 @@ impl EventLoop {
         let config = bootstrap::replica_config(&origin, setup.limits)?;
         let replica = Replica::new(config, recovered)?;
         let clock = setup.clock;
-        let published = Published {
+        let published = PublishedState {
             view: replica.view(),
             status: replica.status(),
-            level: replica.level(),
+            level: replica.feature_level(),
             times: ClockOffsets::new(replica.store().cluster_ms(), clock.now()),
         };
-        let shared = Arc::new(Shared::new(published, setup.clients));
+        let shared = Arc::new(SharedNodeState::new(published, setup.clients));
         let free_space = disk.free_space();
         let metrics = disk.metrics();
-        let (sender, requests) = sync_channel(MAX_REQUESTS);
+        let (sender, requests) = sync_channel(MAX_QUEUED_REQUESTS);
         let timeouts = Timeouts {
             change: Duration::from_millis(request_timeout),
             election_ms,
@@ -240,10 +240,10 @@ impl EventLoop {
             if self.written.is_some() || !status.ready {
                 continue;
             }
-            if index >= FIRST_INDEX {
+            if index >= INITIAL_STORE_INDEX {
                 return Ok(());
             }
-            self.advance_store_index(index, FIRST_INDEX);
+            self.advance_store_index(index, INITIAL_STORE_INDEX);
         }
         Err(NodeError::NoLeader)
     }
@@ -251,8 +251,8 @@ impl EventLoop {
     /// Advances the store index with no-op entries.
     fn advance_store_index(&mut self, from: u64, to: u64) {
         for _ in from..to {
-            let id = self.new_id();
-            let command = Command::bump();
+            let id = self.next_request_id();
+            let command = Command::bump_index();
             self.replica.queue(Input::Propose { id, command }, self.clock.now());
         }
     }
@@ -261,7 +261,7 @@ impl EventLoop {
         self.effects.is_host_store = self.odd_voters.is_some();
         loop {
             let mut batch = Batch::default();
-            if self.written.is_some() && self.expects_more() {
+            if self.written.is_some() && self.should_wait_to_fill_batch() {
                 // Send the last batch's replies before waiting for the next batch.
                 self.step();
             }
@@ -269,9 +269,9 @@ impl EventLoop {
                 if self.shutdown_stage() == stage::STOPPING && self.is_drained(&mut batch) {
                     break;
                 }
-                self.wait(&mut batch);
+                self.wait_for_request(&mut batch);
             }
-            self.collect_queued(&mut batch);
+            self.collect_queued_requests(&mut batch);
             self.wait_to_fill_batch(&mut batch);
             if self.shutdown_stage() >= stage::CLOSING_WATCHES {
                 self.effects.hub.shutdown();
@@ -303,12 +303,12 @@ impl EventLoop {
 
     /// Moves queued requests into the batch and returns whether there were none.
     fn is_drained(&mut self, batch: &mut Batch) -> bool {
-        self.collect_queued(batch);
+        self.collect_queued_requests(batch);
         batch.requests == 0
     }
 
     /// Waits for a request, at most until the next tick is due.
-    fn wait(&mut self, batch: &mut Batch) {
+    fn wait_for_request(&mut self, batch: &mut Batch) {
         if batch.requests > 0 {
             return;
         }
@@ -325,7 +325,7 @@ impl EventLoop {
     }
 
     /// Collects queued input without waiting. Peer messages come first, so that client requests cannot delay them.
-    fn collect_queued(&mut self, batch: &mut Batch) {
+    fn collect_queued_requests(&mut self, batch: &mut Batch) {
         self.drain_peer_inbox();
         while batch.requests < MAX_BATCH_REQUESTS && batch.bytes < MAX_BATCH_BYTES {
             let Some(request) = self.requests.pop() else {
@@ -337,7 +337,7 @@ impl EventLoop {
 
     /// Whether group commit will wait for more requests. Never in a multi-member cluster, where the
     /// replication round trip already batches them.
-    fn expects_more(&mut self) -> bool {
+    fn should_wait_to_fill_batch(&mut self) -> bool {
         if !self.replica.status().sole_voter {
             self.group_commit = GroupCommit::default();
             return false;
@@ -358,7 +358,7 @@ impl EventLoop {
                 break;
             }
             std::thread::sleep(POLL_INTERVAL);
-            self.collect_queued(batch);
+            self.collect_queued_requests(batch);
         }
         self.group_commit.record_batch(batch.requests, self.clock.now());
     }
@@ -381,7 +381,7 @@ impl EventLoop {
                     // The remaining WAL space is reserved for writes that were already accepted.
                     tracing::debug!(from = message.from, "a forwarded write was dropped: the disk is full");
                 }
-            } else if self.cannot_store(&message) {
+            } else if self.lacks_wal_space_for(&message) {
                 tracing::debug!(from = message.from, "entries were dropped: the disk is full");
             } else {
                 self.replica.queue(Input::Message(message), now);
@@ -407,12 +407,12 @@ impl EventLoop {
         let input = match request {
             Request::Propose { command, reply_tx } => {
                 batch.bytes += value_bytes(&command);
-                let id = self.new_id();
+                let id = self.next_request_id();
                 self.effects.proposals.insert(id, reply_tx);
                 Some(Input::Propose { id, command })
             }
             Request::QuorumRead { query, reply_tx } => {
-                let id = self.new_id();
+                let id = self.next_request_id();
                 self.effects.reads.insert(id, reply_tx);
                 Some(query.map_or(Input::QuorumRead { id }, |query| Input::LeaseRead { id, query }))
             }
@@ -459,7 +459,7 @@ impl EventLoop {
         }
     }
 
-    fn new_id(&mut self) -> RequestId {
+    fn next_request_id(&mut self) -> RequestId {
         self.next_id += 1;
         RequestId(self.next_id)
     }
@@ -472,7 +472,7 @@ impl EventLoop {
             self.next_tick = now + self.tick_ms;
             self.replica.queue(Input::Tick, now);
             self.check_disk_space(now);
-            self.effects.shared.review_budget(self.replica.applied_bytes());
+            self.effects.shared.enforce_memory_budget(self.replica.applied_bytes());
             self.effects.tick(self.replica.paused_cluster_time(), now);
             if !self.effects.peers.cluster().serves_clients() {
                 self.effects.hub.close_all();
@@ -498,7 +498,7 @@ impl EventLoop {
         }
         let effects = self.replica.flush(now);
         self.effects.publish(&self.replica, now);
-        self.effects.feed_watches(&effects, self.replica.store().v3());
+        self.effects.notify_v3_watches(&effects, self.replica.store().v3());
         self.written = self.effects.execute(effects);
         for input in self.effects.take_inputs() {
             self.replica.queue(input, now);

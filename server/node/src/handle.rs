@@ -3,11 +3,11 @@
 mod changes;
 mod writes;
 
-use crate::budget::WAIT_TIMEOUT;
+use crate::budget::MEMORY_WAIT_TIMEOUT;
 use crate::clock::Clock;
 use crate::disk::{DiskMetrics, FreeSpace, Identity};
 use crate::peers::{Cluster, LogSpace};
-use crate::requests::{Published, Request, Shared, StateSnapshot, WatchRequest, WatchResponse};
+use crate::requests::{PublishedState, Request, SharedNodeState, StateSnapshot, WatchRequest, WatchResponse};
 use berth_replica::{LeaseQuery, Millis, ReplyError};
 use berth_store::Kind;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Capacity of the request queue, matching the replica's limit. Further senders wait.
-pub(crate) const MAX_REQUESTS: usize = 4_096;
+pub(crate) const MAX_QUEUED_REQUESTS: usize = 4_096;
 
 /// Retry interval while a request waits for queue capacity or for a snapshot to finish.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
@@ -42,7 +42,7 @@ pub(crate) enum AdmissionError {
 #[derive(Clone, Debug)]
 pub(crate) struct Handle {
     requests: SyncSender<Request>,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedNodeState>,
     pub(crate) identity: Identity,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) clock: Clock,
@@ -55,7 +55,7 @@ pub(crate) struct Handle {
 impl Handle {
     pub(crate) fn new(
         requests: SyncSender<Request>,
-        shared: Arc<Shared>,
+        shared: Arc<SharedNodeState>,
         cluster: Arc<Cluster>,
         clock: Clock,
         free_space: FreeSpace,
@@ -74,7 +74,7 @@ impl Handle {
     }
 
     /// The state as of the last batch. Includes every acknowledged write.
-    pub(crate) fn published(&self) -> Arc<Published> {
+    pub(crate) fn latest_state(&self) -> Arc<PublishedState> {
         self.shared.published.load_full()
     }
 
@@ -112,7 +112,7 @@ impl Handle {
         };
         match log_space {
             LogSpace::Available | LogSpace::Unknown => true,
-            LogSpace::ReserveOnly => published.view.is_essential(kind),
+            LogSpace::ReserveOnly => published.view.is_allowed_on_full_disk(kind),
             LogSpace::Full => false,
         }
     }
@@ -121,7 +121,8 @@ impl Handle {
     /// command must not be proposed.
     pub(crate) fn incompatible_member(&self, kind: &Kind) -> Option<String> {
         let confirmed_level = self.shared.published.load().level;
-        self.cluster.member_lacking_level(kind.level(), confirmed_level)
+        self.cluster
+            .member_below_feature_level(kind.feature_level(), confirmed_level)
     }
 
     /// Waits until the published state contains every write acknowledged by any member before this call.
@@ -170,7 +171,7 @@ impl Handle {
 
     /// Like [`Handle::send`], but waits while the queue is full.
     async fn enqueue(&self, mut request: Request) -> Result<(), AdmissionError> {
-        for _ in 0..WAIT_TIMEOUT.as_millis() / RETRY_INTERVAL.as_millis() {
+        for _ in 0..MEMORY_WAIT_TIMEOUT.as_millis() / RETRY_INTERVAL.as_millis() {
             match self.requests.try_send(request) {
                 Ok(()) => return Ok(()),
                 Err(TrySendError::Disconnected(_)) => return Err(AdmissionError::Stopped),

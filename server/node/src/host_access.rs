@@ -1,7 +1,7 @@
 //! Revokes access for removed hosts and for revoked host keys.
 
-use crate::config::HostsKeys;
-use crate::requests::Shared;
+use crate::config::AcceptedHostKeys;
+use crate::requests::SharedNodeState;
 use berth_store::Key;
 use berth_wire::cluster::DIRECTORY;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ pub(crate) fn cluster_directory() -> Key {
 
 #[derive(Clone, Debug)]
 pub(crate) struct HostAccess {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) keys: watch::Receiver<HostsKeys>,
+    pub(crate) shared: Arc<SharedNodeState>,
+    pub(crate) keys: watch::Receiver<AcceptedHostKeys>,
 }
 
 impl HostAccess {
@@ -51,7 +51,7 @@ impl HostAccess {
     pub(crate) async fn close_revoked_clients(self) {
         loop {
             self.wait_for_revocation().await;
-            self.shared.budget.close_hosts();
+            self.shared.budget.close_host_connections();
         }
     }
 }

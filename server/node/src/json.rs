@@ -1,6 +1,6 @@
 //! Go-compatible JSON encoding of strings and numbers, written directly into the response buffer.
 
-const HEX: &[u8; 16] = b"0123456789abcdef";
+const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 /// Maximum escaped length of one byte.
 pub(crate) const MAX_ESCAPE_BYTES: usize = 6;
@@ -91,12 +91,12 @@ fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) {
             // U+2028 and U+2029 end a line in JavaScript.
             (None, 3) => {
                 out.extend_from_slice(b"\\u202");
-                out.push(HEX[usize::from(bytes[at + 2] & 0xf)]);
+                out.push(HEX_DIGITS[usize::from(bytes[at + 2] & 0xf)]);
             }
             (None, _) => {
                 out.extend_from_slice(b"\\u00");
-                out.push(HEX[usize::from(byte >> 4)]);
-                out.push(HEX[usize::from(byte & 0xf)]);
+                out.push(HEX_DIGITS[usize::from(byte >> 4)]);
+                out.push(HEX_DIGITS[usize::from(byte & 0xf)]);
             }
         }
         at += length;

@@ -14,7 +14,7 @@ const BASE_CAPACITY: usize = 256;
 /// estimate, which avoids scanning the values.
 const MAX_ROUGH_ESTIMATE_BYTES: usize = 128 << 10;
 
-/// Estimated length of [`get_response`].
+/// Estimated length of [`render_get_response`].
 pub(crate) fn get_response_len(node: &NodeView) -> usize {
     fn subtree_len(node: &NodeView, len: fn(&[u8]) -> usize) -> usize {
         let own = node_len(&node.key, node.value.as_deref(), len);
@@ -23,8 +23,8 @@ pub(crate) fn get_response_len(node: &NodeView) -> usize {
     estimate_json_len(|len| subtree_len(node, len))
 }
 
-/// Estimated length of [`event`] or [`transaction`].
-pub(crate) fn events_len(events: &[Arc<Event>]) -> usize {
+/// Estimated length of [`render_event`] or [`render_transaction`].
+pub(crate) fn estimate_events_json_len(events: &[Arc<Event>]) -> usize {
     let nodes = || events.iter().flat_map(|event| event.prev.iter().chain([&event.node]));
     estimate_json_len(|len| {
         nodes()
@@ -47,7 +47,7 @@ fn estimate_json_len(sum: impl Fn(fn(&[u8]) -> usize) -> usize) -> usize {
 }
 
 /// Renders an event, with a trailing newline.
-pub(crate) fn event(event: &Event, times: ClockOffsets) -> Vec<u8> {
+pub(crate) fn render_event(event: &Event, times: ClockOffsets) -> Vec<u8> {
     let value = |node: &berth_store::EventNode| node.value.as_ref().map_or(0, |value| value.len());
     let value_bytes = value(&event.node) + event.prev.as_ref().map_or(0, value);
     let mut out = Vec::with_capacity(BASE_CAPACITY + value_bytes);
@@ -84,7 +84,7 @@ pub(crate) fn event(event: &Event, times: ClockOffsets) -> Vec<u8> {
 }
 
 /// Renders a watch progress notification for `index`, with a trailing newline.
-pub(crate) fn progress(index: u64) -> Vec<u8> {
+pub(crate) fn render_watch_progress(index: u64) -> Vec<u8> {
     let mut out = Vec::new();
     write_action(&mut out, "progress");
     out.extend_from_slice(br#","node":{"modifiedIndex":"#);
@@ -94,7 +94,7 @@ pub(crate) fn progress(index: u64) -> Vec<u8> {
 }
 
 /// Renders a transaction response: the index of its last write and one event per write, with a trailing newline.
-pub(crate) fn transaction(index: u64, events: &[Arc<Event>], times: ClockOffsets) -> Vec<u8> {
+pub(crate) fn render_transaction(index: u64, events: &[Arc<Event>], times: ClockOffsets) -> Vec<u8> {
     let mut out = br#"{"index":"#.to_vec();
     json::write_u64(&mut out, index);
     out.extend_from_slice(br#","events":["#);
@@ -102,14 +102,14 @@ pub(crate) fn transaction(index: u64, events: &[Arc<Event>], times: ClockOffsets
         if at > 0 {
             out.push(b',');
         }
-        out.extend_from_slice(event(next, times).trim_ascii_end());
+        out.extend_from_slice(render_event(next, times).trim_ascii_end());
     }
     out.extend_from_slice(b"]}\n");
     out
 }
 
 /// Renders a get response, with TTLs relative to `cluster_now`.
-pub(crate) fn get_response(node: &NodeView, times: ClockOffsets, cluster_now: u64) -> Vec<u8> {
+pub(crate) fn render_get_response(node: &NodeView, times: ClockOffsets, cluster_now: u64) -> Vec<u8> {
     let value = node.value.as_ref().map_or(0, |value| value.len());
     // Allocate a directory listing's buffer up front. Growing it by doubling could use up to twice the memory
     // reserved for the response.
@@ -130,7 +130,7 @@ pub(crate) fn get_response(node: &NodeView, times: ClockOffsets, cluster_now: u6
 }
 
 /// Renders the response to a write with `noValueOnSuccess`.
-pub(crate) fn action_only(action: Action) -> Vec<u8> {
+pub(crate) fn render_action_only(action: Action) -> Vec<u8> {
     let mut out = Vec::new();
     write_action(&mut out, action.name());
     out.extend_from_slice(b"}\n");
@@ -138,7 +138,7 @@ pub(crate) fn action_only(action: Action) -> Vec<u8> {
 }
 
 /// Renders an error response.
-pub(crate) fn error(error: &StoreError) -> Vec<u8> {
+pub(crate) fn render_error(error: &StoreError) -> Vec<u8> {
     let mut out = Vec::with_capacity(BASE_CAPACITY);
     out.extend_from_slice(br#"{"errorCode":"#);
     json::write_u64(&mut out, u64::from(error.code));

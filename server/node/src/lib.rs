@@ -50,13 +50,13 @@ mod watch_hub;
 
 pub use backup::{BackupError, BackupHeader, BackupVerifier, RestoreError, RestoreOptions, RestoredMember, restore};
 pub use config::{
-    AutoCompaction, ClientLimits, HostPage, HostPages, HostsKeys, HostsSettings, InitialCluster, InitialMember,
-    LogLevel, NodeConfig, SetLogLevel, SrvDiscovery, V3Limits,
+    AcceptedHostKeys, AutoCompaction, ClientLimits, HostInfoFuture, HostInfoHandler, HostsSettings, InitialCluster,
+    InitialMember, LogLevel, LogLevelCallback, NodeConfig, SrvDiscovery, V3Limits,
 };
 pub use disk::DiskError;
 pub use error::{BootstrapError, NodeError};
 pub use http::host_whitelist::{HOST_NOT_ALLOWED_MESSAGE, HostWhitelist};
 pub use node::Node;
 pub use proxy::{Proxy, ProxyConfig, ProxyTls};
-pub use tls::{ClientTlsSettings, NamedFile, NodeTls, TlsError, TlsProtocol, TlsSettings};
+pub use tls::{ClientTlsSettings, FileFlag, NodeTls, TlsError, TlsProtocol, TlsSettings};
 pub use version::COMPATIBLE_ETCD_VERSION as ETCD_VERSION;

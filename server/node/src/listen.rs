@@ -74,12 +74,12 @@ impl BoundListener {
 
     /// The listener's URL.
     pub(crate) fn url(&self) -> Option<String> {
-        Some(url(self.address()?, self.secure))
+        Some(address_to_url(self.address()?, self.secure))
     }
 }
 
 /// The URL of an address.
-pub(crate) fn url(address: SocketAddr, secure: bool) -> String {
+pub(crate) fn address_to_url(address: SocketAddr, secure: bool) -> String {
     let scheme = if secure { "https" } else { "http" };
     format!("{scheme}://{address}")
 }

@@ -1,6 +1,6 @@
 //! Membership changes requested by clients.
 
-use berth_replica::{Change, ChangeError, Member, Membership};
+use berth_replica::{ChangeError, Member, Membership, RaftMembershipChange};
 use serde::{Deserialize, Serialize};
 
 /// A requested membership or leadership change.
@@ -69,7 +69,7 @@ impl From<Result<(), ChangeError>> for ChangeOutcome {
 
 impl MembershipChange {
     /// Converts the request into the change that the leader proposes; `None` for a leadership transfer.
-    pub(crate) fn into_proposal(self, members: &[Member]) -> Result<Option<Change>, ChangeOutcome> {
+    pub(crate) fn into_proposal(self, members: &[Member]) -> Result<Option<RaftMembershipChange>, ChangeOutcome> {
         let same = |one: &String, other: &String| one.trim_end_matches('/') == other.trim_end_matches('/');
         // Check URL conflicts here, because the replicated state lacks a member's URLs until it has published them.
         let ensure_unused = |id: u64, urls: &[String]| {
@@ -83,21 +83,21 @@ impl MembershipChange {
         match self {
             MembershipChange::Add { id, peer_urls } => {
                 ensure_unused(id, &peer_urls)?;
-                Ok(Some(Change::AddLearner(Member {
+                Ok(Some(RaftMembershipChange::AddLearner(Member {
                     peer_urls,
                     ..Member::with_id(id)
                 })))
             }
-            MembershipChange::Remove { id } => Ok(Some(Change::Remove { id })),
+            MembershipChange::Remove { id } => Ok(Some(RaftMembershipChange::Remove { id })),
             MembershipChange::Move { id, peer_urls } => {
                 ensure_unused(id, &peer_urls)?;
                 let existing = members.iter().find(|member| member.id == id).cloned();
-                Ok(Some(Change::Update(Member {
+                Ok(Some(RaftMembershipChange::Update(Member {
                     peer_urls,
                     ..existing.unwrap_or_else(|| Member::with_id(id))
                 })))
             }
-            MembershipChange::Promote { id } => Ok(Some(Change::Promote { id })),
+            MembershipChange::Promote { id } => Ok(Some(RaftMembershipChange::Promote { id })),
             MembershipChange::Lead { .. } => Ok(None),
         }
     }
@@ -120,9 +120,9 @@ impl MembershipChange {
 #[cfg(test)]
 mod tests {
     use super::{ChangeOutcome, MembershipChange};
-    use crate::mutate::{Mutator, Naming, ROUNDS, rounds};
+    use crate::mutate::{Mutator, PrintInputOnPanic, ROUNDS, rounds};
     use crate::peers::ClusterInfo;
-    use berth_replica::{Change, Member};
+    use berth_replica::{Member, RaftMembershipChange};
 
     fn members() -> Vec<Member> {
         [(1, "a"), (2, "b")]
@@ -134,7 +134,7 @@ mod tests {
             .to_vec()
     }
 
-    const DICTIONARY: &[&[u8]] = &[
+    const FUZZ_DICTIONARY: &[&[u8]] = &[
         b"{\"add\":",
         b"\"remove\"",
         b"\"move\"",
@@ -153,11 +153,11 @@ mod tests {
 
     #[test]
     fn mutated_peer_messages_parse_or_fail_cleanly() {
-        let mut inputs = Mutator::new("wish", Vec::new(), DICTIONARY, 4 << 10);
+        let mut inputs = Mutator::new("wish", Vec::new(), FUZZ_DICTIONARY, 4 << 10);
         let mut read = 0;
         for round in 0..rounds(ROUNDS) {
             let input = inputs.next();
-            let _report_on_panic = Naming { round, input: &input };
+            let _report_on_panic = PrintInputOnPanic { round, input: &input };
             if let Ok(change) = serde_json::from_slice::<MembershipChange>(&input) {
                 read += 1;
                 let text = serde_json::to_vec(&change).expect("a change is written");
@@ -196,6 +196,6 @@ mod tests {
             Err(ChangeOutcome::UrlTaken)
         );
         let change = update(2, "http://h:2").into_proposal(&members()).expect("its own URL");
-        assert_eq!(change, Some(Change::Update(members()[1].clone())));
+        assert_eq!(change, Some(RaftMembershipChange::Update(members()[1].clone())));
     }
 }

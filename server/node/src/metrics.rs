@@ -74,7 +74,7 @@ impl Metrics {
     }
 
     /// Duration of the WAL write in progress, in milliseconds; 0 if there is none.
-    pub(crate) fn write_ms(&self, now: u64) -> u64 {
+    pub(crate) fn current_wal_write_ms(&self, now: u64) -> u64 {
         match self.writing_since.load(Ordering::Relaxed) {
             0 => 0,
             since => now.saturating_sub(since - 1),
@@ -102,11 +102,11 @@ mod tests {
     #[test]
     fn reports_duration_of_write_in_progress() {
         let metrics = Metrics::default();
-        assert_eq!(metrics.write_ms(5_000), 0);
+        assert_eq!(metrics.current_wal_write_ms(5_000), 0);
         metrics.set_write_started(Some(0));
-        assert_eq!(metrics.write_ms(7_000), 7_000);
+        assert_eq!(metrics.current_wal_write_ms(7_000), 7_000);
         metrics.set_write_started(None);
-        assert_eq!(metrics.write_ms(9_000), 0);
+        assert_eq!(metrics.current_wal_write_ms(9_000), 0);
     }
 
     #[test]

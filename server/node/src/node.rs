@@ -1,6 +1,6 @@
 //! Node startup and shutdown.
 
-use crate::api::App;
+use crate::api::AppState;
 use crate::bootstrap;
 use crate::clients::{self, ServerHandle};
 use crate::clock::Clock;
@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Shorter drain timeout for a member that was removed from the cluster. Its requests that need a quorum can
 /// never complete, and its host's liveness lease could expire during a longer wait.
-const REMOVED_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+const REMOVED_MEMBER_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long shutdown waits for the final writes and any snapshot in progress. Exceeding it indicates a hung disk.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -76,7 +76,7 @@ impl Node {
         if config.force_new_cluster {
             bootstrap::force_new_cluster(&config, loaded.peers.as_ref()).await?;
         }
-        bootstrap::discover(&mut config).await?;
+        bootstrap::discover_initial_cluster(&mut config).await?;
         let new_member = bootstrap::prepare_member(&config, loaded.peers.as_ref()).await?;
         let listeners = listen("--listen-client", &config.client_listen, &config.tls.client_listen)?;
         let metrics_listeners = listen_for_metrics(&config.metrics_listen)?;
@@ -101,8 +101,8 @@ impl Node {
         })
         .await?;
         let state = handle.snapshot().await.map_err(|_| NodeError::EventLoopExited)?.store;
-        let has_cluster_keys = state.has_traces_of(&cluster_directory());
-        let app = Arc::new(App::new(handle.clone(), &config, has_cluster_keys));
+        let has_cluster_keys = state.is_in_tree_or_history(&cluster_directory());
+        let app = Arc::new(AppState::new(handle.clone(), &config, has_cluster_keys));
         let access = config.hosts.as_ref().map(|hosts| HostAccess {
             shared: Arc::clone(&handle.shared),
             keys: hosts.keys.clone(),
@@ -119,7 +119,10 @@ impl Node {
         let peers = (!peer_listeners.is_empty())
             .then(|| peers::serve(peer_listeners, peer_tls, Arc::clone(&handle.cluster), access));
         if is_restart {
-            handle.cluster.probe_for_claims(config.initial_cluster.as_ref()).await;
+            handle
+                .cluster
+                .probe_for_foreign_cluster(config.initial_cluster.as_ref())
+                .await;
         }
         let clients = clients::serve_clients(listeners, loaded.clients.as_ref(), app);
         Ok(Node {
@@ -162,7 +165,7 @@ impl Node {
         self.clients.drain();
         self.handle.advance_shutdown(stage::CLOSING_WATCHES);
         let limit = if Self::was_removed(&self.data_dir) {
-            REMOVED_DRAIN_TIMEOUT
+            REMOVED_MEMBER_DRAIN_TIMEOUT
         } else {
             DRAIN_TIMEOUT
         };
@@ -192,7 +195,7 @@ impl Node {
     /// Transfers leadership before shutdown, so that writes need not wait for an election timeout.
     async fn transfer_leadership(&self) {
         let leads = || {
-            let status = self.handle.published().status;
+            let status = self.handle.latest_state().status;
             status.leader == status.id && !status.sole_voter
         };
         if !leads() {

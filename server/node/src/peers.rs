@@ -32,13 +32,13 @@ pub(crate) use log_space::LogSpace;
 pub(crate) use stats::PeerStats;
 
 use crate::clock::Clock;
-use crate::disk::{ClaimMarker, Identity, KnownPeers, MemberOrigin};
+use crate::disk::{Identity, KnownPeers, MemberBootstrapInfo, StaleDataMarker};
 use crate::requests::Request;
 use crate::tls::Tls;
 use arc_swap::ArcSwap;
 use berth_replica::{Input, Member, Membership, Message, MessageType};
 use claim::ForeignClusterClaim;
-use frame::{Hello, MemberAttributes, RejectReason, StreamKind, VERSIONS};
+use frame::{Hello, MemberAttributes, PROTOCOL_VERSION_RANGE, RejectReason, StreamKind};
 use inbound::InboundConnections;
 use log_space::AtomicLogSpace;
 use outbox::Outbox;
@@ -55,11 +55,11 @@ const CONTROL_QUEUE_CAPACITY: usize = 1_024;
 /// peer's match index.
 const BULK_QUEUE_CAPACITY: usize = 512;
 /// Limit on entry bytes queued per peer. Further entries are dropped until the peer catches up.
-const MAX_BULK_BYTES: usize = 16 << 20;
+const MAX_QUEUED_ENTRY_BYTES: usize = 16 << 20;
 /// Maximum concurrent outgoing snapshots. Each pins its state in memory and uses all available bandwidth.
-const MAX_SNAPSHOTS: usize = 2;
+const MAX_CONCURRENT_SNAPSHOTS: usize = 2;
 /// Maximum number of peers whose handshake data is cached; more than any cluster has.
-const MAX_HANDSHAKES: usize = 64;
+const MAX_CACHED_HANDSHAKES: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timeouts {
@@ -121,10 +121,10 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(
-        origin: MemberOrigin,
+        origin: MemberBootstrapInfo,
         local_member: Member,
         known_peers: KnownPeers,
-        claim_marker: ClaimMarker,
+        claim_marker: StaleDataMarker,
         wake: SyncSender<Request>,
         clock: Clock,
         timeouts: Timeouts,
@@ -150,7 +150,7 @@ impl Cluster {
             inbox: Inbox::new(wake),
             inbound: InboundConnections::default(),
             links: ArcSwap::default(),
-            snapshots: Semaphore::new(MAX_SNAPSHOTS),
+            snapshots: Semaphore::new(MAX_CONCURRENT_SNAPSHOTS),
             clock,
             log_space: AtomicLogSpace::default(),
             has_leader: AtomicBool::new(false),
@@ -220,7 +220,7 @@ impl Cluster {
     }
 
     /// The cluster information returned to a joining member.
-    fn info(&self) -> ClusterInfo {
+    fn info_for_joining_member(&self) -> ClusterInfo {
         let members = if self.membership.load().is_empty() {
             Vec::new()
         } else {
@@ -246,13 +246,13 @@ impl Cluster {
 
     /// Marks a removed member as no longer needed to commit its own removal. Its next connection is rejected
     /// with a "removed" error.
-    pub(crate) fn release_member(&self, id: u64) {
+    pub(crate) fn mark_removal_final(&self, id: u64) {
         locked(&self.released).insert(id);
     }
 
     /// Whether a member's removal is final: every member that might still count on it for a quorum knows
     /// about the removal.
-    fn is_released(&self, id: u64) -> bool {
+    fn is_removal_final(&self, id: u64) -> bool {
         locked(&self.released).contains(&id)
     }
 
@@ -366,7 +366,7 @@ impl Cluster {
 
     /// A member that may not support this feature level: it runs an older version, or has not connected since
     /// this member started and the log does not prove that all members support it.
-    pub(crate) fn member_lacking_level(&self, level: u16, confirmed_level: u16) -> Option<String> {
+    pub(crate) fn member_below_feature_level(&self, level: u16, confirmed_level: u16) -> Option<String> {
         let handshakes = locked(&self.handshakes);
         let supports = |id| {
             let version = handshakes
@@ -393,7 +393,7 @@ impl Cluster {
         self.has_leader.store(has_leader, Ordering::Relaxed);
         self.leader_changed_at.store(self.clock.now(), Ordering::Relaxed);
         if has_leader {
-            self.clear_claim();
+            self.clear_foreign_cluster_claim();
         }
     }
 
@@ -414,15 +414,15 @@ impl Cluster {
     }
 
     /// Append messages sent and received.
-    pub(crate) fn append_counts(&self) -> (u64, u64) {
+    pub(crate) fn append_message_counts(&self) -> (u64, u64) {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         (read(&self.appends_sent), read(&self.appends_received))
     }
 
-    fn hello(&self, to: u64, stream: StreamKind) -> Hello {
+    fn build_hello(&self, to: u64, stream: StreamKind) -> Hello {
         Hello {
-            protocol: Hello::protocol(),
-            versions: VERSIONS,
+            protocol: Hello::protocol_name(),
+            versions: PROTOCOL_VERSION_RANGE,
             cluster: self.identity.cluster,
             from: self.identity.member,
             to,
@@ -464,10 +464,10 @@ impl Cluster {
             }
         }
         let mut handshakes = locked(&self.handshakes);
-        if handshakes.len() >= MAX_HANDSHAKES {
+        if handshakes.len() >= MAX_CACHED_HANDSHAKES {
             handshakes.retain(|other, _| self.is_member(*other));
         }
-        if handshakes.len() < MAX_HANDSHAKES || handshakes.contains_key(&id) {
+        if handshakes.len() < MAX_CACHED_HANDSHAKES || handshakes.contains_key(&id) {
             let member = attributes.into_member(id);
             handshakes.insert(id, PeerHandshake { member, version });
         }
@@ -488,7 +488,7 @@ impl Cluster {
             return Err(RejectReason::Address);
         }
         // A removed member may still be needed to commit its own removal, so reject it only once the removal is final.
-        if self.is_released(hello.from) {
+        if self.is_removal_final(hello.from) {
             return Err(RejectReason::Removed);
         }
         self.register_peer(hello.from, hello.birth, version, hello.about)?;
@@ -497,7 +497,7 @@ impl Cluster {
 }
 
 /// The outgoing streams to one peer. Dropping this stops their tasks.
-struct Streams {
+struct OutboundPeerStreams {
     link: Arc<Link>,
     control: Outbox,
     bulk: Outbox,
@@ -507,7 +507,7 @@ struct Streams {
 pub(crate) struct Peers {
     cluster: Arc<Cluster>,
     runtime: tokio::runtime::Handle,
-    streams: BTreeMap<u64, Streams>,
+    streams: BTreeMap<u64, OutboundPeerStreams>,
 }
 
 impl Peers {
@@ -567,7 +567,7 @@ impl Peers {
             let sender = sender::run(Arc::clone(&self.cluster), Arc::clone(&link), stream, outlet);
             self.runtime.spawn(sender);
         }
-        self.streams.insert(id, Streams { link, control, bulk });
+        self.streams.insert(id, OutboundPeerStreams { link, control, bulk });
     }
 
     /// Whether the peer is currently connected.
@@ -593,7 +593,7 @@ impl Peers {
         };
         let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
         let waiting = link.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let fits = waiting == 0 || waiting + bytes <= MAX_BULK_BYTES;
+        let fits = waiting == 0 || waiting + bytes <= MAX_QUEUED_ENTRY_BYTES;
         let sent =
             fits && link.connected_flag(stream).load(Ordering::Relaxed) && outbox.send(message, bytes, link).is_ok();
         if !sent {
@@ -621,17 +621,17 @@ impl Peers {
     }
 
     /// Notifies a member of its removal.
-    pub(crate) fn send_removed(&self, to: u64) {
-        self.cluster.release_member(to);
+    pub(crate) fn send_removal_notice(&self, to: u64) {
+        self.cluster.mark_removal_final(to);
         if let Some(streams) = self.streams.get(&to) {
             // Ignore a full send queue: the removal notice is sent again later.
-            drop(streams.control.send_removed());
+            drop(streams.control.send_removal_notice());
         }
     }
 
     /// Takes the peers for which messages were dropped since the last call. Call once per tick.
     pub(crate) fn take_unreachable(&self) -> Vec<u64> {
-        let lost = |streams: &&Streams| streams.link.has_dropped.swap(false, Ordering::Relaxed);
+        let lost = |streams: &&OutboundPeerStreams| streams.link.has_dropped.swap(false, Ordering::Relaxed);
         self.streams
             .values()
             .filter(lost)

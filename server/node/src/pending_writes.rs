@@ -71,7 +71,7 @@ mod tests {
     use crate::requests::Request;
     use berth_store::{Command, Key, Kind, Put};
 
-    fn write(bytes: usize) -> Request {
+    fn write_request_of_size(bytes: usize) -> Request {
         let key = Key::parse("/k").expect("a key");
         let (reply_tx, _) = crate::requests::PendingReply::new(Default::default());
         Request::Propose {
@@ -86,7 +86,9 @@ mod tests {
     #[test]
     fn buffered_bytes_are_limited() {
         let mut pending_writes = PendingWrites::new(10);
-        let held = |pending_writes: &mut PendingWrites, bytes, now| pending_writes.add(write(bytes), now).is_none();
+        let held = |pending_writes: &mut PendingWrites, bytes, now| {
+            pending_writes.add(write_request_of_size(bytes), now).is_none()
+        };
         let quarter = MAX_PENDING_BYTES / 4;
         let all = (0..6)
             .map(|now| held(&mut pending_writes, quarter, now))

@@ -103,7 +103,7 @@ impl Proxy {
     /// An address is in use, a certificate is unusable, or the SRV lookup fails.
     pub async fn start(config: ProxyConfig) -> Result<Proxy, NodeError> {
         let settings = &config.tls.clients;
-        tls::check(Port::Clients, settings, !config.listen_tls.is_empty())?;
+        tls::validate_settings(Port::Clients, settings, !config.listen_tls.is_empty())?;
         let tls = match settings.cert {
             Some(_) => Some(Arc::new(Tls::open(Port::Clients, settings.clone())?)),
             None => None,
@@ -192,10 +192,10 @@ async fn accept_loop(
     }
 }
 
-type Accepted = (TcpStream, SocketAddr, tokio::sync::OwnedSemaphorePermit);
+type AcceptedConnection = (TcpStream, SocketAddr, tokio::sync::OwnedSemaphorePermit);
 
 /// Waits for a free connection slot, then accepts. `None` on failure.
-async fn accept(listener: &TcpListener, connection_slots: &Arc<Semaphore>) -> Option<Accepted> {
+async fn accept(listener: &TcpListener, connection_slots: &Arc<Semaphore>) -> Option<AcceptedConnection> {
     let permit = Arc::clone(connection_slots).acquire_owned().await.ok()?;
     match listener.accept().await {
         Ok((socket, address)) => Some((socket, address, permit)),
@@ -239,7 +239,7 @@ async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin>(
     mut draining: watch::Receiver<bool>,
 ) {
     let sniffed = tokio::select! {
-        sniffed = tokio::time::timeout(HEADER_TIMEOUT, tunnel::sniff(socket)) => sniffed.ok().flatten(),
+        sniffed = tokio::time::timeout(HEADER_TIMEOUT, tunnel::detect_http2_preface(socket)) => sniffed.ok().flatten(),
         _ = draining.wait_for(|draining| *draining) => None,
     };
     let Some((is_grpc, socket)) = sniffed else { return };

@@ -1,13 +1,13 @@
 //! Requests to the event loop, and the state it shares with request handlers.
 
-use crate::backlog::{Backlog, EventCharge};
-use crate::budget::{Budget, Permit};
+use crate::backlog::{EventMemoryGuard, SlowReaderBacklog};
+use crate::budget::{MemoryBudget, Permit};
 use crate::clock::ClockOffsets;
 use crate::config::ClientLimits;
 use crate::keys_render;
 use crate::membership::{ChangeOutcome, MembershipChange};
 use crate::metrics::Metrics;
-use crate::send_cost::SendCost;
+use crate::send_cost::EventSendTimeAverage;
 use crate::v3_shared::V3Shared;
 use arc_swap::ArcSwap;
 use berth_replica::{LeaseQuery, Millis, Reply, ReplyError, Status};
@@ -46,7 +46,7 @@ pub(crate) enum Request {
     },
     /// The snapshot thread finished, successfully or not.
     SnapshotDone { index: u64, saved: bool },
-    /// Wakes the loop to check [`Shared::stage`] and the peer inbox.
+    /// Wakes the loop to check [`SharedNodeState::stage`] and the peer inbox.
     Wake,
 }
 
@@ -89,7 +89,7 @@ impl Request {
 /// Total size of a command's values.
 pub(crate) fn value_bytes(command: &Command) -> usize {
     if let Kind::V3(command) = &command.kind {
-        return command.write.bytes();
+        return command.write.encoded_txn_bytes();
     }
     command.kind.puts().map(|put| put.value.len()).sum()
 }
@@ -123,7 +123,7 @@ pub(crate) enum WatchResponse {
 
 /// The state published to readers after each batch.
 #[derive(Debug)]
-pub(crate) struct Published {
+pub(crate) struct PublishedState {
     pub(crate) view: View,
     pub(crate) status: Status,
     /// The feature level that the log proves all members to support; see [`berth_replica::Replica::level`].
@@ -142,46 +142,46 @@ pub(crate) mod stage {
 
 /// State shared by the event loop and its handles.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) published: ArcSwap<Published>,
+pub(crate) struct SharedNodeState {
+    pub(crate) published: ArcSwap<PublishedState>,
     pub(crate) metrics: Metrics,
     pub(crate) stage: AtomicU8,
     pub(crate) limits: ClientLimits,
-    pub(crate) budget: Arc<Budget>,
+    pub(crate) budget: Arc<MemoryBudget>,
     /// Accounts for data buffered for slow readers.
-    pub(crate) backlog: Arc<Backlog>,
-    pub(crate) send_cost: SendCost,
+    pub(crate) backlog: Arc<SlowReaderBacklog>,
+    pub(crate) send_cost: EventSendTimeAverage,
     pub(crate) v3: V3Shared,
     closed: Mutex<Vec<WatchId>>,
 }
 
-impl Shared {
-    pub(crate) fn new(published: Published, limits: ClientLimits) -> Shared {
-        Shared {
+impl SharedNodeState {
+    pub(crate) fn new(published: PublishedState, limits: ClientLimits) -> SharedNodeState {
+        SharedNodeState {
             v3: V3Shared::new(published.view.v3(), limits.v3.quota_bytes),
             published: ArcSwap::from_pointee(published),
             metrics: Metrics::default(),
             stage: AtomicU8::new(stage::SERVING),
             limits,
-            backlog: Arc::new(Backlog::new(limits.shares().responses)),
-            budget: Arc::new(Budget::new(limits.shares())),
-            send_cost: SendCost::default(),
+            backlog: Arc::new(SlowReaderBacklog::new(limits.memory_shares().responses)),
+            budget: Arc::new(MemoryBudget::new(limits.memory_shares())),
+            send_cost: EventSendTimeAverage::default(),
             closed: Mutex::new(Vec::new()),
         }
     }
 
     /// Closes readers that keep too much old data in memory, and recomputes the v3 storage quota.
     /// `applied_bytes` is the total size of the applied log entries.
-    pub(crate) fn review_budget(&self, applied_bytes: u64) {
+    pub(crate) fn enforce_memory_budget(&self, applied_bytes: u64) {
         let view = &self.published.load().view;
-        let changes = view.index().saturating_add(view.v3().counts().puts);
-        self.budget.check_pins(
+        let changes = view.index().saturating_add(view.v3().write_counts().puts);
+        self.budget.limit_pinned_store_versions(
             applied_bytes.saturating_add(changes.saturating_mul(COPY_BYTES_PER_CHANGE)),
-            view.bytes(),
+            view.memory_bytes(),
         );
         // Cap the v3 quota at the memory left for keys, so that the `NOSPACE` alarm and compaction trigger
         // before the memory limit starts rejecting writes.
-        let others = view.bytes() - view.v3().bytes() + berth_replica::MAX_ENTRY_BYTES as u64;
+        let others = view.memory_bytes() - view.v3().bytes() + berth_replica::MAX_ENTRY_BYTES as u64;
         self.v3.set_quota(
             self.limits
                 .v3
@@ -224,17 +224,17 @@ pub(crate) struct RenderedEvent {
     pub(crate) text: OnceLock<Bytes>,
     /// Counts the event's values towards the memory limit for slow readers once it is queued behind other
     /// events, since it may then outlive its entry in the history.
-    pub(crate) queued: OnceLock<EventCharge>,
-    pub(crate) backlog: Arc<Backlog>,
+    pub(crate) queued: OnceLock<EventMemoryGuard>,
+    pub(crate) backlog: Arc<SlowReaderBacklog>,
 }
 
 /// An event's rendered JSON, counted towards the memory limit for slow readers until the last connection has sent it.
-struct EventText {
+struct TrackedEventJson {
     text: Vec<u8>,
-    _share: EventCharge,
+    _share: EventMemoryGuard,
 }
 
-impl AsRef<[u8]> for EventText {
+impl AsRef<[u8]> for TrackedEventJson {
     fn as_ref(&self) -> &[u8] {
         &self.text
     }
@@ -244,14 +244,14 @@ impl RenderedEvent {
     /// The event as JSON, with a trailing newline.
     pub(crate) fn to_json(&self) -> Bytes {
         let text = self.text.get_or_init(|| {
-            let text = keys_render::event(&self.event, self.times);
+            let text = keys_render::render_event(&self.event, self.times);
             let share = self.backlog.add_event(text.len());
-            Bytes::from_owner(EventText { text, _share: share })
+            Bytes::from_owner(TrackedEventJson { text, _share: share })
         });
         text.clone()
     }
 
-    pub(crate) fn account_as_queued(&self) {
+    pub(crate) fn track_queued_memory(&self) {
         let values = self
             .event
             .prev
@@ -284,7 +284,7 @@ pub(crate) struct WatchRequest {
 #[derive(Debug)]
 pub(crate) struct WatchReceiver {
     pub(crate) id: WatchId,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedNodeState>,
     pub(crate) events: mpsc::Receiver<WatchNotice>,
 }
 

@@ -15,15 +15,15 @@ const FAN_OUT_TIME_DIVISOR: u32 = 3;
 /// batched with a delay proportional to their number of watchers. The first event after an idle period is
 /// sent at once, and with few watchers the delay is negligible.
 #[derive(Debug)]
-pub(crate) struct SendCost(AtomicU64);
+pub(crate) struct EventSendTimeAverage(AtomicU64);
 
-impl Default for SendCost {
-    fn default() -> SendCost {
-        SendCost(AtomicU64::new(10_000))
+impl Default for EventSendTimeAverage {
+    fn default() -> EventSendTimeAverage {
+        EventSendTimeAverage(AtomicU64::new(10_000))
     }
 }
 
-impl SendCost {
+impl EventSendTimeAverage {
     /// Cap on one measured socket write time, because a write blocked by a slow reader is not representative.
     const MAX_SAMPLE_NANOS: u64 = 100_000;
     /// Smoothing of the moving average of write times: each new sample is weighted by one over this value.
@@ -33,10 +33,11 @@ impl SendCost {
     pub(crate) fn record(&self, took: Duration) {
         let nanos = u64::try_from(took.as_nanos())
             .unwrap_or(u64::MAX)
-            .min(SendCost::MAX_SAMPLE_NANOS);
+            .min(EventSendTimeAverage::MAX_SAMPLE_NANOS);
         // This update is racy, but losing an occasional sample is harmless.
         let before = self.0.load(Ordering::Relaxed);
-        let average = before - before / SendCost::SMOOTHING_DIVISOR + nanos / SendCost::SMOOTHING_DIVISOR;
+        let average =
+            before - before / EventSendTimeAverage::SMOOTHING_DIVISOR + nanos / EventSendTimeAverage::SMOOTHING_DIVISOR;
         self.0.store(average, Ordering::Relaxed);
     }
 

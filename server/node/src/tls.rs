@@ -13,9 +13,9 @@ mod protocol;
 mod tests;
 mod verify;
 
-pub(crate) use accept::{HandshakeError, Tls, client_name};
+pub(crate) use accept::{HandshakeError, Tls, client_common_name};
 pub(crate) use client::ClientTls;
-pub use client::{ClientTlsSettings, NamedFile};
+pub use client::{ClientTlsSettings, FileFlag};
 pub use error::TlsError;
 pub use protocol::TlsProtocol;
 
@@ -108,7 +108,7 @@ impl Port {
 }
 
 /// Rejects settings that conflict or would have no effect.
-pub(crate) fn check(port: Port, settings: &TlsSettings, listens: bool) -> Result<(), TlsError> {
+pub(crate) fn validate_settings(port: Port, settings: &TlsSettings, listens: bool) -> Result<(), TlsError> {
     let flag = |setting| port.flag(setting);
     match (&settings.cert, &settings.key) {
         (Some(_), None) => {

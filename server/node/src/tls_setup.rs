@@ -2,7 +2,7 @@
 
 use crate::config::NodeConfig;
 use crate::disk::Disk;
-use crate::tls::{NodeTls, Port, Setting, Tls, TlsError, TlsSettings, check};
+use crate::tls::{NodeTls, Port, Setting, Tls, TlsError, TlsSettings, validate_settings};
 use std::sync::Arc;
 
 /// The loaded TLS state of the client and peer ports.
@@ -21,9 +21,9 @@ pub(crate) fn load(config: &NodeConfig) -> Result<PortTls, TlsError> {
         peer,
     } = &config.tls;
     let metrics_use_tls = config.metrics_listen.iter().any(|(_, over_tls)| *over_tls);
-    check(Port::Clients, client, !client_listen.is_empty() || metrics_use_tls)?;
-    check(Port::Peers, peer, *peer_listen)?;
-    check_cluster(config)?;
+    validate_settings(Port::Clients, client, !client_listen.is_empty() || metrics_use_tls)?;
+    validate_settings(Port::Peers, peer, *peer_listen)?;
+    check_peer_url_schemes(config)?;
     if !client_listen.is_empty() && client.trusted_ca.is_some() && !client.require_client_cert {
         tracing::warn!("clients are not asked for certificates: use --client-cert-auth to require them");
     }
@@ -57,7 +57,7 @@ fn warn_unused_protocol(client: &TlsSettings, peer: &TlsSettings) {
 
 /// Rejects initial cluster URLs whose scheme does not match this member's TLS settings. Skipped if the data
 /// directory already holds a member.
-fn check_cluster(config: &NodeConfig) -> Result<(), TlsError> {
+fn check_peer_url_schemes(config: &NodeConfig) -> Result<(), TlsError> {
     if Disk::has_member(&config.data_dir) {
         return Ok(());
     }

@@ -6,7 +6,7 @@
 //!   gateway ──┘                      └─► members, maintenance, snapshot, users
 //! ```
 //!
-//! Handlers are transport-independent: they read messages from an [`inbound::Inbound`], and the call context
+//! Handlers are transport-independent: they read messages from an [`inbound::RpcRequestBody`], and the call context
 //! encodes their responses.
 
 mod call;

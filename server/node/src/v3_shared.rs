@@ -2,7 +2,7 @@
 
 mod counts;
 
-pub(crate) use counts::{CallCounts, Counts, GRPC_CODE_NAMES};
+pub(crate) use counts::{CallCounts, GRPC_CODE_NAMES, V3Counters};
 
 use berth_mvcc::{EventEncoder, Keyspace, Watches};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -31,7 +31,7 @@ pub(crate) struct WatchNotifier {
 
 impl WatchNotifier {
     pub(crate) fn notify(&self, watch: i64) {
-        let mut ready = self.ready();
+        let mut ready = self.lock_ready_watch_ids();
         ready.push(watch);
         if ready.len() == 1 {
             self.wakeup.notify_one();
@@ -45,10 +45,10 @@ impl WatchNotifier {
 
     /// Takes the IDs of the watches notified since the last call.
     pub(crate) fn take(&self) -> Vec<i64> {
-        std::mem::take(&mut self.ready())
+        std::mem::take(&mut self.lock_ready_watch_ids())
     }
 
-    fn ready(&self) -> MutexGuard<'_, Vec<i64>> {
+    fn lock_ready_watch_ids(&self) -> MutexGuard<'_, Vec<i64>> {
         self.ready.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -61,7 +61,7 @@ pub(crate) struct V3Shared {
     watches: Mutex<Watches<WatchOwner>>,
     encoder: Mutex<EventEncoder>,
     pub(crate) condition: watch::Sender<ServingState>,
-    pub(crate) counts: Counts,
+    pub(crate) counts: V3Counters,
     /// The effective quota: the configured one, or less if v2 keys leave too little memory.
     quota: AtomicU64,
     is_full: AtomicBool,
@@ -73,7 +73,7 @@ impl V3Shared {
             watches: Mutex::new(Watches::new(Arc::clone(keyspace))),
             encoder: Mutex::default(),
             condition: watch::Sender::new(ServingState::Serving),
-            counts: Counts::default(),
+            counts: V3Counters::default(),
             quota: AtomicU64::new(quota),
             is_full: AtomicBool::new(false),
         }
@@ -85,12 +85,12 @@ impl V3Shared {
     }
 
     /// The encoder that all streams share, unless another thread is using it.
-    pub(crate) fn encoder(&self) -> Option<MutexGuard<'_, EventEncoder>> {
+    pub(crate) fn try_lock_event_encoder(&self) -> Option<MutexGuard<'_, EventEncoder>> {
         self.encoder.try_lock().ok()
     }
 
     /// Dispatches changes up to this already published keyspace to the watches.
-    pub(crate) fn advance(&self, keyspace: &Arc<Keyspace>) {
+    pub(crate) fn notify_watches(&self, keyspace: &Arc<Keyspace>) {
         self.watches().advance(keyspace, |(notifier, id)| notifier.notify(*id));
     }
 
@@ -108,7 +108,7 @@ impl V3Shared {
     }
 
     /// Updates and returns the NOSPACE alarm. Members with the same quota agree on it, since their state is identical.
-    pub(crate) fn is_full(&self, keyspace: &Keyspace) -> bool {
+    pub(crate) fn is_out_of_space(&self, keyspace: &Keyspace) -> bool {
         let (bytes, quota) = (keyspace.bytes(), self.quota());
         let was_full = self.is_full.load(Ordering::Relaxed);
         let is_full = bytes > quota || was_full && bytes >= quota / 100 * ALARM_CLEAR_PERCENT;
@@ -131,11 +131,11 @@ impl V3Shared {
     /// compacts and then runs `alarm disarm` still finds the alarm. The next write, health check or compactor
     /// run clears it.
     pub(crate) fn has_alarm(&self, keyspace: &Keyspace) -> bool {
-        self.is_full.load(Ordering::Relaxed) || self.is_full(keyspace)
+        self.is_full.load(Ordering::Relaxed) || self.is_out_of_space(keyspace)
     }
 
     /// Clears the alarm, unless the keyspace is still over quota.
-    pub(crate) fn disarm(&self, keyspace: &Keyspace) {
+    pub(crate) fn disarm_nospace_alarm(&self, keyspace: &Keyspace) {
         self.is_full.store(keyspace.bytes() > self.quota(), Ordering::Relaxed);
     }
 }

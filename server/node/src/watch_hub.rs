@@ -1,9 +1,11 @@
 //! Delivers v2 watch events from the replica to client connections.
 
-use crate::handle::MAX_REQUESTS;
-use crate::requests::{RenderedEvent, Shared, WatchNotice, WatchPayload, WatchReceiver, WatchRequest, WatchResponse};
+use crate::handle::MAX_QUEUED_REQUESTS;
+use crate::requests::{
+    RenderedEvent, SharedNodeState, WatchNotice, WatchPayload, WatchReceiver, WatchRequest, WatchResponse,
+};
 use berth_replica::{Input, Millis};
-use berth_store::{Event, HISTORY_EVENTS, WatchId};
+use berth_store::{Event, MAX_HISTORY_EVENTS, WatchId};
 use std::collections::HashMap;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Events buffered per streaming watch (etcd buffers 100), enough for a burst from a full request queue.
 /// Overflow ends the stream, and the client resumes from its last index.
-const STREAM_BUFFER_EVENTS: usize = MAX_REQUESTS;
+const STREAM_BUFFER_EVENTS: usize = MAX_QUEUED_REQUESTS;
 
 /// While the slow-reader backlog is full, a stream with this many queued events is closed. An active reader
 /// is rarely this far behind.
@@ -33,7 +35,7 @@ struct ProgressSubscription {
 }
 
 pub(crate) struct WatchHub {
-    shared: Arc<Shared>,
+    shared: Arc<SharedNodeState>,
     open: HashMap<WatchId, Watcher>,
     /// The last event delivered, cached so that watchers share its rendering.
     rendered: Option<Arc<RenderedEvent>>,
@@ -46,7 +48,7 @@ pub(crate) struct WatchHub {
 }
 
 impl WatchHub {
-    pub(crate) fn new(shared: Arc<Shared>) -> WatchHub {
+    pub(crate) fn new(shared: Arc<SharedNodeState>) -> WatchHub {
         WatchHub {
             shared,
             open: HashMap::new(),
@@ -77,7 +79,7 @@ impl WatchHub {
             (true, false) => STREAM_BUFFER_EVENTS,
             // A stream that starts at a past index may receive the whole event history at once. The extra
             // capacity is free, since the channel allocates only for queued events.
-            (true, true) => STREAM_BUFFER_EVENTS + HISTORY_EVENTS,
+            (true, true) => STREAM_BUFFER_EVENTS + MAX_HISTORY_EVENTS,
         };
         let (sender, events) = mpsc::channel(capacity);
         let receiver = WatchReceiver {
@@ -157,7 +159,7 @@ impl WatchHub {
             })
         });
         if (1..LAG_THRESHOLD_EVENTS).contains(&queued) {
-            rendered.account_as_queued();
+            rendered.track_queued_memory();
         }
         rendered.receivers.fetch_add(1, Ordering::Relaxed);
         self.rendered = Some(Arc::clone(&rendered));

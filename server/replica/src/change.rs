@@ -1,8 +1,8 @@
 //! Validation of membership changes, and their encoding as log entries.
 
-use crate::entry::{self, Origin};
+use crate::entry::{self, ProposalId};
 use crate::error::{ChangeError, CodecError};
-use crate::members::{Change, Member, Membership};
+use crate::members::{Member, Membership, RaftMembershipChange};
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType};
 
@@ -10,7 +10,7 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, Entry
 const MAX_MEMBERS: usize = 32;
 
 /// The leader's state used to validate a membership change.
-pub(crate) struct LeaderView<'a> {
+pub(crate) struct ChangeValidationContext<'a> {
     pub(crate) membership: &'a Membership,
     /// A member's match index; for the leader, its own durable index.
     pub(crate) matched: &'a dyn Fn(u64) -> u64,
@@ -22,15 +22,18 @@ pub(crate) struct LeaderView<'a> {
 }
 
 /// Checks whether the change may be proposed.
-pub(crate) fn validate_change(change: &Change, view: &LeaderView<'_>) -> Result<(), ChangeError> {
+pub(crate) fn validate_change(
+    change: &RaftMembershipChange,
+    view: &ChangeValidationContext<'_>,
+) -> Result<(), ChangeError> {
     let membership = view.membership;
     match change {
-        Change::AddLearner(member) => check_new_member(member, membership),
-        Change::Promote { id } => {
+        RaftMembershipChange::AddLearner(member) => check_new_member(member, membership),
+        RaftMembershipChange::Promote { id } => {
             check_learner(*id, view)?;
             check_quorum(view, Some(*id), None)
         }
-        Change::Remove { id } => {
+        RaftMembershipChange::Remove { id } => {
             check_is_member(*id, membership)?;
             if !membership.is_voter(*id) {
                 return Ok(());
@@ -40,7 +43,7 @@ pub(crate) fn validate_change(change: &Change, view: &LeaderView<'_>) -> Result<
             }
             check_quorum(view, None, Some(*id))
         }
-        Change::Replace { old, new } => {
+        RaftMembershipChange::Replace { old, new } => {
             check_is_member(*old, membership)?;
             if !membership.is_voter(*old) {
                 return Err(ChangeError::NotAVoter { id: *old });
@@ -48,7 +51,7 @@ pub(crate) fn validate_change(change: &Change, view: &LeaderView<'_>) -> Result<
             check_learner(*new, view)?;
             check_quorum(view, Some(*new), Some(*old))
         }
-        Change::Update(member) => {
+        RaftMembershipChange::Update(member) => {
             check_is_member(member.id, membership)?;
             check_attributes(member, membership)
         }
@@ -92,7 +95,7 @@ fn check_attributes(member: &Member, membership: &Membership) -> Result<(), Chan
 }
 
 /// Requires the learner to be caught up: a lagging voter raises the quorum without helping to commit.
-fn check_learner(id: u64, view: &LeaderView<'_>) -> Result<(), ChangeError> {
+fn check_learner(id: u64, view: &ChangeValidationContext<'_>) -> Result<(), ChangeError> {
     check_is_member(id, view.membership)?;
     if !view.membership.learners.contains(&id) {
         return Err(ChangeError::NotALearner { id });
@@ -111,7 +114,11 @@ fn check_learner(id: u64, view: &LeaderView<'_>) -> Result<(), ChangeError> {
 }
 
 /// Live voters must form a quorum both before and after the change; otherwise it could not be undone.
-fn check_quorum(view: &LeaderView<'_>, joins: Option<u64>, leaves: Option<u64>) -> Result<(), ChangeError> {
+fn check_quorum(
+    view: &ChangeValidationContext<'_>,
+    joins: Option<u64>,
+    leaves: Option<u64>,
+) -> Result<(), ChangeError> {
     let before = &view.membership.voters;
     let mut after = before.clone();
     after.extend(joins);
@@ -129,21 +136,21 @@ fn check_quorum(view: &LeaderView<'_>, joins: Option<u64>, leaves: Option<u64>) 
 }
 
 /// Converts to a Raft `ConfChangeV2`. Changing several voters uses joint consensus with auto-leave.
-fn to_conf_change(change: &Change) -> ConfChangeV2 {
+fn to_conf_change(change: &RaftMembershipChange) -> ConfChangeV2 {
     let single = |kind: ConfChangeType, node_id| ConfChangeSingle {
         change_type: kind as i32,
         node_id,
     };
     let changes = match change {
-        Change::AddLearner(member) => vec![single(ConfChangeType::AddLearnerNode, member.id)],
-        Change::Promote { id } => vec![single(ConfChangeType::AddNode, *id)],
-        Change::Remove { id } => vec![single(ConfChangeType::RemoveNode, *id)],
-        Change::Replace { old, new } => vec![
+        RaftMembershipChange::AddLearner(member) => vec![single(ConfChangeType::AddLearnerNode, member.id)],
+        RaftMembershipChange::Promote { id } => vec![single(ConfChangeType::AddNode, *id)],
+        RaftMembershipChange::Remove { id } => vec![single(ConfChangeType::RemoveNode, *id)],
+        RaftMembershipChange::Replace { old, new } => vec![
             single(ConfChangeType::AddNode, *new),
             single(ConfChangeType::RemoveNode, *old),
         ],
         // Raft treats node ID 0 as a no-op, so the entry is only ordered with the other configuration changes.
-        Change::Update(_) => vec![single(ConfChangeType::AddNode, 0)],
+        RaftMembershipChange::Update(_) => vec![single(ConfChangeType::AddNode, 0)],
     };
     ConfChangeV2 {
         changes,
@@ -153,12 +160,12 @@ fn to_conf_change(change: &Change) -> ConfChangeV2 {
 
 /// Builds the log entry for a change. An addition also carries the previous membership, from which the new
 /// member bootstraps.
-pub(crate) fn encode(origin: Origin, change: &Change, membership: &Membership) -> Entry {
+pub(crate) fn encode(origin: ProposalId, change: &RaftMembershipChange, membership: &Membership) -> Entry {
     let mut context = origin.encode();
     let bytes = change.encode();
     context.extend_from_slice(&(bytes.len() as u64).to_be_bytes());
     context.extend_from_slice(&bytes);
-    if matches!(change, Change::AddLearner(_)) {
+    if matches!(change, RaftMembershipChange::AddLearner(_)) {
         context.extend_from_slice(&membership.encode());
     }
     Entry {
@@ -170,7 +177,7 @@ pub(crate) fn encode(origin: Origin, change: &Change, membership: &Membership) -
 }
 
 /// The entry that leaves joint consensus.
-pub(crate) fn leave_joint() -> Entry {
+pub(crate) fn leave_joint_consensus_entry() -> Entry {
     Entry {
         entry_type: EntryType::EntryConfChangeV2 as i32,
         ..Entry::default()
@@ -181,15 +188,15 @@ pub(crate) fn leave_joint() -> Entry {
 pub(crate) enum ConfEntry {
     LeaveJoint,
     Change {
-        origin: Origin,
-        change: Box<Change>,
+        origin: ProposalId,
+        change: Box<RaftMembershipChange>,
         raft: ConfChangeV2,
         /// If the change adds a member: the membership before the change, from which the new member bootstraps.
         before: Option<Box<Membership>>,
     },
 }
 
-/// Decodes an entry built by [`encode`] or [`leave_joint`].
+/// Decodes an entry built by [`encode`] or [`leave_joint_consensus_entry`].
 pub(crate) fn decode(entry: &Entry) -> Result<ConfEntry, CodecError> {
     if entry.data.is_empty() && entry.context.is_empty() {
         return Ok(ConfEntry::LeaveJoint);
@@ -197,22 +204,22 @@ pub(crate) fn decode(entry: &Entry) -> Result<ConfEntry, CodecError> {
     let raft = ConfChangeV2::decode(entry.get_data()).map_err(CodecError::Malformed)?;
     let (origin, rest) = entry
         .context
-        .split_at_checked(entry::ORIGIN_BYTES)
+        .split_at_checked(entry::PROPOSAL_ID_BYTES)
         .ok_or(CodecError::Membership)?;
     let (length, rest) = rest.split_first_chunk().ok_or(CodecError::Membership)?;
     let length = usize::try_from(u64::from_be_bytes(*length)).map_err(|_| CodecError::Membership)?;
     let (bytes, membership) = rest.split_at_checked(length).ok_or(CodecError::Membership)?;
-    let change = Change::decode(bytes).ok_or(CodecError::Membership)?;
+    let change = RaftMembershipChange::decode(bytes).ok_or(CodecError::Membership)?;
     if raft != to_conf_change(&change) {
         return Err(CodecError::Membership);
     }
     let before = match (&change, membership) {
-        (Change::AddLearner(_), bytes) => Some(Box::new(Membership::decode(bytes)?)),
+        (RaftMembershipChange::AddLearner(_), bytes) => Some(Box::new(Membership::decode(bytes)?)),
         (_, []) => None,
         (_, [..]) => return Err(CodecError::Membership),
     };
     Ok(ConfEntry::Change {
-        origin: Origin::decode(origin)?,
+        origin: ProposalId::decode(origin)?,
         change: Box::new(change),
         raft,
         before,
@@ -221,7 +228,7 @@ pub(crate) fn decode(entry: &Entry) -> Result<ConfEntry, CodecError> {
 
 /// The membership change in a log entry, for external log readers. `None` for other or undecodable entries;
 /// `Some(None)` if it leaves joint consensus.
-pub fn membership_change(entry: &Entry) -> Option<Option<Change>> {
+pub fn decode_membership_change(entry: &Entry) -> Option<Option<RaftMembershipChange>> {
     if entry::is_normal(entry) {
         return None;
     }

@@ -3,7 +3,7 @@
 use crate::config::Limits;
 
 /// Up to this keyspace size, a due snapshot is taken at once; a larger keyspace also waits for enough log bytes.
-const SMALL_STATE_BYTES: u64 = 1 << 20;
+const SMALL_KEYSPACE_BYTES: u64 = 1 << 20;
 
 /// Where the entries since the last snapshot are stored.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +20,7 @@ impl LogStorage {
     /// its on-disk size.
     pub(crate) fn snapshot_threshold(self, state_bytes: u64) -> u64 {
         match self {
-            _ if state_bytes <= SMALL_STATE_BYTES => 0,
+            _ if state_bytes <= SMALL_KEYSPACE_BYTES => 0,
             LogStorage::Memory => state_bytes / 4,
             LogStorage::Files => state_bytes.saturating_mul(2),
         }

@@ -3,7 +3,7 @@
 use crate::error::{ChangeError, FatalError, ReplyError};
 use crate::input::{Millis, RequestId};
 use crate::members::Membership;
-use berth_store::{Applied, Event, Keyspace, Store, WatchId};
+use berth_store::{ApplyOutcome, Event, Keyspace, Store, WatchId};
 use raft::StateRole;
 use raft::eraftpb::{Entry, HardState, Message};
 use std::sync::Arc;
@@ -146,7 +146,7 @@ pub struct Reply {
     /// The ID of the [`crate::Input::Propose`].
     pub id: RequestId,
     /// The result. `Err(ReplyError::Store(_))` means the entry was applied but the keyspace rejected the command.
-    pub outcome: Result<Applied, ReplyError>,
+    pub outcome: Result<ApplyOutcome, ReplyError>,
     /// The store index at the time of the reply.
     pub index: u64,
     /// The applied Raft index at the time of the reply.

@@ -4,7 +4,7 @@
 pub(crate) fn timeout_ticks(seed: u64, id: u64, term: u64, min_ticks: usize) -> usize {
     let mut mixed = seed;
     for part in [id, term] {
-        mixed = mix(mixed ^ mix(part));
+        mixed = splitmix64(mixed ^ splitmix64(part));
     }
     let span = u64::try_from(min_ticks).unwrap_or(u64::MAX).max(1);
     min_ticks + usize::try_from(mixed % span).unwrap_or(0)
@@ -13,13 +13,13 @@ pub(crate) fn timeout_ticks(seed: u64, id: u64, term: u64, min_ticks: usize) -> 
 /// A member's 0-based rank in the order in which voters campaign after the leader's process has died. All
 /// voters compute the same order, which varies by term. `None` for a non-voter.
 pub(crate) fn campaign_rank(id: u64, term: u64, voters: &[u64]) -> Option<u64> {
-    let rank = |id: u64| (mix(id ^ mix(term)), id);
+    let rank = |id: u64| (splitmix64(id ^ splitmix64(term)), id);
     let earlier = voters.iter().filter(|voter| rank(**voter) < rank(id));
     voters.contains(&id).then(|| earlier.count() as u64)
 }
 
 /// The finaliser of SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014).
-fn mix(value: u64) -> u64 {
+fn splitmix64(value: u64) -> u64 {
     let mut z = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

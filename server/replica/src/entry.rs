@@ -5,29 +5,29 @@ use berth_store::Command;
 use prost::bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 
-pub(crate) const ORIGIN_BYTES: usize = 16;
+pub(crate) const PROPOSAL_ID_BYTES: usize = 16;
 
 /// Identifies a request: the proposing member's incarnation and a sequence number unique within it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Origin {
+pub(crate) struct ProposalId {
     pub(crate) incarnation: u64,
     pub(crate) sequence: u64,
 }
 
-impl Origin {
+impl ProposalId {
     pub(crate) fn encode(self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(ORIGIN_BYTES);
+        let mut bytes = Vec::with_capacity(PROPOSAL_ID_BYTES);
         bytes.extend_from_slice(&self.incarnation.to_be_bytes());
         bytes.extend_from_slice(&self.sequence.to_be_bytes());
         bytes
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Origin, CodecError> {
-        let whole: [u8; ORIGIN_BYTES] = bytes
+    pub(crate) fn decode(bytes: &[u8]) -> Result<ProposalId, CodecError> {
+        let whole: [u8; PROPOSAL_ID_BYTES] = bytes
             .try_into()
             .map_err(|_| CodecError::Origin { bytes: bytes.len() })?;
         let [incarnation, sequence] = [&whole[..8], &whole[8..]].map(read_big_endian_u64);
-        Ok(Origin { incarnation, sequence })
+        Ok(ProposalId { incarnation, sequence })
     }
 }
 
@@ -36,19 +36,19 @@ fn read_big_endian_u64(bytes: &[u8]) -> u64 {
 }
 
 /// Encodes an entry to propose. Raft assigns its term and index.
-pub(crate) fn encode(origin: Origin, command: &Command) -> Entry {
+pub(crate) fn encode(origin: ProposalId, command: &Command) -> Entry {
     // Command and origin share one exact-size allocation, because the log retains it.
     let mut data = Bytes::from([command.encode().as_slice(), &origin.encode()].concat());
     Entry {
-        context: data.split_off(data.len() - ORIGIN_BYTES),
+        context: data.split_off(data.len() - PROPOSAL_ID_BYTES),
         data,
         ..Entry::default()
     }
 }
 
 /// Decodes an entry created by [`encode`].
-pub(crate) fn decode(entry: &Entry) -> Result<(Origin, Command), CodecError> {
-    let origin = Origin::decode(&entry.context)?;
+pub(crate) fn decode(entry: &Entry) -> Result<(ProposalId, Command), CodecError> {
+    let origin = ProposalId::decode(&entry.context)?;
     let command = Command::decode(&entry.data).map_err(CodecError::Command)?;
     Ok((origin, command))
 }

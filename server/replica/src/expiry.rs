@@ -117,7 +117,7 @@ mod tests {
     use super::ClusterClock;
 
     #[test]
-    fn advances_from_the_replicated_value_with_the_local_clock() {
+    fn cluster_time_advances_with_the_local_clock() {
         let mut clock = ClusterClock::default();
         assert_eq!(clock.now(5_000, 100), 5_000);
         assert_eq!(clock.now(5_000, 350), 5_250);

@@ -3,7 +3,7 @@
 //! A forwarded message carries its target term and is dropped in any other term, so the leader can discard
 //! this state when its term ends without ever accepting a duplicate.
 
-use crate::entry::Origin;
+use crate::entry::ProposalId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum sender incarnations tracked per term; a member adds one only by restarting. Proposals from further
@@ -33,7 +33,7 @@ impl ForwardDedup {
     }
 
     /// Records the proposal; returns whether it is new.
-    pub(crate) fn accept(&mut self, origin: Origin) -> bool {
+    pub(crate) fn accept(&mut self, origin: ProposalId) -> bool {
         if self.senders.len() >= MAX_SENDERS && !self.senders.contains_key(&origin.incarnation) {
             return false;
         }
@@ -53,12 +53,12 @@ impl ForwardDedup {
 #[cfg(test)]
 mod tests {
     use super::{DEDUP_WINDOW_SIZE, ForwardDedup};
-    use crate::entry::Origin;
+    use crate::entry::ProposalId;
 
     #[test]
     fn forwarded_proposal_is_accepted_once() {
         let mut forwards = ForwardDedup::default();
-        let origin = |sequence| Origin {
+        let origin = |sequence| ProposalId {
             incarnation: 1,
             sequence,
         };
@@ -66,7 +66,7 @@ mod tests {
         assert!(forwards.accept(origin(3)));
         assert!(!forwards.accept(origin(5)));
         assert!(!forwards.accept(origin(3)));
-        assert!(forwards.accept(Origin {
+        assert!(forwards.accept(ProposalId {
             incarnation: 2,
             sequence: 5
         }));
@@ -76,11 +76,11 @@ mod tests {
     fn sequence_below_the_window_is_rejected() {
         let mut forwards = ForwardDedup::default();
         let count = u64::try_from(DEDUP_WINDOW_SIZE).expect("small") + 10;
-        assert!((0..count).all(|sequence| forwards.accept(Origin {
+        assert!((0..count).all(|sequence| forwards.accept(ProposalId {
             incarnation: 1,
             sequence
         })));
-        assert!((0..count).all(|sequence| !forwards.accept(Origin {
+        assert!((0..count).all(|sequence| !forwards.accept(ProposalId {
             incarnation: 1,
             sequence
         })));

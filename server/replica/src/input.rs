@@ -1,7 +1,7 @@
 //! Inputs to the replica state machine.
 
 use crate::leases::LeaseQuery;
-use crate::members::Change;
+use crate::members::RaftMembershipChange;
 use berth_store::{Command, Key, Store, WatchId};
 use raft::eraftpb::{Entry, Message};
 
@@ -41,7 +41,7 @@ pub enum Input {
         /// Request ID, echoed in the reply; shares the ID space with writes.
         id: RequestId,
         /// The requested change.
-        change: Change,
+        change: RaftMembershipChange,
     },
     /// Transfers leadership if this member is the leader, for example before shutdown.
     /// [`crate::Effect::LeaderChanged`] signals success; if it does not come within an election timeout, this

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_EXPIRIES_PER_ENTRY: usize = 100;
 
 /// Maximum ReadIndex rounds waiting for an expiry to be applied. Further rounds are dropped, and their senders retry.
-const MAX_WAITING_ROUNDS: usize = 1_024;
+const MAX_DEFERRED_READ_REQUESTS: usize = 1_024;
 
 /// Size of an encoded lease query: the lease ID, then the renew flag (in the request) or the remaining
 /// milliseconds (in the response).
@@ -45,7 +45,7 @@ pub(crate) fn decode_ttls(bytes: &[u8]) -> impl Iterator<Item = Millis> {
 }
 
 #[derive(Clone, Copy)]
-struct Deadline {
+struct LeaseDeadline {
     at: Millis,
     ttl: Millis,
     serial: u64,
@@ -55,7 +55,7 @@ struct Deadline {
 pub(crate) struct Leases {
     /// Elapsed milliseconds during which this member was able to receive renewals.
     clock: Millis,
-    deadlines: BTreeMap<i64, Deadline>,
+    deadlines: BTreeMap<i64, LeaseDeadline>,
     by_time: BTreeSet<(Millis, i64)>,
     /// Leases whose expiry has been proposed.
     expiring: BTreeSet<i64>,
@@ -64,7 +64,7 @@ pub(crate) struct Leases {
 
 impl Leases {
     /// Advances the lease clock.
-    pub(crate) fn advance(&mut self, millis: Millis) {
+    pub(crate) fn advance_clock(&mut self, millis: Millis) {
         self.clock += millis;
     }
 
@@ -93,7 +93,7 @@ impl Leases {
         if let Some(lease) = lease {
             let ttl = lease.ttl.cast_unsigned().saturating_mul(1_000);
             let (at, serial) = (self.clock.saturating_add(ttl), lease.serial);
-            self.deadlines.insert(id, Deadline { at, ttl, serial });
+            self.deadlines.insert(id, LeaseDeadline { at, ttl, serial });
             self.by_time.insert((at, id));
         }
     }
@@ -121,8 +121,8 @@ impl Leases {
     }
 
     /// Defers a ReadIndex round until the proposed expiries are applied.
-    pub(crate) fn defer(&mut self, round: Message) {
-        if self.waiting.len() < MAX_WAITING_ROUNDS {
+    pub(crate) fn defer_read_index(&mut self, round: Message) {
+        if self.waiting.len() < MAX_DEFERRED_READ_REQUESTS {
             self.waiting.push(round);
         }
     }

@@ -28,14 +28,14 @@ mod validate;
 pub mod wal;
 mod watches;
 
-pub use change::membership_change;
+pub use change::decode_membership_change;
 pub use codec::{MAX_ENTRY_BYTES, MAX_MESSAGE_BYTES, decode_entry, decode_message, encode_entry, encode_message};
 pub use config::{Limits, Recovered, ReplicaConfig};
 pub use effect::{ChangeReply, Effect, Persist, Reply, SnapshotMeta, Status};
 pub use error::{ChangeError, CodecError, FatalError, ReplicaError, ReplyError};
 pub use input::{Input, Millis, RequestId};
 pub use leases::LeaseQuery;
-pub use members::{Change, Member, Membership};
+pub use members::{Member, Membership, RaftMembershipChange};
 pub use raft::StateRole as Role;
 pub use raft::eraftpb::{Entry, HardState, Message, MessageType};
 pub use replica::Replica;

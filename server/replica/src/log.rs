@@ -1,6 +1,6 @@
 //! The in-memory Raft log (raft-rs `Storage`): entries since the latest snapshot, either durable or being written.
 
-use crate::change::membership_change;
+use crate::change::decode_membership_change;
 use crate::config::Recovered;
 use crate::effect::SnapshotMeta;
 use crate::entry;
@@ -90,7 +90,7 @@ impl Log {
         let later = self.entries.iter().rev().take_while(|entry| entry.index > after);
         let changes = later.filter(|entry| !entry::is_normal(entry));
         changes
-            .filter_map(membership_change)
+            .filter_map(decode_membership_change)
             .flatten()
             .any(|change| change.removed_member() == Some(id))
     }
@@ -107,7 +107,7 @@ impl Log {
     }
 
     /// Resets the log to start after a received snapshot.
-    pub(crate) fn install(&mut self, meta: &SnapshotMeta) {
+    pub(crate) fn reset_to_snapshot(&mut self, meta: &SnapshotMeta) {
         self.entries.clear();
         self.base = (meta.index, meta.term);
         self.latest = None;

@@ -46,7 +46,7 @@ impl Member {
 
 /// A requested membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum RaftMembershipChange {
     /// Adds a non-voting member. Every added member starts as a learner.
     AddLearner(Member),
     /// Promotes a caught-up learner to voter.
@@ -202,12 +202,14 @@ impl Membership {
     }
 }
 
-impl Change {
+impl RaftMembershipChange {
     /// The member that this change removes, if any.
     pub(crate) fn removed_member(&self) -> Option<u64> {
         match self {
-            Change::Remove { id } | Change::Replace { old: id, .. } => Some(*id),
-            Change::AddLearner(_) | Change::Promote { .. } | Change::Update(_) => None,
+            RaftMembershipChange::Remove { id } | RaftMembershipChange::Replace { old: id, .. } => Some(*id),
+            RaftMembershipChange::AddLearner(_)
+            | RaftMembershipChange::Promote { .. }
+            | RaftMembershipChange::Update(_) => None,
         }
     }
 
@@ -215,7 +217,7 @@ impl Change {
         encoding::encode_change(self)
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Change> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<RaftMembershipChange> {
         encoding::read_change(bytes)
     }
 }

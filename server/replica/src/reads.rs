@@ -1,6 +1,6 @@
 //! Quorum reads via ReadIndex: reads are batched into rounds, and a lost round is retried with a new request context.
 
-use crate::entry::Origin;
+use crate::entry::ProposalId;
 use crate::input::{Millis, RequestId};
 use crate::leases::{self, LeaseQuery};
 use std::collections::BTreeMap;
@@ -13,14 +13,14 @@ pub(crate) struct PendingReads {
     incarnation: u64,
     next_round: u64,
     ticks: u64,
-    queued: Vec<Read>,
+    queued: Vec<PendingRead>,
     in_flight: BTreeMap<u64, ReadIndexRound>,
     /// Reads confirmed by a quorum at an index that is not yet applied locally.
-    confirmed: BTreeMap<u64, Vec<Read>>,
+    confirmed: BTreeMap<u64, Vec<PendingRead>>,
 }
 
 #[derive(Clone, Copy)]
-struct Read {
+struct PendingRead {
     id: RequestId,
     deadline: Millis,
     /// The lease query, for a lease read.
@@ -31,7 +31,7 @@ struct Read {
 
 struct ReadIndexRound {
     tick: u64,
-    reads: Vec<Read>,
+    reads: Vec<PendingRead>,
     /// IDs of the lease reads, in query order. Some may have timed out since.
     lease_reads: Vec<RequestId>,
 }
@@ -55,7 +55,7 @@ impl PendingReads {
     }
 
     pub(crate) fn add(&mut self, id: RequestId, query: Option<LeaseQuery>, deadline: Millis) {
-        self.queued.push(Read {
+        self.queued.push(PendingRead {
             id,
             deadline,
             query,
@@ -68,7 +68,7 @@ impl PendingReads {
         if self.queued.is_empty() {
             return None;
         }
-        let origin = Origin {
+        let origin = ProposalId {
             incarnation: self.incarnation,
             sequence: self.next_round,
         };
@@ -104,7 +104,7 @@ impl PendingReads {
     /// Extracts the round number from a ReadIndex request context, if this member created the context since
     /// its last start.
     fn parse_round_number(&self, context: &[u8]) -> Option<u64> {
-        let origin = Origin::decode(context).ok()?;
+        let origin = ProposalId::decode(context).ok()?;
         (origin.incarnation == self.incarnation).then_some(origin.sequence)
     }
 
@@ -139,7 +139,7 @@ impl PendingReads {
             self.queued.extend(oldest.remove().reads);
         }
         let mut timed_out = Vec::new();
-        let mut keep = |read: &Read| {
+        let mut keep = |read: &PendingRead| {
             if read.deadline <= now {
                 timed_out.push(read.id);
             }
@@ -160,7 +160,7 @@ mod tests {
     use crate::input::RequestId;
 
     #[test]
-    fn reads_share_a_round_and_wait_for_the_apply() {
+    fn reads_share_one_read_index_request_and_wait_for_apply() {
         let mut reads = PendingReads::new(7);
         reads.add(RequestId(1), None, 100);
         reads.add(RequestId(2), None, 100);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_round_is_retried_with_a_new_context_and_stale_response_is_ignored() {
+    fn lost_read_index_request_is_retried_and_stale_response_is_ignored() {
         let mut reads = PendingReads::new(7);
         reads.add(RequestId(1), None, 10_000);
         let (first, _) = reads.start_round().expect("a read waits");
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_for_another_incarnation_are_ignored() {
+    fn responses_to_reads_from_before_a_restart_are_ignored() {
         let mut earlier = PendingReads::new(6);
         earlier.add(RequestId(1), None, 100);
         let (context, _) = earlier.start_round().expect("a read waits");

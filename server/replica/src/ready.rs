@@ -33,7 +33,7 @@ const MAX_APPEND_BYTES: u64 = 1 << 20;
 /// Maximum in-flight append messages per member.
 const MAX_INFLIGHT_APPENDS: usize = 256;
 /// Maximum entry bytes applied per Ready, so that a long catch-up is split into steps.
-const MAX_COMMITTED_BYTES: u64 = 16 << 20;
+const MAX_APPLY_BYTES_PER_READY: u64 = 16 << 20;
 /// Maximum uncommitted entry bytes; a leader without a quorum rejects further proposals instead of exhausting memory.
 const MAX_UNCOMMITTED_BYTES: u64 = 64 << 20;
 
@@ -171,7 +171,7 @@ impl Consensus {
         if self.may_campaign() {
             self.node.tick();
         }
-        self.leave_joint();
+        self.leave_joint_consensus();
         self.set_seeded_election_timeout();
     }
 
@@ -182,11 +182,11 @@ impl Consensus {
     }
 
     /// Proposes leaving joint consensus. Raft does this automatically, except after certain leader changes.
-    fn leave_joint(&mut self) {
+    fn leave_joint_consensus(&mut self) {
         let still_joint = self.is_leader() && self.membership.is_joint() && self.membership.auto_leave;
         if still_joint
             && !self.node.raft.has_pending_conf()
-            && let Err(error) = self.propose(vec![change::leave_joint()])
+            && let Err(error) = self.propose(vec![change::leave_joint_consensus_entry()])
         {
             tracing::debug!(%error, "cannot leave joint consensus yet");
         }
@@ -206,12 +206,12 @@ impl Consensus {
             may_campaign: self.may_campaign(),
             membership: &self.membership,
         };
-        validate::check(message, &receiver)
+        validate::check_peer_message(message, &receiver)
     }
 
     /// Steps a validated message. If Raft rejects it, it is dropped: the sender retries where needed.
     pub(crate) fn step(&mut self, message: Message) {
-        let is_notice = self.is_commit_notice(&message);
+        let is_notice = self.is_commit_only_append(&message);
         if let Err(error) = self.node.step(message) {
             tracing::debug!(%error, "message dropped by raft");
         }
@@ -227,7 +227,7 @@ impl Consensus {
     /// Whether this `MsgAppend` only advances the commit index. Such appends get no response: it would be
     /// redundant and account for a fifth of the thread wakeups per write. If the leader's match index is
     /// stale, heartbeat responses make it resend.
-    fn is_commit_notice(&self, message: &Message) -> bool {
+    fn is_commit_only_append(&self, message: &Message) -> bool {
         let raft = &self.node.raft;
         message.get_msg_type() == MessageType::MsgAppend
             && message.entries.is_empty()
@@ -254,7 +254,7 @@ impl Consensus {
 
     /// Proposes entries. Returns the first entry's index if this member is the leader and so appended them itself.
     pub(crate) fn propose(&mut self, entries: Vec<Entry>) -> Result<Option<u64>, raft::Error> {
-        if self.is_leaving() && entries.iter().all(entry::is_normal) {
+        if self.is_leader_being_removed() && entries.iter().all(entry::is_normal) {
             return Err(raft::Error::ProposalDropped);
         }
         let first = self.node.raft.raft_log.last_index() + 1;
@@ -377,7 +377,7 @@ impl Consensus {
     ) -> Result<(SnapshotMeta, Box<Store>), FatalError> {
         let incoming = self.incoming.take().filter(|(index, _)| *index == meta.index);
         let (_, store) = incoming.ok_or(FatalError::MissingState { index: meta.index })?;
-        self.node.mut_store().install(meta);
+        self.node.mut_store().reset_to_snapshot(meta);
         self.installing = Some((number, meta.clone(), store.clone()));
         Ok((meta.clone(), store))
     }
@@ -426,7 +426,7 @@ impl Consensus {
         let others = raft.prs().iter().filter(|(id, _)| **id != raft.id);
         // A follower with a snapshot in flight counts as alive, since the driver always reports the transfer's outcome.
         let alive = others.filter(|(id, progress)| progress.pending_snapshot > 0 || is_active(**id));
-        let slowest = alive.map(|(_, progress)| self.resume_index(progress)).min();
+        let slowest = alive.map(|(_, progress)| self.replication_resume_index(progress)).min();
         let budget_index = self.log().compaction_index_for_budget(limits.log_bytes);
         let slowest = slowest.filter(|_| self.is_leader());
         compaction::compaction_index(snapshot, slowest, budget_index, limits.catch_up_entries)
@@ -434,7 +434,7 @@ impl Consensus {
 
     /// The index after which replication to a follower resumes: its match index, or the index of the snapshot
     /// it is sent.
-    fn resume_index(&self, progress: &Progress) -> u64 {
+    fn replication_resume_index(&self, progress: &Progress) -> u64 {
         let base = self.log().base_index();
         if progress.matched >= base {
             progress.matched
@@ -471,7 +471,7 @@ fn raft_config(id: u64, applied: u64, limits: &Limits) -> Config {
         skip_bcast_commit: false,
         batch_append: true,
         max_uncommitted_size: MAX_UNCOMMITTED_BYTES,
-        max_committed_size_per_ready: MAX_COMMITTED_BYTES,
+        max_committed_size_per_ready: MAX_APPLY_BYTES_PER_READY,
         ..Config::default()
     }
 }

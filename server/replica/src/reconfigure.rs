@@ -3,12 +3,12 @@
 //! A removed member keeps running and voting until a leader notifies it that all voters know of its removal,
 //! because a voter that does not know still counts votes by the old membership.
 
-use crate::change::{self, ConfEntry, LeaderView};
+use crate::change::{self, ChangeValidationContext, ConfEntry};
 use crate::effect::{ChangeReply, Effect};
-use crate::entry::Origin;
+use crate::entry::ProposalId;
 use crate::error::{ChangeError, FatalError, ReplyError};
 use crate::input::{Millis, RequestId};
-use crate::members::Change;
+use crate::members::RaftMembershipChange;
 use crate::pending::PendingProposals;
 use crate::replica::Replica;
 use crate::validate::DropReason;
@@ -53,16 +53,16 @@ impl Replica {
         self.config.limits.election_ticks as u64
     }
 
-    pub(crate) fn change_members(&mut self, id: RequestId, change: Change) {
-        if let Err(error) = self.propose_change(id, &change) {
+    pub(crate) fn change_members(&mut self, id: RequestId, change: RaftMembershipChange) {
+        if let Err(error) = self.propose_membership_change(id, &change) {
             self.reply_to_change(id, Err(error));
         }
     }
 
-    fn propose_change(&mut self, id: RequestId, change: &Change) -> Result<(), ChangeError> {
+    fn propose_membership_change(&mut self, id: RequestId, change: &RaftMembershipChange) -> Result<(), ChangeError> {
         self.consensus.check_change_allowed(self.applied)?;
         let own = self.config.id;
-        let view = LeaderView {
+        let view = ChangeValidationContext {
             membership: self.consensus.membership(),
             matched: &|id| self.consensus.match_index(id),
             alive: &|id| id == own || self.is_peer_active(id),
@@ -79,7 +79,7 @@ impl Replica {
         }
         let deadline = self.now + self.config.limits.request_timeout_ms;
         let sequence = self.changes.pending.add(id, deadline);
-        let origin = Origin {
+        let origin = ProposalId {
             incarnation: self.config.incarnation,
             sequence,
         };
@@ -97,7 +97,7 @@ impl Replica {
     }
 
     /// Applies a committed membership change.
-    pub(crate) fn apply_change(&mut self, entry: &Entry) -> Result<(), FatalError> {
+    pub(crate) fn apply_membership_change(&mut self, entry: &Entry) -> Result<(), FatalError> {
         let index = entry.index;
         let step = change::decode(entry).map_err(|source| FatalError::Entry { index, source })?;
         let own = match &step {
@@ -121,13 +121,13 @@ impl Replica {
             self.effects.push(Effect::MembershipChanged);
         }
         self.resolve_proposal(index, None, None);
-        self.resolve_change(index, own);
+        self.resolve_pending_changes(index, own);
         Ok(())
     }
 
     /// Resolves pending changes once the entry at `index` is applied; `own` is its sequence number if this
     /// incarnation proposed it.
-    pub(crate) fn resolve_change(&mut self, index: u64, own: Option<u64>) {
+    pub(crate) fn resolve_pending_changes(&mut self, index: u64, own: Option<u64>) {
         if self.changes.pending.len() == 0 {
             return;
         }
@@ -153,7 +153,7 @@ impl Replica {
         self.effects.push(Effect::ChangeReply(ChangeReply { id, outcome }));
     }
 
-    pub(crate) fn tick_changes(&mut self) {
+    pub(crate) fn tick_membership_timers(&mut self) {
         self.changes.ticks += 1;
         for id in self.changes.pending.expire(self.now) {
             self.reply_to_change(id, Err(ChangeError::TimedOut));
@@ -171,7 +171,7 @@ impl Replica {
     /// affect the term.
     fn probe_peers(&mut self) {
         let own = self.config.id;
-        let context = Origin {
+        let context = ProposalId {
             incarnation: self.config.incarnation,
             sequence: PROBE_SEQUENCE,
         };
@@ -232,7 +232,7 @@ impl Replica {
     pub(crate) fn on_removed(&mut self, by: u64) {
         tracing::warn!(by, "this member was removed from the cluster");
         for id in self.pending.expire(Millis::MAX) {
-            self.reply(id, Err(ReplyError::TimedOut));
+            self.reply_to_proposal(id, Err(ReplyError::TimedOut));
         }
         for id in self.reads.tick(Millis::MAX) {
             self.effects.push(Effect::ReadFailed {

@@ -20,7 +20,7 @@ mod v3;
 use crate::compaction::SnapshotScheduler;
 use crate::config::{Recovered, ReplicaConfig};
 use crate::effect::{Effect, Reply, Status};
-use crate::entry::{self, Origin};
+use crate::entry::{self, ProposalId};
 use crate::error::{FatalError, ReplicaError, ReplyError};
 use crate::expiry::{ClusterClock, TicksWithLeader};
 use crate::forward::ForwardDedup;
@@ -32,13 +32,13 @@ use crate::pending::PendingProposals;
 use crate::reads::PendingReads;
 use crate::ready::{Consensus, ReadyOutput};
 use crate::reconfigure::Reconfiguration;
-use crate::watches::{Position, WatchRequest, WatchTable};
-use berth_store::{Applied, Command, Kind, Store, StoreError, V3Write, View};
+use crate::watches::{AppliedPosition, WatchRequest, WatchTable};
+use berth_store::{ApplyOutcome, Command, Kind, Store, StoreError, V3Write, View};
 use raft::eraftpb::{Entry, Message, MessageType};
 use std::sync::Arc;
 
 /// Sequence number of the replica's internal proposals; client requests never reach it.
-const INTERNAL_SEQUENCE: u64 = u64::MAX;
+const INTERNAL_PROPOSAL_SEQUENCE: u64 = u64::MAX;
 
 /// One member: the keyspace, the Raft log, and the pending requests and watches.
 pub struct Replica {
@@ -88,7 +88,7 @@ impl Replica {
         let applied = meta.index;
         Ok(Replica {
             consensus,
-            level: meta.level.max(store.level()),
+            level: meta.level.max(store.feature_level()),
             store,
             applied,
             now: 0,
@@ -149,16 +149,20 @@ impl Replica {
                     stream,
                     since,
                 };
-                self.watches
-                    .open(request, &self.store, Position { applied, term }, &mut self.effects);
+                self.watches.open(
+                    request,
+                    &self.store,
+                    AppliedPosition { applied, term },
+                    &mut self.effects,
+                );
             }
             Input::Unwatch { id } => self.watches.close(id),
             Input::Persisted { number } => {
                 if let Some((meta, store)) = self.consensus.on_persisted(number) {
-                    self.install(&meta, *store);
+                    self.install_snapshot(&meta, *store);
                 }
             }
-            Input::SnapshotSaved { index } => self.snapshot_saved(index),
+            Input::SnapshotSaved { index } => self.on_snapshot_saved(index),
             Input::SnapshotFailed { index } => {
                 self.snapshots.finish(index);
             }
@@ -213,7 +217,7 @@ impl Replica {
 
     /// The highest [`berth_store::Kind::level`] that all members support, including unreachable ones, as
     /// implied by the applied entries.
-    pub fn level(&self) -> u16 {
+    pub fn feature_level(&self) -> u16 {
         self.level
     }
 
@@ -237,16 +241,16 @@ impl Replica {
     /// expire clients' leases.
     fn advance_time(&mut self, now: Millis) {
         let elapsed = now.saturating_sub(self.now);
-        self.leases.advance(elapsed.min(2 * self.config.limits.tick_ms));
+        self.leases.advance_clock(elapsed.min(2 * self.config.limits.tick_ms));
         self.now += elapsed;
     }
 
     fn tick(&mut self) {
         self.consensus.tick();
         self.ticks_with_leader.tick();
-        self.tick_changes();
+        self.tick_membership_timers();
         for id in self.pending.expire(self.now) {
-            self.reply(id, Err(ReplyError::TimedOut));
+            self.reply_to_proposal(id, Err(ReplyError::TimedOut));
         }
         for id in self.reads.tick(self.now) {
             self.effects.push(Effect::ReadFailed {
@@ -313,7 +317,7 @@ impl Replica {
     fn process_queued_work(&mut self) -> Result<(), FatalError> {
         self.consensus.campaign_if_due(self.now);
         self.propose_batch();
-        self.start_read_round();
+        self.send_read_index_request();
         loop {
             while let Some(ready) = self.consensus.next_ready()? {
                 self.handle_ready(ready)?;
@@ -322,12 +326,12 @@ impl Replica {
                 continue;
             }
             self.sync_leadership();
-            if !(self.release_rounds() || self.propose_expiry() || self.propose_lease_expiry()) {
+            if !(self.resume_deferred_reads() || self.propose_expiry() || self.propose_lease_expiry()) {
                 break;
             }
         }
-        self.take_snapshots();
-        self.report_leader();
+        self.take_snapshot_if_needed();
+        self.report_leader_change();
         Ok(())
     }
 
@@ -340,9 +344,9 @@ impl Replica {
             .clock
             .start_expiry(self.store.next_deadline(), self.store.cluster_ms(), self.now);
         let Some(cluster_ms) = due else { return false };
-        let origin = Origin {
+        let origin = ProposalId {
             incarnation: self.config.incarnation,
-            sequence: INTERNAL_SEQUENCE,
+            sequence: INTERNAL_PROPOSAL_SEQUENCE,
         };
         let proposed = self
             .consensus
@@ -355,7 +359,7 @@ impl Replica {
 
     fn handle_ready(&mut self, ready: ReadyOutput) -> Result<(), FatalError> {
         for message in ready.send {
-            self.send(message);
+            self.send_message(message);
         }
         self.effects.extend(ready.persist.map(Effect::Persist));
         for state in ready.reads {
@@ -377,15 +381,15 @@ impl Replica {
         self.applied = index;
         self.snapshots.record_applied(log::entry_memory_size(entry));
         if !entry::is_normal(entry) {
-            return self.apply_change(entry);
+            return self.apply_membership_change(entry);
         }
-        self.resolve_change(index, None);
+        self.resolve_pending_changes(index, None);
         if entry::is_term_start(entry) {
             self.resolve_proposal(index, None, None);
             return Ok(());
         }
         let (origin, command) = entry::decode(entry).map_err(|source| FatalError::Entry { index, source })?;
-        self.level = self.level.max(command.kind.level());
+        self.level = self.level.max(command.kind.feature_level());
         if matches!(&command.kind, Kind::V3(v3) if matches!(v3.write, V3Write::Compact(_))) {
             self.effects
                 .push(Effect::PreCompactionKeyspace(Arc::clone(self.store.v3())));
@@ -396,11 +400,11 @@ impl Replica {
             self.watches.notify(applied, &mut self.effects);
         }
         if let Kind::V3(v3) = &command.kind {
-            self.sync_leases(&v3.write, entry.term);
-        } else if origin.incarnation == self.config.incarnation && origin.sequence == INTERNAL_SEQUENCE {
+            self.sync_lease_deadlines(&v3.write, entry.term);
+        } else if origin.incarnation == self.config.incarnation && origin.sequence == INTERNAL_PROPOSAL_SEQUENCE {
             self.clock.finish_expiry();
         }
-        let own = self.own_sequence(entry);
+        let own = self.own_proposal_sequence(entry);
         self.resolve_proposal(index, own, Some(outcome));
         Ok(())
     }
@@ -409,14 +413,14 @@ impl Replica {
         &mut self,
         index: u64,
         own: Option<u64>,
-        outcome: Option<Result<Applied, StoreError>>,
+        outcome: Option<Result<ApplyOutcome, StoreError>>,
     ) {
         let resolution = self.pending.resolve(index, own);
         if let (Some(id), Some(outcome)) = (resolution.applied, outcome) {
-            self.reply(id, outcome.map_err(ReplyError::Store));
+            self.reply_to_proposal(id, outcome.map_err(ReplyError::Store));
         }
         if let Some(id) = resolution.superseded {
-            self.reply(id, Err(ReplyError::Superseded));
+            self.reply_to_proposal(id, Err(ReplyError::Superseded));
         }
     }
 
@@ -428,7 +432,7 @@ impl Replica {
         }));
     }
 
-    fn report_leader(&mut self) {
+    fn report_leader_change(&mut self) {
         let status = self.status();
         if self.reported != (status.leader, status.term) {
             self.reported = (status.leader, status.term);
@@ -441,7 +445,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn reply(&mut self, id: RequestId, outcome: Result<Applied, ReplyError>) {
+    pub(crate) fn reply_to_proposal(&mut self, id: RequestId, outcome: Result<ApplyOutcome, ReplyError>) {
         let (applied, term) = self.applied_index_and_term();
         self.effects.push(Effect::Reply(Reply {
             id,

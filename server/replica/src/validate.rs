@@ -46,7 +46,7 @@ pub(crate) enum DropReason {
 }
 
 /// Checks that the message is safe to pass to Raft.
-pub(crate) fn check(message: &Message, receiver: &ReceiverState<'_>) -> Result<(), DropReason> {
+pub(crate) fn check_peer_message(message: &Message, receiver: &ReceiverState<'_>) -> Result<(), DropReason> {
     require(
         message.to == receiver.id && message.from != receiver.id,
         DropReason::Address,
@@ -71,12 +71,12 @@ pub(crate) fn check(message: &Message, receiver: &ReceiverState<'_>) -> Result<(
             require(known || message.term != receiver.term, DropReason::Index)
         }
         MessageType::MsgSnapshot => check_snapshot(message, receiver),
-        MessageType::MsgPropose => check_forward(message, receiver),
+        MessageType::MsgPropose => check_forwarded_proposal(message, receiver),
         MessageType::MsgReadIndex => {
             require(receiver.is_leader, DropReason::NotLeader)?;
-            check_read(message)
+            check_read_index(message)
         }
-        MessageType::MsgReadIndexResp => check_read(message),
+        MessageType::MsgReadIndexResp => check_read_index(message),
         MessageType::MsgRequestVote
         | MessageType::MsgRequestVoteResponse
         | MessageType::MsgRequestPreVote
@@ -162,7 +162,7 @@ fn check_snapshot(message: &Message, receiver: &ReceiverState<'_>) -> Result<(),
 
 /// Validates a forwarded proposal. It carries the sender's term, so a duplicate arriving in another term is
 /// dropped; within a term the leader deduplicates.
-fn check_forward(message: &Message, receiver: &ReceiverState<'_>) -> Result<(), DropReason> {
+fn check_forwarded_proposal(message: &Message, receiver: &ReceiverState<'_>) -> Result<(), DropReason> {
     require(
         receiver.is_leader && message.term == receiver.term,
         DropReason::NotLeader,
@@ -175,7 +175,7 @@ fn check_forward(message: &Message, receiver: &ReceiverState<'_>) -> Result<(), 
 }
 
 /// Validates a ReadIndex message: a request context, optionally followed by lease queries.
-fn check_read(message: &Message) -> Result<(), DropReason> {
+fn check_read_index(message: &Message) -> Result<(), DropReason> {
     let context = match message.entries.as_slice() {
         [context] => context,
         [context, leases] if leases.data.len() % LEASE_QUERY_BYTES == 0 => context,
@@ -189,7 +189,7 @@ fn check_read(message: &Message) -> Result<(), DropReason> {
 
 #[cfg(test)]
 mod tests {
-    use super::{DropReason, ReceiverState, check};
+    use super::{DropReason, ReceiverState, check_peer_message};
     use crate::config::Recovered;
     use crate::log::Log;
     use crate::members::Membership;
@@ -235,7 +235,7 @@ mod tests {
         };
         message.set_msg_type(kind);
         change(&mut message);
-        check(&message, &receiver).err()
+        check_peer_message(&message, &receiver).err()
     }
 
     #[test]

@@ -17,14 +17,14 @@ mod spare;
 
 pub use error::WalError;
 pub use files::Files;
-pub use journal::{Journal, remove};
+pub use journal::{Journal, remove_segment};
 pub use reader::{OpenedJournal, open};
-pub use record::{ALIGN, HEADER_BYTES, Header, Kind, Record, RecordPosition, write as write_record};
+pub use record::{HEADER_BYTES, Header, Kind, RECORD_ALIGNMENT, Record, RecordPosition, write as write_record};
 pub use recovery::{SavedSnapshots, recover};
-pub use replay::{LogSuffix, Replay};
-pub use retention::{Position, RetainedSnapshots};
+pub use replay::{LogSuffix, ReplayedLog};
+pub use retention::{LogPosition, RetainedSnapshots};
 pub use segment::{
-    MAX_SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SEGMENT_VERSION, Scan, ScannedRecord, check_header, checksum_seed,
-    encode_segment_header, is_blank, parse_segment_number, path, scan,
+    MAX_SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SEGMENT_VERSION, ScannedRecord, SegmentScan, check_header, checksum_seed,
+    encode_segment_header, is_all_zeros, parse_segment_number, path, scan,
 };
 pub use spare::{SpareSegment, TEMP_SEGMENT_NAME, preallocate};

@@ -1,11 +1,11 @@
 //! This member's open v2 watches: converts the results of the store's watch registry into effects.
 
 use crate::effect::Effect;
-use berth_store::{Applied, Key, RegisterOutcome, Store, WatchId, Watches};
+use berth_store::{ApplyOutcome, Key, RegisterOutcome, Store, WatchId, Watches};
 
 /// The applied index and term reported in responses.
 #[derive(Clone, Copy)]
-pub(crate) struct Position {
+pub(crate) struct AppliedPosition {
     pub(crate) applied: u64,
     pub(crate) term: u64,
 }
@@ -26,7 +26,13 @@ pub(crate) struct WatchTable {
 
 impl WatchTable {
     /// Scans the history and registers the watch atomically, so that no event is missed.
-    pub(crate) fn open(&mut self, request: WatchRequest, store: &Store, at: Position, effects: &mut Vec<Effect>) {
+    pub(crate) fn open(
+        &mut self,
+        request: WatchRequest,
+        store: &Store,
+        at: AppliedPosition,
+        effects: &mut Vec<Effect>,
+    ) {
         let WatchRequest {
             id,
             key,
@@ -50,7 +56,7 @@ impl WatchTable {
         self.open.unregister(id);
     }
 
-    pub(crate) fn notify(&mut self, applied: &Applied, effects: &mut Vec<Effect>) {
+    pub(crate) fn notify(&mut self, applied: &ApplyOutcome, effects: &mut Vec<Effect>) {
         let notices = self.open.dispatch(applied);
         effects.extend(notices.into_iter().map(|notice| Effect::Notify {
             watch: notice.watch,
@@ -92,7 +98,7 @@ impl WatchTable {
 
 #[cfg(test)]
 mod tests {
-    use super::{Position, WatchRequest, WatchTable};
+    use super::{AppliedPosition, WatchRequest, WatchTable};
     use crate::effect::Effect;
     use berth_store::{Key, Store, WatchId};
 
@@ -106,7 +112,7 @@ mod tests {
             stream: false,
             since: None,
         };
-        table.open(request, &store, Position { applied: 7, term: 2 }, &mut effects);
+        table.open(request, &store, AppliedPosition { applied: 7, term: 2 }, &mut effects);
         let [
             Effect::WatchOpened {
                 watch: WatchId(1),

@@ -6,7 +6,7 @@ use berth_replica::{Effect, Input, LeaseQuery, Limits, Message, Recovered, Repli
 use berth_store::{Caller, Key, Kind, Put, V3Command, V3Write, WatchId};
 use std::collections::{BTreeMap, VecDeque};
 
-const MEMBERS: u64 = 3;
+const MEMBER_COUNT: u64 = 3;
 /// Duration of a run in simulated milliseconds.
 const RUN_MS: u64 = 60_000;
 const TICK_MS: u64 = 100;
@@ -14,8 +14,8 @@ const TICK_MS: u64 = 100;
 const MAX_EXPIRY_DELAY_MS: u64 = 2 * TICK_MS;
 const HOUR_MS: u64 = 3_600_000;
 /// The ID of the v3 test lease, and its TTL in ticks.
-const LEASE: i64 = 7;
-const LEASE_TICKS: u64 = 20;
+const LEASE_ID: i64 = 7;
+const LEASE_TTL_TICKS: u64 = 20;
 
 struct TestMember {
     replica: Replica,
@@ -36,7 +36,7 @@ struct Cluster {
 
 impl Cluster {
     fn new(seed: u64, clock_offset: impl Fn(u64) -> u64) -> Cluster {
-        let voters: Vec<u64> = (1..=MEMBERS).collect();
+        let voters: Vec<u64> = (1..=MEMBER_COUNT).collect();
         let machine = |id: u64| TestMember {
             replica: Replica::new(
                 ReplicaConfig {
@@ -93,7 +93,7 @@ impl Cluster {
                 } else if let Effect::LeaseReady { .. } = effect {
                     machine
                         .renewals
-                        .push(machine.replica.store().v3().lease(LEASE).is_some());
+                        .push(machine.replica.store().v3().lease(LEASE_ID).is_some());
                 } else if let Effect::Fatal(error) = effect {
                     panic!("member {id}: {error}");
                 }
@@ -104,7 +104,7 @@ impl Cluster {
     /// Ticks every member and delivers all resulting messages.
     fn tick(&mut self) {
         self.true_ms += TICK_MS;
-        for id in 1..=MEMBERS {
+        for id in 1..=MEMBER_COUNT {
             self.step(id, Input::Tick);
         }
         self.deliver();
@@ -155,9 +155,9 @@ enum ClockMode {
 
 /// A deterministic run with writes and leader changes. Returns the cluster, and each key's write time and TTL
 /// in milliseconds.
-fn run(seed: u64, clocks: ClockMode) -> (Cluster, BTreeMap<String, (u64, u64)>) {
+fn run_ttl_workload(seed: u64, clocks: ClockMode) -> (Cluster, BTreeMap<String, (u64, u64)>) {
     let mut random = fastrand::Rng::with_seed(seed);
-    let offsets: Vec<u64> = (0..=MEMBERS).map(|_| random.u64(..1 << 44)).collect();
+    let offsets: Vec<u64> = (0..=MEMBER_COUNT).map(|_| random.u64(..1 << 44)).collect();
     let mut cluster = Cluster::new(seed, |id| match (clocks, usize::try_from(id)) {
         (ClockMode::Skewed, Ok(id)) => offsets[id],
         (ClockMode::Skewed | ClockMode::Accurate, _) => 0,
@@ -165,7 +165,7 @@ fn run(seed: u64, clocks: ClockMode) -> (Cluster, BTreeMap<String, (u64, u64)>) 
     let mut written = BTreeMap::new();
     while cluster.true_ms < RUN_MS {
         let leader = cluster.await_leader();
-        let (action, target, hours) = (random.u64(..20), 1 + random.u64(..MEMBERS), 1 + random.u64(..100));
+        let (action, target, hours) = (random.u64(..20), 1 + random.u64(..MEMBER_COUNT), 1 + random.u64(..100));
         match action {
             0..4 => {
                 let key = format!("/k{}", written.len());
@@ -190,9 +190,9 @@ fn run(seed: u64, clocks: ClockMode) -> (Cluster, BTreeMap<String, (u64, u64)>) 
 fn expiry_depends_only_on_elapsed_time_at_the_leader() {
     let mut expired = 0;
     for seed in 0..30 {
-        let (accurate, written) = run(seed, ClockMode::Accurate);
-        let (skewed, _) = run(seed, ClockMode::Skewed);
-        for id in 1..=MEMBERS {
+        let (accurate, written) = run_ttl_workload(seed, ClockMode::Accurate);
+        let (skewed, _) = run_ttl_workload(seed, ClockMode::Skewed);
+        for id in 1..=MEMBER_COUNT {
             let (accurate, skewed) = (&accurate.machines[&id], &skewed.machines[&id]);
             assert_eq!(accurate.events, skewed.events, "seed {seed}, member {id}");
             assert_eq!(accurate.replica.store().digest(), skewed.replica.store().digest());
@@ -313,7 +313,7 @@ fn new_leader_counts_time_elapsed_under_the_old_leader() {
 #[test]
 fn new_leader_does_not_count_time_when_renewals_were_impossible() {
     let left = remaining_ttl_after_failover(1, |cluster| {
-        (1..=MEMBERS).for_each(|id| cluster.step(id, Input::Renewals { possible: false }));
+        (1..=MEMBER_COUNT).for_each(|id| cluster.step(id, Input::Renewals { possible: false }));
     });
     assert!((5_000..=5_000 + MAX_EXPIRY_DELAY_MS).contains(&left), "{left} ms");
 }
@@ -324,8 +324,8 @@ impl Cluster {
         let mut cluster = Cluster::new(1, |_| 0);
         let leader = cluster.await_leader();
         let write = V3Write::Grant {
-            id: LEASE,
-            ttl: (LEASE_TICKS * TICK_MS / 1_000).cast_signed(),
+            id: LEASE_ID,
+            ttl: (LEASE_TTL_TICKS * TICK_MS / 1_000).cast_signed(),
         };
         let command = Kind::V3(V3Command {
             caller: Caller::Anonymous,
@@ -340,15 +340,15 @@ impl Cluster {
             },
         );
         cluster.deliver();
-        (cluster, leader, leader % MEMBERS + 1)
+        (cluster, leader, leader % MEMBER_COUNT + 1)
     }
 
-    fn renew(&mut self, at: u64) {
+    fn renew_lease(&mut self, at: u64) {
         self.requests += 1;
         let (id, query) = (
             RequestId(self.requests),
             LeaseQuery {
-                lease: LEASE,
+                lease: LEASE_ID,
                 renews: true,
             },
         );
@@ -359,7 +359,7 @@ impl Cluster {
     fn ticks_until_lease_expires(&mut self, at: u64) -> u64 {
         let ticks = (1..100).find(|_| {
             self.tick();
-            self.machines[&at].replica.store().v3().lease(LEASE).is_none()
+            self.machines[&at].replica.store().v3().lease(LEASE_ID).is_none()
         });
         ticks.expect("the lease expires")
     }
@@ -369,25 +369,25 @@ impl Cluster {
 fn v3_lease_renewal_resets_the_ttl_without_a_log_entry() {
     let (mut cluster, leader, follower) = Cluster::with_lease();
     let last = cluster.machines[&leader].replica.status().last;
-    (0..LEASE_TICKS).for_each(|_| cluster.tick());
-    cluster.renew(follower);
+    (0..LEASE_TTL_TICKS).for_each(|_| cluster.tick());
+    cluster.renew_lease(follower);
     cluster.deliver();
     assert_eq!(cluster.machines[&follower].renewals, [true]);
     assert_eq!(cluster.machines[&leader].replica.status().last, last);
-    assert_eq!(cluster.ticks_until_lease_expires(follower), LEASE_TICKS + 1);
+    assert_eq!(cluster.ticks_until_lease_expires(follower), LEASE_TTL_TICKS + 1);
 }
 
 #[test]
 fn lease_with_a_proposed_expiry_is_not_reported_as_renewed() {
     let (mut cluster, leader, follower) = Cluster::with_lease();
-    (0..LEASE_TICKS).for_each(|_| cluster.tick());
+    (0..LEASE_TTL_TICKS).for_each(|_| cluster.tick());
     cluster.true_ms += TICK_MS;
     cluster.step(leader, Input::Tick);
     // Delay the expiry entry, but not the heartbeats that confirm a ReadIndex round.
     let slow = std::mem::take(&mut cluster.in_flight);
     assert!(slow.iter().any(|message| !message.entries.is_empty()));
-    cluster.renew(follower);
-    cluster.renew(leader);
+    cluster.renew_lease(follower);
+    cluster.renew_lease(leader);
     cluster.deliver();
     cluster.in_flight = slow;
     cluster.deliver();
@@ -402,5 +402,5 @@ fn lease_with_a_proposed_expiry_is_not_reported_as_renewed() {
 fn leader_stall_does_not_expire_a_lease() {
     let (mut cluster, leader, _) = Cluster::with_lease();
     cluster.true_ms += HOUR_MS;
-    assert_eq!(cluster.ticks_until_lease_expires(leader), LEASE_TICKS);
+    assert_eq!(cluster.ticks_until_lease_expires(leader), LEASE_TTL_TICKS);
 }

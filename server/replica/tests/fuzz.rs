@@ -13,7 +13,7 @@ use berth_replica::{
     ReplicaConfig, RequestId, Role, decode_entry, decode_message, encode_entry, encode_message,
 };
 use berth_store::{Key, Kind, Put, Store, Transaction};
-use mutate::{Mutator, Naming, Noise, ROUNDS, corpus, rounds};
+use mutate::{FuzzRng, Mutator, PrintInputOnPanic, ROUNDS, corpus, rounds};
 use raft::eraftpb::{ConfState, Snapshot, SnapshotMetadata};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
@@ -21,7 +21,7 @@ const VOTERS: [u64; 3] = [1, 2, 3];
 /// The cluster is recreated after this many fuzzed messages, so that it does not stay stuck in an odd state.
 const ROUNDS_PER_CLUSTER: u64 = 200;
 
-fn member(id: u64, incarnation: u64) -> Replica {
+fn new_replica(id: u64, incarnation: u64) -> Replica {
     let config = ReplicaConfig {
         id,
         voters: VOTERS.to_vec(),
@@ -49,7 +49,7 @@ struct Cluster {
 impl Cluster {
     fn new() -> Cluster {
         Cluster {
-            members: VOTERS.iter().map(|id| member(*id, *id)).collect(),
+            members: VOTERS.iter().map(|id| new_replica(*id, *id)).collect(),
             now: 0,
             sent: Vec::new(),
             fatal_errors: 0,
@@ -63,7 +63,7 @@ impl Cluster {
 
     fn recreate(&mut self, at: usize) {
         self.incarnations += 1;
-        self.members[at] = member(VOTERS[at], self.incarnations);
+        self.members[at] = new_replica(VOTERS[at], self.incarnations);
     }
 
     /// Steps one input on one member and returns the messages it sends. Disk writes complete immediately.
@@ -114,7 +114,7 @@ impl Cluster {
 
     /// Delivers messages and their responses, up to a limit: members in an inconsistent state may exchange
     /// messages forever.
-    fn run(&mut self, messages: Vec<Message>) {
+    fn deliver_messages(&mut self, messages: Vec<Message>) {
         let mut waiting = std::collections::VecDeque::from(messages);
         for _ in 0..200 {
             let Some(message) = waiting.pop_front() else { break };
@@ -129,7 +129,7 @@ impl Cluster {
         self.now += 100;
         for at in 0..self.members.len() {
             let messages = self.step_member(at, Input::Tick);
-            self.run(messages);
+            self.deliver_messages(messages);
         }
     }
 
@@ -149,10 +149,10 @@ impl Cluster {
             let at = Cluster::index_of(1 + round % 3);
             let id = RequestId(round);
             let messages = self.step_member(at, Input::Propose { id, command });
-            self.run(messages);
+            self.deliver_messages(messages);
             let id = RequestId(1_000 + round);
             let messages = self.step_member(at, Input::QuorumRead { id });
-            self.run(messages);
+            self.deliver_messages(messages);
         }
     }
 }
@@ -183,7 +183,7 @@ fn valid_messages() -> Vec<Message> {
         from: 1,
         to: 2,
         term: 2,
-        snapshot: Some(snapshot_at(&VOTERS, 9, 2)),
+        snapshot: Some(build_snapshot(&VOTERS, 9, 2)),
         ..Message::default()
     };
     snapshot.set_msg_type(MessageType::MsgSnapshot);
@@ -193,7 +193,7 @@ fn valid_messages() -> Vec<Message> {
     messages
 }
 
-fn snapshot_at(voters: &[u64], index: u64, term: u64) -> Snapshot {
+fn build_snapshot(voters: &[u64], index: u64, term: u64) -> Snapshot {
     let conf_state = Some(ConfState {
         voters: voters.to_vec(),
         ..ConfState::default()
@@ -210,77 +210,77 @@ fn snapshot_at(voters: &[u64], index: u64, term: u64) -> Snapshot {
     }
 }
 
-fn mutate_number(noise: &mut Noise, number: u64) -> u64 {
-    match noise.below(4) {
+fn mutate_number(rng: &mut FuzzRng, number: u64) -> u64 {
+    match rng.below(4) {
         0 => number.wrapping_add(1),
         1 => number.wrapping_sub(1),
-        2 => noise.next() % 80,
-        _ => noise.edge(),
+        2 => rng.next() % 80,
+        _ => rng.boundary_value(),
     }
 }
 
-fn random_bytes(noise: &mut Noise, bound: usize) -> Vec<u8> {
-    (0..noise.below(bound)).map(|_| noise.byte()).collect()
+fn random_bytes(rng: &mut FuzzRng, bound: usize) -> Vec<u8> {
+    (0..rng.below(bound)).map(|_| rng.byte()).collect()
 }
 
 /// Mutates one field, as a buggy or malicious member might.
-fn mutate_message(noise: &mut Noise, message: &mut Message, others: &[Message]) {
-    match noise.below(17) {
-        0 => message.term = mutate_number(noise, message.term),
-        1 => message.index = mutate_number(noise, message.index),
-        2 => message.log_term = mutate_number(noise, message.log_term),
-        3 => message.commit = mutate_number(noise, message.commit),
-        4 => message.commit_term = mutate_number(noise, message.commit_term),
-        5 => message.reject_hint = mutate_number(noise, message.reject_hint),
+fn mutate_message(rng: &mut FuzzRng, message: &mut Message, others: &[Message]) {
+    match rng.below(17) {
+        0 => message.term = mutate_number(rng, message.term),
+        1 => message.index = mutate_number(rng, message.index),
+        2 => message.log_term = mutate_number(rng, message.log_term),
+        3 => message.commit = mutate_number(rng, message.commit),
+        4 => message.commit_term = mutate_number(rng, message.commit_term),
+        5 => message.reject_hint = mutate_number(rng, message.reject_hint),
         6 => message.reject = !message.reject,
-        7 => message.msg_type = i32::from(noise.byte() % 22) - 1,
-        8 => message.entries.clone_from(&noise.pick(others).entries),
-        9 => message.entries.truncate(noise.below(message.entries.len() + 1)),
+        7 => message.msg_type = i32::from(rng.byte() % 22) - 1,
+        8 => message.entries.clone_from(&rng.pick(others).entries),
+        9 => message.entries.truncate(rng.below(message.entries.len() + 1)),
         10 => message.entries.reverse(),
-        11 => message.entries.extend(noise.pick(others).entries.clone()),
-        12 => message.context = random_bytes(noise, 40),
-        13 => message.request_snapshot = noise.edge(),
+        11 => message.entries.extend(rng.pick(others).entries.clone()),
+        12 => message.context = random_bytes(rng, 40),
+        13 => message.request_snapshot = rng.boundary_value(),
         14 => {
-            let voters = *noise.pick::<&[u64]>(&[&VOTERS, &[2], &[], &[1, 2, 3, 4]]);
-            message.snapshot = Some(snapshot_at(voters, noise.next() % 60, noise.next() % 6));
+            let voters = *rng.pick::<&[u64]>(&[&VOTERS, &[2], &[], &[1, 2, 3, 4]]);
+            message.snapshot = Some(build_snapshot(voters, rng.next() % 60, rng.next() % 6));
         }
-        15 => message.priority = i64::from(noise.byte()),
-        _ => mutate_entry(noise, message),
+        15 => message.priority = i64::from(rng.byte()),
+        _ => mutate_entry(rng, message),
     }
 }
 
-fn mutate_entry(noise: &mut Noise, message: &mut Message) {
+fn mutate_entry(rng: &mut FuzzRng, message: &mut Message) {
     if message.entries.is_empty() {
         message.entries.push(Entry::default());
     }
-    let at = noise.below(message.entries.len());
+    let at = rng.below(message.entries.len());
     let entry = &mut message.entries[at];
-    match noise.below(5) {
-        0 => entry.index = noise.edge(),
-        1 => entry.term = noise.edge(),
-        2 => entry.entry_type = i32::from(noise.byte() % 4),
-        3 => entry.context.truncate(noise.below(17)),
-        _ => entry.data = random_bytes(noise, 50).into(),
+    match rng.below(5) {
+        0 => entry.index = rng.boundary_value(),
+        1 => entry.term = rng.boundary_value(),
+        2 => entry.entry_type = i32::from(rng.byte() % 4),
+        3 => entry.context.truncate(rng.below(17)),
+        _ => entry.data = random_bytes(rng, 50).into(),
     }
 }
 
 /// Usually gives the message a valid sender, receiver, term and index; otherwise validation would drop it right away.
-fn make_plausible(noise: &mut Noise, message: &mut Message, cluster: &Cluster) {
-    if noise.once_in(50) {
-        (message.from, message.to) = (noise.edge(), noise.edge());
-    } else if noise.once_in(2) {
+fn make_message_plausible(rng: &mut FuzzRng, message: &mut Message, cluster: &Cluster) {
+    if rng.one_in(50) {
+        (message.from, message.to) = (rng.boundary_value(), rng.boundary_value());
+    } else if rng.one_in(2) {
         let leads = |id: &&u64| cluster.members[Cluster::index_of(**id)].status().role == Role::Leader;
-        let leader = VOTERS.iter().find(leads).filter(|_| noise.once_in(2));
-        message.to = *leader.unwrap_or(noise.pick(&VOTERS));
-        message.from = 1 + (message.to + noise.next() % 2) % 3;
+        let leader = VOTERS.iter().find(leads).filter(|_| rng.one_in(2));
+        message.to = *leader.unwrap_or(rng.pick(&VOTERS));
+        message.from = 1 + (message.to + rng.next() % 2) % 3;
     }
-    let Some(at) = member_index(message.to).filter(|_| message.term > 0 && !noise.once_in(4)) else {
+    let Some(at) = member_index(message.to).filter(|_| message.term > 0 && !rng.one_in(4)) else {
         return;
     };
     let status = cluster.members[at].status();
-    message.term = status.term + u64::from(noise.once_in(100));
-    if noise.once_in(2) {
-        message.index = status.last.wrapping_sub(noise.next() % 3);
+    message.term = status.term + u64::from(rng.one_in(100));
+    if rng.one_in(2) {
+        message.index = status.last.wrapping_sub(rng.next() % 3);
         message.log_term = status.term;
         for (entry, after) in message.entries.iter_mut().zip(1..) {
             (entry.index, entry.term) = (message.index.wrapping_add(after), status.term);
@@ -291,27 +291,27 @@ fn make_plausible(noise: &mut Noise, message: &mut Message, cluster: &Cluster) {
 #[test]
 fn mutated_messages_never_cause_a_panic() {
     let valid_messages = valid_messages();
-    let mut noise = Noise::new("distorted messages");
+    let mut rng = FuzzRng::new("distorted messages");
     let mut cluster = Cluster::new();
     let (mut responses, mut to_leaders, mut fatal_errors) = (0_u64, 0_u64, 0);
     for round in 0..rounds(ROUNDS) {
-        let mut message = noise.pick(&valid_messages).clone();
-        for _ in 0..noise.below(4) {
-            mutate_message(&mut noise, &mut message, &valid_messages);
+        let mut message = rng.pick(&valid_messages).clone();
+        for _ in 0..rng.below(4) {
+            mutate_message(&mut rng, &mut message, &valid_messages);
         }
-        make_plausible(&mut noise, &mut message, &cluster);
+        make_message_plausible(&mut rng, &mut message, &cluster);
         let bytes = encode_message(&message);
-        let _naming = Naming { round, input: &bytes };
+        let _naming = PrintInputOnPanic { round, input: &bytes };
         assert_eq!(decode_message(&bytes).unwrap(), message);
         let at = member_index(message.to).unwrap_or(0);
         to_leaders += u64::from(cluster.members[at].status().role == Role::Leader);
         let messages = cluster.step_member(at, message_to_input(message));
         responses += messages.len() as u64;
-        if noise.once_in(8) {
+        if rng.one_in(8) {
             // Deliver some of the responses and advance time.
-            cluster.run(messages);
+            cluster.deliver_messages(messages);
         }
-        if noise.once_in(16) {
+        if rng.one_in(16) {
             cluster.tick();
         }
         cluster.sent.clear();
@@ -357,7 +357,7 @@ fn arbitrary_bytes_never_panic_a_decoder_or_a_member() {
     let mut stepped = 0_u64;
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
+        let _naming = PrintInputOnPanic { round, input: &input };
         if let Ok(entry) = decode_entry(&input) {
             assert_eq!(decode_entry(&encode_entry(&entry)).unwrap(), entry);
         }
@@ -368,7 +368,7 @@ fn arbitrary_bytes_never_panic_a_decoder_or_a_member() {
         let at = member_index(message.to).unwrap_or(0);
         cluster.step_member(at, message_to_input(message));
         if round % ROUNDS_PER_CLUSTER == 0 {
-            cluster.recreate(inputs.noise.below(3));
+            cluster.recreate(inputs.rng.below(3));
             cluster.run_workload();
         }
     }

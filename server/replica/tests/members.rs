@@ -1,16 +1,16 @@
 //! Tests of membership change requests: the replies, their timing, and that there is exactly one.
 
 use berth_replica::{
-    Change, ChangeError, Effect, Input, Limits, Member, Membership, Persist, Recovered, Replica, ReplicaConfig,
-    ReplyError, RequestId, Role, SnapshotMeta,
+    ChangeError, Effect, Input, Limits, Member, Membership, Persist, RaftMembershipChange, Recovered, Replica,
+    ReplicaConfig, ReplyError, RequestId, Role, SnapshotMeta,
 };
 use berth_store::{Key, Kind, Put, Store, Transaction};
 
-fn replica(id: u64, voters: &[u64], recovered: Recovered) -> Replica {
-    replica_with(id, voters, recovered, Limits::default())
+fn new_replica(id: u64, voters: &[u64], recovered: Recovered) -> Replica {
+    new_replica_with_limits(id, voters, recovered, Limits::default())
 }
 
-fn replica_with(id: u64, voters: &[u64], recovered: Recovered, limits: Limits) -> Replica {
+fn new_replica_with_limits(id: u64, voters: &[u64], recovered: Recovered, limits: Limits) -> Replica {
     let config = ReplicaConfig {
         id,
         voters: voters.to_vec(),
@@ -37,14 +37,14 @@ fn step(replica: &mut Replica, input: Input) -> (Vec<Effect>, Vec<Persist>) {
     (effects, writes)
 }
 
-fn membership_change_input(id: u64, change: Change) -> Input {
+fn membership_change_input(id: u64, change: RaftMembershipChange) -> Input {
     Input::ChangeMembers {
         id: RequestId(id),
         change,
     }
 }
 
-fn change_replies(effects: &[Effect]) -> Vec<(u64, Result<(), ChangeError>)> {
+fn membership_change_replies(effects: &[Effect]) -> Vec<(u64, Result<(), ChangeError>)> {
     let to_reply = |effect: &Effect| {
         if let Effect::ChangeReply(reply) = effect {
             return Some((reply.id.0, reply.outcome.clone()));
@@ -56,7 +56,7 @@ fn change_replies(effects: &[Effect]) -> Vec<(u64, Result<(), ChangeError>)> {
 
 /// The leader of a single-member cluster.
 fn single_member_leader() -> Replica {
-    let mut replica = replica(1, &[1], Recovered::default());
+    let mut replica = new_replica(1, &[1], Recovered::default());
     step(&mut replica, Input::Tick);
     assert_eq!(replica.status().role, Role::Leader);
     replica
@@ -65,10 +65,16 @@ fn single_member_leader() -> Replica {
 #[test]
 fn change_gets_one_reply_after_it_is_applied() {
     let mut leader = single_member_leader();
-    let early = leader.step(membership_change_input(1, Change::AddLearner(Member::with_id(2))), 0);
-    assert!(change_replies(&early).is_empty() && leader.pending_requests() == 1);
-    let second = leader.step(membership_change_input(2, Change::AddLearner(Member::with_id(3))), 0);
-    assert_eq!(change_replies(&second), [(2, Err(ChangeError::InProgress))]);
+    let early = leader.step(
+        membership_change_input(1, RaftMembershipChange::AddLearner(Member::with_id(2))),
+        0,
+    );
+    assert!(membership_change_replies(&early).is_empty() && leader.pending_requests() == 1);
+    let second = leader.step(
+        membership_change_input(2, RaftMembershipChange::AddLearner(Member::with_id(3))),
+        0,
+    );
+    assert_eq!(membership_change_replies(&second), [(2, Err(ChangeError::InProgress))]);
     let mut effects = Vec::new();
     for effect in early {
         if let Effect::Persist(persist) = effect {
@@ -76,53 +82,73 @@ fn change_gets_one_reply_after_it_is_applied() {
             effects.extend(step(&mut leader, Input::Persisted { number }).0);
         }
     }
-    assert_eq!(change_replies(&effects), [(1, Ok(()))]);
+    assert_eq!(membership_change_replies(&effects), [(1, Ok(()))]);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::MembershipChanged)));
     assert_eq!(leader.pending_requests(), 0);
     assert!(leader.membership().learners.contains(&2) && !leader.membership().is_voter(2));
-    let late = step(&mut leader, membership_change_input(3, Change::Promote { id: 2 })).0;
-    let [(3, Err(ChangeError::NotCaughtUp { id: 2, matched: 0, .. }))] = change_replies(&late)[..] else {
+    let late = step(
+        &mut leader,
+        membership_change_input(3, RaftMembershipChange::Promote { id: 2 }),
+    )
+    .0;
+    let [(3, Err(ChangeError::NotCaughtUp { id: 2, matched: 0, .. }))] = membership_change_replies(&late)[..] else {
         panic!("{late:?}");
     };
     assert_eq!(
-        change_replies(&step(&mut leader, membership_change_input(4, Change::Remove { id: 2 })).0),
+        membership_change_replies(
+            &step(
+                &mut leader,
+                membership_change_input(4, RaftMembershipChange::Remove { id: 2 })
+            )
+            .0
+        ),
         [(4, Ok(()))]
     );
     let again = step(
         &mut leader,
-        membership_change_input(5, Change::AddLearner(Member::with_id(2))),
+        membership_change_input(5, RaftMembershipChange::AddLearner(Member::with_id(2))),
     )
     .0;
-    assert_eq!(change_replies(&again), [(5, Err(ChangeError::Removed { id: 2 }))]);
-    let last = step(&mut leader, membership_change_input(6, Change::Remove { id: 1 })).0;
-    assert_eq!(change_replies(&last), [(6, Err(ChangeError::LastVoter { id: 1 }))]);
+    assert_eq!(
+        membership_change_replies(&again),
+        [(5, Err(ChangeError::Removed { id: 2 }))]
+    );
+    let last = step(
+        &mut leader,
+        membership_change_input(6, RaftMembershipChange::Remove { id: 1 }),
+    )
+    .0;
+    assert_eq!(
+        membership_change_replies(&last),
+        [(6, Err(ChangeError::LastVoter { id: 1 }))]
+    );
 }
 
 #[test]
 fn the_only_voter_leads_right_after_a_restart_with_changes_in_its_log() {
-    let mut leader = replica(1, &[1], Recovered::default());
+    let mut leader = new_replica(1, &[1], Recovered::default());
     let mut recovered = Recovered::default();
     for input in [
         Input::Tick,
-        membership_change_input(1, Change::AddLearner(Member::with_id(2))),
+        membership_change_input(1, RaftMembershipChange::AddLearner(Member::with_id(2))),
     ] {
         for write in step(&mut leader, input).1 {
             recovered.entries.extend(write.entries);
             recovered.hard_state = write.hard_state.unwrap_or(recovered.hard_state);
         }
     }
-    let mut restarted = replica(1, &[1], recovered);
+    let mut restarted = new_replica(1, &[1], recovered);
     step(&mut restarted, Input::Tick);
     assert!(restarted.membership().learners.contains(&2));
     assert!(restarted.status().can_read_locally(), "{:?}", restarted.status());
 }
 
 #[test]
-fn the_commit_of_a_change_is_durable_at_once() {
+fn membership_change_commit_is_synced_immediately() {
     let mut leader = single_member_leader();
     let (_, writes) = step(
         &mut leader,
-        membership_change_input(1, Change::AddLearner(Member::with_id(2))),
+        membership_change_input(1, RaftMembershipChange::AddLearner(Member::with_id(2))),
     );
     let commit = leader.status().commit;
     let durable = writes.iter().filter(|write| write.must_sync);
@@ -132,10 +158,14 @@ fn the_commit_of_a_change_is_durable_at_once() {
 
 #[test]
 fn only_the_leader_changes_the_membership() {
-    let mut follower = replica(2, &[1, 2, 3], Recovered::default());
-    let refused = step(&mut follower, membership_change_input(1, Change::Remove { id: 3 })).0;
+    let mut follower = new_replica(2, &[1, 2, 3], Recovered::default());
+    let refused = step(
+        &mut follower,
+        membership_change_input(1, RaftMembershipChange::Remove { id: 3 }),
+    )
+    .0;
     assert_eq!(
-        change_replies(&refused),
+        membership_change_replies(&refused),
         [(1, Err(ChangeError::NotLeader { leader: 0 }))]
     );
 }
@@ -145,11 +175,11 @@ fn restart_infers_that_all_changes_but_the_last_are_committed() {
     let mut leader = single_member_leader();
     let (_, first) = step(
         &mut leader,
-        membership_change_input(1, Change::AddLearner(Member::with_id(2))),
+        membership_change_input(1, RaftMembershipChange::AddLearner(Member::with_id(2))),
     );
     let (_, second) = step(
         &mut leader,
-        membership_change_input(2, Change::AddLearner(Member::with_id(3))),
+        membership_change_input(2, RaftMembershipChange::AddLearner(Member::with_id(3))),
     );
     let mut entries = vec![berth_replica::Entry {
         index: 1,
@@ -162,7 +192,7 @@ fn restart_infers_that_all_changes_but_the_last_are_committed() {
         entries,
         ..Recovered::default()
     };
-    let mut restarted = replica(1, &[1, 9], recovered);
+    let mut restarted = new_replica(1, &[1, 9], recovered);
     restarted.flush(0);
     assert!(restarted.membership().learners.contains(&2));
     assert!(!restarted.membership().learners.contains(&3));
@@ -184,7 +214,7 @@ fn membership_is_restored_from_snapshot_and_old_snapshots_fall_back_to_voters() 
             snapshot: Some((meta, Store::new())),
             ..Recovered::default()
         };
-        replica(1, &[1, 2, 3], recovered).membership().clone()
+        new_replica(1, &[1, 2, 3], recovered).membership().clone()
     };
     assert_eq!(start(membership.clone()), membership);
     assert_eq!(start(Membership::default()), Membership::bootstrap(&[1, 2]));
@@ -192,7 +222,7 @@ fn membership_is_restored_from_snapshot_and_old_snapshots_fall_back_to_voters() 
 
 #[test]
 fn removed_member_fails_pending_requests_and_stops() {
-    let mut follower = replica(2, &[1, 2, 3], Recovered::default());
+    let mut follower = new_replica(2, &[1, 2, 3], Recovered::default());
     let put = Put::file(Key::parse("/a").expect("a key"), b"x".to_vec());
     let id = RequestId(1);
     // Queue the requests in the same batch as the removal, so that they have not been rejected yet.
@@ -225,22 +255,22 @@ fn feature_level_tracks_committed_commands_and_is_stored_in_snapshots() {
         snapshot_count: 3,
         ..Limits::default()
     };
-    let mut leader = replica_with(1, &[1], Recovered::default(), limits);
+    let mut leader = new_replica_with_limits(1, &[1], Recovered::default(), limits);
     step(&mut leader, Input::Tick);
-    assert_eq!(leader.level(), 1);
+    assert_eq!(leader.feature_level(), 1);
     let write = Kind::Set(Put::file(Key::parse("/a").expect("a key"), b"1".as_slice()));
     let propose = |id, kind: Kind| Input::Propose {
         id: RequestId(id),
         command: kind.into(),
     };
     step(&mut leader, propose(1, write.clone()));
-    assert_eq!(leader.level(), 1);
+    assert_eq!(leader.feature_level(), 1);
     let transaction = Kind::Transaction(Transaction {
         writes: vec![write],
         ..Transaction::default()
     });
     let (effects, _) = step(&mut leader, propose(2, transaction));
-    assert_eq!(leader.level(), 2);
+    assert_eq!(leader.feature_level(), 2);
     let saved = effects.into_iter().find_map(|effect| {
         if let Effect::TakeSnapshot { meta, store } = effect {
             Some((meta, *store))
@@ -250,12 +280,12 @@ fn feature_level_tracks_committed_commands_and_is_stored_in_snapshots() {
     });
     let (meta, store) = saved.expect("a snapshot");
     assert_eq!(meta.level, 2);
-    assert_eq!(store.level(), 1, "the level cannot be derived from the state");
+    assert_eq!(store.feature_level(), 1, "the level cannot be derived from the state");
     let recovered = Recovered {
         snapshot: Some((meta, store)),
         ..Recovered::default()
     };
-    assert_eq!(replica(1, &[1], recovered).level(), 2);
+    assert_eq!(new_replica(1, &[1], recovered).feature_level(), 2);
 }
 
 #[test]
@@ -264,17 +294,17 @@ fn learner_joining_a_single_member_gets_a_snapshot_although_none_was_saved() {
         catch_up_entries: 3,
         ..Limits::default()
     };
-    let mut leader = replica_with(1, &[1], Recovered::default(), limits);
+    let mut leader = new_replica_with_limits(1, &[1], Recovered::default(), limits);
     for id in 0..10 {
-        let (id, command) = (RequestId(id), berth_store::Command::bump());
+        let (id, command) = (RequestId(id), berth_store::Command::bump_index());
         step(&mut leader, Input::Propose { id, command });
     }
     let mut effects = step(
         &mut leader,
-        membership_change_input(10, Change::AddLearner(Member::with_id(2))),
+        membership_change_input(10, RaftMembershipChange::AddLearner(Member::with_id(2))),
     )
     .0;
-    let mut learner = replica(2, &[], Recovered::default());
+    let mut learner = new_replica(2, &[], Recovered::default());
     let mut snapshots = 0;
     for _ in 0..10 {
         let mut responses = Vec::new();

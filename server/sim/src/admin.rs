@@ -5,11 +5,13 @@ use crate::member::Member;
 use crate::plant::PlantedBug;
 use crate::prng::Prng;
 use crate::world::{SimEvent, World};
-use berth_replica::{Change, ChangeError, ChangeReply, Input, Member as Meta, Membership, RequestId, Role, Status};
+use berth_replica::{
+    ChangeError, ChangeReply, Input, Member as Meta, Membership, RaftMembershipChange, RequestId, Role, Status,
+};
 use std::collections::BTreeMap;
 
 /// First request ID for membership changes; client requests use lower IDs.
-const FIRST_ID: u64 = 1 << 40;
+const FIRST_ADMIN_REQUEST_ID: u64 = 1 << 40;
 /// Maximum members in one run, including removed ones.
 const MAX_TOTAL_MEMBERS: usize = 12;
 /// Maximum members at any one time.
@@ -33,7 +35,7 @@ pub(crate) struct Admin {
 struct PendingChange {
     /// The member that the request was sent to.
     member: u64,
-    change: Change,
+    change: RaftMembershipChange,
     /// The learner's last synced index and the leader's applied index at the time of the request.
     learner_index: u64,
     leader_index: u64,
@@ -45,7 +47,7 @@ impl Admin {
         Admin {
             gap_us: prng.between(200_000, 2_000_000),
             prng,
-            next: FIRST_ID,
+            next: FIRST_ADMIN_REQUEST_ID,
             pending: BTreeMap::new(),
             rejected: Vec::new(),
         }
@@ -59,7 +61,7 @@ impl Admin {
 
 impl World {
     /// Performs one administrator action and schedules the next.
-    pub(crate) fn administer(&mut self) -> CheckResult {
+    pub(crate) fn run_admin_action(&mut self) -> CheckResult {
         if self.faults_stopped {
             return Ok(());
         }
@@ -71,14 +73,14 @@ impl World {
         let membership = self.oracle.membership().clone();
         if self.admin.prng.below(8) == 0 {
             let voters: Vec<u64> = membership.voters.iter().copied().collect();
-            let to = self.admin.prng.pick(&voters).filter(|_| self.admin.prng.coin());
+            let to = self.admin.prng.pick(&voters).filter(|_| self.admin.prng.flip_coin());
             self.record_coverage("leadership transferred");
             return self.step(at, Input::TransferLeader { to });
         }
-        let Some(change) = self.pick_change(&membership) else {
+        let Some(change) = self.pick_membership_change(&membership) else {
             return Ok(());
         };
-        self.request_change(at, change)
+        self.request_membership_change(at, change)
     }
 
     /// Picks the member to send a request to, usually the leader.
@@ -95,7 +97,7 @@ impl World {
         leader.filter(|_| self.admin.prng.below(8) > 0).or(any)
     }
 
-    fn pick_change(&mut self, membership: &Membership) -> Option<Change> {
+    fn pick_membership_change(&mut self, membership: &Membership) -> Option<RaftMembershipChange> {
         let ids: Vec<u64> = membership.members.keys().copied().collect();
         let voters: Vec<u64> = membership.voters.iter().copied().collect();
         let learners: Vec<u64> = membership.learners.iter().copied().collect();
@@ -103,51 +105,53 @@ impl World {
         let draw = prng.below(16);
         match draw {
             0..5 if ids.len() < MAX_MEMBERS && self.members.len() < MAX_TOTAL_MEMBERS => Some(self.new_learner()),
-            0..8 => Some(Change::Promote {
+            0..8 => Some(RaftMembershipChange::Promote {
                 id: prng.pick(&learners)?,
             }),
-            8..10 => Some(Change::Replace {
+            8..10 => Some(RaftMembershipChange::Replace {
                 old: prng.pick(&voters)?,
                 new: prng.pick(&learners)?,
             }),
-            10..13 => Some(Change::Remove { id: prng.pick(&ids)? }),
-            13 => Some(Change::Update(Meta {
+            10..13 => Some(RaftMembershipChange::Remove { id: prng.pick(&ids)? }),
+            13 => Some(RaftMembershipChange::Update(Meta {
                 name: format!("named {}", prng.below(1_000)),
                 ..Meta::with_id(prng.pick(&ids)?)
             })),
             14 => {
                 let removed: Vec<u64> = membership.removed.iter().copied().collect();
                 let id = prng.pick(&removed).or(prng.pick(&ids))?;
-                Some(Change::AddLearner(Meta::with_id(id)))
+                Some(RaftMembershipChange::AddLearner(Meta::with_id(id)))
             }
-            _ => Some(Change::Promote {
+            _ => Some(RaftMembershipChange::Promote {
                 id: prng.below(100) + 100,
             }),
         }
     }
 
-    fn new_learner(&mut self) -> Change {
+    fn new_learner(&mut self) -> RaftMembershipChange {
         let id = self.members.iter().map(|member| member.id).max().unwrap_or(0) + 1;
         let disk = self.new_disk(id);
         self.members.push(Member::joining(id, disk));
-        Change::AddLearner(Meta {
+        RaftMembershipChange::AddLearner(Meta {
             peer_urls: vec![format!("http://member-{id}:2380")],
             ..Meta::with_id(id)
         })
     }
 
-    fn request_change(&mut self, at: usize, change: Change) -> CheckResult {
+    fn request_membership_change(&mut self, at: usize, change: RaftMembershipChange) -> CheckResult {
         let id = self.admin.next;
         self.admin.next += 1;
         let learner = match &change {
-            Change::Promote { id } | Change::Replace { new: id, .. } => *id,
-            Change::AddLearner(_) | Change::Remove { .. } | Change::Update(_) => 0,
+            RaftMembershipChange::Promote { id } | RaftMembershipChange::Replace { new: id, .. } => *id,
+            RaftMembershipChange::AddLearner(_)
+            | RaftMembershipChange::Remove { .. }
+            | RaftMembershipChange::Update(_) => 0,
         };
         let learner = self.members.iter().find(|member| member.id == learner);
         let replica = self.members[at].replica.as_ref();
         let request = PendingChange {
             member: self.members[at].id,
-            learner_index: learner.map_or(0, |member| member.disk.synced_log().last()),
+            learner_index: learner.map_or(0, |member| member.disk.synced_log().last_index()),
             leader_index: replica.map_or(0, |replica| replica.status().applied),
             change: change.clone(),
         };
@@ -179,10 +183,15 @@ impl World {
         self.record_coverage(coverage_label(&request.change, &reply.outcome));
         if applied == Some(true) {
             self.record_applied_change_coverage(&request.change);
-            require(self.oracle.has_committed(&request.change), Invariant::Answer, || {
-                format!("{request:?} was acknowledged but not committed")
-            })?;
-            let promotes = matches!(request.change, Change::Promote { .. } | Change::Replace { .. });
+            require(
+                self.oracle.has_committed_change(&request.change),
+                Invariant::Answer,
+                || format!("{request:?} was acknowledged but not committed"),
+            )?;
+            let promotes = matches!(
+                request.change,
+                RaftMembershipChange::Promote { .. } | RaftMembershipChange::Replace { .. }
+            );
             let enough = request.learner_index * 100 + 100 >= request.leader_index * 90;
             require(!promotes || enough, Invariant::Membership, || {
                 format!("a lagging learner was promoted: {request:?}")
@@ -193,8 +202,10 @@ impl World {
     }
 
     /// Starts a new member unless its addition was definitely rejected.
-    fn resolve_learner_add(&mut self, change: &Change, applied: Option<bool>) {
-        let Change::AddLearner(meta) = change else { return };
+    fn resolve_learner_add(&mut self, change: &RaftMembershipChange, applied: Option<bool>) {
+        let RaftMembershipChange::AddLearner(meta) = change else {
+            return;
+        };
         // An addition without peer URLs is a deliberately invalid request, not a new member.
         if meta.peer_urls.is_empty() {
             return;
@@ -214,7 +225,7 @@ impl World {
     }
 
     /// Drops the pending requests of a crashed member; their outcome is unknown.
-    pub(crate) fn abandon_changes(&mut self, member: u64) {
+    pub(crate) fn drop_pending_changes(&mut self, member: u64) {
         let (abandoned, pending) = std::mem::take(&mut self.admin.pending)
             .into_iter()
             .partition(|(_, request)| request.member == member);
@@ -251,9 +262,9 @@ impl World {
             Invariant::Membership,
             || format!("member {id} wrongly considers itself removed"),
         )?;
-        self.oracle.retire(id);
+        self.oracle.record_stop_after_removal(id);
         self.members[at].retired = !self.is_bug_planted(PlantedBug::RemovedRestarts);
-        self.crash(at);
+        self.crash_member(at);
         Ok(())
     }
 
@@ -274,7 +285,7 @@ impl World {
             // Only the leader notifies a removed member. A member removed before it applied its own addition,
             // or before the leader was added, cannot contact the leader.
             let has_leader = |status: &Status| replica.membership().members.contains_key(&status.leader);
-            let knows_leader = self.statuses().iter().any(has_leader);
+            let knows_leader = self.member_statuses().iter().any(has_leader);
             require(
                 !knows_leader || !membership.removed.contains(&id),
                 Invariant::Membership,
@@ -289,14 +300,14 @@ impl World {
 }
 
 /// The name under which the simulator's coverage report counts this membership change result.
-fn coverage_label(change: &Change, outcome: &Result<(), ChangeError>) -> &'static str {
+fn coverage_label(change: &RaftMembershipChange, outcome: &Result<(), ChangeError>) -> &'static str {
     let Err(error) = outcome else {
         return match change {
-            Change::AddLearner(_) => "learners added",
-            Change::Promote { .. } => "learners promoted",
-            Change::Remove { .. } => "members removed",
-            Change::Replace { .. } => "members replaced",
-            Change::Update(_) => "members updated",
+            RaftMembershipChange::AddLearner(_) => "learners added",
+            RaftMembershipChange::Promote { .. } => "learners promoted",
+            RaftMembershipChange::Remove { .. } => "members removed",
+            RaftMembershipChange::Replace { .. } => "members replaced",
+            RaftMembershipChange::Update(_) => "members updated",
         };
     };
     match error {

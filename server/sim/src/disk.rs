@@ -2,7 +2,7 @@
 
 mod planted;
 
-use crate::model::{LogState, Model};
+use crate::model::{DiskModel, LogState};
 use crate::plant::PlantedBug;
 use crate::prng::Prng;
 use crate::sim_fs::{CrashMode, DiskContent, DiskError, SimFs, SkippedSyncs};
@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-const DIR: &str = "log";
+const WAL_DIR: &str = "log";
 
 /// Maximum file operations before a crash interrupts the in-flight writes.
 const MAX_FILE_OPS_BEFORE_CRASH: u64 = 14;
@@ -43,7 +43,7 @@ impl OpenWal {
         if let Some(spare) = spares.pop_front() {
             return Ok(spare);
         }
-        let spare = wal::preallocate(files, Path::new(DIR), *next, segment_bytes)?;
+        let spare = wal::preallocate(files, Path::new(WAL_DIR), *next, segment_bytes)?;
         *next += 1;
         Ok(spare)
     }
@@ -52,7 +52,7 @@ impl OpenWal {
         if !self.spares.is_empty() {
             return Ok(());
         }
-        match wal::preallocate(files, Path::new(DIR), self.next, self.segment_bytes) {
+        match wal::preallocate(files, Path::new(WAL_DIR), self.next, self.segment_bytes) {
             Ok(spare) => {
                 self.next += 1;
                 self.spares.push_back(spare);
@@ -97,7 +97,7 @@ pub(crate) struct Disk {
     files: SimFs,
     snapshot_files: SnapshotFiles,
     running: Option<OpenWal>,
-    model: Model,
+    model: DiskModel,
     /// Queued writes that have not started.
     queue: VecDeque<Persist>,
     /// A snapshot that is being written.
@@ -131,7 +131,7 @@ impl Disk {
             snapshot_files: SnapshotFiles::new(files.clone()),
             files,
             running: None,
-            model: Model::default(),
+            model: DiskModel::default(),
             queue: VecDeque::new(),
             snapshot: None,
             busy_until: 0,
@@ -161,15 +161,15 @@ impl Disk {
             return Ok(None);
         };
         let after = std::mem::take(&mut persist.send_after);
-        self.execute(&persist)?;
+        self.execute_write(&persist)?;
         if let Some(running) = &mut self.running {
             running.preallocate_spare(&self.files)?;
         }
         Ok(Some((persist.number, after)))
     }
 
-    fn execute(&mut self, persist: &Persist) -> Result<(), DiskError> {
-        self.model.begin(persist);
+    fn execute_write(&mut self, persist: &Persist) -> Result<(), DiskError> {
+        self.model.begin_write(persist);
         let record_first = self.plant == Some(PlantedBug::MarkBeforeSnapshot);
         if let Some((meta, store)) = persist.snapshot.as_ref().filter(|_| !record_first) {
             self.snapshot_files.save(meta, store)?;
@@ -238,7 +238,7 @@ impl Disk {
         }
         if let Some(running) = &mut self.running {
             for segment in running.journal.compact(through, keep_from)? {
-                wal::remove(&self.files, running.journal.dir(), &segment)?;
+                wal::remove_segment(&self.files, running.journal.dir(), &segment)?;
             }
         }
         self.model.compact(through.min(keep_from.saturating_sub(1)));
@@ -254,28 +254,28 @@ impl Disk {
     }
 
     /// Makes a file operation fail after `steps` more operations.
-    pub(crate) fn fail_after(&mut self, steps: Option<u64>) {
+    pub(crate) fn inject_error_after(&mut self, steps: Option<u64>) {
         self.files.0.borrow_mut().error_countdown = steps;
     }
 
     /// Closes the WAL after an I/O error.
-    pub(crate) fn stop(&mut self) {
+    pub(crate) fn close_wal(&mut self) {
         self.running = None;
     }
 
     /// Crashes the member at a random point during its in-flight writes.
     pub(crate) fn crash(&mut self, prng: &mut Prng, mode: CrashMode) {
         // Bias the crash towards the oldest write: before it, after it, or after its sync.
-        let steps = if prng.coin() { 3 } else { MAX_FILE_OPS_BEFORE_CRASH };
+        let steps = if prng.flip_coin() { 3 } else { MAX_FILE_OPS_BEFORE_CRASH };
         self.files.0.borrow_mut().power_loss_countdown = Some(prng.below(steps));
         self.files.0.borrow_mut().error_countdown = None;
         if self.running.is_some() {
             // Errors are irrelevant, since the member is crashing.
-            if steps == MAX_FILE_OPS_BEFORE_CRASH && prng.coin() {
+            if steps == MAX_FILE_OPS_BEFORE_CRASH && prng.flip_coin() {
                 let _cut = self.save_snapshot();
             }
             while matches!(self.complete_oldest_write(), Ok(Some(_))) {}
-            if prng.coin() {
+            if prng.flip_coin() {
                 let _cut = self.save_snapshot();
             }
         }
@@ -294,20 +294,20 @@ impl Disk {
         if let Some(plant) = self.plant {
             self.inject_wal_reader_bug(plant);
         }
-        let mut recovered = self.read();
+        let mut recovered = self.recover_from_files();
         self.files.0.borrow_mut().power_loss_countdown = None;
         // Simulate an operator restoring the corrupt file from a good copy.
         if matches!(recovered, Err(DiskError::Wal(_) | DiskError::Snapshot(_)))
             && let Some(rot) = self.bit_flip.take()
         {
-            self.files.0.borrow_mut().flip(&rot.path, rot.offset, rot.bits);
+            self.files.0.borrow_mut().flip_bits(&rot.path, rot.offset, rot.bits);
             self.corruption_detected = true;
-            recovered = self.read();
+            recovered = self.recover_from_files();
         }
         let recovered = recovered?;
         let corrupted = self.bit_flip.take().is_some();
         self.model.check_recovery(&recovered, self.segment_bytes, corrupted)?;
-        self.written = self.model.synced.last();
+        self.written = self.model.synced.last_index();
         Ok(recovered)
     }
 
@@ -316,10 +316,10 @@ impl Disk {
         std::mem::take(&mut self.corruption_detected)
     }
 
-    fn read(&mut self) -> Result<Recovered, DiskError> {
+    fn recover_from_files(&mut self) -> Result<Recovered, DiskError> {
         self.snapshot_files.open()?;
         let files = self.files.clone();
-        let opened = wal::open(files, Path::new(DIR), self.segment_bytes, !self.initialized)?;
+        let opened = wal::open(files, Path::new(WAL_DIR), self.segment_bytes, !self.initialized)?;
         let OpenedJournal {
             journal,
             replay,
@@ -362,7 +362,7 @@ impl Disk {
         let Some((path, length)) = files.get(at) else {
             return;
         };
-        let near = if prng.coin() { 1_024 } else { *length };
+        let near = if prng.flip_coin() { 1_024 } else { *length };
         let offset = usize::try_from(prng.below(near.min(*length) as u64)).unwrap_or(0);
         let bytes = disk.iter_files().find(|(found, _)| *found == path.as_path());
         let blind = bytes.map_or(0..0, |(path, bytes)| undetectable_corruption_range(path, bytes));
@@ -370,7 +370,7 @@ impl Disk {
             return;
         }
         let bits = 1 << prng.below(8);
-        disk.flip(path, offset, bits);
+        disk.flip_bits(path, offset, bits);
         self.bit_flip = Some(BitFlip {
             path: path.clone(),
             offset,

@@ -3,7 +3,7 @@
 use crate::invariants::{CheckResult, Invariant, Violation, require};
 use crate::plant::PlantedBug;
 use crate::sim_fs::DiskError;
-use crate::workload::{Outcome, outcome_from_error, outcome_from_event, read_result};
+use crate::workload::{RequestOutcome, node_to_read_result, outcome_from_error, outcome_from_event};
 use crate::world::{SimEvent, World};
 use berth_replica::{
     Effect, Input, Message, MessageType, Persist, Reply, ReplyError, RequestId, SnapshotMeta, encode_message,
@@ -11,7 +11,7 @@ use berth_replica::{
 use berth_store::{Command, Kind, Store};
 
 /// An intermittent planted bug triggers once in this many opportunities.
-const PLANTED_BUG_ONE_IN: u64 = 40;
+const INJECTED_BUG_ONE_IN: u64 = 40;
 
 /// Maximum time that an unsent forwarded write waits for a new leader.
 const MAX_REPROPOSE_DELAY_US: u64 = 4_000_000;
@@ -25,16 +25,16 @@ impl World {
             return Ok(());
         }
         match effect {
-            Effect::Persist(persist) => self.persist(at, persist),
-            Effect::Send(message) => self.send(at, &message),
+            Effect::Persist(persist) => self.start_disk_write(at, persist),
+            Effect::Send(message) => self.send_message(at, &message),
             Effect::SendSnapshot { message, index, store } => self.send_snapshot(at, message, index, &store),
-            Effect::Reply(reply) => self.reply(at, &reply),
-            Effect::ReadReady { id } => self.read_ready(at, id),
+            Effect::Reply(reply) => self.handle_write_reply(at, &reply),
+            Effect::ReadReady { id } => self.on_read_ready(at, id),
             Effect::LeaseReady { .. } | Effect::PreCompactionKeyspace(_) => Ok(()),
             Effect::ReadFailed { id, error } => self.complete_request(at, id, outcome_from_error(&error, self.now)),
             Effect::WatchOpened { watch, index, .. } => self.watches.on_watch_opened(watch, index),
             Effect::Notify { watch, event, last } => {
-                if self.bug_triggers(PlantedBug::NotifyLost) {
+                if self.should_trigger_bug(PlantedBug::NotifyLost) {
                     return Ok(());
                 }
                 self.record_coverage("events watched");
@@ -75,7 +75,7 @@ impl World {
     }
 
     fn take_snapshot(&mut self, at: usize, mark: SnapshotMeta, store: Box<Store>) -> CheckResult {
-        let duration = self.disk_prng.long_tailed(self.faults.snapshot_us);
+        let duration = self.disk_prng.long_tailed_duration(self.faults.snapshot_us);
         let fails = !self.faults_stopped && self.disk_prng.chance(self.faults.snapshot_loss);
         let generation = self.members[at].generation;
         if self.is_bug_planted(PlantedBug::SnapshotReportedEarly) {
@@ -94,14 +94,14 @@ impl World {
         Ok(())
     }
 
-    fn bug_triggers(&mut self, plant: PlantedBug) -> bool {
-        self.is_bug_planted(plant) && self.plant_prng.below(PLANTED_BUG_ONE_IN) == 0
+    fn should_trigger_bug(&mut self, plant: PlantedBug) -> bool {
+        self.is_bug_planted(plant) && self.plant_prng.below(INJECTED_BUG_ONE_IN) == 0
     }
 
-    fn persist(&mut self, at: usize, mut persist: Persist) -> CheckResult {
+    fn start_disk_write(&mut self, at: usize, mut persist: Persist) -> CheckResult {
         let installs = persist.snapshot.is_some();
         let generation = self.members[at].generation;
-        self.inject_on_batch(at, persist.entries.len());
+        self.inject_on_wal_batch(at, persist.entries.len());
         let entries = persist.entries.len() as u64;
         self.trace
             .record(self.now, "write", &[self.members[at].id, persist.number, entries]);
@@ -113,14 +113,14 @@ impl World {
         }
         if self.is_bug_planted(PlantedBug::SendBeforeSync) {
             for message in std::mem::take(&mut persist.send_after) {
-                self.send(at, &message)?;
+                self.send_message(at, &message)?;
             }
         }
         if self.is_bug_planted(PlantedBug::PersistedBeforeSync) {
             let number = persist.number;
             self.schedule(0, at, SimEvent::WrittenEarly { generation, number });
         }
-        let usual = self.disk_prng.long_tailed(self.faults.sync_us);
+        let usual = self.disk_prng.long_tailed_duration(self.faults.sync_us);
         // A write without a sync costs only a syscall.
         let duration = if persist.must_sync {
             usual * self.members[at].slowness
@@ -141,7 +141,7 @@ impl World {
             return Ok(());
         }
         if std::mem::take(&mut self.members[at].crash_on_write) {
-            self.crash(at);
+            self.crash_member(at);
             return Ok(());
         }
         let mut newest = None;
@@ -149,7 +149,7 @@ impl World {
             let (number, after) = match self.members[at].disk.complete_oldest_write() {
                 Ok(Some(done)) => done,
                 Ok(None) => break,
-                Err(error) => return self.disk_failed(at, &error),
+                Err(error) => return self.on_disk_error(at, &error),
             };
             newest = Some(number);
             let member = &self.members[at];
@@ -157,10 +157,10 @@ impl World {
             self.trace.record(self.now, "written", &[member.id, number]);
             for message in after {
                 if self.members[at].should_crash() {
-                    self.crash(at);
+                    self.crash_member(at);
                     return Ok(());
                 }
-                self.send(at, &message)?;
+                self.send_message(at, &message)?;
             }
             if !self.faults.group_commit {
                 break;
@@ -173,7 +173,7 @@ impl World {
     }
 
     /// Crashes the member after a disk error, since the on-disk state is unknown.
-    pub(crate) fn disk_failed(&mut self, at: usize, error: &DiskError) -> CheckResult {
+    pub(crate) fn on_disk_error(&mut self, at: usize, error: &DiskError) -> CheckResult {
         match error {
             DiskError::Io => self.record_coverage("disk errors"),
             DiskError::NoSpace => {
@@ -188,15 +188,15 @@ impl World {
                 });
             }
         }
-        self.members[at].disk.stop();
-        self.crash(at);
+        self.members[at].disk.close_wal();
+        self.crash_member(at);
         Ok(())
     }
 
-    fn send(&mut self, at: usize, message: &Message) -> CheckResult {
+    fn send_message(&mut self, at: usize, message: &Message) -> CheckResult {
         let corrupted = self.corrupt_outgoing(message);
         let message = corrupted.as_ref().unwrap_or(message);
-        self.oracle.check_sent(message)?;
+        self.oracle.check_sent_message(message)?;
         if self.are_entries_withheld_from(message.to) && !message.entries.is_empty() {
             return Ok(());
         }
@@ -208,7 +208,7 @@ impl World {
         };
         let arrivals = self.network.send(from, to);
         if arrivals == [None, None] {
-            if message.get_msg_type() == MessageType::MsgPropose && self.schedule_prng.coin() {
+            if message.get_msg_type() == MessageType::MsgPropose && self.schedule_prng.flip_coin() {
                 self.schedule_repropose(at, message);
             }
             return Ok(());
@@ -223,12 +223,12 @@ impl World {
                 encoded.clone()
             };
             let Some(mut bytes) = own else { break };
-            let damage = self.network.corruption_offset(bytes.len());
+            let damage = self.network.pick_corruption_offset(bytes.len());
             if let Some(byte) = damage.and_then(|offset| bytes.get_mut(offset)) {
                 *byte ^= 1 << (after % 8);
             }
             let damaged = damage.is_some();
-            if self.bug_triggers(PlantedBug::FrameShort) {
+            if self.should_trigger_bug(PlantedBug::FrameShort) {
                 bytes.pop();
             }
             self.schedule(after, receiver, SimEvent::Message { bytes, damaged });
@@ -250,10 +250,10 @@ impl World {
         let safe = through <= member.disk.synced_log().snapshot_index();
         // Compact the WAL only half of the time, since a real node may keep the log longer than the replica needs it.
         if safe
-            && self.disk_prng.coin()
+            && self.disk_prng.flip_coin()
             && let Err(error) = self.members[at].disk.compact(through)
         {
-            return self.disk_failed(at, &error);
+            return self.on_disk_error(at, &error);
         }
         self.record_coverage("compactions");
         require(safe, Invariant::Compaction, || {
@@ -270,7 +270,7 @@ impl World {
         let leadership = self.term_and_leader(at);
         self.members[at].leadership_at_proposal.insert(id, leadership);
         let id = RequestId(id);
-        let command = if self.bug_triggers(PlantedBug::IndexWithoutEvent) {
+        let command = if self.should_trigger_bug(PlantedBug::IndexWithoutEvent) {
             Kind::Bump.into()
         } else {
             command
@@ -278,27 +278,27 @@ impl World {
         self.step(at, Input::Propose { id, command })
     }
 
-    pub(crate) fn read(&mut self, at: usize, id: u64) -> CheckResult {
+    pub(crate) fn start_quorum_read(&mut self, at: usize, id: u64) -> CheckResult {
         if self.is_bug_planted(PlantedBug::ReadWithoutQuorum) {
-            return self.read_ready(at, RequestId(id));
+            return self.on_read_ready(at, RequestId(id));
         }
         self.step(at, Input::QuorumRead { id: RequestId(id) })
     }
 
-    fn read_ready(&mut self, at: usize, id: RequestId) -> CheckResult {
+    fn on_read_ready(&mut self, at: usize, id: RequestId) -> CheckResult {
         let request = self.workload.request(id.0);
         let node = self.members[at]
             .replica
             .as_ref()
             .zip(request)
             .and_then(|(replica, request)| replica.view().get(&request.key, false).ok());
-        let result = read_result(node.as_ref());
+        let result = node_to_read_result(node.as_ref());
         self.record_coverage("reads completed");
-        self.complete_request(at, id, Outcome::Completed(self.now, result))
+        self.complete_request(at, id, RequestOutcome::Completed(self.now, result))
     }
 
-    fn reply(&mut self, at: usize, reply: &Reply) -> CheckResult {
-        if self.bug_triggers(PlantedBug::ReplyLost) {
+    fn handle_write_reply(&mut self, at: usize, reply: &Reply) -> CheckResult {
+        if self.should_trigger_bug(PlantedBug::ReplyLost) {
             return Ok(());
         }
         let mut id = reply.id;
@@ -306,7 +306,7 @@ impl World {
             let oldest = self.members[at].pending.iter().find(|id| self.is_write(**id));
             id = oldest.map_or(id, |oldest| RequestId(*oldest));
         }
-        let index = self.oracle.index_at(reply.applied);
+        let index = self.oracle.store_index_after_entry(reply.applied);
         require(index == Some(reply.index), Invariant::Answer, || {
             format!("{reply:?} although the index is {index:?}")
         })?;
@@ -315,27 +315,27 @@ impl World {
                 Some(event) => {
                     let under = self.members[at].leadership_at_proposal.get(&id.0).copied();
                     self.record_write_reply_coverage(at, under);
-                    self.check_event(id, event)?;
+                    self.check_reply_event(id, event)?;
                     outcome_from_event(event, self.now)
                 }
                 None => return require(false, Invariant::Answer, || format!("{reply:?} has no event")),
             },
             Err(error) => {
-                self.count_error(error);
+                self.record_error_coverage(error);
                 if self.is_bug_planted(PlantedBug::RetriedByDriver) && *error == ReplyError::TimedOut {
-                    let again = self.workload.duplicate(id.0);
+                    let again = self.workload.duplicate_request(id.0);
                     self.schedule(0, at, SimEvent::Request { id: again });
                 }
                 outcome_from_error(error, self.now)
             }
         };
-        if self.bug_triggers(PlantedBug::ReplyTwice) {
+        if self.should_trigger_bug(PlantedBug::ReplyTwice) {
             self.complete_request(at, id, outcome)?;
         }
         self.complete_request(at, id, outcome)
     }
 
-    fn count_error(&mut self, error: &ReplyError) {
+    fn record_error_coverage(&mut self, error: &ReplyError) {
         self.record_coverage(match error {
             ReplyError::Store(_) => "refused by the keyspace",
             ReplyError::NoLeader => "no leader",
@@ -355,7 +355,7 @@ impl World {
     }
 
     /// Checks that a reply's event was committed and matches the request.
-    fn check_event(&mut self, id: RequestId, event: &berth_store::Event) -> CheckResult {
+    fn check_reply_event(&mut self, id: RequestId, event: &berth_store::Event) -> CheckResult {
         self.record_coverage("writes completed");
         let known = self.oracle.event(event.index).is_some_and(|known| **known == *event);
         let request = self.workload.request(id.0);
@@ -367,10 +367,10 @@ impl World {
         })
     }
 
-    fn complete_request(&mut self, at: usize, id: RequestId, outcome: Outcome) -> CheckResult {
+    fn complete_request(&mut self, at: usize, id: RequestId, outcome: RequestOutcome) -> CheckResult {
         let was_pending = self.members[at].pending.remove(&id.0);
         self.members[at].leadership_at_proposal.remove(&id.0);
-        let first = self.workload.finish(id.0, outcome);
+        let first = self.workload.finish_request(id.0, outcome);
         self.trace.record(self.now, "answer", &[self.members[at].id, id.0]);
         require(was_pending && first, Invariant::AnsweredOnce, || {
             format!("{id:?} {outcome:?}: {:?}", self.workload.request(id.0))

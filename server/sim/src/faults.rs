@@ -42,7 +42,7 @@ pub enum Fault {
 const SLOWEST_TRANSFER_US: u64 = 4_000_000;
 
 /// Faults that apply to any cluster, and faults that need more than one member.
-const MEMBER_FAULTS: [Fault; 8] = [
+const ANY_CLUSTER_SIZE_FAULTS: [Fault; 8] = [
     Fault::Crash,
     Fault::CrashMidway,
     Fault::PowerCut,
@@ -65,7 +65,7 @@ const MULTI_MEMBER_FAULTS: [Fault; 7] = [
 impl Fault {
     /// All faults.
     pub fn all() -> impl Iterator<Item = Fault> {
-        MEMBER_FAULTS.into_iter().chain(MULTI_MEMBER_FAULTS)
+        ANY_CLUSTER_SIZE_FAULTS.into_iter().chain(MULTI_MEMBER_FAULTS)
     }
 
     /// The name under which the simulator's coverage report counts this fault.
@@ -97,7 +97,7 @@ impl Fault {
 
 /// The random fault configuration of one seed. Probabilities are fractions of [`PROBABILITY_SCALE`].
 #[derive(Clone, Debug)]
-pub(crate) struct Faults {
+pub(crate) struct FaultConfig {
     pub(crate) enabled: Vec<Fault>,
     /// Mean interval between scheduled faults.
     pub(crate) gap_us: u64,
@@ -125,15 +125,15 @@ pub(crate) struct Faults {
     pub(crate) load_us: u64,
 }
 
-impl Faults {
-    pub(crate) fn random(prng: &mut Prng, members: u64, reduction: &Reduction) -> Faults {
-        let mut possible = MEMBER_FAULTS.to_vec();
+impl FaultConfig {
+    pub(crate) fn random(prng: &mut Prng, members: u64, reduction: &Reduction) -> FaultConfig {
+        let mut possible = ANY_CLUSTER_SIZE_FAULTS.to_vec();
         if members > 1 {
             possible.extend(MULTI_MEMBER_FAULTS);
         }
-        let enabled = possible.into_iter().filter(|_| prng.coin()).collect();
-        let rate = |prng: &mut Prng, highest| if prng.coin() { prng.between(1, highest) } else { 0 };
-        let mut faults = Faults {
+        let enabled = possible.into_iter().filter(|_| prng.flip_coin()).collect();
+        let rate = |prng: &mut Prng, highest| if prng.flip_coin() { prng.between(1, highest) } else { 0 };
+        let mut faults = FaultConfig {
             enabled,
             gap_us: prng.between(400_000, 4_000_000),
             drop: rate(prng, PROBABILITY_SCALE / 8),
@@ -148,8 +148,8 @@ impl Faults {
             snapshot_loss: rate(prng, PROBABILITY_SCALE / 3),
             recovery_cut: rate(prng, PROBABILITY_SCALE / 2),
             drift_ppm: rate(prng, 50_000),
-            batching: prng.coin(),
-            group_commit: prng.coin(),
+            batching: prng.flip_coin(),
+            group_commit: prng.flip_coin(),
             segment_bytes: 1 << prng.between(11, 14),
             load_us: prng.between(12_000_000, 40_000_000),
         };

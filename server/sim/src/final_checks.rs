@@ -2,14 +2,14 @@
 
 use crate::checker::{CallResult, Verdict, check};
 use crate::invariants::{CheckResult, Invariant, require};
-use crate::workload::{ClientCall, Outcome, Request, histories};
+use crate::workload::{ClientCall, Request, RequestOutcome, build_key_histories};
 use crate::world::World;
 use berth_replica::{Role, Status};
 
 impl Request {
     /// Whether the request got a result from the keyspace.
     pub(crate) fn is_completed(&self) -> bool {
-        matches!(self.outcome, Outcome::Completed(..))
+        matches!(self.outcome, RequestOutcome::Completed(..))
     }
 }
 
@@ -23,14 +23,14 @@ impl World {
             member.crash_on_write = false;
             member.slowness = 1;
             member.disk.set_full(false);
-            member.disk.fail_after(None);
+            member.disk.inject_error_after(None);
         }
         self.trace.record(self.now, "calm", &[]);
         // If the outcome of adding a member was unknown, the committed log decides.
         for member in &mut self.members {
             member.awaiting_add &= !self.oracle.membership().contains(member.id);
         }
-        self.start_all()
+        self.start_all_members()
     }
 
     /// The time by which all after-effects of faults are over: slow disk writes, delayed duplicate messages
@@ -40,19 +40,19 @@ impl World {
         let busy = self.members.iter().map(|member| member.disk.busy_until());
         let behind = self.members.iter().map(|member| member.clock_behind_until);
         let last = busy.chain(behind).max().unwrap_or(0);
-        last.max(self.last_arrival()).max(self.now)
+        last.max(self.last_message_arrival_time()).max(self.now)
     }
 
     /// Sends a write and reads of the keys through each member.
-    pub(crate) fn probe(&mut self) -> CheckResult<Vec<u64>> {
+    pub(crate) fn send_liveness_probes(&mut self) -> CheckResult<Vec<u64>> {
         let mut probes = Vec::new();
         for at in 0..self.members.len() {
             let id = self.members[at].id;
             if !self.oracle.membership().contains(id) {
                 continue;
             }
-            let mut own = vec![self.workload.probe(id, self.now)];
-            own.extend(self.workload.read_all(id, self.now));
+            let mut own = vec![self.workload.add_liveness_probe(id, self.now)];
+            own.extend(self.workload.add_reads_of_all_keys(id, self.now));
             // Stay within the smallest limit on pending requests.
             for request in own.iter().take(self.limits.max_reads.min(6)) {
                 self.send_request(at, *request);
@@ -62,7 +62,7 @@ impl World {
         Ok(probes)
     }
 
-    pub(crate) fn statuses(&self) -> Vec<Status> {
+    pub(crate) fn member_statuses(&self) -> Vec<Status> {
         let membership = self.oracle.membership();
         let current = self.members.iter().filter(|member| membership.contains(member.id));
         let replicas = current.filter_map(|member| member.replica.as_ref());
@@ -71,12 +71,12 @@ impl World {
 
     /// The highest term among the running members.
     pub(crate) fn highest_term(&self) -> u64 {
-        let terms = self.statuses().into_iter().map(|status| status.term);
+        let terms = self.member_statuses().into_iter().map(|status| status.term);
         terms.max().unwrap_or(0)
     }
 
     pub(crate) fn check_elected(&self) -> CheckResult {
-        let statuses = self.statuses();
+        let statuses = self.member_statuses();
         let leader = statuses
             .iter()
             .find(|status| status.role == Role::Leader && status.ready);
@@ -91,8 +91,8 @@ impl World {
     /// Checks that all requests have completed, all members have the same state, and all watches have
     /// received every event.
     pub(crate) fn check_quiescent(&self) -> CheckResult {
-        let committed = self.oracle.committed();
-        let statuses = self.statuses();
+        let committed = self.oracle.last_committed_index();
+        let statuses = self.member_statuses();
         let converged = statuses
             .iter()
             .all(|status| status.applied == committed && status.commit == committed);
@@ -110,7 +110,7 @@ impl World {
                 continue;
             }
             let digest = replica.store().digest();
-            let expected = self.oracle.reference().digest();
+            let expected = self.oracle.reference_store().digest();
             require(digest == expected, Invariant::Convergence, || {
                 format!("member {id} has digest {digest:x}, expected {expected:x}")
             })?;
@@ -119,14 +119,15 @@ impl World {
             })?;
             self.oracle
                 .check_membership(id, replica.status().applied, replica.membership())?;
-            self.watches.check(id, replica.store().index(), &self.oracle)?;
+            self.watches
+                .check_all_events_delivered(id, replica.store().index(), &self.oracle)?;
         }
         self.check_members()
     }
 
     /// Checks that no key with a TTL remains long after the load has stopped.
-    pub(crate) fn check_leases(&self) -> CheckResult {
-        let left = self.oracle.reference().next_deadline();
+    pub(crate) fn check_ttl_keys_expired(&self) -> CheckResult {
+        let left = self.oracle.reference_store().next_deadline();
         require(left.is_none(), Invariant::LateExpiry, || {
             format!("a key was due at {left:?} of cluster time")
         })
@@ -146,7 +147,7 @@ impl World {
         for outcome in groups {
             self.record_coverage(outcome);
         }
-        let histories = histories(self.workload.requests(), self.oracle.events());
+        let histories = build_key_histories(self.workload.requests(), self.oracle.events());
         for (key, ops) in histories {
             match check(&ops) {
                 Verdict::Linearizable => self.record_coverage("keys checked"),
@@ -163,12 +164,12 @@ impl World {
         let Some(value) = request.call.value() else {
             return Ok(());
         };
-        let entry = self.oracle.committed_value(value);
+        let entry = self.oracle.log_index_of_value(value);
         match request.outcome {
-            Outcome::Rejected => require(entry.is_none(), Invariant::AppliedOnce, || {
+            RequestOutcome::Rejected => require(entry.is_none(), Invariant::AppliedOnce, || {
                 format!("{request:?} was refused, but is committed as {entry:?}")
             }),
-            Outcome::Completed(_, CallResult::Done { modified, .. }) => {
+            RequestOutcome::Completed(_, CallResult::Done { modified, .. }) => {
                 let event = self.oracle.event(modified);
                 let same = event.is_some_and(|event| {
                     let in_order = matches!(request.call, ClientCall::InOrder(_));
@@ -184,17 +185,17 @@ impl World {
                     format!("{request:?} is not what was committed: {event:?}")
                 })
             }
-            Outcome::Completed(..) => require(entry.is_some(), Invariant::Answer, || {
+            RequestOutcome::Completed(..) => require(entry.is_some(), Invariant::Answer, || {
                 format!("{request:?} was acknowledged, but is not committed")
             }),
-            Outcome::Pending | Outcome::Unknown => Ok(()),
+            RequestOutcome::Pending | RequestOutcome::Unknown => Ok(()),
         }
     }
 }
 
 /// The coverage counter name for the outcome of a request on the keys that are written together in one transaction.
 fn key_group_coverage_label(request: &Request) -> Option<&'static str> {
-    let done = matches!(request.outcome, Outcome::Completed(_, CallResult::Done { .. }));
+    let done = matches!(request.outcome, RequestOutcome::Completed(_, CallResult::Done { .. }));
     if matches!(request.call, ClientCall::Group { .. }) && request.is_completed() {
         Some(if done { "groups written" } else { "groups refused" })
     } else {

@@ -1,6 +1,6 @@
 //! Simulates planted WAL reader bugs by rewriting invalid records so that the real reader accepts them.
 
-use berth_replica::wal::{ALIGN, HEADER_BYTES, Header, Kind, Record, RecordPosition, write_record};
+use berth_replica::wal::{HEADER_BYTES, Header, Kind, RECORD_ALIGNMENT, Record, RecordPosition, write_record};
 
 /// A parsed record and its offset.
 struct RawRecord {
@@ -58,7 +58,7 @@ fn read_raw_record(bytes: &[u8], seed: u32, at: usize, damaged: bool) -> Option<
     let start = at + HEADER_BYTES;
     let length = usize::try_from(read_u32(8)?).ok()?;
     let data = bytes.get(start..start.checked_add(length)?)?.to_vec();
-    bytes.get(start..start + length.next_multiple_of(ALIGN))?;
+    bytes.get(start..start + length.next_multiple_of(RECORD_ALIGNMENT))?;
     Some(RawRecord {
         offset: at,
         synced: read_u32(12)?,

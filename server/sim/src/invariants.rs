@@ -2,15 +2,17 @@
 
 use crate::membership_oracle::MembershipHistory;
 use crate::model::LogState;
-use crate::workload::{GROUP_LEASE, GROUP_MEMBERS, decode_value, key};
-use berth_replica::{Change, Entry, Membership, Message, MessageType, Role, Status, membership_change};
-use berth_store::{Action, Command, Event, FIRST_LEVEL, Kind, Store};
+use crate::workload::{GROUP_ATTACHED_KEYS, GROUP_LEASE_KEY, decode_value, key};
+use berth_replica::{
+    Entry, Membership, Message, MessageType, RaftMembershipChange, Role, Status, decode_membership_change,
+};
+use berth_store::{Action, BASE_FEATURE_LEVEL, Command, Event, Kind, Store};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 /// A member's membership is compared in full once per this many observations, and whenever it may have changed.
-const FULL_COMPARE_INTERVAL: u64 = 32;
+const FULL_MEMBERSHIP_CHECK_EVERY: u64 = 32;
 
 /// Rounding tolerance: clocks are read in whole milliseconds, once or twice per leader change.
 const CLOCK_SLACK_US: u64 = 100_000;
@@ -135,7 +137,7 @@ impl fmt::Display for Violation {
 
 /// A member's observed state after an event.
 #[derive(Debug)]
-pub(crate) struct Observation<'a> {
+pub(crate) struct ObservedMemberState<'a> {
     pub(crate) status: Status,
     pub(crate) level: u16,
     pub(crate) digest: u64,
@@ -150,7 +152,7 @@ pub(crate) struct Observation<'a> {
 
 /// The expected state after a committed entry.
 #[derive(Clone, Copy, Debug)]
-struct Checkpoint {
+struct ExpectedState {
     term: u64,
     fingerprint: u64,
     digest: u64,
@@ -174,7 +176,7 @@ struct MemberProgress {
 }
 
 /// Whether two memberships have the same member IDs in the same roles.
-fn same_ids(one: &Membership, other: &Membership) -> bool {
+fn same_member_ids_and_roles(one: &Membership, other: &Membership) -> bool {
     let sets = |membership: &Membership| {
         (
             membership.members.len(),
@@ -191,7 +193,7 @@ fn same_ids(one: &Membership, other: &Membership) -> bool {
 
 /// The start time and TTL of a write with a TTL. Each write has a unique value, which serves as the lookup key.
 #[derive(Clone, Copy, Debug)]
-struct Lease {
+struct RecordedTtl {
     since_us: u64,
     ttl_us: u64,
 }
@@ -202,14 +204,14 @@ pub(crate) struct Oracle {
     leaders: BTreeMap<u64, u64>,
     votes: BTreeMap<(u64, u64), u64>,
     progress: BTreeMap<u64, MemberProgress>,
-    checkpoints: Vec<Checkpoint>,
+    checkpoints: Vec<ExpectedState>,
     reference: Store,
     /// The highest feature level of any committed command.
     level: u16,
     events: Vec<Arc<Event>>,
     /// The log index at which each value was committed.
     values: BTreeMap<u64, u64>,
-    leases: BTreeMap<u64, Lease>,
+    leases: BTreeMap<u64, RecordedTtl>,
     drift_ppm: u64,
     /// Keys that expired in a later term than the one they were written in.
     pub(crate) expired_later: u64,
@@ -226,7 +228,7 @@ impl Oracle {
         Oracle {
             drift_ppm,
             history: MembershipHistory::new(initial_voters),
-            level: FIRST_LEVEL,
+            level: BASE_FEATURE_LEVEL,
             ..Oracle::default()
         }
     }
@@ -257,7 +259,7 @@ impl Oracle {
     }
 
     /// Checks an outgoing message: a member votes at most once per term, and sends nothing after its removal.
-    pub(crate) fn check_sent(&mut self, message: &Message) -> CheckResult {
+    pub(crate) fn check_sent_message(&mut self, message: &Message) -> CheckResult {
         require(!self.retired.contains(&message.from), Invariant::Membership, || {
             format!("member {} was removed but sends {message:?}", message.from)
         })?;
@@ -280,27 +282,27 @@ impl Oracle {
     /// whether that entry is synced to that member's disk.
     pub(crate) fn observe(
         &mut self,
-        observation: &Observation<'_>,
+        observation: &ObservedMemberState<'_>,
         now_us: u64,
         is_synced: impl Fn(u64, u64, u64) -> bool,
     ) -> CheckResult {
         self.check_progress(&observation.status, observation.durable_term)?;
         self.check_commits(observation, now_us, is_synced)?;
         self.observe_membership(observation)?;
-        self.check_state(observation)
+        self.check_applied_state(observation)
     }
 
-    fn observe_membership(&mut self, observation: &Observation<'_>) -> CheckResult {
+    fn observe_membership(&mut self, observation: &ObservedMemberState<'_>) -> CheckResult {
         let (member, applied) = (observation.status.id, observation.status.applied);
         let (step, expected) = self.history.membership_at(applied).unzip();
         let progress = self.progress.entry(member).or_default();
         // Names and URLs are costly to compare and rarely change, so compare only IDs between full comparisons.
         progress.observations += 1;
         if progress.membership_index == step
-            && !progress.observations.is_multiple_of(FULL_COMPARE_INTERVAL)
+            && !progress.observations.is_multiple_of(FULL_MEMBERSHIP_CHECK_EVERY)
             && observation.membership_unchanged
         {
-            let alike = expected.is_some_and(|expected| same_ids(expected, observation.membership));
+            let alike = expected.is_some_and(|expected| same_member_ids_and_roles(expected, observation.membership));
             if alike {
                 return Ok(());
             }
@@ -333,7 +335,7 @@ impl Oracle {
         self.history.newest().unwrap_or(&self.empty_membership)
     }
 
-    pub(crate) fn has_committed(&self, change: &Change) -> bool {
+    pub(crate) fn has_committed_change(&self, change: &RaftMembershipChange) -> bool {
         self.history.has_committed(change)
     }
 
@@ -341,12 +343,12 @@ impl Oracle {
         self.history.was_ever_member(id)
     }
 
-    pub(crate) fn is_retired(&self, id: u64) -> bool {
+    pub(crate) fn has_stopped_after_removal(&self, id: u64) -> bool {
         self.retired.contains(&id)
     }
 
     /// Records that a member has stopped after its removal; it must not send any more messages.
-    pub(crate) fn retire(&mut self, id: u64) {
+    pub(crate) fn record_stop_after_removal(&mut self, id: u64) {
         self.retired.insert(id);
     }
 
@@ -374,7 +376,7 @@ impl Oracle {
 
     fn check_commits(
         &mut self,
-        observation: &Observation<'_>,
+        observation: &ObservedMemberState<'_>,
         now_us: u64,
         is_synced: impl Fn(u64, u64, u64) -> bool,
     ) -> CheckResult {
@@ -384,9 +386,11 @@ impl Oracle {
             return Ok(());
         }
         let snapshot_index = observation.log.snapshot_index();
-        require(snapshot_index <= self.committed(), Invariant::CommittedPrefix, || {
-            format!("the snapshot of member {member} at {snapshot_index} is beyond what was ever committed")
-        })?;
+        require(
+            snapshot_index <= self.last_committed_index(),
+            Invariant::CommittedPrefix,
+            || format!("the snapshot of member {member} at {snapshot_index} is beyond what was ever committed"),
+        )?;
         let first = observation
             .log
             .entries
@@ -399,7 +403,7 @@ impl Oracle {
                 })?;
                 continue;
             };
-            if index <= self.committed() {
+            if index <= self.last_committed_index() {
                 self.check_matches_committed(member, entry)?;
                 continue;
             }
@@ -410,26 +414,34 @@ impl Oracle {
                     entry.term
                 )
             })?;
-            self.commit(entry, now_us)?;
+            self.record_committed_entry(entry, now_us)?;
         }
         self.progress.entry(member).or_default().compared = observation.status.commit;
         Ok(())
     }
 
     fn check_matches_committed(&self, member: u64, entry: &Entry) -> CheckResult {
-        let known = self.checkpoint(entry.index);
-        let same = known.is_some_and(|point| point.term == entry.term && point.fingerprint == fingerprint(entry));
+        let known = self.expected_state_at(entry.index);
+        let same = known.is_some_and(|point| point.term == entry.term && point.fingerprint == hash_entry(entry));
         require(same, Invariant::CommittedPrefix, || {
             format!("member {member} committed another entry {}", entry.index)
         })
     }
 
     /// Records the next entry when it is first seen as committed.
-    fn commit(&mut self, entry: &Entry, now_us: u64) -> CheckResult {
-        require(entry.index == self.committed() + 1, Invariant::CommittedPrefix, || {
-            format!("entry {} is committed after {}", entry.index, self.committed())
-        })?;
-        if let Some(change) = membership_change(entry) {
+    fn record_committed_entry(&mut self, entry: &Entry, now_us: u64) -> CheckResult {
+        require(
+            entry.index == self.last_committed_index() + 1,
+            Invariant::CommittedPrefix,
+            || {
+                format!(
+                    "entry {} is committed after {}",
+                    entry.index,
+                    self.last_committed_index()
+                )
+            },
+        )?;
+        if let Some(change) = decode_membership_change(entry) {
             self.history.commit(entry.index, change)?;
         } else if !entry.data.is_empty() {
             let command = Command::decode(&entry.data);
@@ -440,9 +452,9 @@ impl Oracle {
                 self.apply(entry, &command, now_us)?;
             }
         }
-        self.checkpoints.push(Checkpoint {
+        self.checkpoints.push(ExpectedState {
             term: entry.term,
-            fingerprint: fingerprint(entry),
+            fingerprint: hash_entry(entry),
             digest: self.reference.digest(),
             index: self.reference.index(),
             level: self.level,
@@ -452,7 +464,7 @@ impl Oracle {
 
     fn apply(&mut self, entry: &Entry, command: &Command, now_us: u64) -> CheckResult {
         let at = entry.index;
-        self.level = self.level.max(command.kind.level());
+        self.level = self.level.max(command.kind.feature_level());
         if let Some(value) = written_value(&command.kind) {
             let before = self.values.insert(value, at);
             require(before.is_none(), Invariant::AppliedOnce, || {
@@ -478,7 +490,7 @@ impl Oracle {
             let changes = self.reference.v3().changes_since(revision + 1);
             self.v3_changes.push((now_us, changes.cloned().collect()));
         }
-        self.check_group()?;
+        self.check_leased_key_group()?;
         let cluster_us = self.reference.cluster_ms() * 1000;
         let fastest = now_us + now_us * self.drift_ppm / 1_000_000 + CLOCK_SLACK_US;
         require(cluster_us <= fastest, Invariant::EarlyExpiry, || {
@@ -487,11 +499,11 @@ impl Oracle {
     }
 
     /// Checks that the keys written together in one transaction all exist exactly as long as their lease does.
-    fn check_group(&self) -> CheckResult {
+    fn check_leased_key_group(&self) -> CheckResult {
         let view = self.reference.view();
         let value = |path| view.get(&key(path), false).ok().and_then(|node| node.value);
-        let members = GROUP_MEMBERS.map(value);
-        let Some(lease) = value(GROUP_LEASE) else {
+        let members = GROUP_ATTACHED_KEYS.map(value);
+        let Some(lease) = value(GROUP_LEASE_KEY) else {
             let gone = members.iter().all(Option::is_none) || self.reference.next_deadline() == Some(0);
             return require(gone, Invariant::LateExpiry, || {
                 format!("{members:?} exist without their lease")
@@ -508,7 +520,7 @@ impl Oracle {
     fn expires_key_from_earlier_term(&self, event: &Event, term: u64) -> bool {
         let expired = event.prev.as_ref().filter(|_| event.action == Action::Expire);
         let value = expired.and_then(|prev| decode_value(prev.value.as_deref()?));
-        let written = value.and_then(|value| self.checkpoint(*self.values.get(&value)?));
+        let written = value.and_then(|value| self.expected_state_at(*self.values.get(&value)?));
         written.is_some_and(|written| written.term < term)
     }
 
@@ -529,9 +541,11 @@ impl Oracle {
         })
     }
 
-    fn check_state(&self, observation: &Observation<'_>) -> CheckResult {
+    fn check_applied_state(&self, observation: &ObservedMemberState<'_>) -> CheckResult {
         let applied = observation.status.applied;
-        let level = self.checkpoint(applied).map_or(FIRST_LEVEL, |point| point.level);
+        let level = self
+            .expected_state_at(applied)
+            .map_or(BASE_FEATURE_LEVEL, |point| point.level);
         require(observation.level == level, Invariant::Level, || {
             let member = observation.status.id;
             format!(
@@ -541,7 +555,7 @@ impl Oracle {
         })?;
         let expected = match applied {
             0 => Store::new().digest(),
-            _ => self.checkpoint(applied).map_or(0, |point| point.digest),
+            _ => self.expected_state_at(applied).map_or(0, |point| point.digest),
         };
         require(observation.digest == expected, Invariant::State, || {
             let member = observation.status.id;
@@ -555,23 +569,23 @@ impl Oracle {
     /// Records a client's write with a TTL.
     pub(crate) fn record_lease(&mut self, value: u64, since_us: u64, ttl_seconds: u64) {
         let ttl_us = ttl_seconds * 1_000_000;
-        self.leases.insert(value, Lease { since_us, ttl_us });
+        self.leases.insert(value, RecordedTtl { since_us, ttl_us });
     }
 
-    pub(crate) fn committed(&self) -> u64 {
+    pub(crate) fn last_committed_index(&self) -> u64 {
         self.checkpoints.len() as u64
     }
 
-    fn checkpoint(&self, index: u64) -> Option<&Checkpoint> {
+    fn expected_state_at(&self, index: u64) -> Option<&ExpectedState> {
         self.checkpoints.get(usize::try_from(index.checked_sub(1)?).ok()?)
     }
 
     /// The store's index after a committed entry.
-    pub(crate) fn index_at(&self, entry: u64) -> Option<u64> {
+    pub(crate) fn store_index_after_entry(&self, entry: u64) -> Option<u64> {
         if entry == 0 {
             Some(0)
         } else {
-            self.checkpoint(entry).map(|point| point.index)
+            self.expected_state_at(entry).map(|point| point.index)
         }
     }
 
@@ -585,12 +599,12 @@ impl Oracle {
         &self.events
     }
 
-    pub(crate) fn reference(&self) -> &Store {
+    pub(crate) fn reference_store(&self) -> &Store {
         &self.reference
     }
 
     /// The log index at which a value was committed, if any.
-    pub(crate) fn committed_value(&self, value: u64) -> Option<u64> {
+    pub(crate) fn log_index_of_value(&self, value: u64) -> Option<u64> {
         self.values.get(&value).copied()
     }
 }
@@ -600,7 +614,7 @@ fn written_value(kind: &Kind) -> Option<u64> {
 }
 
 /// A hash of the entry's term, data and context.
-fn fingerprint(entry: &Entry) -> u64 {
+fn hash_entry(entry: &Entry) -> u64 {
     let bytes = entry.data.iter().chain(&entry.context);
     bytes.fold(entry.term, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3).rotate_left(5)

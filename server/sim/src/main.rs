@@ -26,7 +26,7 @@ const PROGRESS_INTERVAL: u64 = 1_000;
 
 thread_local! {
     /// The current seed, so that the panic hook can print it in builds that abort on panic.
-    static SEED: Cell<u64> = const { Cell::new(0) };
+    static CURRENT_SEED: Cell<u64> = const { Cell::new(0) };
 }
 
 #[derive(Default)]
@@ -50,7 +50,7 @@ struct Arguments {
 }
 
 impl Arguments {
-    fn options(&self, seed: u64) -> Options {
+    fn options_for_seed(&self, seed: u64) -> Options {
         let default_members = [3, 1, 5, 3][usize::try_from(seed % 4).unwrap_or(0)];
         Options {
             churn: self.churn || self.mix && seed / 4 % 2 == 1,
@@ -70,7 +70,7 @@ fn main() -> ExitCode {
     };
     let earlier = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        eprintln!("seed {} panics", SEED.get());
+        eprintln!("seed {} panics", CURRENT_SEED.get());
         earlier(info);
     }));
     if arguments.zoo {
@@ -142,8 +142,8 @@ fn run_parallel(arguments: &Arguments, mut on_outcome: impl FnMut(&Options, Outc
                     if seed >= arguments.seeds.end {
                         break;
                     }
-                    SEED.set(seed);
-                    let options = arguments.options(seed);
+                    CURRENT_SEED.set(seed);
+                    let options = arguments.options_for_seed(seed);
                     let outcome = run(&options);
                     if sender.send((options, outcome)).is_err() {
                         break;
@@ -202,11 +202,11 @@ fn run_seeds(arguments: &Arguments) -> ExitCode {
 fn report_failure(arguments: &Arguments, options: &Options, outcome: &Outcome) {
     let Some(failure) = &outcome.failure else { return };
     println!("seed {} with {} members: {failure}", options.seed, options.members);
-    println!("again: {}", options.command());
+    println!("again: {}", options.repro_command());
     let shrunk = (!arguments.no_shrink && !arguments.keep_going).then(|| shrink(options, outcome));
     if let Some((shrunk, failure)) = shrunk.flatten() {
         println!("minimized: {failure}");
-        println!("again: {} --no-shrink", shrunk.command());
+        println!("again: {} --no-shrink", shrunk.repro_command());
     }
 }
 
@@ -221,7 +221,7 @@ fn check_planted_bugs(only: Option<PlantedBug>) -> ExitCode {
     for plant in PlantedBug::all().filter(|plant| only.is_none_or(|only| only == *plant)) {
         all += 1;
         let found = (0..MAX_SEEDS_PER_BUG).find_map(|seed| {
-            SEED.set(seed);
+            CURRENT_SEED.set(seed);
             let options = Options {
                 churn: plant.needs_churn(),
                 v3: plant.needs_v3(),

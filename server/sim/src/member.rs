@@ -15,24 +15,24 @@ pub(crate) struct Clock {
     rate: u64,
 }
 
-const NOMINAL_RATE: u64 = 1_000_000;
+const NOMINAL_CLOCK_RATE_PPM: u64 = 1_000_000;
 
 impl Clock {
     pub(crate) fn random(prng: &mut Prng, drift_ppm: u64, now_us: u64) -> Clock {
         Clock {
             offset_ms: prng.below(1 << 40),
             since_us: now_us,
-            rate: prng.between(NOMINAL_RATE - drift_ppm, NOMINAL_RATE + drift_ppm),
+            rate: prng.between(NOMINAL_CLOCK_RATE_PPM - drift_ppm, NOMINAL_CLOCK_RATE_PPM + drift_ppm),
         }
     }
 
     pub(crate) fn millis(&self, now_us: u64) -> Millis {
-        self.offset_ms + (now_us - self.since_us) * self.rate / NOMINAL_RATE / 1_000
+        self.offset_ms + (now_us - self.since_us) * self.rate / NOMINAL_CLOCK_RATE_PPM / 1_000
     }
 
     /// Converts a duration on this clock to simulated microseconds.
     pub(crate) fn to_sim_us(self, clock_ms: u64) -> u64 {
-        clock_ms * 1_000 * NOMINAL_RATE / self.rate.max(1)
+        clock_ms * 1_000 * NOMINAL_CLOCK_RATE_PPM / self.rate.max(1)
     }
 
     /// Sets the clock back.
@@ -41,7 +41,7 @@ impl Clock {
     }
 
     /// Planted bug: sets the clock ahead.
-    pub(crate) fn jump(&mut self, millis: u64) {
+    pub(crate) fn jump_ahead(&mut self, millis: u64) {
         self.offset_ms += millis;
     }
 }

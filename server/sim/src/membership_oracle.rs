@@ -2,7 +2,7 @@
 //! implementation.
 
 use crate::invariants::{CheckResult, Invariant, require};
-use berth_replica::{Change, Membership};
+use berth_replica::{Membership, RaftMembershipChange};
 use std::collections::BTreeSet;
 
 /// All memberships so far.
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 pub(crate) struct MembershipHistory {
     /// Each membership with the index of the entry that produced it, starting with the initial membership.
     steps: Vec<(u64, Membership)>,
-    committed: Vec<Change>,
+    committed: Vec<RaftMembershipChange>,
     used_ids: BTreeSet<u64>,
 }
 
@@ -34,7 +34,7 @@ impl MembershipHistory {
         self.steps.last().map(|(_, membership)| membership)
     }
 
-    pub(crate) fn has_committed(&self, change: &Change) -> bool {
+    pub(crate) fn has_committed(&self, change: &RaftMembershipChange) -> bool {
         self.committed.contains(change)
     }
 
@@ -51,7 +51,7 @@ impl MembershipHistory {
     }
 
     /// Applies a committed membership change; `None` leaves joint consensus.
-    pub(crate) fn commit(&mut self, index: u64, change: Option<Change>) -> CheckResult {
+    pub(crate) fn commit(&mut self, index: u64, change: Option<RaftMembershipChange>) -> CheckResult {
         let mut membership = self.newest().cloned().unwrap_or_default();
         let joint = membership.is_joint();
         let legal = match &change {
@@ -60,21 +60,25 @@ impl MembershipHistory {
                 membership.auto_leave = false;
                 true
             }
-            Some(Change::AddLearner(member)) => {
+            Some(RaftMembershipChange::AddLearner(member)) => {
                 membership.members.insert(member.id, member.clone());
                 membership.learners.insert(member.id) && self.used_ids.insert(member.id)
             }
-            Some(Change::Promote { id }) => membership.learners.remove(id) && membership.voters.insert(*id),
-            Some(Change::Remove { id }) => {
+            Some(RaftMembershipChange::Promote { id }) => {
+                membership.learners.remove(id) && membership.voters.insert(*id)
+            }
+            Some(RaftMembershipChange::Remove { id }) => {
                 let existed = membership.learners.remove(id) || membership.voters.remove(id);
                 existed && !membership.voters.is_empty()
             }
-            Some(Change::Replace { old, new }) => {
+            Some(RaftMembershipChange::Replace { old, new }) => {
                 membership.outgoing = membership.voters.clone();
                 membership.auto_leave = true;
                 membership.voters.remove(old) && membership.learners.remove(new) && membership.voters.insert(*new)
             }
-            Some(Change::Update(member)) => membership.members.insert(member.id, member.clone()).is_some(),
+            Some(RaftMembershipChange::Update(member)) => {
+                membership.members.insert(member.id, member.clone()).is_some()
+            }
         };
         require(legal && (change.is_none() || !joint), Invariant::Membership, || {
             format!("{change:?} is committed at {index} after {:?}", self.newest())
@@ -98,18 +102,26 @@ impl MembershipHistory {
 #[cfg(test)]
 mod tests {
     use super::MembershipHistory;
-    use berth_replica::{Change, Member};
+    use berth_replica::{Member, RaftMembershipChange};
 
     #[test]
     fn replacement_uses_joint_consensus_and_ids_are_not_reused() {
         let mut history = MembershipHistory::new(&[1, 2, 3]);
-        history.commit(5, Some(Change::AddLearner(Member::with_id(4)))).unwrap();
-        history.commit(6, Some(Change::Replace { old: 1, new: 4 })).unwrap();
+        history
+            .commit(5, Some(RaftMembershipChange::AddLearner(Member::with_id(4))))
+            .unwrap();
+        history
+            .commit(6, Some(RaftMembershipChange::Replace { old: 1, new: 4 }))
+            .unwrap();
         history.commit(8, None).unwrap();
         assert!(history.membership_at(7).unwrap().1.is_joint());
         assert!(history.is_quorum(9, |id| id != 2));
         assert!(!history.is_quorum(9, |id| id > 3));
         assert!(history.newest().unwrap().removed.contains(&1));
-        assert!(history.commit(9, Some(Change::AddLearner(Member::with_id(1)))).is_err());
+        assert!(
+            history
+                .commit(9, Some(RaftMembershipChange::AddLearner(Member::with_id(1))))
+                .is_err()
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Reference model of a member's log, built from the writes it issued; recovery is checked against it.
 
 use crate::sim_fs::DiskError;
-use berth_replica::wal::{HEADER_BYTES, Position};
+use berth_replica::wal::{HEADER_BYTES, LogPosition};
 use berth_replica::{Entry, HardState, Membership, Persist, Recovered, SnapshotMeta, encode_entry};
 use berth_store::Store;
 use std::collections::{BTreeMap, VecDeque};
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 pub(crate) struct LogState {
     pub(crate) snapshot: Option<(SnapshotMeta, Store)>,
     /// Index and term of the snapshot at which the log was last reset, if any.
-    base: Option<Position>,
+    base: Option<LogPosition>,
     pub(crate) entries: VecDeque<Entry>,
     pub(crate) hard_state: HardState,
 }
@@ -45,7 +45,7 @@ impl LogState {
         self.snapshot.as_ref().map_or(0, |(meta, _)| meta.index)
     }
 
-    pub(crate) fn last(&self) -> u64 {
+    pub(crate) fn last_index(&self) -> u64 {
         self.entries.back().map_or(self.snapshot_index(), |entry| entry.index)
     }
 
@@ -91,7 +91,7 @@ impl LogState {
 
 /// An unsynced write, which may or may not survive a crash.
 #[derive(Debug)]
-struct Write {
+struct UnsyncedWrite {
     snapshot: Option<(SnapshotMeta, Box<Store>)>,
     entries: Vec<Entry>,
     hard_state: Option<HardState>,
@@ -99,25 +99,25 @@ struct Write {
 
 /// The disk state that must survive a crash, and the writes that may.
 #[derive(Debug, Default)]
-pub(crate) struct Model {
+pub(crate) struct DiskModel {
     /// The state that must survive a crash.
     pub(crate) synced: LogState,
     /// Other hard states that may be on disk. Recovery adjusts the hard state to the snapshot, so the model
     /// could not determine which one survived.
     ambiguous_hard_states: Vec<HardState>,
     /// Writes that a crash may lose, oldest first.
-    unsynced: VecDeque<Write>,
+    unsynced: VecDeque<UnsyncedWrite>,
     /// Metadata and digest of every snapshot ever started.
-    snapshots: BTreeMap<Position, (SnapshotMeta, u64)>,
+    snapshots: BTreeMap<LogPosition, (SnapshotMeta, u64)>,
 }
 
-impl Model {
+impl DiskModel {
     /// Records the start of a write.
-    pub(crate) fn begin(&mut self, persist: &Persist) {
+    pub(crate) fn begin_write(&mut self, persist: &Persist) {
         if let Some((meta, store)) = &persist.snapshot {
             self.begin_snapshot(meta, store);
         }
-        self.unsynced.push_back(Write {
+        self.unsynced.push_back(UnsyncedWrite {
             snapshot: persist.snapshot.clone(),
             entries: persist.entries.clone(),
             hard_state: persist.hard_state.clone(),
@@ -127,7 +127,7 @@ impl Model {
     /// Marks all started writes as durable.
     pub(crate) fn sync(&mut self) {
         for write in self.unsynced.drain(..) {
-            let Write {
+            let UnsyncedWrite {
                 snapshot,
                 entries,
                 hard_state,
@@ -269,7 +269,12 @@ fn matches_recovered(state: &LogState, recovered: &Recovered) -> bool {
 
 /// Whether the recovered state matches a prefix of a write that exceeds a segment and so was split into
 /// batches: term and vote first, commit index last.
-fn matches_partial_write(state: &mut LogState, write: &Write, recovered: &Recovered, segment_bytes: u64) -> bool {
+fn matches_partial_write(
+    state: &mut LogState,
+    write: &UnsyncedWrite,
+    recovered: &Recovered,
+    segment_bytes: u64,
+) -> bool {
     let sizes = write
         .entries
         .iter()

@@ -5,14 +5,14 @@ use crate::invariants::CheckResult;
 use crate::network::{non_neighbour_links, partition_links};
 use crate::prng::Prng;
 use crate::watches::Watch;
-use crate::workload::{Outcome, key};
+use crate::workload::{RequestOutcome, key};
 use crate::world::{MAX_REQUEST_LATENCY_US, SimEvent, World};
 use berth_replica::{Input, Role};
 
 /// Maximum open watches, to keep runs short.
 const MAX_WATCHES: usize = 24;
 /// Typical duration of a partition or of heavy packet loss; an election during it takes one to three seconds.
-pub(crate) const PARTITION_US: u64 = 2_500_000;
+pub(crate) const PARTITION_DURATION_US: u64 = 2_500_000;
 /// A pause or a slow disk lasts at most this long.
 const MAX_SLOWDOWN_DURATION_US: u64 = 3_000_000;
 /// Maximum slowdown factor of a slow disk.
@@ -38,16 +38,16 @@ impl World {
             if self.reduction.includes_request(id) {
                 self.send_request(at, id);
             } else {
-                self.workload.finish(id, Outcome::Rejected);
+                self.workload.finish_request(id, RequestOutcome::Rejected);
             }
         }
-        self.write_groups();
+        self.maybe_send_key_group_request();
         if self.reduction.no_watches {
             return Ok(());
         }
         match self.workload.prng().below(24) {
-            0 | 1 => self.watch(),
-            2 => self.unwatch(),
+            0 | 1 => self.open_random_watch(),
+            2 => self.close_random_watch(),
             _ => Ok(()),
         }
     }
@@ -63,7 +63,7 @@ impl World {
     }
 
     /// Occasionally writes a group of keys in one transaction, or renews or deletes the lease that they share.
-    fn write_groups(&mut self) {
+    fn maybe_send_key_group_request(&mut self) {
         if self.reduction.no_groups || self.workload.group_prng().below(8) > 0 {
             return;
         }
@@ -75,7 +75,7 @@ impl World {
             let delay = self.workload.group_prng().below(MAX_REQUEST_LATENCY_US);
             self.schedule(delay, at, SimEvent::Request { id });
         } else {
-            self.workload.finish(id, Outcome::Rejected);
+            self.workload.finish_request(id, RequestOutcome::Rejected);
         }
     }
 
@@ -84,7 +84,7 @@ impl World {
         usize::try_from(self.workload.prng().below(count)).unwrap_or(0)
     }
 
-    fn watch(&mut self) -> CheckResult {
+    fn open_random_watch(&mut self) -> CheckResult {
         let at = self.random_member();
         self.open_watch_on_member(at)
     }
@@ -107,7 +107,7 @@ impl World {
             2 => ("/t", true),
             3 => ("/q", true),
             4 => ("/k/0", false),
-            _ => ("/t/0", prng.coin()),
+            _ => ("/t/0", prng.flip_coin()),
         };
         let since = match prng.below(5) {
             0 | 1 => None,
@@ -115,7 +115,7 @@ impl World {
             3 => Some(prng.below(index + 1)),
             _ => Some(index + prng.below(20)),
         };
-        let stream = prng.coin();
+        let stream = prng.flip_coin();
         let key = key(path);
         let watch = Watch::new(id, key.clone(), recursive, stream, since);
         let id = self.watches.add(watch);
@@ -136,7 +136,7 @@ impl World {
         )
     }
 
-    fn unwatch(&mut self) -> CheckResult {
+    fn close_random_watch(&mut self) -> CheckResult {
         let at = self.random_member();
         let draw = self.workload.prng().next_u64();
         let Some(id) = self.watches.pick_member_watch(self.members[at].id, draw) else {
@@ -172,13 +172,13 @@ impl World {
             .record(self.now, "fault", &[fault as u64, self.members[at].id]);
         self.record_coverage(fault.label());
         match fault {
-            Fault::Crash if self.fault_prng.coin() => self.crash(at),
+            Fault::Crash if self.fault_prng.flip_coin() => self.crash_member(at),
             // Crash during the next write.
             Fault::Crash => self.members[at].crash_on_write = true,
             Fault::CrashMidway => {
                 self.members[at].crash_countdown = Some(self.fault_prng.below(MAX_EFFECTS_BEFORE_CRASH))
             }
-            Fault::PowerCut => self.power_cut(),
+            Fault::PowerCut => self.crash_all_members(),
             Fault::Partition | Fault::OneWay | Fault::IsolateLeader | Fault::Storm | Fault::Ring | Fault::Clog => {
                 self.inject_network_fault(fault)
             }
@@ -208,38 +208,38 @@ impl World {
     fn inject_disk_fault(&mut self, at: usize, fault: Fault) {
         if fault == Fault::DiskError {
             let steps = self.fault_prng.below(MAX_FILE_OPS_BEFORE_ERROR);
-            self.members[at].disk.fail_after(Some(steps));
+            self.members[at].disk.inject_error_after(Some(steps));
         } else if fault == Fault::FullDisk {
             if self.is_leader(at) {
                 self.record_coverage("disk full at a leader");
             }
             self.members[at].disk.set_full(true);
-            let duration = self.fault_prng.long_tailed(PARTITION_US);
+            let duration = self.fault_prng.long_tailed_duration(PARTITION_DURATION_US);
             self.schedule(duration, at, SimEvent::FullDiskEnds);
             self.record_coverage("full disks");
         } else if self.members[at].is_up() {
-            self.crash(at);
+            self.crash_member(at);
             self.members[at].disk.flip_random_bit(&mut self.fault_prng);
             self.record_coverage("bits changed");
         }
     }
 
     /// Crashes all members.
-    pub(crate) fn power_cut(&mut self) {
+    pub(crate) fn crash_all_members(&mut self) {
         self.record_coverage("power cuts");
-        (0..self.members.len()).for_each(|at| self.crash(at));
+        (0..self.members.len()).for_each(|at| self.crash_member(at));
     }
 
     /// Partitions this member from all others for a while.
-    pub(crate) fn isolate(&mut self, id: u64) {
-        let links = partition_links(&self.ids(), &[id]);
-        self.network.block(links);
-        let duration = self.fault_prng.long_tailed(PARTITION_US);
+    pub(crate) fn isolate_member(&mut self, id: u64) {
+        let links = partition_links(&self.member_ids(), &[id]);
+        self.network.set_blocked_links(links);
+        let duration = self.fault_prng.long_tailed_duration(PARTITION_DURATION_US);
         self.schedule(duration, 0, SimEvent::NetworkHeals);
     }
 
     pub(crate) fn inject_network_fault(&mut self, fault: Fault) {
-        let ids = self.ids();
+        let ids = self.member_ids();
         let links = match fault {
             Fault::IsolateLeader => {
                 let leader = self.members.iter().find(|member| {
@@ -254,14 +254,14 @@ impl World {
                 pairs.into_iter().filter(|_| self.fault_prng.below(3) == 0).collect()
             }
             Fault::Partition => {
-                let side: Vec<u64> = ids.iter().copied().filter(|_| self.fault_prng.coin()).collect();
+                let side: Vec<u64> = ids.iter().copied().filter(|_| self.fault_prng.flip_coin()).collect();
                 partition_links(&ids, &side)
             }
             Fault::Ring => non_neighbour_links(&ids),
             Fault::Clog => {
                 let from = self.fault_prng.pick(&ids);
                 let to = self.fault_prng.pick(&ids);
-                self.network.clog(from.zip(to));
+                self.network.set_slow_link(from.zip(to));
                 Vec::new()
             }
             Fault::Storm
@@ -278,10 +278,10 @@ impl World {
                 Vec::new()
             }
         };
-        self.network.block(links);
+        self.network.set_blocked_links(links);
         self.record_coverage("network faults");
         self.inject_on_network_fault();
-        let duration = self.fault_prng.long_tailed(PARTITION_US);
+        let duration = self.fault_prng.long_tailed_duration(PARTITION_DURATION_US);
         self.schedule(duration, 0, SimEvent::NetworkHeals);
     }
 }

@@ -1,6 +1,6 @@
 //! The simulated network: message loss, delay, duplication, reordering and partitions.
 
-use crate::faults::Faults;
+use crate::faults::FaultConfig;
 use crate::prng::{PROBABILITY_SCALE, Prng};
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ const HEALTHY_TRANSFER_US: u64 = 8_000;
 
 /// The outcome of a snapshot transfer.
 #[derive(Debug)]
-pub(crate) struct Transfer {
+pub(crate) struct SnapshotTransfer {
     /// The delay until the snapshot arrives; `None` if it is lost.
     pub(crate) arrival: Option<u64>,
     /// The delay until the sender gets the result, and whether that result is success.
@@ -42,7 +42,7 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    pub(crate) fn new(seed: u64, faults: &Faults) -> Network {
+    pub(crate) fn new(seed: u64, faults: &FaultConfig) -> Network {
         Network {
             prng: Prng::new(seed, "network"),
             drop: faults.drop,
@@ -69,7 +69,7 @@ impl Network {
         if !self.prng.chance(lost) && !self.is_link_blocked(from, to) {
             let clogged = self.clogged == Some((from, to));
             let clog = if clogged { CLOGGED_LINK_DELAY_US } else { 0 };
-            arrivals[0] = Some(clog + self.prng.long_tailed(self.delay_us));
+            arrivals[0] = Some(clog + self.prng.long_tailed_duration(self.delay_us));
         }
         if self.prng.chance(self.duplicate) && !self.is_link_blocked(from, to) {
             arrivals[1] = Some(self.prng.below(MAX_DUPLICATE_DELAY_US));
@@ -78,20 +78,20 @@ impl Network {
     }
 
     /// Randomly decides whether to corrupt a message; returns the byte offset if so.
-    pub(crate) fn corruption_offset(&mut self, length: usize) -> Option<usize> {
+    pub(crate) fn pick_corruption_offset(&mut self, length: usize) -> Option<usize> {
         if !self.prng.chance(self.corrupt) {
             return None;
         }
         usize::try_from(self.prng.below(length as u64)).ok()
     }
 
-    pub(crate) fn transfer(&mut self, from: u64, to: u64) -> Transfer {
-        let duration = self.extra_transfer_us + self.prng.long_tailed(self.transfer_us);
-        let back = self.prng.long_tailed(self.delay_us);
+    pub(crate) fn simulate_snapshot_transfer(&mut self, from: u64, to: u64) -> SnapshotTransfer {
+        let duration = self.extra_transfer_us + self.prng.long_tailed_duration(self.transfer_us);
+        let back = self.prng.long_tailed_duration(self.delay_us);
         let cut = self.prng.chance(self.transfer_loss) || self.is_link_blocked(from, to);
         // The connection can also break after all data has arrived; the sender then still sees a failure.
         let arrives = !cut || !self.is_link_blocked(from, to) && self.prng.chance(PROBABILITY_SCALE / 4);
-        Transfer {
+        SnapshotTransfer {
             arrival: arrives.then_some(duration),
             report: (duration + back, !cut),
         }
@@ -112,12 +112,12 @@ impl Network {
     }
 
     /// Replaces the set of blocked links.
-    pub(crate) fn block(&mut self, links: impl IntoIterator<Item = (u64, u64)>) {
+    pub(crate) fn set_blocked_links(&mut self, links: impl IntoIterator<Item = (u64, u64)>) {
         self.blocked = links.into_iter().collect();
     }
 
     /// Sets or clears the link with extra latency.
-    pub(crate) fn clog(&mut self, link: Option<(u64, u64)>) {
+    pub(crate) fn set_slow_link(&mut self, link: Option<(u64, u64)>) {
         self.clogged = link;
     }
 
@@ -170,22 +170,22 @@ pub(crate) fn non_neighbour_links(members: &[u64]) -> Vec<(u64, u64)> {
 #[cfg(test)]
 mod tests {
     use super::{Network, partition_links};
-    use crate::faults::Faults;
+    use crate::faults::FaultConfig;
     use crate::prng::Prng;
     use crate::reduction::Reduction;
 
     #[test]
     fn blocked_links_drop_everything_until_healed() {
-        let faults = Faults::random(&mut Prng::new(3, "faults"), 3, &Reduction::default());
+        let faults = FaultConfig::random(&mut Prng::new(3, "faults"), 3, &Reduction::default());
         let mut network = Network::new(3, &faults);
-        network.block(partition_links(&[1, 2, 3], &[1]));
+        network.set_blocked_links(partition_links(&[1, 2, 3], &[1]));
         let lost = |arrivals: [Option<u64>; 2]| arrivals == [None, None];
         assert!((0..100).all(|_| lost(network.send(1, 2)) && lost(network.send(3, 1))));
-        assert!((0..100).all(|_| network.transfer(1, 3).arrival.is_none()));
+        assert!((0..100).all(|_| network.simulate_snapshot_transfer(1, 3).arrival.is_none()));
         network.heal();
         assert!((0..100).all(|_| matches!(network.send(1, 2), [Some(_), None])));
         assert!((0..100).all(|_| {
-            let transfer = network.transfer(1, 2);
+            let transfer = network.simulate_snapshot_transfer(1, 2);
             transfer.arrival.is_some() && transfer.report.1
         }));
     }

@@ -25,7 +25,7 @@ impl PeerDownReports {
         let mut prng = Prng::new(seed, "endings");
         PeerDownReports {
             enabled: !disabled && prng.below(4) > 0,
-            false_alarms: !disabled && prng.coin(),
+            false_alarms: !disabled && prng.flip_coin(),
             prng,
         }
     }
@@ -52,7 +52,7 @@ impl World {
     }
 
     /// Falsely reports the leader as down to some or all members.
-    pub(crate) fn false_alarm(&mut self) {
+    pub(crate) fn report_live_leader_down(&mut self) {
         if self.faults_stopped {
             return;
         }
@@ -63,7 +63,7 @@ impl World {
         self.record_coverage("live leader reported as down");
         let all = self.peer_down.prng.below(4) == 0;
         for other in (0..self.members.len()).filter(|other| *other != leader) {
-            if all || self.peer_down.prng.coin() {
+            if all || self.peer_down.prng.flip_coin() {
                 self.schedule_peer_down(other, self.members[leader].id);
             }
         }

@@ -1,7 +1,7 @@
 //! Coverage counters for rare states, which show what the seeds actually exercise.
 
 use crate::world::World;
-use berth_replica::{Change, Role, Status};
+use berth_replica::{RaftMembershipChange, Role, Status};
 
 /// Names of the coverage counters for rare cluster states that simulation runs should reach. Faults have
 /// their own counters. Every occurrence is counted.
@@ -48,17 +48,18 @@ pub const RARE_STATES: [&str; 39] = [
 ];
 
 impl World {
-    fn status_at(&self, at: usize) -> Option<Status> {
+    fn member_status(&self, at: usize) -> Option<Status> {
         Some(self.members[at].replica.as_ref()?.status())
     }
 
     pub(crate) fn is_leader(&self, at: usize) -> bool {
-        self.status_at(at).is_some_and(|status| status.role == Role::Leader)
+        self.member_status(at).is_some_and(|status| status.role == Role::Leader)
     }
 
     /// The term and the leader that a member knows of.
     pub(crate) fn term_and_leader(&self, at: usize) -> (u64, u64) {
-        self.status_at(at).map_or((0, 0), |status| (status.term, status.leader))
+        self.member_status(at)
+            .map_or((0, 0), |status| (status.term, status.leader))
     }
 
     pub(crate) fn record_start_coverage(&mut self, churn: bool) {
@@ -100,10 +101,10 @@ impl World {
     }
 
     /// Records coverage for a requested membership change.
-    pub(crate) fn record_change_request_coverage(&mut self, at: usize, change: &Change) {
+    pub(crate) fn record_change_request_coverage(&mut self, at: usize, change: &RaftMembershipChange) {
         if self.is_leader(at)
             && *change
-                == (Change::Remove {
+                == (RaftMembershipChange::Remove {
                     id: self.members[at].id,
                 })
         {
@@ -112,19 +113,19 @@ impl World {
     }
 
     /// Records coverage for an applied membership change.
-    pub(crate) fn record_applied_change_coverage(&mut self, change: &Change) {
+    pub(crate) fn record_applied_change_coverage(&mut self, change: &RaftMembershipChange) {
         match change {
-            Change::Promote { .. } | Change::Replace { .. } if self.network.has_fault() => {
+            RaftMembershipChange::Promote { .. } | RaftMembershipChange::Replace { .. } if self.network.has_fault() => {
                 self.record_coverage("learner promoted during a network fault");
             }
-            Change::Remove { id } if self.network.has_blocked_link_from(*id) => {
+            RaftMembershipChange::Remove { id } if self.network.has_blocked_link_from(*id) => {
                 self.record_coverage("member removed while cut off")
             }
-            Change::AddLearner(_)
-            | Change::Promote { .. }
-            | Change::Replace { .. }
-            | Change::Remove { .. }
-            | Change::Update(_) => {}
+            RaftMembershipChange::AddLearner(_)
+            | RaftMembershipChange::Promote { .. }
+            | RaftMembershipChange::Replace { .. }
+            | RaftMembershipChange::Remove { .. }
+            | RaftMembershipChange::Update(_) => {}
         }
     }
 

@@ -14,16 +14,16 @@ const TYPICAL_DOWNTIME_US: u64 = 600_000;
 
 impl World {
     /// Starts every member that is down, including those whose addition to the cluster has an unknown outcome.
-    pub(crate) fn start_all(&mut self) -> CheckResult {
+    pub(crate) fn start_all_members(&mut self) -> CheckResult {
         for at in 0..self.members.len() {
             if self.members[at].may_start() {
-                self.start(at)?;
+                self.start_member(at)?;
             }
         }
         Ok(())
     }
 
-    pub(crate) fn start(&mut self, at: usize) -> CheckResult {
+    pub(crate) fn start_member(&mut self, at: usize) -> CheckResult {
         let initial = self.members.iter().filter(|member| member.is_initial);
         let voters = initial.map(|member| member.id).collect();
         let incarnation = self.schedule_prng.next_u64();
@@ -77,14 +77,14 @@ impl World {
         let mode = CrashMode::random(prng);
         member.disk.crash(prng, mode);
         self.record_torn_write_coverage(at);
-        let delay = prng.long_tailed(TYPICAL_DOWNTIME_US);
+        let delay = prng.long_tailed_duration(TYPICAL_DOWNTIME_US);
         self.trace.record(self.now, "start fails", &[id, generation]);
         self.record_coverage("recoveries cut");
         self.schedule(delay, at, SimEvent::Start { generation });
     }
 
     /// Crashes a member immediately.
-    pub(crate) fn crash(&mut self, at: usize) {
+    pub(crate) fn crash_member(&mut self, at: usize) {
         if !self.members[at].is_up() {
             return;
         }
@@ -104,25 +104,25 @@ impl World {
         let member = &mut self.members[at];
         member.leadership_at_proposal.clear();
         let pending = std::mem::take(&mut member.pending);
-        self.workload.crash(id, &pending);
-        self.watches.crash(id);
-        self.abandon_changes(id);
+        self.workload.on_member_crash(id, &pending);
+        self.watches.on_member_crash(id);
+        self.drop_pending_changes(id);
         match self.plant {
             Some(PlantedBug::HardStateLost) => self.members[at].disk.lose_hard_state(),
             Some(PlantedBug::EntriesLost) => self.members[at].disk.lose_entries(3),
-            Some(PlantedBug::RemovedRestarts) if self.oracle.is_retired(id) => {
+            Some(PlantedBug::RemovedRestarts) if self.oracle.has_stopped_after_removal(id) => {
                 self.members[at].disk.modify_snapshot_metas(clear_membership)
             }
             Some(PlantedBug::RosterLost) => self.members[at].disk.modify_snapshot_metas(clear_membership),
             Some(PlantedBug::LevelLost) => self.members[at].disk.modify_snapshot_metas(|mark| mark.level = 0),
-            Some(PlantedBug::IdReused) if self.plant_prng.coin() => self.members[at].disk.wipe(),
+            Some(PlantedBug::IdReused) if self.plant_prng.flip_coin() => self.members[at].disk.wipe(),
             Some(_) | None => {}
         }
         self.trace.record(self.now, "crash", &[id, generation]);
         self.record_coverage("crashes");
         self.broadcast_peer_down(at);
         if !self.faults_stopped {
-            let delay = prng.long_tailed(TYPICAL_DOWNTIME_US);
+            let delay = prng.long_tailed_duration(TYPICAL_DOWNTIME_US);
             self.schedule(delay, at, SimEvent::Start { generation });
         }
     }

@@ -1,6 +1,6 @@
 //! Runs the simulation for one seed.
 
-use crate::faults::Faults;
+use crate::faults::FaultConfig;
 use crate::invariants::{CheckResult, Invariant, Violation, require};
 use crate::plant::PlantedBug;
 use crate::prng::Prng;
@@ -95,7 +95,7 @@ impl Options {
     }
 
     /// The command that reproduces this run.
-    pub fn command(&self) -> String {
+    pub fn repro_command(&self) -> String {
         let churn = if self.churn { " --churn" } else { "" };
         let v3 = if self.v3 { " --v3" } else { "" };
         let plant = self.plant.map(|plant| format!(" --plant {plant:?}"));
@@ -111,7 +111,7 @@ impl Options {
 
 /// Simulates one seed.
 pub fn run(options: &Options) -> Outcome {
-    let faults = Faults::random(
+    let faults = FaultConfig::random(
         &mut Prng::new(options.seed, "faults"),
         options.members,
         &options.reduction,
@@ -141,7 +141,7 @@ pub fn run(options: &Options) -> Outcome {
         hash: world.trace.hash(),
         events: world.trace.events(),
         fault_rounds: world.fault_rounds,
-        committed: world.oracle.committed(),
+        committed: world.oracle.last_committed_index(),
         coverage: world.coverage,
         failure,
         trace: world.trace.into_lines(),
@@ -162,10 +162,10 @@ fn simulate(world: &mut World) -> CheckResult {
     world.stop_faults()?;
     check_liveness(world)?;
     world.check_histories()?;
-    world.power_cut();
-    world.start_all()?;
+    world.crash_all_members();
+    world.start_all_members()?;
     check_liveness(world)?;
-    world.check_leases()?;
+    world.check_ttl_keys_expired()?;
     world.check_v3()?;
     world.check_histories()
 }
@@ -186,7 +186,7 @@ fn check_liveness(world: &mut World) -> CheckResult {
     let request_timeout = world.limits.request_timeout_ms * 1_000 * 11 / 10;
     let drained_at = quiet + ELECTION_DEADLINE_US.max(request_timeout).max(KEY_EXPIRY_WAIT_US);
     world.run_until(drained_at.max(world.now))?;
-    let probes = world.probe()?;
+    let probes = world.send_liveness_probes()?;
     let until = world.now + RESPONSE_TIMEOUT_US;
     world.run_until(until)?;
     for id in &probes {

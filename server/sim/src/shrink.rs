@@ -38,7 +38,7 @@ pub fn shrink(options: &Options, outcome: &Outcome) -> Option<(Options, Failure)
 
 impl Shrinker {
     /// Tries a further reduction and keeps it if the same invariant is still violated.
-    fn try_without(&mut self, change: impl FnOnce(&mut Reduction)) -> bool {
+    fn try_reduction(&mut self, change: impl FnOnce(&mut Reduction)) -> bool {
         if self.runs == MAX_RUNS {
             return false;
         }
@@ -59,14 +59,14 @@ impl Shrinker {
     /// Shortens the load phase: first to the time of the failure, then by bisection.
     fn shorten_load(&mut self) {
         let at_us = self.failure.at_us;
-        self.try_without(|reduction| {
+        self.try_reduction(|reduction| {
             reduction.load_us = Some(reduction.load_us.unwrap_or(u64::MAX).min(at_us + 1));
         });
         let mut low = 0;
         let mut high = self.best.reduction.load_us.unwrap_or(at_us);
         while high - low > 500_000 && self.runs < MAX_RUNS {
             let middle = low + (high - low) / 2;
-            if self.try_without(|reduction| reduction.load_us = Some(middle)) {
+            if self.try_reduction(|reduction| reduction.load_us = Some(middle)) {
                 high = middle;
             } else {
                 low = middle;
@@ -78,7 +78,7 @@ impl Shrinker {
     fn drop_faults(&mut self) {
         let all = self.best.reduction.only_faults.clone();
         let mut kept: Vec<u64> = all.unwrap_or_else(|| (0..self.fault_rounds).collect());
-        if self.try_without(|reduction| reduction.only_faults = Some(Vec::new())) {
+        if self.try_reduction(|reduction| reduction.only_faults = Some(Vec::new())) {
             return;
         }
         let mut length = kept.len().div_ceil(2);
@@ -88,7 +88,7 @@ impl Shrinker {
                 let end = (at + length).min(kept.len());
                 let fewer = [&kept[..at], &kept[end..]].concat();
                 let tried = fewer.clone();
-                if self.try_without(|reduction| reduction.only_faults = Some(tried)) {
+                if self.try_reduction(|reduction| reduction.only_faults = Some(tried)) {
                     kept = fewer;
                 } else {
                     at = end;
@@ -100,19 +100,19 @@ impl Shrinker {
 
     fn disable_features(&mut self) {
         for rate in RandomFault::ALL {
-            self.try_without(|reduction| reduction.disabled_faults.push(rate));
+            self.try_reduction(|reduction| reduction.disabled_faults.push(rate));
         }
-        self.try_without(|reduction| reduction.no_watches = true);
-        self.try_without(|reduction| reduction.no_groups = true);
-        self.try_without(|reduction| reduction.no_targeted_faults = true);
-        self.try_without(|reduction| reduction.no_peer_down = true);
-        self.try_without(|reduction| reduction.no_expiry_pause = true);
+        self.try_reduction(|reduction| reduction.no_watches = true);
+        self.try_reduction(|reduction| reduction.no_groups = true);
+        self.try_reduction(|reduction| reduction.no_targeted_faults = true);
+        self.try_reduction(|reduction| reduction.no_peer_down = true);
+        self.try_reduction(|reduction| reduction.no_expiry_pause = true);
     }
 
     /// Reduces the number of requests.
     fn reduce_requests(&mut self) {
         let mut thin = 64;
-        while thin > 1 && !self.try_without(|reduction| reduction.request_stride = thin) {
+        while thin > 1 && !self.try_reduction(|reduction| reduction.request_stride = thin) {
             thin /= 2;
         }
     }

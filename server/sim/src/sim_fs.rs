@@ -186,7 +186,7 @@ impl DiskContent {
     }
 
     /// Counts one operation; fails if an injected fault is due.
-    fn step(&mut self) -> Result<(), DiskError> {
+    fn count_op_or_inject_fault(&mut self) -> Result<(), DiskError> {
         self.order += 1;
         match &mut self.power_loss_countdown {
             Some(0) => return Err(DiskError::PowerLoss),
@@ -207,9 +207,9 @@ impl DiskContent {
     }
 
     fn write(&mut self, file: u64, bytes: &[u8], offset: usize) -> Result<(), DiskError> {
-        self.step()?;
+        self.count_op_or_inject_fault()?;
         let (full, order) = (self.full, self.order);
-        let content = self.content(file)?;
+        let content = self.file_content_mut(file)?;
         let end = offset + bytes.len();
         if end > content.visible.len() {
             if full {
@@ -226,14 +226,14 @@ impl DiskContent {
         Ok(())
     }
 
-    fn content(&mut self, file: u64) -> Result<&mut FileContent, DiskError> {
+    fn file_content_mut(&mut self, file: u64) -> Result<&mut FileContent, DiskError> {
         self.files.get_mut(&file).ok_or(DiskError::Io)
     }
 
     fn sync(&mut self, file: u64) -> Result<(), DiskError> {
-        let step = self.step();
+        let step = self.count_op_or_inject_fault();
         let ignore_errors = self.skipped_syncs.errors;
-        let content = self.content(file)?;
+        let content = self.file_content_mut(file)?;
         if step == Err(DiskError::Io) {
             // The kernel reports an fsync error once and drops the dirty pages.
             content.unsynced.clear();
@@ -264,13 +264,13 @@ impl DiskContent {
     pub(crate) fn crash(&mut self, mode: CrashMode, prng: &mut Prng) {
         self.power_loss_countdown = None;
         self.error_countdown = None;
-        let crash_point = self.crash_point(mode, prng);
+        let crash_point = self.pick_crash_point(mode, prng);
         for (order, step) in std::mem::take(&mut self.unsynced) {
             let kept = match mode {
                 CrashMode::KeepAll => true,
                 CrashMode::LoseAll => false,
                 CrashMode::KeepPrefix => order < crash_point,
-                CrashMode::KeepRandomSectors => prng.coin(),
+                CrashMode::KeepRandomSectors => prng.flip_coin(),
             };
             if kept {
                 step.apply(&mut self.durable);
@@ -279,12 +279,12 @@ impl DiskContent {
         let paths: BTreeMap<u64, &Path> = self.names.iter().map(|(path, file)| (*file, path.as_path())).collect();
         for (file, content) in &mut self.files {
             for change in std::mem::take(&mut content.unsynced) {
-                let torn = content.apply_surviving(&change, mode, crash_point, prng, self.tear_at_boundaries);
+                let torn = content.apply_surviving_part(&change, mode, crash_point, prng, self.tear_at_boundaries);
                 let path = paths.get(file).copied();
                 let label = match torn {
                     TornWriteKind::Not => None,
-                    TornWriteKind::After(kept) => torn_writes::prefix_label(path, &change.bytes, kept),
-                    TornWriteKind::Sectors => Some(torn_writes::sectors_label(path)),
+                    TornWriteKind::After(kept) => torn_writes::truncated_write_label(path, &change.bytes, kept),
+                    TornWriteKind::Sectors => Some(torn_writes::lost_sectors_label(path)),
                 };
                 if let Some(label) = label {
                     *self.torn_writes.entry(label).or_default() += 1;
@@ -298,7 +298,7 @@ impl DiskContent {
     }
 
     /// Picks the sequence number of a random unsynced operation.
-    fn crash_point(&self, mode: CrashMode, prng: &mut Prng) -> u64 {
+    fn pick_crash_point(&self, mode: CrashMode, prng: &mut Prng) -> u64 {
         if mode != CrashMode::KeepPrefix {
             return 0;
         }
@@ -317,7 +317,7 @@ impl DiskContent {
     }
 
     /// Flips bits in a file to simulate bit rot.
-    pub(crate) fn flip(&mut self, path: &Path, offset: usize, bits: u8) {
+    pub(crate) fn flip_bits(&mut self, path: &Path, offset: usize, bits: u8) {
         let content = self.names.get(path).and_then(|file| self.files.get_mut(file));
         if let Some(content) = content {
             for bytes in [&mut content.visible, &mut content.durable] {
@@ -356,7 +356,7 @@ impl FileContent {
     }
 
     /// Applies the part of an unsynced write that survives the crash.
-    fn apply_surviving(
+    fn apply_surviving_part(
         &mut self,
         change: &UnsyncedWrite,
         mode: CrashMode,
@@ -372,7 +372,7 @@ impl FileContent {
                 let kept = prng.below(change.bytes.len() as u64 + 1);
                 let mut kept = usize::try_from(kept).unwrap_or(0);
                 if at_boundary && kept % 2 == 1 {
-                    kept = torn_writes::end_of_record(&change.bytes, kept);
+                    kept = torn_writes::last_complete_record_end(&change.bytes, kept);
                 }
                 self.write_durable(change.offset, &change.bytes[..kept]);
                 return TornWriteKind::After(kept);
@@ -383,7 +383,7 @@ impl FileContent {
                 while at < change.bytes.len() {
                     let sector_end = (change.offset + at + 1).next_multiple_of(SECTOR_BYTES);
                     let end = (sector_end - change.offset).min(change.bytes.len());
-                    if prng.coin() {
+                    if prng.flip_coin() {
                         self.write_durable(change.offset + at, &change.bytes[at..end]);
                         kept += end - at;
                     }
@@ -412,7 +412,7 @@ impl Files for SimFs {
 
     fn list(&self, dir: &Path) -> Result<Vec<PathBuf>, DiskError> {
         let mut disk = self.0.borrow_mut();
-        disk.step()?;
+        disk.count_op_or_inject_fault()?;
         let names = disk.names.keys();
         Ok(names.filter(|path| path.parent() == Some(dir)).cloned().collect())
     }
@@ -420,8 +420,8 @@ impl Files for SimFs {
     fn read(&self, path: &Path, _limit: u64) -> Result<Vec<u8>, DiskError> {
         let file = self.open(path)?;
         let mut disk = self.0.borrow_mut();
-        disk.step()?;
-        Ok(disk.content(file)?.visible.clone())
+        disk.count_op_or_inject_fault()?;
+        Ok(disk.file_content_mut(file)?.visible.clone())
     }
 
     fn open(&self, path: &Path) -> Result<u64, DiskError> {
@@ -430,7 +430,7 @@ impl Files for SimFs {
 
     fn create(&self, path: &Path) -> Result<u64, DiskError> {
         let mut disk = self.0.borrow_mut();
-        disk.step()?;
+        disk.count_op_or_inject_fault()?;
         if disk.full {
             return Err(DiskError::NoSpace);
         }
@@ -459,7 +459,7 @@ impl Files for SimFs {
     fn sync_data(&self, file: &u64, _path: &Path) -> Result<(), DiskError> {
         let mut disk = self.0.borrow_mut();
         if disk.skipped_syncs.segments {
-            return disk.step();
+            return disk.count_op_or_inject_fault();
         }
         disk.sync(*file)
     }
@@ -468,7 +468,7 @@ impl Files for SimFs {
         let mut disk = self.0.borrow_mut();
         let is_temp = path.ends_with(TEMP_SEGMENT_NAME);
         if is_temp && disk.skipped_syncs.temp_segments || !is_temp && disk.skipped_syncs.snapshots {
-            return disk.step();
+            return disk.count_op_or_inject_fault();
         }
         disk.sync(*file)
     }
@@ -476,7 +476,7 @@ impl Files for SimFs {
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
         let file = self.open(from)?;
         let mut disk = self.0.borrow_mut();
-        disk.step()?;
+        disk.count_op_or_inject_fault()?;
         disk.apply_dir_op(DirOp::Rename(from.to_path_buf(), to.to_path_buf(), file));
         Ok(())
     }
@@ -486,21 +486,21 @@ impl Files for SimFs {
             return Ok(());
         }
         let mut disk = self.0.borrow_mut();
-        disk.step()?;
+        disk.count_op_or_inject_fault()?;
         disk.apply_dir_op(DirOp::Unlink(path.to_path_buf()));
         Ok(())
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), DiskError> {
         let mut disk = self.0.borrow_mut();
-        disk.step()?;
+        disk.count_op_or_inject_fault()?;
         if !disk.skipped_syncs.directories {
             disk.sync_dir(dir);
         }
         Ok(())
     }
 
-    fn salt(&self) -> Result<u64, DiskError> {
+    fn generate_salt(&self) -> Result<u64, DiskError> {
         Ok(self.0.borrow_mut().salts.next_u64() | 1)
     }
 }
@@ -514,16 +514,16 @@ mod tests {
     use std::path::Path;
     use std::rc::Rc;
 
-    const FILE: &str = "log/a";
+    const TEST_FILE_PATH: &str = "log/a";
 
     fn empty_disk() -> SimFs {
         SimFs(Rc::new(RefCell::new(DiskContent::new(Prng::new(1, "salts")))))
     }
 
     /// A file of 2,000 synced bytes of value 1, overwritten by 1,500 unsynced bytes of value 2.
-    fn half_written() -> SimFs {
+    fn disk_with_unsynced_write() -> SimFs {
         let disk = empty_disk();
-        let path = Path::new(FILE);
+        let path = Path::new(TEST_FILE_PATH);
         let file = disk.create(path).unwrap();
         disk.write(&file, path, &[1; 2_000], 0).unwrap();
         disk.sync_all(&file, path).unwrap();
@@ -534,21 +534,24 @@ mod tests {
 
     fn read_after_crash(disk: &SimFs, mode: CrashMode, seed: u64) -> Vec<u8> {
         disk.0.borrow_mut().crash(mode, &mut Prng::new(seed, "crash"));
-        disk.read(Path::new(FILE), 1 << 20).unwrap()
+        disk.read(Path::new(TEST_FILE_PATH), 1 << 20).unwrap()
     }
 
     #[test]
     fn crash_loses_only_unsynced_data() {
-        assert_eq!(read_after_crash(&half_written(), CrashMode::LoseAll, 1), [1; 2_000]);
         assert_eq!(
-            read_after_crash(&half_written(), CrashMode::KeepAll, 1)[100..1_600],
+            read_after_crash(&disk_with_unsynced_write(), CrashMode::LoseAll, 1),
+            [1; 2_000]
+        );
+        assert_eq!(
+            read_after_crash(&disk_with_unsynced_write(), CrashMode::KeepAll, 1)[100..1_600],
             [2; 1_500]
         );
         for seed in 0..50 {
-            let torn = read_after_crash(&half_written(), CrashMode::KeepPrefix, seed);
+            let torn = read_after_crash(&disk_with_unsynced_write(), CrashMode::KeepPrefix, seed);
             let end = torn.iter().rposition(|byte| *byte == 2).map_or(100, |at| at + 1);
             assert!(torn[100..end].iter().all(|byte| *byte == 2) && torn[end..].iter().all(|byte| *byte == 1));
-            let sectors = read_after_crash(&half_written(), CrashMode::KeepRandomSectors, seed);
+            let sectors = read_after_crash(&disk_with_unsynced_write(), CrashMode::KeepRandomSectors, seed);
             for sector in [100..512, 512..1_024, 1_024..1_536, 1_536..1_600] {
                 let first = sectors[sector.start];
                 assert!(sectors[sector].iter().all(|byte| *byte == first));
@@ -560,8 +563,8 @@ mod tests {
     #[test]
     fn rename_is_durable_only_after_a_directory_sync() {
         for synced in [false, true] {
-            let disk = half_written();
-            disk.rename(Path::new(FILE), Path::new("log/b")).unwrap();
+            let disk = disk_with_unsynced_write();
+            disk.rename(Path::new(TEST_FILE_PATH), Path::new("log/b")).unwrap();
             if synced {
                 disk.sync_dir(Path::new("log")).unwrap();
             }
@@ -569,20 +572,20 @@ mod tests {
                 .borrow_mut()
                 .crash(CrashMode::LoseAll, &mut Prng::new(1, "crash"));
             assert_eq!(disk.open(Path::new("log/b")).is_ok(), synced);
-            assert_eq!(disk.open(Path::new(FILE)).is_ok(), !synced);
+            assert_eq!(disk.open(Path::new(TEST_FILE_PATH)).is_ok(), !synced);
         }
     }
 
     #[test]
     fn power_loss_fails_operations_and_failed_sync_drops_dirty_data() {
-        let disk = half_written();
+        let disk = disk_with_unsynced_write();
         disk.0.borrow_mut().power_loss_countdown = Some(0);
         assert_eq!(disk.create(Path::new("log/c")), Err(DiskError::PowerLoss));
         disk.0.borrow_mut().power_loss_countdown = None;
         disk.0.borrow_mut().error_countdown = Some(0);
-        let file = disk.open(Path::new(FILE)).unwrap();
-        assert_eq!(disk.sync_data(&file, Path::new(FILE)), Err(DiskError::Io));
-        disk.sync_data(&file, Path::new(FILE)).unwrap();
+        let file = disk.open(Path::new(TEST_FILE_PATH)).unwrap();
+        assert_eq!(disk.sync_data(&file, Path::new(TEST_FILE_PATH)), Err(DiskError::Io));
+        disk.sync_data(&file, Path::new(TEST_FILE_PATH)).unwrap();
         assert_eq!(read_after_crash(&disk, CrashMode::KeepAll, 1), [1; 2_000]);
     }
 }

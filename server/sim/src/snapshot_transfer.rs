@@ -3,7 +3,7 @@
 use crate::invariants::{CheckResult, Invariant, Violation, require};
 use crate::plant::PlantedBug;
 use crate::sim_fs::DiskError;
-use crate::snapshots::round_trip;
+use crate::snapshots::encode_and_restore_store;
 use crate::world::{SimEvent, World};
 use berth_replica::{Input, Message, Role, SnapshotMeta};
 use berth_store::{Kind, Store};
@@ -15,7 +15,7 @@ impl World {
         let position = (message.term, index);
         self.record_coverage("snapshots sent");
         self.trace.record(self.now, "send snapshot", &[from, to]);
-        let transfer = self.network.transfer(from, to);
+        let transfer = self.network.simulate_snapshot_transfer(from, to);
         if transfer.arrival.is_none() {
             self.record_coverage("snapshot lost in transit");
         }
@@ -29,7 +29,7 @@ impl World {
         let receiver = self.members.iter().position(|member| member.id == to);
         let hidden = self.are_entries_withheld_from(to);
         if let (Some(after), Some(receiver), false) = (transfer.arrival, receiver, hidden) {
-            let mut store = round_trip(store).map_err(|error| Violation {
+            let mut store = encode_and_restore_store(store).map_err(|error| Violation {
                 invariant: Invariant::State,
                 detail: format!("a snapshot does not survive an encoding round trip: {error}"),
             })?;
@@ -52,7 +52,7 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn snapshot_written(
+    pub(crate) fn on_snapshot_written(
         &mut self,
         at: usize,
         generation: u64,
@@ -82,7 +82,7 @@ impl World {
                 self.record_coverage("snapshots failed");
                 return self.step(at, Input::SnapshotFailed { index });
             }
-            Err(error) => return self.disk_failed(at, &error),
+            Err(error) => return self.on_disk_error(at, &error),
         }
         let member = &mut self.members[at];
         if index > member.log.snapshot_index() {
@@ -116,7 +116,7 @@ impl World {
             return Ok(());
         };
         // The receiver may have advanced past the snapshot.
-        let has = index.max(receiver.log.last());
+        let has = index.max(receiver.log.last_index());
         require(first.index <= has + 1, Invariant::Outrun, || {
             format!(
                 "member {to} has {has}, the log of member {} begins at {}",

@@ -4,13 +4,13 @@
 use crate::sim_fs::{DiskError, SimFs};
 use berth_checker::prng::mix64;
 use berth_replica::SnapshotMeta;
-use berth_replica::wal::{Files as _, Position, RetainedSnapshots, SavedSnapshots};
+use berth_replica::wal::{Files as _, LogPosition, RetainedSnapshots, SavedSnapshots};
 use berth_store::{SnapshotError, Store, restore};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-const DIR: &str = "snapshots";
+const SNAPSHOT_DIR: &str = "snapshots";
 
 /// Size of a placeholder snapshot file: several sectors, so that it can be torn.
 const SNAPSHOT_FILE_BYTES: usize = 1_200;
@@ -41,7 +41,7 @@ impl SnapshotFiles {
     /// Removes incomplete snapshots and lists the rest.
     pub(crate) fn open(&self) -> Result<(), DiskError> {
         let mut retained = Vec::new();
-        for path in self.files.list(Path::new(DIR))? {
+        for path in self.files.list(Path::new(SNAPSHOT_DIR))? {
             if path.extension().is_some_and(|end| end == "tmp") {
                 self.files.remove(&path)?;
             } else {
@@ -75,8 +75,8 @@ impl SnapshotFiles {
         self.files.write(&file, &temp_path, &placeholder_bytes(self.next), 0)?;
         self.files.sync_all(&file, &temp_path)?;
         self.files.rename(&temp_path, &path)?;
-        self.files.sync_dir(Path::new(DIR))?;
-        let retired = self.retained.borrow_mut().publish(position);
+        self.files.sync_dir(Path::new(SNAPSHOT_DIR))?;
+        let retired = self.retained.borrow_mut().add_and_prune(position);
         for position in retired {
             let trash = snapshot_path(position).with_extension("tmp");
             self.files.rename(&snapshot_path(position), &trash)?;
@@ -99,11 +99,11 @@ impl SnapshotFiles {
 impl SavedSnapshots for SnapshotFiles {
     type Error = DiskError;
 
-    fn newest_first(&self) -> Vec<Position> {
+    fn newest_first(&self) -> Vec<LogPosition> {
         self.retained.borrow().newest_first()
     }
 
-    fn load(&self, position: Position) -> Result<(SnapshotMeta, Store), DiskError> {
+    fn load(&self, position: LogPosition) -> Result<(SnapshotMeta, Store), DiskError> {
         let contents = self.files.read(&snapshot_path(position), 1 << 20)?;
         let number = contents.first_chunk().map(|number| u64::from_le_bytes(*number));
         let number = number.filter(|number| contents == placeholder_bytes(*number));
@@ -113,19 +113,19 @@ impl SavedSnapshots for SnapshotFiles {
             .get(&number)
             .filter(|(meta, _)| (meta.index, meta.term) == position)
             .ok_or(DiskError::Snapshot("the file contains a different snapshot"))?;
-        let store = round_trip(store).map_err(|_| DiskError::Snapshot("cannot decode the state"))?;
+        let store = encode_and_restore_store(store).map_err(|_| DiskError::Snapshot("cannot decode the state"))?;
         Ok((meta.clone(), store))
     }
 
-    fn quarantine(&self, position: Position) -> Result<(), DiskError> {
+    fn quarantine(&self, position: LogPosition) -> Result<(), DiskError> {
         let path = snapshot_path(position);
-        for old in self.files.list(Path::new(DIR))? {
+        for old in self.files.list(Path::new(SNAPSHOT_DIR))? {
             if old.extension().is_some_and(|end| end == "damaged") {
                 self.files.remove(&old)?;
             }
         }
         self.files.rename(&path, &path.with_extension("damaged"))?;
-        self.files.sync_dir(Path::new(DIR))?;
+        self.files.sync_dir(Path::new(SNAPSHOT_DIR))?;
         self.retained.borrow_mut().remove(position);
         Ok(())
     }
@@ -142,8 +142,8 @@ impl SavedSnapshots for SnapshotFiles {
     }
 }
 
-fn snapshot_path(position: Position) -> PathBuf {
-    Path::new(DIR).join(RetainedSnapshots::format_name(position))
+fn snapshot_path(position: LogPosition) -> PathBuf {
+    Path::new(SNAPSHOT_DIR).join(RetainedSnapshots::format_name(position))
 }
 
 /// The contents of a placeholder snapshot file, all derived from its number.
@@ -153,6 +153,6 @@ fn placeholder_bytes(number: u64) -> Vec<u8> {
 }
 
 /// Encodes the store as snapshot chunks and restores it.
-pub(crate) fn round_trip(store: &Store) -> Result<Store, SnapshotError> {
-    restore(store.chunks())
+pub(crate) fn encode_and_restore_store(store: &Store) -> Result<Store, SnapshotError> {
+    restore(store.snapshot_chunks())
 }

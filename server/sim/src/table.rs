@@ -4,7 +4,7 @@ use berth_sim::{Fault, RARE_STATES};
 use std::collections::BTreeMap;
 
 /// A state reached by fewer than one in this many seeds is marked as rare.
-const RARE_ONE_IN: u64 = 100;
+const RARE_STATE_ONE_IN_SEEDS: u64 = 100;
 
 /// For each coverage label: the number of seeds that hit it, and the total hits.
 #[derive(Default)]
@@ -32,7 +32,7 @@ impl Coverage {
         for label in named.iter().copied().chain(others) {
             let (seeds, times) = self.counts.get(label).copied().unwrap_or_default();
             let tenths = seeds * 1_000 / self.total_seeds.max(1);
-            let rare = if seeds * RARE_ONE_IN < self.total_seeds {
+            let rare = if seeds * RARE_STATE_ONE_IN_SEEDS < self.total_seeds {
                 "  rare"
             } else {
                 ""

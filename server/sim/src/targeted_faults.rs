@@ -2,10 +2,10 @@
 //! faults would hardly hit. They use a separate PRNG, so they do not affect seeds that have none enabled.
 
 use crate::faults::Fault;
-use crate::nemesis::PARTITION_US;
+use crate::nemesis::PARTITION_DURATION_US;
 use crate::prng::{PROBABILITY_SCALE, Prng};
 use crate::world::{SimEvent, World};
-use berth_replica::Change;
+use berth_replica::RaftMembershipChange;
 
 /// Maximum backward clock jump.
 const MAX_CLOCK_REWIND_MS: u64 = 3_000;
@@ -14,10 +14,10 @@ const MAX_EFFECTS_BEFORE_CRASH: u64 = 8;
 /// One in this many WAL batches is torn.
 const TORN_BATCH_ONE_IN: u64 = 60;
 /// The number of writes sent through a member that cannot receive from the leader, and the maximum delay of each.
-const ONE_WAY_WRITES: u64 = 6;
+const ONE_WAY_PARTITION_WRITES: u64 = 6;
 const ONE_WAY_WRITE_DELAY_US: u64 = 400_000;
 /// Maximum interval between the targeted faults that are injected on a timer instead of in a particular cluster state.
-const MAX_INTERVAL_US: u64 = 6_000_000;
+const MAX_TIMED_FAULT_INTERVAL_US: u64 = 6_000_000;
 
 /// A targeted fault: a trigger state and the fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub(crate) enum TargetedFault {
     Clock,
 }
 
-const ALL: [TargetedFault; 10] = [
+const ALL_TARGETED_FAULTS: [TargetedFault; 10] = [
     TargetedFault::Install,
     TargetedFault::WatchAtInstall,
     TargetedFault::Saving,
@@ -67,7 +67,9 @@ pub(crate) struct TargetedFaults {
 impl TargetedFaults {
     pub(crate) fn random(seed: u64, disabled: bool) -> TargetedFaults {
         let mut prng = Prng::new(seed, "ambushes");
-        let enabled = ALL.into_iter().filter(|_| !disabled && prng.below(4) == 0);
+        let enabled = ALL_TARGETED_FAULTS
+            .into_iter()
+            .filter(|_| !disabled && prng.below(4) == 0);
         TargetedFaults {
             enabled: enabled.collect(),
             prng,
@@ -82,7 +84,7 @@ impl TargetedFaults {
 
 impl World {
     pub(crate) fn schedule_targeted_faults(&mut self) {
-        let delay = self.targeted_faults.prng.below(MAX_INTERVAL_US);
+        let delay = self.targeted_faults.prng.below(MAX_TIMED_FAULT_INTERVAL_US);
         if !self.targeted_faults.enabled.is_empty() {
             self.schedule(delay, 0, SimEvent::TargetedFault);
         }
@@ -115,7 +117,7 @@ impl World {
         {
             self.record_coverage("disk full at a leader");
             self.members[at].disk.set_full(true);
-            let duration = self.targeted_faults.prng.long_tailed(PARTITION_US);
+            let duration = self.targeted_faults.prng.long_tailed_duration(PARTITION_DURATION_US);
             self.schedule(duration, at, SimEvent::FullDiskEnds);
         }
     }
@@ -133,15 +135,15 @@ impl World {
         let Some(at) = target.filter(|_| enabled) else {
             return;
         };
-        for _ in 0..ONE_WAY_WRITES {
-            let id = self.workload.plain_write(self.members[at].id, self.now);
+        for _ in 0..ONE_WAY_PARTITION_WRITES {
+            let id = self.workload.add_unconditional_write(self.members[at].id, self.now);
             let delay = self.targeted_faults.prng.below(ONE_WAY_WRITE_DELAY_US);
             self.schedule(delay, at, SimEvent::Request { id });
         }
     }
 
     /// May schedule a crash when a member is about to write several log entries.
-    pub(crate) fn inject_on_batch(&mut self, at: usize, entries: usize) {
+    pub(crate) fn inject_on_wal_batch(&mut self, at: usize, entries: usize) {
         let due = entries > 1 && self.targeted_faults.enabled.contains(&TargetedFault::Batch);
         if due && !self.faults_stopped && self.targeted_faults.prng.below(TORN_BATCH_ONE_IN) == 0 {
             self.members[at].crash_on_write = true;
@@ -172,7 +174,7 @@ impl World {
         {
             return;
         }
-        if self.targeted_faults.prng.coin() {
+        if self.targeted_faults.prng.flip_coin() {
             self.members[at].crash_countdown = Some(self.targeted_faults.prng.below(MAX_EFFECTS_BEFORE_CRASH));
         } else {
             self.inject_network_fault(Fault::Partition);
@@ -180,9 +182,9 @@ impl World {
     }
 
     /// May inject a network fault when a member's promotion or removal is requested.
-    pub(crate) fn inject_on_change_request(&mut self, change: &Change) {
+    pub(crate) fn inject_on_change_request(&mut self, change: &RaftMembershipChange) {
         match change {
-            Change::Promote { .. } | Change::Replace { .. } => {
+            RaftMembershipChange::Promote { .. } | RaftMembershipChange::Replace { .. } => {
                 if self.should_inject(TargetedFault::Promotion) {
                     let fault = self
                         .targeted_faults
@@ -191,12 +193,12 @@ impl World {
                     self.inject_network_fault(fault.unwrap_or(Fault::Storm));
                 }
             }
-            Change::Remove { id } => {
+            RaftMembershipChange::Remove { id } => {
                 if self.should_inject(TargetedFault::Removal) {
-                    self.isolate(*id);
+                    self.isolate_member(*id);
                 }
             }
-            Change::AddLearner(_) | Change::Update(_) => {}
+            RaftMembershipChange::AddLearner(_) | RaftMembershipChange::Update(_) => {}
         }
     }
 }

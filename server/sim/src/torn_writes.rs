@@ -1,6 +1,6 @@
 //! Classifies where a crash tore a write, in the WAL or another file, for coverage reporting.
 
-use berth_replica::wal::{self, ALIGN, HEADER_BYTES, TEMP_SEGMENT_NAME};
+use berth_replica::wal::{self, HEADER_BYTES, RECORD_ALIGNMENT, TEMP_SEGMENT_NAME};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -12,20 +12,20 @@ const FLAGS_OFFSET: usize = 20;
 pub(crate) type TornWrites = BTreeMap<&'static str, u64>;
 
 /// The coverage label for a write of which only the first `kept` bytes survived; `None` if it is not torn.
-pub(crate) fn prefix_label(path: Option<&Path>, bytes: &[u8], kept: usize) -> Option<&'static str> {
+pub(crate) fn truncated_write_label(path: Option<&Path>, bytes: &[u8], kept: usize) -> Option<&'static str> {
     if kept == 0 || kept >= bytes.len() {
         return None;
     }
     match path {
         Some(path) if path.ends_with(TEMP_SEGMENT_NAME) => Some("torn: a temporary segment"),
-        Some(path) if wal::parse_segment_number(path).is_some() => Some(batch_label(bytes, kept)),
+        Some(path) if wal::parse_segment_number(path).is_some() => Some(torn_batch_label(bytes, kept)),
         Some(_) => Some("torn: a snapshot"),
         None => Some("torn: a file without a name"),
     }
 }
 
 /// The coverage label for a write of which only some sectors survived.
-pub(crate) fn sectors_label(path: Option<&Path>) -> &'static str {
+pub(crate) fn lost_sectors_label(path: Option<&Path>) -> &'static str {
     match path {
         Some(path) if path.ends_with(TEMP_SEGMENT_NAME) => "torn: sectors of a temporary segment",
         Some(path) if wal::parse_segment_number(path).is_some() => "torn: sectors of a batch",
@@ -40,10 +40,10 @@ fn read_u32(bytes: &[u8], at: usize) -> usize {
 }
 
 /// The end of the last complete record within the first `kept` bytes of a batch, or `kept` if there is none.
-pub(crate) fn end_of_record(bytes: &[u8], kept: usize) -> usize {
+pub(crate) fn last_complete_record_end(bytes: &[u8], kept: usize) -> usize {
     let (mut at, mut found) = (0, None);
     while at + HEADER_BYTES <= kept {
-        at += HEADER_BYTES + read_u32(bytes, at + LENGTH_OFFSET).next_multiple_of(ALIGN);
+        at += HEADER_BYTES + read_u32(bytes, at + LENGTH_OFFSET).next_multiple_of(RECORD_ALIGNMENT);
         if at <= kept {
             found = Some(at);
         }
@@ -52,12 +52,12 @@ pub(crate) fn end_of_record(bytes: &[u8], kept: usize) -> usize {
 }
 
 /// The coverage label for a WAL batch torn after `kept` bytes.
-fn batch_label(bytes: &[u8], kept: usize) -> &'static str {
+fn torn_batch_label(bytes: &[u8], kept: usize) -> &'static str {
     let mut at = 0;
     while at < bytes.len() {
         let last = read_u32(bytes, at + FLAGS_OFFSET) != 0;
         let data = at + HEADER_BYTES;
-        let end = data + read_u32(bytes, at + LENGTH_OFFSET).next_multiple_of(ALIGN);
+        let end = data + read_u32(bytes, at + LENGTH_OFFSET).next_multiple_of(RECORD_ALIGNMENT);
         if kept < data {
             return match (kept == at, last) {
                 (true, _) => "torn: between two records",
@@ -79,7 +79,7 @@ fn batch_label(bytes: &[u8], kept: usize) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::{end_of_record, prefix_label};
+    use super::{last_complete_record_end, truncated_write_label};
     use berth_replica::wal::{Kind, Record, RecordPosition, write_record};
     use std::path::Path;
 
@@ -104,10 +104,10 @@ mod tests {
         }
         let path = Path::new("log/0000000000000001.wal");
         assert_eq!(
-            [10, 64, 100, 128].map(|kept| end_of_record(&batch, kept)),
+            [10, 64, 100, 128].map(|kept| last_complete_record_end(&batch, kept)),
             [10, 64, 64, 128]
         );
-        let label = |kept| prefix_label(Some(path), &batch, kept);
+        let label = |kept| truncated_write_label(Some(path), &batch, kept);
         assert_eq!(label(0), None);
         assert_eq!(label(8), Some("torn: the header of a record"));
         assert_eq!(label(50), Some("torn: the data of a record"));
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(label(110), Some("torn: the data of a last record"));
         assert_eq!(label(128), None);
         assert_eq!(
-            prefix_label(Some(Path::new("log/prepare.tmp")), &batch, 9),
+            truncated_write_label(Some(Path::new("log/prepare.tmp")), &batch, 9),
             Some("torn: a temporary segment")
         );
     }

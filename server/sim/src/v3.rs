@@ -2,13 +2,13 @@
 //! all keys per member. Responses are recorded in a history that [`berth_checker::v3`] checks at the end.
 
 use crate::checker::v3::{
-    Call, CallOutcome, Event, LEASED_KEY_BIT, PAIRED_KEY_BIT, Record, RecordedCall, RecordedWatchResponse, Rule,
-    ValueAndRevision,
+    Call, CallOutcome, ClientRecording, Event, LEASED_KEY_BIT, PAIRED_KEY_BIT, RecordedCall, RecordedWatchResponse,
+    Rule, ValueAndRevision,
 };
 use crate::invariants::{CheckResult, Invariant, Violation, require};
 use crate::plant::PlantedBug;
 use crate::prng::Prng;
-use crate::workload::{Outcome, outcome_from_error};
+use crate::workload::{RequestOutcome, outcome_from_error};
 use crate::world::{MAX_REQUEST_LATENCY_US, SimEvent, World};
 use berth_etcd3::Bytes;
 use berth_etcd3::kv::{
@@ -21,15 +21,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// First request ID for v3 clients, disjoint from all other IDs.
-const FIRST_ID: u64 = 1 << 50;
+const FIRST_V3_REQUEST_ID: u64 = 1 << 50;
 /// The number of keys that the clients contend for.
-const KEYS: u64 = 3;
+const KEY_COUNT: u64 = 3;
 /// Maximum interval between requests.
 const MAX_REQUEST_INTERVAL_US: u64 = 60_000;
 /// The lease TTL, and how many of the newest leases are renewed; chosen so that some renewals arrive just
 /// before expiry.
-const TTL_US: u64 = 1_000_000;
-const RENEWED_LEASES: u64 = 6;
+const LEASE_TTL_US: u64 = 1_000_000;
+const RENEWED_LEASE_COUNT: u64 = 6;
 /// Rounding tolerance: clocks are read in whole milliseconds, at the end of a batch.
 const CLOCK_ROUNDING_TOLERANCE_US: u64 = 5_000;
 
@@ -54,7 +54,7 @@ struct Watcher {
 #[derive(Debug)]
 pub(crate) struct V3Clients {
     prng: Prng,
-    record: Record,
+    record: ClientRecording,
     /// All operations, with their send times.
     ops: Vec<(ClientOp, u64)>,
     /// The last `mod_revision` that the clients saw for each key.
@@ -67,7 +67,7 @@ impl V3Clients {
     pub(crate) fn new(seed: u64) -> V3Clients {
         V3Clients {
             prng: Prng::new(seed, "v3"),
-            record: Record::default(),
+            record: ClientRecording::default(),
             ops: Vec::new(),
             mod_revisions: BTreeMap::new(),
             leases: 0,
@@ -76,7 +76,7 @@ impl V3Clients {
     }
 
     fn random_op(&mut self, now: u64, revision: i64) -> ClientOp {
-        let key = self.prng.below(KEYS);
+        let key = self.prng.below(KEY_COUNT);
         let expected = self.mod_revisions.get(&key).copied().unwrap_or(0);
         let value = Some(self.ops.len() as u64);
         match self.prng.below(40) {
@@ -85,7 +85,7 @@ impl V3Clients {
                 self.leases += 1;
                 ClientOp::Grant(self.leases)
             }
-            4..=13 => ClientOp::Renew(self.leases.saturating_sub(self.prng.below(RENEWED_LEASES))),
+            4..=13 => ClientOp::Renew(self.leases.saturating_sub(self.prng.below(RENEWED_LEASE_COUNT))),
             14..=17 => self.record_call(key, Call::Swap(expected, None), now),
             18..=25 => self.record_call(key, Call::Get, now),
             _ => self.record_call(key, Call::Swap(expected, value), now),
@@ -115,17 +115,17 @@ impl V3Clients {
         self.mod_revisions.insert(entry.key, modified);
     }
 
-    fn op(&self, id: RequestId) -> Option<(ClientOp, u64)> {
+    fn find_request(&self, id: RequestId) -> Option<(ClientOp, u64)> {
         self.ops
-            .get(usize::try_from(id.0.checked_sub(FIRST_ID)?).ok()?)
+            .get(usize::try_from(id.0.checked_sub(FIRST_V3_REQUEST_ID)?).ok()?)
             .copied()
     }
 }
 
 impl World {
     /// Sends the next v3 request and schedules the following one.
-    pub(crate) fn v3_clients(&mut self) {
-        let revision = self.oracle.reference().v3().revision();
+    pub(crate) fn run_v3_clients(&mut self) {
+        let revision = self.oracle.reference_store().v3().revision();
         let Some(clients) = self.v3.as_mut().filter(|_| !self.faults_stopped) else {
             return;
         };
@@ -134,12 +134,12 @@ impl World {
             clients.prng.below(MAX_REQUEST_INTERVAL_US),
         );
         self.schedule(delay, 0, SimEvent::V3Clients);
-        self.send_v3(op);
+        self.send_v3_request(op);
     }
 
-    fn send_v3(&mut self, op: ClientOp) {
+    fn send_v3_request(&mut self, op: ClientOp) {
         let Some(clients) = &mut self.v3 else { return };
-        let id = FIRST_ID + clients.ops.len() as u64;
+        let id = FIRST_V3_REQUEST_ID + clients.ops.len() as u64;
         clients.ops.push((op, self.now));
         let at = usize::try_from(clients.prng.below(self.members.len() as u64)).unwrap_or(0);
         let latency = clients.prng.below(MAX_REQUEST_LATENCY_US);
@@ -152,7 +152,7 @@ impl World {
         let Some(clients) = &mut self.v3 else {
             return Ok(());
         };
-        let Some((op, _)) = clients.op(id) else {
+        let Some((op, _)) = clients.find_request(id) else {
             return Ok(());
         };
         let write = match op {
@@ -177,7 +177,7 @@ impl World {
             }
             ClientOp::Grant(lease) => V3Write::Grant {
                 id: lease.cast_signed(),
-                ttl: (TTL_US / 1_000_000).cast_signed(),
+                ttl: (LEASE_TTL_US / 1_000_000).cast_signed(),
             },
             ClientOp::Compact(revision) => {
                 clients.record.compacted = clients.record.compacted.max(revision);
@@ -199,14 +199,14 @@ impl World {
         } else if let Effect::ReadReady { id } | Effect::LeaseReady { id, .. } = effect {
             (*id, None)
         } else if let Effect::ReadFailed { id, .. } = effect {
-            return (id.0 >= FIRST_ID).then_some(());
+            return (id.0 >= FIRST_V3_REQUEST_ID).then_some(());
         } else {
             return None;
         };
         let (now, clients) = (self.now, self.v3.as_mut()?);
-        let (op, sent) = clients.op(id)?;
+        let (op, sent) = clients.find_request(id)?;
         let keyspace = self.members[at].replica.as_ref()?.store().v3();
-        let min_ttl = TTL_US * 1_000_000 / (1_000_000 + self.faults.drift_ppm) - CLOCK_ROUNDING_TOLERANCE_US;
+        let min_ttl = LEASE_TTL_US * 1_000_000 / (1_000_000 + self.faults.drift_ppm) - CLOCK_ROUNDING_TOLERANCE_US;
         match (op, reply) {
             (ClientOp::Key(index), None) => {
                 let found = keyspace.get(&encode_u64(clients.record.calls[index].key));
@@ -219,7 +219,9 @@ impl World {
             (ClientOp::Key(index), Some(Ok(applied))) => {
                 clients.record_result(index, swap_result(applied.v3.clone()), now)
             }
-            (ClientOp::Key(index), Some(Err(error))) if matches!(outcome_from_error(error, now), Outcome::Rejected) => {
+            (ClientOp::Key(index), Some(Err(error)))
+                if matches!(outcome_from_error(error, now), RequestOutcome::Rejected) =>
+            {
                 clients.record_result(index, CallOutcome::Rejected, now);
             }
             (ClientOp::Renew(lease), _) if keyspace.lease(lease.cast_signed()).is_some() => {
@@ -229,7 +231,7 @@ impl World {
             (ClientOp::Grant(lease), Some(Ok(_))) => {
                 clients.record.record_lease_renewal(lease, sent, min_ttl);
                 let op = clients.record_call(LEASED_KEY_BIT | lease, Call::Swap(0, Some(LEASED_KEY_BIT | lease)), now);
-                self.send_v3(op);
+                self.send_v3_request(op);
             }
             (ClientOp::Key(_) | ClientOp::Renew(_) | ClientOp::Grant(_) | ClientOp::Compact(_), _) => {}
         }
@@ -238,7 +240,7 @@ impl World {
 
     /// Advances a member's watch to the state after a batch, as the node does. The client reads only
     /// occasionally until the faults stop, then reads everything.
-    pub(crate) fn watch_v3(&mut self, at: usize, effects: &[Effect]) {
+    pub(crate) fn advance_v3_watch(&mut self, at: usize, effects: &[Effect]) {
         let member = &self.members[at];
         let (Some(clients), Some(replica)) = (&mut self.v3, &member.replica) else {
             return;
@@ -283,10 +285,12 @@ impl World {
                     batch.through = keyspace.revision();
                 }
                 let from = std::mem::replace(&mut watcher.next, batch.through + 1);
-                clients
-                    .record
-                    .watch_responses
-                    .push(watch_observation(self.now, from, batch.through, &batch.changes));
+                clients.record.watch_responses.push(build_watch_response(
+                    self.now,
+                    from,
+                    batch.through,
+                    &batch.changes,
+                ));
             }
             Err(WatchCompacted(compacted)) => {
                 watcher.watches.close(watcher.slot);
@@ -307,7 +311,7 @@ impl World {
             clients
                 .record
                 .watch_responses
-                .push(watch_observation(*at, revisions[0], revisions[1], changes));
+                .push(build_watch_response(*at, revisions[0], revisions[1], changes));
         }
         let revisions = clients.record.check().map_err(|(rule, detail)| {
             let invariant = match rule {
@@ -318,9 +322,9 @@ impl World {
             };
             Violation { invariant, detail }
         })?;
-        let keyspace = self.oracle.reference().v3();
+        let keyspace = self.oracle.reference_store().v3();
         *self.coverage.entry("v3 revisions").or_default() += revisions as u64;
-        *self.coverage.entry("v3 leases ended").or_default() += keyspace.counts().expired_leases;
+        *self.coverage.entry("v3 leases ended").or_default() += keyspace.write_counts().expired_leases;
         let left = keyspace.leases().next();
         require(left.is_none(), Invariant::LateExpiry, || {
             format!("{left:?} is still there")
@@ -412,7 +416,7 @@ fn swap_result(applied: Option<V3Applied>) -> CallOutcome {
     CallOutcome::Found(revision, found.as_ref().map(value_and_revision))
 }
 
-fn watch_observation(at: u64, from: i64, through: i64, changes: &[Change]) -> RecordedWatchResponse {
+fn build_watch_response(at: u64, from: i64, through: i64, changes: &[Change]) -> RecordedWatchResponse {
     let events = changes.iter().map(|Change { version, previous }| Event {
         revision: version.mod_revision(),
         key: decode_u64(version.key()),

@@ -80,7 +80,7 @@ impl WatchTracker {
     }
 
     /// Drops the watches of a crashed member.
-    pub(crate) fn crash(&mut self, member: u64) {
+    pub(crate) fn on_member_crash(&mut self, member: u64) {
         self.open.retain(|_, watch| watch.member != member);
     }
 
@@ -142,7 +142,7 @@ impl WatchTracker {
     }
 
     /// Checks that at quiescence each of a member's open watches has received all events up to the member's index.
-    pub(crate) fn check(&self, member: u64, index: u64, oracle: &Oracle) -> CheckResult {
+    pub(crate) fn check_all_events_delivered(&self, member: u64, index: u64, oracle: &Oracle) -> CheckResult {
         let own = self.open.iter().filter(|(_, watch)| watch.member == member);
         for (id, watch) in own {
             require(watch.next.is_some(), Invariant::Watch, || {

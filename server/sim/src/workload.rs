@@ -1,6 +1,6 @@
 //! The client workload: requests and their outcomes.
 
-use crate::checker::{Call, CallResult, Compare, NEVER, Op, RegisterValue};
+use crate::checker::{Call, CallResult, Compare, NEVER_RETURNED, Op, RegisterValue};
 use crate::prng::Prng;
 use berth_replica::{Limits, ReplyError};
 use berth_store::{Action, Command, Condition, Event, Key, Kind, NodeView, Put, Transaction, Value, code};
@@ -11,8 +11,8 @@ use std::sync::Arc;
 pub(crate) const MAX_TTL: u64 = 3;
 
 /// The key group: a lease key, and the keys written in the same transaction.
-pub(crate) const GROUP_LEASE: &str = "/g/lease";
-pub(crate) const GROUP_MEMBERS: [&str; 2] = ["/g/a", "/g/b"];
+pub(crate) const GROUP_LEASE_KEY: &str = "/g/lease";
+pub(crate) const GROUP_ATTACHED_KEYS: [&str; 2] = ["/g/a", "/g/b"];
 
 /// One request of a client.
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub(crate) struct Request {
     pub(crate) key: Key,
     pub(crate) call: ClientCall,
     pub(crate) invoke: u64,
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: RequestOutcome,
 }
 
 /// A client operation.
@@ -43,7 +43,7 @@ pub(crate) enum ClientCall {
 
 /// The state of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum RequestOutcome {
     /// The request is in flight.
     Pending,
     /// The request was definitely not applied.
@@ -81,7 +81,7 @@ impl Workload {
             next_value: 0,
             next_group: 1 << 40,
             gap_us: prng.between(8_000, 80_000),
-            burst: if prng.coin() { prng.between(2, 24) } else { 1 },
+            burst: if prng.flip_coin() { prng.between(2, 24) } else { 1 },
             requests: Vec::new(),
             recent: BTreeMap::new(),
             prng,
@@ -107,10 +107,10 @@ impl Workload {
     }
 
     /// Planted bug: duplicates a request.
-    pub(crate) fn duplicate(&mut self, id: u64) -> u64 {
+    pub(crate) fn duplicate_request(&mut self, id: u64) -> u64 {
         if let Some(request) = self.request(id).cloned() {
             self.requests.push(Request {
-                outcome: Outcome::Pending,
+                outcome: RequestOutcome::Pending,
                 ..request
             });
         }
@@ -137,20 +137,20 @@ impl Workload {
     }
 
     /// Generates a plain write of a shared key without using the PRNG.
-    pub(crate) fn plain_write(&mut self, member: u64, now_us: u64) -> u64 {
+    pub(crate) fn add_unconditional_write(&mut self, member: u64, now_us: u64) -> u64 {
         let value = self.next_unique_value();
         let key = key(&format!("/k/{}", value % self.keys));
         self.add(member, key, ClientCall::Call(Call::Set(value), None), now_us)
     }
 
     /// Generates a plain write as a liveness probe.
-    pub(crate) fn probe(&mut self, member: u64, now_us: u64) -> u64 {
+    pub(crate) fn add_liveness_probe(&mut self, member: u64, now_us: u64) -> u64 {
         let call = ClientCall::Call(Call::Set(self.next_unique_value()), None);
         self.add(member, key("/k/0"), call, now_us)
     }
 
     /// Generates a read request for each key.
-    pub(crate) fn read_all(&mut self, member: u64, now_us: u64) -> Vec<u64> {
+    pub(crate) fn add_reads_of_all_keys(&mut self, member: u64, now_us: u64) -> Vec<u64> {
         let plain = (0..self.keys).map(|at| format!("/k/{at}"));
         let leased = (0..self.lease_keys).map(|at| format!("/t/{at}"));
         let names: Vec<String> = plain.chain(leased).collect();
@@ -167,7 +167,7 @@ impl Workload {
             key,
             call,
             invoke: now_us,
-            outcome: Outcome::Pending,
+            outcome: RequestOutcome::Pending,
         });
         self.requests.len() as u64 - 1
     }
@@ -197,11 +197,11 @@ impl Workload {
                 }
             }
         };
-        self.add(member, key(GROUP_LEASE), call, now_us)
+        self.add(member, key(GROUP_LEASE_KEY), call, now_us)
     }
 
     fn random_call(&mut self, key: &Key) -> Call {
-        let compare = match (self.recent.get(key).copied(), self.prng.coin()) {
+        let compare = match (self.recent.get(key).copied(), self.prng.flip_coin()) {
             (Some(cell), true) => Compare::Value(cell.value),
             (Some(cell), false) => Compare::Index(cell.modified),
             (None, _) => Compare::Index(1),
@@ -221,34 +221,37 @@ impl Workload {
     }
 
     /// Records a request's outcome. Returns false if it was no longer pending.
-    pub(crate) fn finish(&mut self, id: u64, outcome: Outcome) -> bool {
+    pub(crate) fn finish_request(&mut self, id: u64, outcome: RequestOutcome) -> bool {
         let Some(request) = usize::try_from(id).ok().and_then(|at| self.requests.get_mut(at)) else {
             return false;
         };
-        if request.outcome != Outcome::Pending {
+        if request.outcome != RequestOutcome::Pending {
             return false;
         }
         request.outcome = outcome;
         match outcome {
-            Outcome::Completed(_, CallResult::Found(cell)) => {
+            RequestOutcome::Completed(_, CallResult::Found(cell)) => {
                 self.recent.insert(request.key.clone(), cell);
             }
-            Outcome::Completed(_, CallResult::Done { modified, .. }) => {
+            RequestOutcome::Completed(_, CallResult::Done { modified, .. }) => {
                 if let Some(value) = request.call.value() {
                     self.recent
                         .insert(request.key.clone(), RegisterValue { value, modified });
                 }
             }
-            Outcome::Completed(..) | Outcome::Rejected | Outcome::Unknown | Outcome::Pending => {}
+            RequestOutcome::Completed(..)
+            | RequestOutcome::Rejected
+            | RequestOutcome::Unknown
+            | RequestOutcome::Pending => {}
         }
         true
     }
 
     /// Marks the pending requests of a crashed member as having an unknown outcome.
-    pub(crate) fn crash(&mut self, member: u64, pending: &BTreeSet<u64>) {
+    pub(crate) fn on_member_crash(&mut self, member: u64, pending: &BTreeSet<u64>) {
         for id in pending {
             if self.request(*id).is_some_and(|request| request.member == member) {
-                self.finish(*id, Outcome::Unknown);
+                self.finish_request(*id, RequestOutcome::Unknown);
             }
         }
     }
@@ -309,7 +312,7 @@ impl ClientCall {
                 Call::Set(value) => Kind::Set(put(value, ttl)),
                 Call::Create(value) => Kind::Create(put(value, ttl)),
                 Call::Update(value) => Kind::Update(put(value, ttl)),
-                Call::Swap { value, prev } => Kind::CompareAndSwap(put(value, ttl), condition(prev)),
+                Call::Swap { value, prev } => Kind::CompareAndSwap(put(value, ttl), to_store_condition(prev)),
                 Call::Delete => Kind::Delete {
                     key: key.clone(),
                     dir: false,
@@ -317,7 +320,7 @@ impl ClientCall {
                 },
                 Call::CompareDelete(prev) => Kind::CompareAndDelete {
                     key: key.clone(),
-                    condition: condition(prev),
+                    condition: to_store_condition(prev),
                 },
             },
         };
@@ -328,15 +331,15 @@ impl ClientCall {
 /// Builds the transaction that writes a lease key and its attached keys. The attached keys' values get a
 /// letter prefix, so that only the lease key holds the number that identifies this write.
 fn key_group_transaction(value: u64, ttl: u64, fails: bool) -> Kind {
-    let lease = Put::file(key(GROUP_LEASE), encode_value(value)).with_ttl(ttl);
+    let lease = Put::file(key(GROUP_LEASE_KEY), encode_value(value)).with_ttl(ttl);
     let member = |path| Put {
-        lease: Some(key(GROUP_LEASE)),
+        lease: Some(key(GROUP_LEASE_KEY)),
         ..Put::file(key(path), format!("g{value}").into_bytes())
     };
-    let [first, last] = GROUP_MEMBERS.map(member);
+    let [first, last] = GROUP_ATTACHED_KEYS.map(member);
     let last = if fails {
         // This compare always fails: an attached key can never have index 1.
-        Kind::CompareAndSwap(last, condition(Compare::Index(1)))
+        Kind::CompareAndSwap(last, to_store_condition(Compare::Index(1)))
     } else {
         Kind::Set(last)
     };
@@ -346,7 +349,7 @@ fn key_group_transaction(value: u64, ttl: u64, fails: bool) -> Kind {
     })
 }
 
-fn condition(compare: Compare) -> Condition {
+fn to_store_condition(compare: Compare) -> Condition {
     match compare {
         Compare::Value(value) => Condition {
             prev_value: Some(encode_value(value)),
@@ -360,35 +363,35 @@ fn condition(compare: Compare) -> Condition {
 }
 
 /// Maps a request error to the outcome that the client sees.
-pub(crate) fn outcome_from_error(error: &ReplyError, now_us: u64) -> Outcome {
+pub(crate) fn outcome_from_error(error: &ReplyError, now_us: u64) -> RequestOutcome {
     match error {
         ReplyError::Store(error) => match error.code {
-            code::KEY_NOT_FOUND => Outcome::Completed(now_us, CallResult::Missing),
-            code::COMPARE_FAILED => Outcome::Completed(now_us, CallResult::CompareFailed),
-            code::KEY_EXISTS => Outcome::Completed(now_us, CallResult::Exists),
-            _ => Outcome::Unknown,
+            code::KEY_NOT_FOUND => RequestOutcome::Completed(now_us, CallResult::Missing),
+            code::COMPARE_FAILED => RequestOutcome::Completed(now_us, CallResult::CompareFailed),
+            code::KEY_EXISTS => RequestOutcome::Completed(now_us, CallResult::Exists),
+            _ => RequestOutcome::Unknown,
         },
         ReplyError::NoLeader
         | ReplyError::Overloaded
         | ReplyError::Dropped
         | ReplyError::Superseded
-        | ReplyError::TooLarge => Outcome::Rejected,
-        ReplyError::TimedOut | ReplyError::Unknown => Outcome::Unknown,
+        | ReplyError::TooLarge => RequestOutcome::Rejected,
+        ReplyError::TimedOut | ReplyError::Unknown => RequestOutcome::Unknown,
     }
 }
 
 /// Maps a write's event to the outcome that the client sees.
-pub(crate) fn outcome_from_event(event: &Event, now_us: u64) -> Outcome {
+pub(crate) fn outcome_from_event(event: &Event, now_us: u64) -> RequestOutcome {
     let prev = event
         .prev
         .as_ref()
         .and_then(|node| to_register_value(node.value.as_ref(), node.modified));
     let modified = event.index;
-    Outcome::Completed(now_us, CallResult::Done { modified, prev })
+    RequestOutcome::Completed(now_us, CallResult::Done { modified, prev })
 }
 
 /// Maps a node to a read result.
-pub(crate) fn read_result(node: Option<&NodeView>) -> CallResult {
+pub(crate) fn node_to_read_result(node: Option<&NodeView>) -> CallResult {
     node.and_then(|node| to_register_value(node.value.as_ref(), node.modified))
         .map_or(CallResult::Missing, CallResult::Found)
 }
@@ -401,7 +404,7 @@ fn to_register_value(value: Option<&Value>, modified: u64) -> Option<RegisterVal
 }
 
 /// Builds each key's history, resolving unknown outcomes from the committed events.
-pub(crate) fn histories(requests: &[Request], events: &[Arc<Event>]) -> BTreeMap<Key, Vec<Op>> {
+pub(crate) fn build_key_histories(requests: &[Request], events: &[Arc<Event>]) -> BTreeMap<Key, Vec<Op>> {
     let mut histories: BTreeMap<Key, Vec<Op>> = BTreeMap::new();
     let mut by_value: BTreeMap<u64, &Event> = BTreeMap::new();
     for event in events {
@@ -416,12 +419,15 @@ pub(crate) fn histories(requests: &[Request], events: &[Arc<Event>]) -> BTreeMap
             continue;
         };
         let (returned_at, result) = match request.outcome {
-            Outcome::Rejected => continue,
-            Outcome::Completed(returned_at, result) => (returned_at, result),
-            Outcome::Pending | Outcome::Unknown => match request.call.value() {
+            RequestOutcome::Rejected => continue,
+            RequestOutcome::Completed(returned_at, result) => (returned_at, result),
+            RequestOutcome::Pending | RequestOutcome::Unknown => match request.call.value() {
                 // If the write has an event, that gives its result; otherwise it had no effect.
-                Some(value) => match by_value.get(&value).map(|event| outcome_from_event(event, NEVER)) {
-                    Some(Outcome::Completed(returned_at, result)) => (returned_at, result),
+                Some(value) => match by_value
+                    .get(&value)
+                    .map(|event| outcome_from_event(event, NEVER_RETURNED))
+                {
+                    Some(RequestOutcome::Completed(returned_at, result)) => (returned_at, result),
                     Some(_) | None => continue,
                 },
                 None => {
@@ -443,12 +449,12 @@ pub(crate) fn histories(requests: &[Request], events: &[Arc<Event>]) -> BTreeMap
             response: result,
         });
     }
-    add_removals(&mut histories, events, &completed, &unknown_deletes);
+    add_unobserved_removals(&mut histories, events, &completed, &unknown_deletes);
     histories
 }
 
 /// Adds the removals that no client saw: expiries, and deletes whose response was lost.
-fn add_removals(
+fn add_unobserved_removals(
     histories: &mut BTreeMap<Key, Vec<Op>>,
     events: &[Arc<Event>],
     completed: &BTreeSet<u64>,
@@ -456,7 +462,7 @@ fn add_removals(
 ) {
     let unanswered = events
         .iter()
-        .filter(|event| event.action.removes() && !completed.contains(&event.index));
+        .filter(|event| event.action.removes_node() && !completed.contains(&event.index));
     for event in unanswered {
         let Some(ops) = histories.get_mut(&event.node.key) else {
             continue;
@@ -467,11 +473,11 @@ fn add_removals(
             // A delete that no client requested gets the impossible start time `NEVER`, so that the
             // linearizability checker flags it.
             (
-                unknown_deletes.get(&event.node.key).copied().unwrap_or(NEVER),
+                unknown_deletes.get(&event.node.key).copied().unwrap_or(NEVER_RETURNED),
                 Call::Delete,
             )
         };
-        if let Outcome::Completed(returned_at, result) = outcome_from_event(event, NEVER) {
+        if let RequestOutcome::Completed(returned_at, result) = outcome_from_event(event, NEVER_RETURNED) {
             ops.push(Op {
                 invoke,
                 returned_at,
@@ -487,8 +493,8 @@ pub(crate) fn random_limits(prng: &mut Prng) -> Limits {
     Limits {
         snapshot_count: prng.between(8, 300),
         catch_up_entries: prng.between(2, 80),
-        max_pending: if prng.coin() { 8 } else { 4_096 },
-        max_reads: if prng.coin() { 6 } else { 16_384 },
+        max_pending: if prng.flip_coin() { 8 } else { 4_096 },
+        max_reads: if prng.flip_coin() { 6 } else { 16_384 },
         request_timeout_ms: prng.between(1_500, 7_000),
         ..Limits::default()
     }
@@ -510,24 +516,24 @@ pub(crate) fn decode_value(bytes: &[u8]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Outcome, Workload, outcome_from_error};
+    use super::{RequestOutcome, Workload, outcome_from_error};
     use crate::checker::{CallResult, RegisterValue};
     use berth_replica::ReplyError;
 
     #[test]
     fn a_request_is_finished_once() {
         let mut workload = Workload::new(1);
-        let id = workload.probe(1, 0);
+        let id = workload.add_liveness_probe(1, 0);
         let cell = RegisterValue { value: 1, modified: 1 };
-        assert!(workload.finish(id, Outcome::Completed(5, CallResult::Found(cell))));
-        assert!(!workload.finish(id, Outcome::Unknown));
-        assert!(!workload.finish(id + 1, Outcome::Unknown));
+        assert!(workload.finish_request(id, RequestOutcome::Completed(5, CallResult::Found(cell))));
+        assert!(!workload.finish_request(id, RequestOutcome::Unknown));
+        assert!(!workload.finish_request(id + 1, RequestOutcome::Unknown));
     }
 
     #[test]
     fn only_definite_failures_count_as_rejected() {
-        assert_eq!(outcome_from_error(&ReplyError::NoLeader, 1), Outcome::Rejected);
-        assert_eq!(outcome_from_error(&ReplyError::TimedOut, 1), Outcome::Unknown);
-        assert_eq!(outcome_from_error(&ReplyError::Unknown, 1), Outcome::Unknown);
+        assert_eq!(outcome_from_error(&ReplyError::NoLeader, 1), RequestOutcome::Rejected);
+        assert_eq!(outcome_from_error(&ReplyError::TimedOut, 1), RequestOutcome::Unknown);
+        assert_eq!(outcome_from_error(&ReplyError::Unknown, 1), RequestOutcome::Unknown);
     }
 }

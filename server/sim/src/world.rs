@@ -2,8 +2,8 @@
 
 use crate::admin::Admin;
 use crate::disk::Disk;
-use crate::faults::Faults;
-use crate::invariants::{CheckResult, Invariant, Observation, Oracle, require};
+use crate::faults::FaultConfig;
+use crate::invariants::{CheckResult, Invariant, ObservedMemberState, Oracle, require};
 use crate::member::Member;
 use crate::network::Network;
 use crate::peer_down::PeerDownReports;
@@ -15,7 +15,7 @@ use crate::targeted_faults::TargetedFaults;
 use crate::trace::Trace;
 use crate::v3::V3Clients;
 use crate::watches::WatchTracker;
-use crate::workload::{self, ClientCall, Outcome, Workload};
+use crate::workload::{self, ClientCall, RequestOutcome, Workload};
 use berth_replica::{Effect, Entry, Input, Limits, Message, SnapshotMeta, decode_message};
 use berth_store::Store;
 use std::cmp::{Ordering, Reverse};
@@ -26,7 +26,7 @@ const MAX_BATCH_DELAY_US: u64 = 2_000;
 /// Maximum latency of a client request to a member.
 pub(crate) const MAX_REQUEST_LATENCY_US: u64 = 3_000;
 /// Log size limit under the `LogKeptShort` planted bug: about ten entries.
-const SHORT_LOG_BYTES: u64 = 3_000;
+const SHORT_LOG_BUG_LIMIT_BYTES: u64 = 3_000;
 
 /// A scheduled event. An event with a `generation` is discarded if the member has restarted since.
 #[derive(Debug)]
@@ -113,29 +113,29 @@ pub(crate) enum SimEvent {
 }
 
 #[derive(Debug)]
-struct Scheduled {
+struct ScheduledEvent {
     at: u64,
     order: u64,
     member: usize,
     event: SimEvent,
 }
 
-impl PartialEq for Scheduled {
-    fn eq(&self, other: &Scheduled) -> bool {
+impl PartialEq for ScheduledEvent {
+    fn eq(&self, other: &ScheduledEvent) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Scheduled {}
+impl Eq for ScheduledEvent {}
 
-impl PartialOrd for Scheduled {
-    fn partial_cmp(&self, other: &Scheduled) -> Option<Ordering> {
+impl PartialOrd for ScheduledEvent {
+    fn partial_cmp(&self, other: &ScheduledEvent) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Scheduled {
-    fn cmp(&self, other: &Scheduled) -> Ordering {
+impl Ord for ScheduledEvent {
+    fn cmp(&self, other: &ScheduledEvent) -> Ordering {
         (self.at, self.order).cmp(&(other.at, other.order))
     }
 }
@@ -144,7 +144,7 @@ impl Ord for Scheduled {
 pub(crate) struct World {
     pub(crate) now: u64,
     order: u64,
-    queue: BinaryHeap<Reverse<Scheduled>>,
+    queue: BinaryHeap<Reverse<ScheduledEvent>>,
     pub(crate) members: Vec<Member>,
     pub(crate) network: Network,
     pub(crate) workload: Workload,
@@ -152,7 +152,7 @@ pub(crate) struct World {
     pub(crate) watches: WatchTracker,
     pub(crate) oracle: Oracle,
     pub(crate) trace: Trace,
-    pub(crate) faults: Faults,
+    pub(crate) faults: FaultConfig,
     pub(crate) limits: Limits,
     pub(crate) plant: Option<PlantedBug>,
     pub(crate) admin: Admin,
@@ -174,7 +174,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new(options: &Options, faults: Faults) -> World {
+    pub(crate) fn new(options: &Options, faults: FaultConfig) -> World {
         let seed = options.seed;
         let prng = |concern| Prng::new(seed, concern);
         let mut world = World {
@@ -194,7 +194,7 @@ impl World {
                     Some(_) | None => Limits::default().promotion_percent,
                 },
                 log_bytes: match options.plant {
-                    Some(PlantedBug::LogKeptShort) => SHORT_LOG_BYTES,
+                    Some(PlantedBug::LogKeptShort) => SHORT_LOG_BUG_LIMIT_BYTES,
                     Some(_) | None => Limits::default().log_bytes,
                 },
                 ..workload::random_limits(&mut prng("limits"))
@@ -232,10 +232,10 @@ impl World {
 
     pub(crate) fn start_simulation(&mut self) -> CheckResult {
         self.record_start_coverage(self.churn);
-        self.start_all()?;
+        self.start_all_members()?;
         self.schedule(self.workload.gap_us, 0, SimEvent::Clients);
         self.schedule(self.faults.gap_us, 0, SimEvent::Fault);
-        self.v3_clients();
+        self.run_v3_clients();
         self.schedule_targeted_faults();
         self.schedule_false_alarm();
         if self.churn {
@@ -244,7 +244,7 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn ids(&self) -> Vec<u64> {
+    pub(crate) fn member_ids(&self) -> Vec<u64> {
         self.members.iter().map(|member| member.id).collect()
     }
 
@@ -262,7 +262,7 @@ impl World {
 
     pub(crate) fn schedule_at(&mut self, at: u64, member: usize, event: SimEvent) {
         self.order += 1;
-        self.queue.push(Reverse(Scheduled {
+        self.queue.push(Reverse(ScheduledEvent {
             at,
             order: self.order,
             member,
@@ -271,7 +271,7 @@ impl World {
     }
 
     /// The time of the last scheduled message, snapshot delivery, snapshot report or re-proposal.
-    pub(crate) fn last_arrival(&self) -> u64 {
+    pub(crate) fn last_message_arrival_time(&self) -> u64 {
         let messages = self.queue.iter().filter(|next| {
             matches!(
                 next.0.event,
@@ -307,17 +307,17 @@ impl World {
                 self.schedule_at(resumes, next.member, next.event);
                 continue;
             }
-            self.dispatch(next.member, next.event)?;
+            self.dispatch_event(next.member, next.event)?;
         }
         self.now = until;
         Ok(())
     }
 
-    fn dispatch(&mut self, at: usize, event: SimEvent) -> CheckResult {
+    fn dispatch_event(&mut self, at: usize, event: SimEvent) -> CheckResult {
         match event {
             SimEvent::Tick { generation } => self.tick(at, generation),
             SimEvent::Flush { generation } => self.flush(at, generation),
-            SimEvent::Message { bytes, damaged } => self.receive(at, &bytes, damaged),
+            SimEvent::Message { bytes, damaged } => self.receive_message(at, &bytes, damaged),
             SimEvent::Snapshot { message, store } => {
                 let numbers = [self.members[at].id, message.from];
                 self.trace.record(self.now, "snapshot", &numbers);
@@ -359,7 +359,7 @@ impl World {
                 meta: mark,
                 store,
                 fails,
-            } => self.snapshot_written(at, generation, *mark, *store, fails),
+            } => self.on_snapshot_written(at, generation, *mark, *store, fails),
             SimEvent::SnapshotReported { generation, index } => {
                 self.step_if_current(at, generation, Input::SnapshotSaved { index })
             }
@@ -367,10 +367,10 @@ impl World {
             SimEvent::V3Request { id } => self.deliver_v3_request(at, id),
             SimEvent::Start { generation } => {
                 let due = self.members[at].generation == generation && self.members[at].may_start();
-                if due { self.start(at) } else { Ok(()) }
+                if due { self.start_member(at) } else { Ok(()) }
             }
             SimEvent::Removed { by } => self.step(at, Input::Removed { by }),
-            SimEvent::Admin => self.administer(),
+            SimEvent::Admin => self.run_admin_action(),
             SimEvent::Clients => self.run_clients(),
             SimEvent::Fault => self.inject_fault(),
             SimEvent::OpenWatch => self.open_watch_on_member(at),
@@ -393,15 +393,15 @@ impl World {
         } else if matches!(event, SimEvent::FullDiskEnds) {
             self.members[at].disk.set_full(false);
         } else if matches!(event, SimEvent::V3Clients) {
-            self.v3_clients();
+            self.run_v3_clients();
         } else if matches!(event, SimEvent::TargetedFault) {
             self.inject_periodic_faults();
         } else if matches!(event, SimEvent::FalseAlarm) {
-            self.false_alarm();
+            self.report_live_leader_down();
         } else if matches!(event, SimEvent::NetworkHeals) {
-            self.network.block([]);
+            self.network.set_blocked_links([]);
             self.network.set_heavy_loss(false);
-            self.network.clog(None);
+            self.network.set_slow_link(None);
         }
     }
 
@@ -412,7 +412,7 @@ impl World {
         let period = self.members[at].clock.to_sim_us(self.limits.tick_ms);
         self.schedule(period, at, SimEvent::Tick { generation });
         if self.is_bug_planted(PlantedBug::ClockJump) && self.plant_prng.below(100) == 0 {
-            self.members[at].clock.jump(3_600_000);
+            self.members[at].clock.jump_ahead(3_600_000);
         }
         self.trace.record(self.now, "tick", &[self.members[at].id]);
         let paused = self.members[at].disk.is_full() && !self.reduction.no_expiry_pause;
@@ -423,7 +423,7 @@ impl World {
         self.step(at, Input::Tick)
     }
 
-    fn receive(&mut self, at: usize, bytes: &[u8], damaged: bool) -> CheckResult {
+    fn receive_message(&mut self, at: usize, bytes: &[u8], damaged: bool) -> CheckResult {
         let decoded = decode_message(bytes);
         if damaged {
             self.record_coverage("damaged messages");
@@ -460,7 +460,7 @@ impl World {
             .reported_unreachable
             .get(&peer)
             .is_some_and(|reported| reported + tick_us > self.now);
-        if member.is_up() && !recent && self.schedule_prng.coin() {
+        if member.is_up() && !recent && self.schedule_prng.flip_coin() {
             member.reported_unreachable.insert(peer, self.now);
             let generation = member.generation;
             self.schedule(0, at, SimEvent::Unreachable { generation, peer });
@@ -518,12 +518,12 @@ impl World {
         }
         // Inputs batched together with the member's removal are never processed.
         if !effects.iter().any(|effect| matches!(effect, Effect::Removed)) {
-            self.observe(at, membership_unchanged)?;
-            self.watch_v3(at, &effects);
+            self.check_member_invariants(at, membership_unchanged)?;
+            self.advance_v3_watch(at, &effects);
         }
         for effect in effects {
             if self.members[at].should_crash() {
-                self.crash(at);
+                self.crash_member(at);
             }
             // An effect may also have stopped the member.
             if !self.members[at].is_up() {
@@ -534,7 +534,7 @@ impl World {
         Ok(())
     }
 
-    fn observe(&mut self, at: usize, membership_unchanged: bool) -> CheckResult {
+    fn check_member_invariants(&mut self, at: usize, membership_unchanged: bool) -> CheckResult {
         let World {
             members,
             oracle,
@@ -549,9 +549,9 @@ impl World {
         if *plant == Some(PlantedBug::LogShownShort) {
             status.last = status.last.min(status.commit.saturating_sub(1));
         }
-        let observation = Observation {
+        let observation = ObservedMemberState {
             status,
-            level: replica.level(),
+            level: replica.feature_level(),
             digest: replica.store().digest(),
             log: &members[at].log,
             durable_term: members[at].disk.synced_log().hard_state.term,
@@ -572,7 +572,7 @@ impl World {
         };
         self.trace.record(self.now, "request", &[self.members[at].id, id]);
         if !self.members[at].is_up() {
-            self.workload.finish(id, Outcome::Rejected);
+            self.workload.finish_request(id, RequestOutcome::Rejected);
             return Ok(());
         }
         self.members[at].pending.insert(id);
@@ -589,7 +589,7 @@ impl World {
         };
         match call.command(&request.key) {
             Some(command) => self.propose(at, id, command),
-            None => self.read(at, id),
+            None => self.start_quorum_read(at, id),
         }
     }
 

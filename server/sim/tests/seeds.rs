@@ -4,20 +4,20 @@ use berth_sim::{Failure, Invariant, Options, Outcome, PlantedBug, Reduction, run
 use std::collections::BTreeMap;
 
 /// Seed counts for one, three and five members, membership churn and v3 clients. `BERTH_SIM_SEEDS` multiplies
-/// them; if it is unset, `BERTH_TEST_FULL=1` multiplies them by [`FULL_MULTIPLIER`].
+/// them; if it is unset, `BERTH_TEST_FULL=1` multiplies them by [`FULL_RUN_SEED_MULTIPLIER`].
 const ONE_MEMBER_SEEDS: u64 = 50;
 const THREE_MEMBER_SEEDS: u64 = 220;
 const FIVE_MEMBER_SEEDS: u64 = 16;
 const CHURN_SEEDS: u64 = 60;
 const V3_SEEDS: u64 = 32;
-const FULL_MULTIPLIER: u64 = 3;
+const FULL_RUN_SEED_MULTIPLIER: u64 = 3;
 
 /// Each planted bug must be detected within this many seeds.
 const MAX_SEEDS_PER_BUG: u64 = 2_000;
 
 /// Seeds known to detect these injected bugs; they are tried first. If they stop working after a simulator
 /// change, the test searches for others and prints them.
-const KNOWN_SEEDS: [(PlantedBug, u64); 7] = [
+const KNOWN_BUG_DETECTING_SEEDS: [(PlantedBug, u64); 7] = [
     (PlantedBug::SnapshotReportLost, 79),
     (PlantedBug::MarkBeforeSnapshot, 79),
     (PlantedBug::TruncationNotWritten, 7),
@@ -29,13 +29,13 @@ const KNOWN_SEEDS: [(PlantedBug, u64); 7] = [
 
 /// Regression seeds, with cluster sizes: an election during a snapshot install; recovery rejecting a
 /// compacted log that started with an overwritten entry; the newest snapshot corrupted after log compaction.
-const REGRESSIONS: [(u64, u64); 6] = [(3_938, 5), (26_766, 5), (463, 3), (968, 3), (897, 1), (178, 5)];
+const REGRESSION_SEEDS: [(u64, u64); 6] = [(3_938, 5), (26_766, 5), (463, 3), (968, 3), (897, 1), (178, 5)];
 
 /// Regression seeds with membership churn: a sole voter leading before its log was durable; a batch
 /// containing a removal notice; removed members notified too early; a leader removing itself while it had the
 /// longest log; learners seeing a sole voter's term before it was durable; a large write torn midway;
 /// snapshots from two leaders in one batch; a sole voter briefly leading in a term that was never persisted.
-const CHURN_REGRESSIONS: [(u64, u64); 12] = [
+const CHURN_REGRESSION_SEEDS: [(u64, u64); 12] = [
     (16, 3),
     (408, 3),
     (315, 3),
@@ -53,7 +53,7 @@ const CHURN_REGRESSIONS: [(u64, u64); 12] = [
 /// Regression seeds with targeted faults: a request to a learner whose snapshot was still in flight; a commit
 /// index hidden from the disk model by a snapshot until that was corrupted; three split votes in a row
 /// between two voters.
-const TARGETED_FAULT_REGRESSIONS: [(u64, u64); 3] = [(3_017_180, 3), (29_780, 3), (5_004_693, 1)];
+const TARGETED_REGRESSION_SEEDS: [(u64, u64); 3] = [(3_017_180, 3), (29_780, 3), (5_004_693, 1)];
 
 #[expect(
     clippy::disallowed_methods,
@@ -65,11 +65,11 @@ fn env_u64(name: &str) -> Option<u64> {
 
 /// Scales a seed count by the multiplier from the environment.
 fn scaled_seed_count(count: u64) -> u64 {
-    let full = env_u64("BERTH_TEST_FULL").map(|_| FULL_MULTIPLIER);
+    let full = env_u64("BERTH_TEST_FULL").map(|_| FULL_RUN_SEED_MULTIPLIER);
     count * env_u64("BERTH_SIM_SEEDS").or(full).unwrap_or(1)
 }
 
-fn options(seed: u64, members: u64, churn: bool) -> Options {
+fn simulation_options(seed: u64, members: u64, churn: bool) -> Options {
     Options {
         churn,
         ..Options::new(seed, members)
@@ -78,17 +78,17 @@ fn options(seed: u64, members: u64, churn: bool) -> Options {
 
 /// Runs the seeds and accumulates their coverage.
 fn check_seeds(members: u64, churn: bool, range: std::ops::Range<u64>, coverage: &mut BTreeMap<&'static str, u64>) {
-    check_each(range.map(|seed| options(seed, members, churn)), coverage);
+    assert_simulations_pass(range.map(|seed| simulation_options(seed, members, churn)), coverage);
 }
 
-fn check_each(all: impl Iterator<Item = Options>, coverage: &mut BTreeMap<&'static str, u64>) {
+fn assert_simulations_pass(all: impl Iterator<Item = Options>, coverage: &mut BTreeMap<&'static str, u64>) {
     for options in all {
         let (seed, members) = (options.seed, options.members);
         let outcome = run(&options);
         if let Some(failure) = outcome.failure {
             panic!(
                 "seed {seed} with {members} members: {failure}\nagain: {}",
-                options.command()
+                options.repro_command()
             );
         }
         for (label, times) in outcome.coverage {
@@ -97,7 +97,7 @@ fn check_each(all: impl Iterator<Item = Options>, coverage: &mut BTreeMap<&'stat
     }
 }
 
-fn must_cover(coverage: &BTreeMap<&'static str, u64>, all: &[&str]) {
+fn assert_states_covered(coverage: &BTreeMap<&'static str, u64>, all: &[&str]) {
     for label in all {
         assert!(coverage.contains_key(label), "never exercised: {label} in {coverage:?}");
     }
@@ -105,7 +105,7 @@ fn must_cover(coverage: &BTreeMap<&'static str, u64>, all: &[&str]) {
 }
 
 #[test]
-fn one_member() {
+fn invariants_hold_with_one_member() {
     let mut coverage = BTreeMap::new();
     check_seeds(1, false, 0..scaled_seed_count(ONE_MEMBER_SEEDS), &mut coverage);
     let all = [
@@ -123,11 +123,11 @@ fn one_member() {
         "snapshots failed",
         "compactions",
     ];
-    must_cover(&coverage, &all);
+    assert_states_covered(&coverage, &all);
 }
 
 /// Runs half of the three-member seeds, so that the halves can run on two CPUs.
-fn three_members(half: std::ops::Range<u64>) {
+fn check_three_member_seeds(half: std::ops::Range<u64>) {
     let mut coverage = BTreeMap::new();
     check_seeds(3, false, half, &mut coverage);
     let all = [
@@ -155,26 +155,26 @@ fn three_members(half: std::ops::Range<u64>) {
         "groups refused",
         "groups ended",
     ];
-    must_cover(&coverage, &all);
+    assert_states_covered(&coverage, &all);
 }
 
 #[test]
-fn three_members_first_half_of_seeds() {
-    three_members(0..scaled_seed_count(THREE_MEMBER_SEEDS) / 2);
+fn invariants_hold_with_three_members_part_1() {
+    check_three_member_seeds(0..scaled_seed_count(THREE_MEMBER_SEEDS) / 2);
 }
 
 #[test]
-fn three_members_second_half_of_seeds() {
-    three_members(scaled_seed_count(THREE_MEMBER_SEEDS) / 2..scaled_seed_count(THREE_MEMBER_SEEDS));
+fn invariants_hold_with_three_members_part_2() {
+    check_three_member_seeds(scaled_seed_count(THREE_MEMBER_SEEDS) / 2..scaled_seed_count(THREE_MEMBER_SEEDS));
 }
 
 #[test]
-fn five_members() {
+fn invariants_hold_with_five_members() {
     check_seeds(5, false, 0..scaled_seed_count(FIVE_MEMBER_SEEDS), &mut BTreeMap::new());
 }
 
 #[test]
-fn membership_churn() {
+fn invariants_hold_with_membership_churn() {
     let mut coverage = BTreeMap::new();
     for (members, share) in [(3, 2), (1, 4), (2, 4)] {
         check_seeds(members, true, 0..scaled_seed_count(CHURN_SEEDS) / share, &mut coverage);
@@ -198,11 +198,11 @@ fn membership_churn() {
         "change: quorum at risk",
         "change: last voter",
     ];
-    must_cover(&coverage, &all);
+    assert_states_covered(&coverage, &all);
 }
 
 #[test]
-fn regressions() {
+fn regression_seeds_pass() {
     // Disable the simulator features that these seeds were recorded without.
     let as_recorded = |(seed, members, churn): (u64, u64, bool)| Options {
         reduction: Reduction {
@@ -212,12 +212,14 @@ fn regressions() {
             no_expiry_pause: true,
             ..Reduction::default()
         },
-        ..options(seed, members, churn)
+        ..simulation_options(seed, members, churn)
     };
-    let fixed = REGRESSIONS.iter().map(|(seed, members)| (*seed, *members, false));
-    let churning = CHURN_REGRESSIONS.iter().map(|(seed, members)| (*seed, *members, true));
-    check_each(fixed.chain(churning).map(as_recorded), &mut BTreeMap::new());
-    let targeted = TARGETED_FAULT_REGRESSIONS.iter();
+    let fixed = REGRESSION_SEEDS.iter().map(|(seed, members)| (*seed, *members, false));
+    let churning = CHURN_REGRESSION_SEEDS
+        .iter()
+        .map(|(seed, members)| (*seed, *members, true));
+    assert_simulations_pass(fixed.chain(churning).map(as_recorded), &mut BTreeMap::new());
+    let targeted = TARGETED_REGRESSION_SEEDS.iter();
     let targeted = targeted.map(|(seed, members)| Options {
         reduction: Reduction {
             no_groups: true,
@@ -225,26 +227,26 @@ fn regressions() {
             no_expiry_pause: true,
             ..Reduction::default()
         },
-        ..options(*seed, *members, true)
+        ..simulation_options(*seed, *members, true)
     });
-    check_each(targeted, &mut BTreeMap::new());
+    assert_simulations_pass(targeted, &mut BTreeMap::new());
 }
 
 #[test]
-fn v3_clients() {
+fn invariants_hold_with_v3_clients() {
     let mut coverage = BTreeMap::new();
     let all = (0..scaled_seed_count(V3_SEEDS)).map(|seed| Options {
         v3: true,
-        ..options(seed, [3, 1, 3, 5][usize::try_from(seed % 4).unwrap()], seed % 8 == 2)
+        ..simulation_options(seed, [3, 1, 3, 5][usize::try_from(seed % 4).unwrap()], seed % 8 == 2)
     });
-    check_each(all, &mut coverage);
+    assert_simulations_pass(all, &mut coverage);
     let all = [
         "v3 renewals",
         "v3 watches overtaken",
         "snapshots installed",
         "leader changes",
     ];
-    must_cover(&coverage, &all);
+    assert_states_covered(&coverage, &all);
     assert!(
         coverage["v3 revisions"] > 1_000 && coverage["v3 leases ended"] > 100,
         "{coverage:?}"
@@ -257,14 +259,14 @@ fn the_same_seed_gives_the_same_trace() {
         let readable = || {
             run(&Options {
                 trace: true,
-                ..options(seed, 3, churn)
+                ..simulation_options(seed, 3, churn)
             })
         };
         let (first, second) = (readable(), readable());
         assert_eq!(first.trace, second.trace);
         assert_eq!(first.hash, second.hash);
-        assert_eq!(first.hash, run(&options(seed, 3, churn)).hash);
-        assert_ne!(first.hash, run(&options(seed + 100, 3, churn)).hash);
+        assert_eq!(first.hash, run(&simulation_options(seed, 3, churn)).hash);
+        assert_ne!(first.hash, run(&simulation_options(seed + 100, 3, churn)).hash);
     }
 }
 
@@ -289,7 +291,7 @@ fn stopping_early_gives_a_prefix_of_the_full_trace() {
 
 /// Finds a seed that detects the planted bug.
 fn find_detecting_seed(plant: PlantedBug) -> Option<(Options, Outcome)> {
-    let known = KNOWN_SEEDS.iter().filter(|(bug, _)| *bug == plant);
+    let known = KNOWN_BUG_DETECTING_SEEDS.iter().filter(|(bug, _)| *bug == plant);
     known
         .map(|(_, seed)| *seed)
         .chain(0..MAX_SEEDS_PER_BUG)
@@ -297,7 +299,7 @@ fn find_detecting_seed(plant: PlantedBug) -> Option<(Options, Outcome)> {
             let options = Options {
                 plant: Some(plant),
                 v3: plant.needs_v3(),
-                ..options(seed, 3, plant.needs_churn())
+                ..simulation_options(seed, 3, plant.needs_churn())
             };
             let outcome = run(&options);
             let broken = outcome.failure.as_ref()?.invariant;
@@ -306,7 +308,7 @@ fn find_detecting_seed(plant: PlantedBug) -> Option<(Options, Outcome)> {
 }
 
 #[test]
-fn every_planted_bug_is_detected_and_every_invariant_detects_one() {
+fn every_injected_bug_is_detected_and_every_invariant_detects_one() {
     let mut unbroken: Vec<Invariant> = Invariant::ALL.to_vec();
     for plant in PlantedBug::all() {
         let Some((options, outcome)) = find_detecting_seed(plant) else {
@@ -326,7 +328,9 @@ fn failure_shrinks_to_a_command_that_reproduces_it() {
     let whole = outcome.failure.expect("it failed");
     assert_eq!(failure.invariant, whole.invariant);
     assert!(failure.event < whole.event, "{failure} is no smaller than {whole}");
-    assert!(small.command().contains("--load-us") && small.command().contains("--plant HardStateNotWritten"));
+    assert!(
+        small.repro_command().contains("--load-us") && small.repro_command().contains("--plant HardStateNotWritten")
+    );
     let again = run(&small).failure.expect("it fails again");
     assert_eq!(
         (again.at_us, again.event, again.detail),

@@ -1,7 +1,9 @@
 //! The store's state machine: its state and how commands are applied.
 
 use crate::auth::{Auth, AuthOutcome};
-use crate::command::{Command, FIRST_LEVEL, Kind, LIMITS_LEVEL, Put, TRANSACTION_LEVEL, V3_LEVEL};
+use crate::command::{
+    BASE_FEATURE_LEVEL, Command, Kind, Put, TRANSACTION_FEATURE_LEVEL, TXN_LIMITS_FEATURE_LEVEL, V3_FEATURE_LEVEL,
+};
 use crate::digest::mix;
 use crate::error::{StoreError, code};
 use crate::event::{Event, EventNode};
@@ -16,7 +18,7 @@ use crate::v3::{V3Applied, V3State};
 use std::fmt;
 use std::sync::Arc;
 
-/// Maximum nodes expired by one `Tick`, so that it cannot stall the apply loop; [`Applied::more_due`] signals
+/// Maximum nodes expired by one `Tick`, so that it cannot stall the apply loop; [`ApplyOutcome::more_due`] signals
 /// that more remain.
 pub const EXPIRIES_PER_TICK: usize = 1000;
 
@@ -39,7 +41,7 @@ pub struct Store {
 
 /// The result of applying a command.
 #[derive(Clone, Debug, Default)]
-pub struct Applied {
+pub struct ApplyOutcome {
     /// The events, in the order of their indexes: one for a write, any number for a `Tick` and a transaction, none for a
     /// `Bump`.
     pub events: Vec<Arc<Event>>,
@@ -53,7 +55,7 @@ pub struct Applied {
     pub(crate) removals: Vec<(u64, Tree)>,
 }
 
-impl Applied {
+impl ApplyOutcome {
     /// The one event of a write, or the first of a transaction.
     pub fn event(&self) -> Option<&Arc<Event>> {
         self.events.first()
@@ -89,23 +91,23 @@ impl Store {
             .or_else(|| self.deadlines.earliest())
     }
 
-    /// The highest feature level ([`Kind::level`]) evident from the stored data. A lower bound: an applied
+    /// The highest feature level ([`Kind::feature_level`]) evident from the stored data. A lower bound: an applied
     /// command may have needed a higher level without leaving any data behind.
-    pub fn level(&self) -> u16 {
+    pub fn feature_level(&self) -> u16 {
         if self.v3.token_key.is_some() {
-            LIMITS_LEVEL
+            TXN_LIMITS_FEATURE_LEVEL
         } else if self.has_v3() {
-            V3_LEVEL
+            V3_FEATURE_LEVEL
         } else if self.leases.is_empty() {
-            FIRST_LEVEL
+            BASE_FEATURE_LEVEL
         } else {
-            TRANSACTION_LEVEL
+            TRANSACTION_FEATURE_LEVEL
         }
     }
 
     /// Bytes of keys and values that may be retained only by the v2 event history.
     pub fn history_bytes(&self) -> usize {
-        self.history.bytes()
+        self.history.memory_bytes()
     }
 
     /// Counters of writes.
@@ -135,8 +137,8 @@ impl Store {
     /// different states or histories.
     pub fn digest(&self) -> u64 {
         let hash = mix(mix(self.tree.hash(), self.history.hash()), self.index);
-        let hash = self.leases.mix_into(hash);
-        let hash = self.auth.mix_into(mix(hash, self.cluster_ms));
+        let hash = self.leases.mix_into_hash(hash);
+        let hash = self.auth.mix_into_hash(mix(hash, self.cluster_ms));
         if !self.has_v3() {
             return hash;
         }
@@ -145,10 +147,10 @@ impl Store {
     }
 
     /// Applies one command. A rejected command changes only cluster time and the counters.
-    pub fn apply(&mut self, command: &Command) -> Result<Applied, StoreError> {
+    pub fn apply(&mut self, command: &Command) -> Result<ApplyOutcome, StoreError> {
         self.cluster_ms = self.cluster_ms.max(command.cluster_ms);
         let result = match &command.kind {
-            Kind::Tick => Ok(self.expire()),
+            Kind::Tick => Ok(self.expire_due_keys()),
             Kind::Bump => Ok(self.increment_index()),
             Kind::Auth(change) => self.change_auth(change),
             Kind::Transaction(transaction) => self.transact(transaction),
@@ -166,8 +168,8 @@ impl Store {
     }
 
     /// Applies a single-key write. A rejected write changes nothing.
-    pub(crate) fn write(&mut self, kind: &Kind) -> Result<Applied, StoreError> {
-        if let Some(put) = kind.put() {
+    pub(crate) fn write(&mut self, kind: &Kind) -> Result<ApplyOutcome, StoreError> {
+        if let Some(put) = kind.single_put() {
             self.check_lease(put)?;
         }
         match kind {
@@ -184,10 +186,10 @@ impl Store {
         }
     }
 
-    pub(crate) fn increment_index(&mut self) -> Applied {
+    pub(crate) fn increment_index(&mut self) -> ApplyOutcome {
         self.index += 1;
         self.history.push(None);
-        Applied::default()
+        ApplyOutcome::default()
     }
 
     pub(crate) fn update_stats(&mut self, kind: &Kind, success: bool) {
@@ -204,7 +206,7 @@ impl Store {
     }
 
     /// Appends an event to the history. It must have the next index.
-    pub(crate) fn record(&mut self, event: Event) -> Arc<Event> {
+    pub(crate) fn record_event(&mut self, event: Event) -> Arc<Event> {
         debug_assert_eq!(event.index, self.index + 1, "indexes are consecutive");
         self.index = event.index;
         let event = Arc::new(event);
@@ -230,7 +232,7 @@ impl Store {
     }
 
     /// Converts a node to its representation in an event.
-    pub(crate) fn event_node(&self, key: &Key, node: &Node) -> EventNode {
+    pub(crate) fn build_event_node(&self, key: &Key, node: &Node) -> EventNode {
         EventNode {
             deadline: self.leases.deadline_of(node),
             ..EventNode::from_node(key, node)
@@ -248,7 +250,7 @@ impl Store {
         Err(StoreError::new(code, cause, self.index))
     }
 
-    pub(crate) fn reject_root<T>(&self) -> Result<T, StoreError> {
+    pub(crate) fn reject_root_write<T>(&self) -> Result<T, StoreError> {
         self.reject(code::ROOT_READ_ONLY, "/")
     }
 }

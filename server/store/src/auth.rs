@@ -16,8 +16,8 @@ use std::sync::Arc;
 pub use authorization::{Caller, CallerPermissions};
 pub use change::{AuthChange, AuthOutcome};
 pub(crate) use codec::{
-    TAG_AUTH, TAG_ROLE, TAG_USER, auth_record, read_auth, read_change, read_role, read_user, role_record, user_record,
-    write_change,
+    TAG_AUTH_ENABLED_RECORD, TAG_ROLE_RECORD, TAG_USER_RECORD, encode_auth_record, encode_role_record,
+    encode_user_record, read_auth_enabled, read_change, read_role, read_user, write_change,
 };
 pub use v3::{NO_PASSWORD, UserChange};
 
@@ -119,7 +119,7 @@ impl User {
         user
     }
 
-    fn bytes(&self) -> usize {
+    fn size_in_bytes(&self) -> usize {
         let roles = self.roles.iter().flatten();
         accounted_size(&self.name) + accounted_size(&self.hash) + roles.map(|role| accounted_size(role)).sum::<usize>()
     }
@@ -147,7 +147,7 @@ impl Role {
         self.name == ROOT || list.iter().flatten().any(matches)
     }
 
-    fn bytes(&self) -> usize {
+    fn size_in_bytes(&self) -> usize {
         let Permissions { read, write } = &self.permissions;
         let patterns = read.iter().chain(write).flatten();
         accounted_size(&self.name) + patterns.map(|pattern| accounted_size(pattern)).sum::<usize>()
@@ -257,11 +257,11 @@ impl Auth {
 
     /// A hash of the auth state; almost certainly different for different states.
     pub fn fingerprint(&self) -> u64 {
-        self.mix_into(0)
+        self.mix_into_hash(0)
     }
 
     /// Mixes the auth state into `hash`. Only a never-changed state returns `hash` as is.
-    pub(crate) fn mix_into(&self, hash: u64) -> u64 {
+    pub(crate) fn mix_into_hash(&self, hash: u64) -> u64 {
         if self.is_untouched() {
             return hash;
         }
@@ -284,7 +284,7 @@ impl Auth {
 
     fn put_user(&mut self, user: User) {
         self.remove_user(&user.name);
-        self.bytes += user.bytes();
+        self.bytes += user.size_in_bytes();
         self.hash = self.hash.wrapping_add(user.digest());
         self.users.insert(user.name.clone(), Arc::new(user));
     }
@@ -293,14 +293,14 @@ impl Auth {
         let Some(user) = self.users.remove(name) else {
             return false;
         };
-        self.bytes -= user.bytes();
+        self.bytes -= user.size_in_bytes();
         self.hash = self.hash.wrapping_sub(user.digest());
         true
     }
 
     fn put_role(&mut self, role: Role) {
         self.remove_role(&role.name);
-        self.bytes += role.bytes();
+        self.bytes += role.size_in_bytes();
         self.hash = self.hash.wrapping_add(role.digest());
         self.roles.insert(role.name.clone(), Arc::new(role));
     }
@@ -309,7 +309,7 @@ impl Auth {
         let Some(role) = self.roles.remove(name) else {
             return false;
         };
-        self.bytes -= role.bytes();
+        self.bytes -= role.size_in_bytes();
         self.hash = self.hash.wrapping_sub(role.digest());
         true
     }
@@ -323,7 +323,7 @@ impl Auth {
     /// Restores a user from a snapshot; `false` if the record is invalid.
     pub(crate) fn restore_user(&mut self, user: User) -> bool {
         let new = self.initialized && self.users.keys().next_back().is_none_or(|last| *last < user.name);
-        let fits = new && change::is_valid_user(&user) && user.bytes() + self.bytes <= MAX_AUTH_BYTES;
+        let fits = new && change::is_valid_user(&user) && user.size_in_bytes() + self.bytes <= MAX_AUTH_BYTES;
         if fits {
             self.put_user(user);
         }
@@ -333,7 +333,7 @@ impl Auth {
     /// Restores a role from a snapshot; `false` if the record is invalid.
     pub(crate) fn restore_role(&mut self, role: Role) -> bool {
         let new = self.initialized && self.roles.keys().next_back().is_none_or(|last| *last < role.name);
-        let fits = new && change::is_valid_role(&role) && role.bytes() + self.bytes <= MAX_AUTH_BYTES;
+        let fits = new && change::is_valid_role(&role) && role.size_in_bytes() + self.bytes <= MAX_AUTH_BYTES;
         if fits {
             self.put_role(role);
         }

@@ -12,17 +12,17 @@ pub(crate) use codec::{read_condition, read_key_write, write_condition, write_ki
 /// Maximum size of an encoded command. The HTTP body limit is far lower.
 pub const MAX_COMMAND_BYTES: usize = 16 << 20;
 
-/// The feature level that all versions support; see [`Kind::level`].
-pub const FIRST_LEVEL: u16 = 1;
+/// The feature level that all versions support; see [`Kind::feature_level`].
+pub const BASE_FEATURE_LEVEL: u16 = 1;
 
 /// The feature level that introduced transactions and keys attached to a lease.
-pub(crate) const TRANSACTION_LEVEL: u16 = 2;
+pub(crate) const TRANSACTION_FEATURE_LEVEL: u16 = 2;
 
 /// The feature level that introduced the v3 API.
-pub const V3_LEVEL: u16 = 3;
+pub const V3_FEATURE_LEVEL: u16 = 3;
 
 /// The feature level that introduced transactions with limits and the auth token key.
-pub const LIMITS_LEVEL: u16 = 4;
+pub const TXN_LIMITS_FEATURE_LEVEL: u16 = 4;
 
 /// A replicated command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,14 +139,14 @@ impl Kind {
     /// The feature level: the peer protocol version that introduced this command. Older members exit on such
     /// a log entry, so it is proposed only when all members are known to support that version. A committed
     /// command is proof of that support.
-    pub fn level(&self) -> u16 {
-        let is_leased = self.put().is_some_and(|put| put.lease.is_some());
+    pub fn feature_level(&self) -> u16 {
+        let is_leased = self.single_put().is_some_and(|put| put.lease.is_some());
         if let Kind::V3(command) = self {
-            command.write.level()
+            command.write.feature_level()
         } else if is_leased || matches!(self, Kind::Transaction(_)) {
-            TRANSACTION_LEVEL
+            TRANSACTION_FEATURE_LEVEL
         } else {
-            FIRST_LEVEL
+            BASE_FEATURE_LEVEL
         }
     }
 
@@ -164,7 +164,7 @@ impl Kind {
     }
 
     /// The command's single put; `None` for deletes and multi-key commands.
-    pub fn put(&self) -> Option<&Put> {
+    pub fn single_put(&self) -> Option<&Put> {
         match self {
             Kind::Set(put)
             | Kind::Create(put)
@@ -187,13 +187,13 @@ impl Kind {
             return command.write.memory_bytes();
         }
         let bytes = |put: &Put| {
-            let ends = put.key.ancestor_ends().chain([put.key.as_bytes().len()]);
+            let ends = put.key.ancestor_path_lengths().chain([put.key.as_bytes().len()]);
             ends.map(|end| end + crate::pages::NODE_OVERHEAD_BYTES).sum::<usize>() + put.value.len()
         };
-        self.puts().map(bytes).sum::<usize>() + self.compared_bytes()
+        self.puts().map(bytes).sum::<usize>() + self.condition_value_bytes()
     }
 
-    fn compared_bytes(&self) -> usize {
+    fn condition_value_bytes(&self) -> usize {
         let bytes = |condition: &Condition| condition.prev_value.as_deref().map_or(0, <[u8]>::len);
         if let Kind::CompareAndSwap(_, condition) | Kind::CompareAndDelete { condition, .. } = self {
             bytes(condition)
@@ -205,7 +205,7 @@ impl Kind {
             let writes = transaction
                 .writes
                 .iter()
-                .map(|one| one.key().map_or(0, |key| key.as_bytes().len()) + one.compared_bytes());
+                .map(|one| one.key().map_or(0, |key| key.as_bytes().len()) + one.condition_value_bytes());
             conditions.chain(writes).sum()
         } else {
             0
@@ -219,7 +219,7 @@ impl Kind {
         } else {
             std::slice::from_ref(self)
         };
-        writes.iter().filter_map(Kind::put)
+        writes.iter().filter_map(Kind::single_put)
     }
 }
 
@@ -239,7 +239,7 @@ impl Command {
     }
 
     /// A command that increments the index.
-    pub fn bump() -> Command {
+    pub fn bump_index() -> Command {
         Kind::Bump.into()
     }
 }

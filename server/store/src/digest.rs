@@ -1,11 +1,13 @@
 //! A fast, deterministic 64-bit hash for comparing states and detecting corruption. Not cryptographic.
 
-const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
+const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Mixes a `u64` into the hash.
 pub(crate) fn mix(hash: u64, word: u64) -> u64 {
-    let product = (hash ^ word).wrapping_mul(MULTIPLIER);
-    (product ^ (product >> 29)).wrapping_mul(MULTIPLIER).rotate_left(23)
+    let product = (hash ^ word).wrapping_mul(HASH_MULTIPLIER);
+    (product ^ (product >> 29))
+        .wrapping_mul(HASH_MULTIPLIER)
+        .rotate_left(23)
 }
 
 /// Mixes a byte string and its length into the hash.

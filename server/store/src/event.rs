@@ -38,7 +38,7 @@ impl Action {
     }
 
     /// Whether the action removes the node.
-    pub fn removes(self) -> bool {
+    pub fn removes_node(self) -> bool {
         match self {
             Action::Delete | Action::CompareAndDelete | Action::Expire => true,
             Action::Set | Action::Create | Action::Update | Action::CompareAndSwap => false,
@@ -104,7 +104,7 @@ impl EventNode {
         }
     }
 
-    fn mix_into(&self, hash: u64) -> u64 {
+    fn mix_into_hash(&self, hash: u64) -> u64 {
         let mut hash = mix_bytes(hash, self.key.as_bytes());
         hash = match &self.value {
             Some(value) => mix_bytes(mix(hash, 1), value),
@@ -129,7 +129,7 @@ impl Event {
 
     /// Whether the event removed a directory and its contents.
     pub fn removes_directory(&self) -> bool {
-        self.action.removes() && self.node.dir
+        self.action.removes_node() && self.node.dir
     }
 
     /// The node's remaining TTL in seconds after the change, for the response's `ttl` field.
@@ -145,12 +145,12 @@ impl Event {
         ttl_field(self.prev.as_ref()?.deadline?, self.cluster_ms)
     }
 
-    pub(crate) fn mix_into(&self, hash: u64) -> u64 {
+    pub(crate) fn mix_into_hash(&self, hash: u64) -> u64 {
         let mut hash = mix_bytes(hash, self.action.name().as_bytes());
         hash = mix(mix(hash, self.index), self.cluster_ms);
-        hash = self.node.mix_into(mix(hash, u64::from(self.refresh)));
+        hash = self.node.mix_into_hash(mix(hash, u64::from(self.refresh)));
         match &self.prev {
-            Some(prev) => prev.mix_into(mix(hash, 1)),
+            Some(prev) => prev.mix_into_hash(mix(hash, 1)),
             None => mix(hash, 0),
         }
     }

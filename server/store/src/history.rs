@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The number of indexes kept in the event history. Clients rely on this number; older events are discarded.
-pub const HISTORY_EVENTS: usize = 1000;
+pub const MAX_HISTORY_EVENTS: usize = 1000;
 
 /// The event history: one slot per index, empty if the index has no visible event.
 #[derive(Clone, Default)]
@@ -39,16 +39,16 @@ impl History {
         }
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes
     }
 
     pub(crate) fn push(&mut self, event: Option<Arc<Event>>) {
         self.hash = match &event {
-            Some(event) => event.mix_into(self.hash),
+            Some(event) => event.mix_into_hash(self.hash),
             None => mix(self.hash, 0),
         };
-        if self.slots.len() == HISTORY_EVENTS {
+        if self.slots.len() == MAX_HISTORY_EVENTS {
             self.bytes -= self.slots.pop_front().flatten().as_deref().map_or(0, retained_bytes);
         }
         self.bytes += event.as_deref().map_or(0, retained_bytes);

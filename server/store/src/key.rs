@@ -148,7 +148,7 @@ impl Key {
     }
 
     /// The end offset of each proper ancestor except the root, longest first.
-    pub(crate) fn ancestor_ends(&self) -> impl Iterator<Item = usize> + '_ {
+    pub(crate) fn ancestor_path_lengths(&self) -> impl Iterator<Item = usize> + '_ {
         self.0
             .iter()
             .enumerate()
@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn component_end_offsets() {
         let key = Key::parse("/ab/c/def").unwrap();
-        assert_eq!(key.ancestor_ends().collect::<Vec<_>>(), [5, 3]);
+        assert_eq!(key.ancestor_path_lengths().collect::<Vec<_>>(), [5, 3]);
         assert_eq!([0, 3, 5].map(|end| key.next_component_end(end)), [3, 5, 9]);
         assert_eq!(key.name(), b"def");
         assert_eq!(key.in_order_child(7).to_string(), "/ab/c/def/00000000000000000007");

@@ -56,11 +56,11 @@ impl Leases {
 
     /// The first key attached to a lease that has ended.
     pub(crate) fn next_key_to_expire(&self) -> Option<&Key> {
-        self.first_attached(*self.revoked.get_min()?)
+        self.first_attached_key(*self.revoked.get_min()?)
     }
 
     /// The first key attached to a lease.
-    fn first_attached(&self, number: LeaseNumber) -> Option<&Key> {
+    fn first_attached_key(&self, number: LeaseNumber) -> Option<&Key> {
         let first = self.attached.range((number, Key::root())..).next();
         first.filter(|(on, _)| *on == number).map(|(_, key)| key)
     }
@@ -91,7 +91,7 @@ impl Leases {
         }
         if let Some(number) = old {
             self.attached.remove(&(number, key.clone()));
-            if self.first_attached(number).is_none() {
+            if self.first_attached_key(number).is_none() {
                 self.unregister(number);
             }
         }
@@ -153,7 +153,7 @@ impl Leases {
     }
 
     /// Mixes all leases into the hash. Attachments are hashed with the nodes.
-    pub(crate) fn mix_into(&self, mut hash: u64) -> u64 {
+    pub(crate) fn mix_into_hash(&self, mut hash: u64) -> u64 {
         for (number, lease) in &self.by_number {
             hash = mix(hash, number.get());
             hash = mix_bytes(hash, lease.key.as_ref().map_or(&[][..], Key::as_bytes));
@@ -168,7 +168,7 @@ impl Store {
     pub(crate) fn leases_are_consistent(&self) -> bool {
         self.leases.by_number.iter().all(|(number, lease)| {
             let exists = lease.key.as_ref().is_none_or(|key| self.tree.contains(key));
-            exists && self.leases.first_attached(*number).is_some()
+            exists && self.leases.first_attached_key(*number).is_some()
         })
     }
 
@@ -199,7 +199,7 @@ impl Store {
 
     /// Returns the ID of the lease that the put attaches its key to, registering the lease if needed.
     /// `check_lease` must have passed.
-    pub(crate) fn lease_of(&mut self, put: &Put) -> Option<LeaseNumber> {
+    pub(crate) fn get_or_register_lease(&mut self, put: &Put) -> Option<LeaseNumber> {
         let lease = put.lease.as_ref()?;
         let deadline = self.tree.get(lease)?.deadline;
         let fresh = NonZeroU64::MIN.saturating_add(self.index);

@@ -30,21 +30,23 @@ mod v3;
 mod watch;
 mod write;
 
-pub use apply::{Applied, EXPIRIES_PER_TICK, MAX_TTL_SECONDS, Store};
+pub use apply::{ApplyOutcome, EXPIRIES_PER_TICK, MAX_TTL_SECONDS, Store};
 pub use auth::{
     Access, Auth, AuthChange, AuthOutcome, Caller, CallerPermissions, GUEST, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES,
     MAX_PATTERN_BYTES, NO_PASSWORD, Permissions, ROOT, Role, User, UserChange,
 };
 pub use berth_mvcc::Keyspace;
 pub use codec::CodecError;
-pub use command::{Command, Condition, FIRST_LEVEL, Kind, LIMITS_LEVEL, MAX_COMMAND_BYTES, Put, V3_LEVEL};
+pub use command::{
+    BASE_FEATURE_LEVEL, Command, Condition, Kind, MAX_COMMAND_BYTES, Put, TXN_LIMITS_FEATURE_LEVEL, V3_FEATURE_LEVEL,
+};
 pub use error::{StoreError, code, message};
 pub use event::{Action, Event, EventNode, remaining_seconds};
-pub use history::HISTORY_EVENTS;
+pub use history::MAX_HISTORY_EVENTS;
 pub use key::{Key, KeyError, MAX_DEPTH, MAX_KEY_BYTES, Value};
 pub use read::{NodeView, View};
-pub use snapshot::{CHUNK_BYTES, Chunks, Restorer, SnapshotError, restore};
-pub use stats::{Count, Stats};
-pub use transaction::{Requirement, Transaction};
-pub use v3::{RANGE_BYTES, TokenKey, V3Applied, V3Command, V3Write};
+pub use snapshot::{CHUNK_BYTES, Restorer, SnapshotChunks, SnapshotError, restore};
+pub use stats::{OutcomeCounts, Stats};
+pub use transaction::{Precondition, Transaction};
+pub use v3::{RANGE_READ_OVERHEAD_BYTES, TokenKey, V3Applied, V3Command, V3Write};
 pub use watch::{RegisterOutcome, WatchId, WatchNotification, Watches};

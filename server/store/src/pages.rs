@@ -39,16 +39,16 @@ impl Page {
         self.bytes += node_memory_bytes(key_bytes, &new.0);
         self.nodes
             .insert(key, new)
-            .inspect(|old| self.account_removal(key_bytes, old))
+            .inspect(|old| self.subtract_from_totals(key_bytes, old))
     }
 
     fn remove(&mut self, key: &[u8]) -> Option<HashedNode> {
         self.nodes
             .remove(key)
-            .inspect(|old| self.account_removal(key.len(), old))
+            .inspect(|old| self.subtract_from_totals(key.len(), old))
     }
 
-    fn account_removal(&mut self, key_bytes: usize, (node, hash): &HashedNode) {
+    fn subtract_from_totals(&mut self, key_bytes: usize, (node, hash): &HashedNode) {
         self.bytes -= node_memory_bytes(key_bytes, node);
         self.hash = self.hash.wrapping_sub(*hash);
         self.expiring -= usize::from(node.can_expire());
@@ -68,7 +68,7 @@ impl Page {
 /// The paged map; clones are cheap and share all data. Page boundaries depend on the order of writes but are
 /// not observable.
 #[derive(Clone, Default)]
-pub(crate) struct Pages {
+pub(crate) struct PagedNodeMap {
     /// Pages by start key; each covers the keys up to the next page's start. No page is empty.
     pages: OrdMap<Key, Page>,
     len: usize,
@@ -77,12 +77,12 @@ pub(crate) struct Pages {
     hash: u64,
 }
 
-impl Pages {
+impl PagedNodeMap {
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes
     }
 
@@ -110,7 +110,7 @@ impl Pages {
         }
         self.len += 1;
         self.hash = self.hash.wrapping_add(hash);
-        old.map(|old| self.account_removal(key.as_bytes().len(), old))
+        old.map(|old| self.subtract_from_totals(key.as_bytes().len(), old))
     }
 
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Arc<Node>> {
@@ -120,10 +120,10 @@ impl Pages {
         if page.nodes.is_empty() {
             self.pages.remove(&first);
         }
-        Some(self.account_removal(key.len(), old))
+        Some(self.subtract_from_totals(key.len(), old))
     }
 
-    fn account_removal(&mut self, key_bytes: usize, (node, hash): HashedNode) -> Arc<Node> {
+    fn subtract_from_totals(&mut self, key_bytes: usize, (node, hash): HashedNode) -> Arc<Node> {
         self.bytes -= node_memory_bytes(key_bytes, &node);
         self.len -= 1;
         self.hash = self.hash.wrapping_sub(hash);
@@ -179,7 +179,7 @@ impl Pages {
 
 #[cfg(test)]
 mod tests {
-    use super::{Bound, Key, MAX_PAGE_NODES, Node, Pages};
+    use super::{Bound, Key, MAX_PAGE_NODES, Node, PagedNodeMap};
     use std::collections::BTreeMap;
 
     fn key(number: u32) -> Key {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     /// A test node that stores its hash in `modified`.
-    fn node(hash: u64) -> Node {
+    fn node_with_hash(hash: u64) -> Node {
         Node {
             value: None,
             created: 0,
@@ -201,7 +201,7 @@ mod tests {
     fn pages_behave_like_a_btree_map() {
         for seed in 0..20 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let (mut pages, mut model) = (Pages::default(), BTreeMap::new());
+            let (mut pages, mut model) = (PagedNodeMap::default(), BTreeMap::new());
             for _ in 0..2_000 {
                 let (number, hash) = (random.u32(..400), random.u64(..));
                 let at = key(number);
@@ -218,8 +218,8 @@ mod tests {
                     }
                     1..25 => assert_eq!(pages.remove(at.as_bytes()).as_deref(), model.remove(&at).as_ref()),
                     _ => {
-                        let old = pages.insert(&at, node(hash), hash);
-                        assert_eq!(old.as_deref(), model.insert(at.clone(), node(hash)).as_ref());
+                        let old = pages.insert(&at, node_with_hash(hash), hash);
+                        assert_eq!(old.as_deref(), model.insert(at.clone(), node_with_hash(hash)).as_ref());
                     }
                 }
                 let sum = model.values().fold(0, |sum: u64, node| sum.wrapping_add(node.modified));
@@ -243,9 +243,9 @@ mod tests {
             (ascending, MAX_PAGE_NODES),
             (descending_after_full_page, MAX_PAGE_NODES / 2),
         ] {
-            let mut pages = Pages::default();
+            let mut pages = PagedNodeMap::default();
             for number in numbers {
-                pages.insert(&key(number), node(1), 1);
+                pages.insert(&key(number), node_with_hash(1), 1);
             }
             assert!(pages.pages.len() <= 800 / min_nodes + 1, "{}", pages.pages.len());
         }

@@ -7,13 +7,13 @@ use crate::event::remaining_seconds;
 use crate::key::{Key, Value, descendant_range};
 use crate::lease::Leases;
 use crate::stats::Stats;
-use crate::tree::{Lookup, Node, Tree};
+use crate::tree::{LookupResult, Node, Tree};
 use crate::v3::{TokenKey, V3State, V3Write};
 use berth_mvcc::Keyspace;
 use std::sync::Arc;
 
 /// Maximum value size of an essential write, one that is still accepted when the disk is nearly full.
-const MAX_ESSENTIAL_VALUE_BYTES: usize = 4 << 10;
+const MAX_FULL_DISK_VALUE_BYTES: usize = 4 << 10;
 
 /// An immutable view of the keyspace as of one log index; cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -123,13 +123,13 @@ impl View {
 
     /// Whether a command must still be accepted when the log is nearly out of disk space: deletes, and
     /// renewals or small updates of existing keys with a TTL.
-    pub fn is_essential(&self, kind: &Kind) -> bool {
+    pub fn is_allowed_on_full_disk(&self, kind: &Kind) -> bool {
         match kind {
             Kind::Delete { .. } | Kind::CompareAndDelete { .. } => true,
-            Kind::Transaction(transaction) => transaction.writes.iter().all(|kind| self.is_essential(kind)),
+            Kind::Transaction(transaction) => transaction.writes.iter().all(|kind| self.is_allowed_on_full_disk(kind)),
             Kind::Set(put) | Kind::Update(put) | Kind::CompareAndSwap(put, _) => {
                 let has_ttl = put.ttl.is_some() || put.lease.is_some();
-                let is_short = put.value.len() <= MAX_ESSENTIAL_VALUE_BYTES;
+                let is_short = put.value.len() <= MAX_FULL_DISK_VALUE_BYTES;
                 let existing = self.tree.get(&put.key);
                 put.refresh
                     || (has_ttl && is_short && existing.is_some_and(|node| self.leases.deadline_of(node).is_some()))
@@ -152,8 +152,8 @@ impl View {
     }
 
     /// Approximate memory used by the v2 and v3 keys, including the v3 history.
-    pub fn bytes(&self) -> u64 {
-        self.tree.bytes() as u64 + self.v3.keyspace.bytes()
+    pub fn memory_bytes(&self) -> u64 {
+        self.tree.memory_bytes() as u64 + self.v3.keyspace.bytes()
     }
 
     /// Whether a node exists.
@@ -192,7 +192,7 @@ impl View {
     fn read(&self, key: &Key, recursive: bool, budget: &mut usize) -> Result<NodeView, StoreError> {
         let refuse = |code, end| Err(StoreError::new(code, key.prefix(end), self.index));
         match self.tree.locate(key) {
-            Lookup::Root => Ok(NodeView {
+            LookupResult::Root => Ok(NodeView {
                 key: key.clone(),
                 value: None,
                 dir: true,
@@ -201,13 +201,13 @@ impl View {
                 created: 0,
                 nodes: self.children(key, recursive, budget),
             }),
-            Lookup::Found(node) if node.is_dir() => Ok(NodeView {
+            LookupResult::Found(node) if node.is_dir() => Ok(NodeView {
                 nodes: self.children(key, recursive, budget),
                 ..NodeView::new(key, &node, &self.leases)
             }),
-            Lookup::Found(node) => Ok(NodeView::new(key, &node, &self.leases)),
-            Lookup::Missing { first } => refuse(code::KEY_NOT_FOUND, first),
-            Lookup::Blocked { file } => refuse(code::NOT_A_DIRECTORY, file),
+            LookupResult::Found(node) => Ok(NodeView::new(key, &node, &self.leases)),
+            LookupResult::Missing { first } => refuse(code::KEY_NOT_FOUND, first),
+            LookupResult::Blocked { file } => refuse(code::NOT_A_DIRECTORY, file),
         }
     }
 
@@ -245,8 +245,8 @@ impl View {
 
 #[cfg(test)]
 mod tests {
-    use super::MAX_ESSENTIAL_VALUE_BYTES;
-    use crate::{Condition, Key, Kind, Put, Requirement, Store, Transaction};
+    use super::MAX_FULL_DISK_VALUE_BYTES;
+    use crate::{Condition, Key, Kind, Precondition, Put, Store, Transaction};
 
     #[test]
     fn limited_get_returns_everything_or_nothing() {
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn renewals_and_deletes_are_essential() {
+    fn renewals_and_deletes_are_allowed_on_a_full_disk() {
         let key = |path: &str| Key::parse(path).expect("a key");
         let file = |path, value: &[u8]| Put::file(key(path), value.to_vec());
         let lease = Some(key("/lease"));
@@ -283,7 +283,7 @@ mod tests {
         let transaction = |writes| {
             Kind::Transaction(Transaction {
                 writes,
-                conditions: vec![Requirement {
+                conditions: vec![Precondition {
                     key: key("/"),
                     exists: None,
                     condition: Condition::default(),
@@ -312,7 +312,7 @@ mod tests {
             (Kind::Set(attached("/on")), true),
             (Kind::Set(attached("/new")), false),
             (
-                Kind::Set(file("/lease", &[0; MAX_ESSENTIAL_VALUE_BYTES + 1]).with_ttl(9)),
+                Kind::Set(file("/lease", &[0; MAX_FULL_DISK_VALUE_BYTES + 1]).with_ttl(9)),
                 false,
             ),
             (Kind::Set(file("/lease", b"1")), false),
@@ -322,7 +322,7 @@ mod tests {
             (transaction(vec![renewal, fresh.clone()]), false),
             (fresh, false),
         ] {
-            assert_eq!(view.is_essential(&kind), is_essential, "{kind:?}");
+            assert_eq!(view.is_allowed_on_full_disk(&kind), is_essential, "{kind:?}");
         }
     }
 }

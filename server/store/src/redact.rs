@@ -7,24 +7,28 @@ use crate::history::History;
 use crate::key::{Key, Value};
 use crate::tree::Node;
 
-fn is_within(event: &Event, directory: &Key) -> bool {
+fn is_event_in_directory(event: &Event, directory: &Key) -> bool {
     event.node.key == *directory || directory.is_ancestor_of(&event.node.key)
 }
 
 impl Store {
     /// Whether the directory exists or appears in the event history.
-    pub fn has_traces_of(&self, directory: &Key) -> bool {
-        self.tree.contains(directory) || self.history.events_since(0).any(|event| is_within(event, directory))
+    pub fn is_in_tree_or_history(&self, directory: &Key) -> bool {
+        self.tree.contains(directory)
+            || self
+                .history
+                .events_since(0)
+                .any(|event| is_event_in_directory(event, directory))
     }
 
     /// Removes the token signing key and a directory's events. Their indexes remain in the history as empty slots.
-    pub fn redact(&mut self, directory: &Key) {
+    pub fn redact_secrets(&mut self, directory: &Key) {
         self.v3.token_key = None;
         let slots = self
             .history
             .slots()
             .iter()
-            .map(|slot| slot.clone().filter(|event| !is_within(event, directory)));
+            .map(|slot| slot.clone().filter(|event| !is_event_in_directory(event, directory)));
         self.history = History::from_slots(slots.collect(), self.index, self.history.hash());
     }
 
@@ -47,7 +51,7 @@ impl Store {
     }
 
     /// Removes a directory without an event.
-    pub fn erase(&mut self, directory: &Key) {
+    pub fn erase_directory(&mut self, directory: &Key) {
         for (key, _) in self.tree.clone().descendants(directory.as_bytes()) {
             self.remove_node(key);
         }

@@ -1,6 +1,6 @@
 //! Removing v2 keys: delete, compare-and-delete and expiry.
 
-use crate::apply::{Applied, EXPIRIES_PER_TICK, Store};
+use crate::apply::{ApplyOutcome, EXPIRIES_PER_TICK, Store};
 use crate::command::Condition;
 use crate::error::{StoreError, code};
 use crate::event::{Action, Event, EventNode};
@@ -8,7 +8,7 @@ use crate::key::Key;
 use crate::tree::Node;
 
 impl Store {
-    pub(crate) fn delete(&mut self, key: &Key, dir: bool, recursive: bool) -> Result<Applied, StoreError> {
+    pub(crate) fn delete(&mut self, key: &Key, dir: bool, recursive: bool) -> Result<ApplyOutcome, StoreError> {
         let node = self.get_existing_node(key)?;
         if node.is_dir() && !recursive {
             if !dir {
@@ -18,12 +18,12 @@ impl Store {
                 return self.reject(code::DIRECTORY_NOT_EMPTY, key);
             }
         }
-        let mut applied = Applied::default();
+        let mut applied = ApplyOutcome::default();
         self.remove(Action::Delete, key, &node, &mut applied);
         Ok(applied)
     }
 
-    pub(crate) fn compare_and_delete(&mut self, key: &Key, condition: &Condition) -> Result<Applied, StoreError> {
+    pub(crate) fn compare_and_delete(&mut self, key: &Key, condition: &Condition) -> Result<ApplyOutcome, StoreError> {
         if key.is_root() {
             // etcd returns this particular error without a key.
             return self.reject(code::NOT_A_FILE, "");
@@ -32,8 +32,8 @@ impl Store {
         let Some(value) = &node.value else {
             return self.reject(code::NOT_A_FILE, key);
         };
-        self.compare(condition, value, node.modified)?;
-        let mut applied = Applied::default();
+        self.check_condition(condition, value, node.modified)?;
+        let mut applied = ApplyOutcome::default();
         self.remove(Action::CompareAndDelete, key, &node, &mut applied);
         Ok(applied)
     }
@@ -45,8 +45,8 @@ impl Store {
     }
 
     /// Removes due keys in deadline order, including the keys attached to an expired lease.
-    pub(crate) fn expire(&mut self) -> Applied {
-        let mut applied = Applied::default();
+    pub(crate) fn expire_due_keys(&mut self) -> ApplyOutcome {
+        let mut applied = ApplyOutcome::default();
         while applied.events.len() < EXPIRIES_PER_TICK {
             let Some(key) = self.next_key_to_expire() else {
                 return applied;
@@ -62,9 +62,9 @@ impl Store {
     }
 
     /// Removes a node and its descendants with a single event.
-    fn remove(&mut self, action: Action, key: &Key, node: &Node, applied: &mut Applied) {
+    fn remove(&mut self, action: Action, key: &Key, node: &Node, applied: &mut ApplyOutcome) {
         let index = self.index + 1;
-        let prev = Some(self.event_node(key, node));
+        let prev = Some(self.build_event_node(key, node));
         if node.is_dir() && self.tree.descendants(key.as_bytes()).next().is_some() {
             applied.removals.push((index, self.tree.clone()));
             self.tree.remove_descendants(key, |key, node| {
@@ -82,6 +82,6 @@ impl Store {
             prev,
             refresh: false,
         };
-        applied.events.push(self.record(event));
+        applied.events.push(self.record_event(event));
     }
 }

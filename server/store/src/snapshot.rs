@@ -10,16 +10,17 @@ pub(crate) use stream::RecordStream;
 
 use crate::apply::Store;
 use crate::auth::{
-    TAG_AUTH, TAG_ROLE, TAG_USER, auth_record, read_auth, read_role, read_user, role_record, user_record,
+    TAG_AUTH_ENABLED_RECORD, TAG_ROLE_RECORD, TAG_USER_RECORD, encode_auth_record, encode_role_record,
+    encode_user_record, read_auth_enabled, read_role, read_user,
 };
 use crate::codec::{CodecError, Reader, Writer};
 use crate::digest::mix_bytes;
 use crate::event::{Action, Event, EventNode};
-use crate::history::{HISTORY_EVENTS, History};
+use crate::history::{History, MAX_HISTORY_EVENTS};
 use crate::key::Key;
 use crate::lease::{Lease, LeaseNumber};
 use crate::stats::Stats;
-use crate::tree::{Lookup, Node};
+use crate::tree::{LookupResult, Node};
 use crate::v3;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,20 +33,20 @@ const SNAPSHOT_VERSION: u64 = 1;
 
 /// Added to the version if users and roles follow the header. A store that never had any uses the older
 /// format, which older members can read.
-const WITH_AUTH: u64 = 1;
+const VERSION_FLAG_AUTH: u64 = 1;
 
 /// Added to the version if there are leases; lease records follow, and each node includes its lease number.
-const WITH_LEASES: u64 = 2;
+const VERSION_FLAG_LEASES: u64 = 2;
 
 /// Added to the version if v3 records follow.
-const WITH_V3: u64 = 4;
+const VERSION_FLAG_V3: u64 = 4;
 
 /// Maximum record size when reading: an event with two values of the maximum command size.
 const MAX_RECORD_BYTES: usize = 2 * crate::command::MAX_COMMAND_BYTES + (64 << 10);
 
 /// Maximum store index accepted in a snapshot header. No real store reaches it, so a larger one is corruption
 /// and could cause overflows.
-const MAX_INDEX: u64 = u64::MAX >> 1;
+const MAX_STORE_INDEX: u64 = u64::MAX >> 1;
 
 /// Why a snapshot cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -116,8 +117,8 @@ const FLAG_HAS_KEY: u8 = 1;
 impl Store {
     /// Serializes the state lazily from a cheap clone. Each chunk has an 8-byte big-endian sequence number,
     /// starting at 0, and at most [`CHUNK_BYTES`] of data.
-    pub fn chunks(&self) -> Chunks {
-        Chunks {
+    pub fn snapshot_chunks(&self) -> SnapshotChunks {
+        SnapshotChunks {
             store: self.clone(),
             next: SnapshotSection::Header,
             records: RecordStream::default(),
@@ -128,7 +129,7 @@ impl Store {
 
 /// An iterator over a snapshot's chunks.
 #[derive(Debug)]
-pub struct Chunks {
+pub struct SnapshotChunks {
     store: Store,
     next: SnapshotSection,
     records: RecordStream,
@@ -147,7 +148,7 @@ enum SnapshotSection {
     Done,
 }
 
-impl Iterator for Chunks {
+impl Iterator for SnapshotChunks {
     type Item = ([u8; 8], Vec<u8>);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -161,12 +162,12 @@ impl Iterator for Chunks {
     }
 }
 
-impl Chunks {
+impl SnapshotChunks {
     fn write_next_records(&mut self) {
         let (store, records) = (&self.store, &mut self.records);
         self.next = match std::mem::replace(&mut self.next, SnapshotSection::Done) {
             SnapshotSection::Header => {
-                records.push(&header_record(store));
+                records.push(&encode_header_record(store));
                 SnapshotSection::Auth
             }
             // Write all auth records at once; their total size is limited.
@@ -180,7 +181,7 @@ impl Chunks {
                 .map_or(SnapshotSection::LeasesAfter(0), SnapshotSection::V3),
             SnapshotSection::LeasesAfter(last) => {
                 let filled = store.leases.leases_after(last).find(|(number, lease)| {
-                    records.push(&lease_record(*number, lease));
+                    records.push(&encode_lease_record(*number, lease));
                     records.has_chunk()
                 });
                 filled.map_or(SnapshotSection::NodesAfter(Key::root()), |(number, _)| {
@@ -199,7 +200,7 @@ impl Chunks {
             }
             SnapshotSection::SlotsFrom(from) => {
                 let filled = store.history.slots().range(from..).position(|slot| {
-                    records.push(&slot_record(slot.as_deref()));
+                    records.push(&encode_history_slot_record(slot.as_deref()));
                     records.has_chunk()
                 });
                 filled.map_or(SnapshotSection::End, |last| SnapshotSection::SlotsFrom(from + last + 1))
@@ -216,17 +217,20 @@ impl Chunks {
 
 fn auth_records(store: &Store) -> impl Iterator<Item = Vec<u8>> {
     let auth = &store.auth;
-    let enabled = (!auth.is_untouched()).then(|| auth_record(auth));
-    let roles = auth.stored_roles().map(|role| role_record(role));
-    enabled.into_iter().chain(auth.users().map(user_record)).chain(roles)
+    let enabled = (!auth.is_untouched()).then(|| encode_auth_record(auth));
+    let roles = auth.stored_roles().map(|role| encode_role_record(role));
+    enabled
+        .into_iter()
+        .chain(auth.users().map(encode_user_record))
+        .chain(roles)
 }
 
-fn header_record(store: &Store) -> Vec<u8> {
+fn encode_header_record(store: &Store) -> Vec<u8> {
     let mut out = Writer::default();
     out.byte(TAG_HEADER);
-    let auth = u64::from(!store.auth.is_untouched()) * WITH_AUTH;
-    let leases = u64::from(!store.leases.is_empty()) * WITH_LEASES;
-    out.varint(SNAPSHOT_VERSION + auth + leases + u64::from(store.has_v3()) * WITH_V3);
+    let auth = u64::from(!store.auth.is_untouched()) * VERSION_FLAG_AUTH;
+    let leases = u64::from(!store.leases.is_empty()) * VERSION_FLAG_LEASES;
+    out.varint(SNAPSHOT_VERSION + auth + leases + u64::from(store.has_v3()) * VERSION_FLAG_V3);
     out.varint(store.index);
     out.varint(store.cluster_ms);
     out.varint(store.tree.len() as u64);
@@ -238,7 +242,7 @@ fn header_record(store: &Store) -> Vec<u8> {
     out.finish()
 }
 
-fn lease_record(number: LeaseNumber, lease: &Lease) -> Vec<u8> {
+fn encode_lease_record(number: LeaseNumber, lease: &Lease) -> Vec<u8> {
     let mut out = Writer::default();
     out.byte(TAG_LEASE);
     out.varint(number.get());
@@ -269,7 +273,7 @@ fn write_stored_node(out: &mut Writer, key: &Key, node: &Node, has_leases: bool)
     }
 }
 
-fn slot_record(event: Option<&Event>) -> Vec<u8> {
+fn encode_history_slot_record(event: Option<&Event>) -> Vec<u8> {
     let mut out = Writer::default();
     let Some(event) = event else {
         out.byte(TAG_NO_EVENT);
@@ -454,7 +458,9 @@ impl Restorer {
         match (tag, &self.header) {
             _ if self.ended => return Err(SnapshotError::Order { tag }),
             (TAG_HEADER, None) => self.restore_header(&mut from)?,
-            (TAG_AUTH | TAG_USER | TAG_ROLE, Some(header)) if header.has_auth && self.store.tree.len() == 0 => {
+            (TAG_AUTH_ENABLED_RECORD | TAG_USER_RECORD | TAG_ROLE_RECORD, Some(header))
+                if header.has_auth && self.store.tree.len() == 0 =>
+            {
                 self.restore_auth(tag, &mut from)?;
             }
             (_, Some(header)) if header.has_v3 && v3::is_v3_record_tag(tag) => {
@@ -473,8 +479,8 @@ impl Restorer {
                 let lease = if has_leases { from.varint()? } else { 0 };
                 self.restore_node(decoded, LeaseNumber::new(lease))?;
             }
-            (TAG_EVENT, Some(_)) => self.restore_slot(Some(read_event(&mut from)?))?,
-            (TAG_NO_EVENT, Some(_)) => self.restore_slot(None)?,
+            (TAG_EVENT, Some(_)) => self.restore_history_slot(Some(read_event(&mut from)?))?,
+            (TAG_NO_EVENT, Some(_)) => self.restore_history_slot(None)?,
             (TAG_END, Some(header)) => {
                 self.v3.finish(&mut self.store)?;
                 self.check_end(header, from.varint()?)?;
@@ -490,11 +496,11 @@ impl Restorer {
     fn restore_header(&mut self, from: &mut Reader<'_>) -> Result<(), SnapshotError> {
         let version = from.varint()?;
         let parts = version.wrapping_sub(SNAPSHOT_VERSION);
-        if parts & !(WITH_AUTH | WITH_LEASES | WITH_V3) != 0 {
+        if parts & !(VERSION_FLAG_AUTH | VERSION_FLAG_LEASES | VERSION_FLAG_V3) != 0 {
             return Err(CodecError::Version { version }.into());
         }
         self.store.index = from.varint()?;
-        if self.store.index > MAX_INDEX {
+        if self.store.index > MAX_STORE_INDEX {
             return Err(SnapshotError::Header);
         }
         self.store.cluster_ms = from.varint()?;
@@ -508,15 +514,15 @@ impl Restorer {
         self.store.stats = Stats::from_array(numbers);
         let slots = usize::try_from(self.store.index)
             .unwrap_or(usize::MAX)
-            .min(HISTORY_EVENTS);
+            .min(MAX_HISTORY_EVENTS);
         self.header = Some(Header {
             nodes,
             slots,
             tree_hash,
             history_hash,
-            has_auth: parts & WITH_AUTH != 0,
-            has_leases: parts & WITH_LEASES != 0,
-            has_v3: parts & WITH_V3 != 0,
+            has_auth: parts & VERSION_FLAG_AUTH != 0,
+            has_leases: parts & VERSION_FLAG_LEASES != 0,
+            has_v3: parts & VERSION_FLAG_V3 != 0,
         });
         Ok(())
     }
@@ -524,12 +530,12 @@ impl Restorer {
     fn restore_auth(&mut self, tag: u8, from: &mut Reader<'_>) -> Result<(), SnapshotError> {
         let auth = &mut self.store.auth;
         let valid = match tag {
-            TAG_AUTH if auth.is_untouched() => {
-                auth.restore_enabled(read_auth(from)?);
+            TAG_AUTH_ENABLED_RECORD if auth.is_untouched() => {
+                auth.restore_enabled(read_auth_enabled(from)?);
                 true
             }
-            TAG_USER => auth.restore_user(read_user(from)?),
-            TAG_ROLE => auth.restore_role(read_role(from)?),
+            TAG_USER_RECORD => auth.restore_user(read_user(from)?),
+            TAG_ROLE_RECORD => auth.restore_role(read_role(from)?),
             _ => false,
         };
         if valid { Ok(()) } else { Err(SnapshotError::Auth) }
@@ -539,7 +545,8 @@ impl Restorer {
         let type_ok = decoded.dir == decoded.value.is_none();
         let indexes_ok = decoded.created <= decoded.modified && decoded.modified <= self.store.index;
         let length = decoded.key.as_bytes().len();
-        let parent_ok = matches!(self.store.tree.locate(&decoded.key), Lookup::Missing { first } if first == length);
+        let parent_ok =
+            matches!(self.store.tree.locate(&decoded.key), LookupResult::Missing { first } if first == length);
         let lease_ok = lease.is_none_or(|number| decoded.deadline.is_none() && self.store.leases.contains(number));
         if !(type_ok && indexes_ok && parent_ok && lease_ok) {
             return Err(SnapshotError::Node { key: decoded.key });
@@ -565,7 +572,7 @@ impl Restorer {
         Ok(())
     }
 
-    fn restore_slot(&mut self, event: Option<Event>) -> Result<(), SnapshotError> {
+    fn restore_history_slot(&mut self, event: Option<Event>) -> Result<(), SnapshotError> {
         let slots = self.header.as_ref().map_or(0, |header| header.slots);
         let left = slots.saturating_sub(self.slots.len());
         // The event history ends at the store's current index, so count back by the slots still to be read to

@@ -3,14 +3,14 @@
 
 /// Success and failure counts of an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Count {
+pub struct OutcomeCounts {
     /// Successful operations.
     pub success: u64,
     /// Failed operations.
     pub fail: u64,
 }
 
-impl Count {
+impl OutcomeCounts {
     pub(crate) fn add(&mut self, success: bool) {
         if success {
             self.success += 1;
@@ -24,17 +24,17 @@ impl Count {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Counts of `set` operations.
-    pub sets: Count,
+    pub sets: OutcomeCounts,
     /// Counts of `delete` operations.
-    pub deletes: Count,
+    pub deletes: OutcomeCounts,
     /// Counts of `update` operations.
-    pub updates: Count,
+    pub updates: OutcomeCounts,
     /// Counts of `create` operations, including in-order keys.
-    pub creates: Count,
+    pub creates: OutcomeCounts,
     /// Counts of `compareAndSwap` operations.
-    pub swaps: Count,
+    pub swaps: OutcomeCounts,
     /// Counts of `compareAndDelete` operations.
-    pub compare_deletes: Count,
+    pub compare_deletes: OutcomeCounts,
     /// The number of nodes removed by expiry.
     pub expired: u64,
 }
@@ -64,7 +64,7 @@ impl Stats {
 
     /// Restores the counters from the array that [`Stats::to_array`] produces.
     pub(crate) fn from_array(numbers: [u64; 13]) -> Stats {
-        let count = |at: usize| Count {
+        let count = |at: usize| OutcomeCounts {
             success: numbers[2 * at],
             fail: numbers[2 * at + 1],
         };

@@ -1,6 +1,6 @@
 //! v2 transactions: several writes applied atomically if all conditions hold.
 
-use crate::apply::{Applied, Store};
+use crate::apply::{ApplyOutcome, Store};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::command::{Condition, Kind, read_condition, read_key_write, write_condition, write_kind};
 use crate::error::{StoreError, code};
@@ -11,14 +11,14 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
     /// The conditions that must all hold for the writes to be applied.
-    pub conditions: Vec<Requirement>,
+    pub conditions: Vec<Precondition>,
     /// The writes, in order: sets, creates, updates and deletes, including conditional ones.
     pub writes: Vec<Kind>,
 }
 
 /// A precondition on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Requirement {
+pub struct Precondition {
     /// The key to check.
     pub key: Key,
     /// Whether the key must exist; `None` is no condition. With `Some(false)`, `condition` is ignored.
@@ -29,7 +29,7 @@ pub struct Requirement {
 
 impl Store {
     /// Applies a transaction. Each write produces an event with its own index.
-    pub(crate) fn transact(&mut self, transaction: &Transaction) -> Result<Applied, StoreError> {
+    pub(crate) fn transact(&mut self, transaction: &Transaction) -> Result<ApplyOutcome, StoreError> {
         for requirement in &transaction.conditions {
             self.check_precondition(requirement)
                 .map_err(|error| add_key_to_error(&requirement.key, error))?;
@@ -37,7 +37,7 @@ impl Store {
         // Move the large history out, which the writes do not need, so that the rollback copy is cheap.
         let history = std::mem::take(&mut self.history);
         let before = self.clone();
-        let mut all = Applied::default();
+        let mut all = ApplyOutcome::default();
         for kind in &transaction.writes {
             match self.write(kind) {
                 Ok(applied) => {
@@ -67,8 +67,8 @@ impl Store {
         Ok(all)
     }
 
-    fn check_precondition(&self, requirement: &Requirement) -> Result<(), StoreError> {
-        let Requirement { key, exists, condition } = requirement;
+    fn check_precondition(&self, requirement: &Precondition) -> Result<(), StoreError> {
+        let Precondition { key, exists, condition } = requirement;
         if *exists == Some(false) {
             return if self.tree.contains(key) {
                 self.reject(code::KEY_EXISTS, key)
@@ -81,9 +81,9 @@ impl Store {
         }
         let node = self.get_existing_node(key)?;
         match &node.value {
-            Some(value) => self.compare(condition, value, node.modified),
+            Some(value) => self.check_condition(condition, value, node.modified),
             None if condition.prev_value.is_some() => self.reject(code::NOT_A_FILE, key),
-            None => self.compare(condition, &Value::default(), node.modified),
+            None => self.check_condition(condition, &Value::default(), node.modified),
         }
     }
 }
@@ -126,7 +126,7 @@ pub(crate) fn write_transaction(out: &mut Writer, transaction: &Transaction) {
 pub(crate) fn read_transaction(from: &mut Reader<'_>) -> Result<Transaction, CodecError> {
     let mut transaction = Transaction::default();
     for _ in 0..from.varint()? {
-        transaction.conditions.push(Requirement {
+        transaction.conditions.push(Precondition {
             key: from.key()?,
             exists: match from.byte()? {
                 0 => None,

@@ -5,7 +5,7 @@
 use crate::digest::{mix, mix_bytes, mix_optional};
 use crate::key::{Key, Value, descendant_range};
 use crate::lease::LeaseNumber;
-use crate::pages::Pages;
+use crate::pages::PagedNodeMap;
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Node {
 }
 
 /// The result of looking up a key.
-pub(crate) enum Lookup {
+pub(crate) enum LookupResult {
     Root,
     Found(Arc<Node>),
     /// The key does not exist; `first` is the byte length of its shortest path prefix that is missing.
@@ -61,29 +61,29 @@ pub(crate) enum Lookup {
 /// The v2 node tree; clones are cheap and share all data.
 #[derive(Clone, Default)]
 pub(crate) struct Tree {
-    nodes: Pages,
+    nodes: PagedNodeMap,
 }
 
 impl Tree {
-    pub(crate) fn locate(&self, key: &Key) -> Lookup {
+    pub(crate) fn locate(&self, key: &Key) -> LookupResult {
         if key.is_root() {
-            return Lookup::Root;
+            return LookupResult::Root;
         }
         if let Some(node) = self.nodes.get(key.as_bytes()) {
-            return Lookup::Found(Arc::clone(node));
+            return LookupResult::Found(Arc::clone(node));
         }
-        for end in key.ancestor_ends() {
+        for end in key.ancestor_path_lengths() {
             match self.nodes.get(&key.as_bytes()[..end]) {
                 Some(node) if node.is_dir() => {
-                    return Lookup::Missing {
+                    return LookupResult::Missing {
                         first: key.next_component_end(end),
                     };
                 }
-                Some(_) => return Lookup::Blocked { file: end },
+                Some(_) => return LookupResult::Blocked { file: end },
                 None => {}
             }
         }
-        Lookup::Missing {
+        LookupResult::Missing {
             first: key.next_component_end(0),
         }
     }
@@ -100,8 +100,8 @@ impl Tree {
         self.nodes.len()
     }
 
-    pub(crate) fn bytes(&self) -> usize {
-        self.nodes.bytes()
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.nodes.memory_bytes()
     }
 
     /// The sum of the hashes of all nodes.

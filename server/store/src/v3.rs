@@ -8,9 +8,9 @@ mod snapshot;
 pub(crate) use codec::{read_command, write_command};
 pub(crate) use snapshot::{KeyspaceRestorer, RecordCursor, is_v3_record_tag};
 
-use crate::apply::{Applied, Store};
+use crate::apply::{ApplyOutcome, Store};
 use crate::auth::{Caller, UserChange};
-use crate::command::{LIMITS_LEVEL, V3_LEVEL};
+use crate::command::{TXN_LIMITS_FEATURE_LEVEL, V3_FEATURE_LEVEL};
 use berth_etcd3::kv::{Operation, TxnRequest};
 use berth_etcd3::{Error, Message as _};
 use berth_mvcc::{Keyspace, TxnOutcome};
@@ -18,10 +18,10 @@ use imbl::OrdSet;
 use std::sync::Arc;
 
 /// Approximate memory overhead of a compare or a write, excluding its data.
-const OPERATION_BYTES: usize = 256;
+const OPERATION_OVERHEAD_BYTES: usize = 256;
 /// Approximate memory cost of a range read inside a write transaction: its result keeps alive the parts of
 /// the copy-on-write map that the next write replaces.
-pub const RANGE_BYTES: usize = 4 << 10;
+pub const RANGE_READ_OVERHEAD_BYTES: usize = 4 << 10;
 
 /// A v3 write and its caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,12 +37,12 @@ pub struct V3Command {
 pub enum V3Write {
     /// A transaction, or a single put or delete.
     Txn(TxnRequest),
-    /// A transaction with limits on its [`berth_mvcc::Cost`]. The limits are in the log entry, so that all
+    /// A transaction with limits on its [`berth_mvcc::TxnCost`]. The limits are in the log entry, so that all
     /// members reach the same result.
     LimitedTxn {
         /// The transaction to apply within the limits.
         txn: TxnRequest,
-        /// The maximum work that the transaction may do, in the steps counted by [`berth_mvcc::Cost`].
+        /// The maximum work that the transaction may do, in the steps counted by [`berth_mvcc::TxnCost`].
         max_steps: u64,
         /// The keyspace size limit in bytes, enforced for puts that reuse a key's current value through `ignore_value`.
         quota: u64,
@@ -104,32 +104,32 @@ impl V3Write {
         }
     }
 
-    /// The feature level that all members must support for this write; see [`crate::Kind::level`].
-    pub(crate) fn level(&self) -> u16 {
+    /// The feature level that all members must support for this write; see [`crate::Kind::feature_level`].
+    pub(crate) fn feature_level(&self) -> u16 {
         if matches!(self, V3Write::LimitedTxn { .. } | V3Write::SetTokenKey(_)) {
-            LIMITS_LEVEL
+            TXN_LIMITS_FEATURE_LEVEL
         } else {
-            V3_LEVEL
+            V3_FEATURE_LEVEL
         }
     }
 
     /// The encoded size of the transaction; 0 for other writes.
-    pub fn bytes(&self) -> usize {
+    pub fn encoded_txn_bytes(&self) -> usize {
         self.txn().map_or(0, TxnRequest::encoded_len)
     }
 
     /// Approximate memory that this write may add; see [`crate::Kind::memory_bytes`].
     pub(crate) fn memory_bytes(&self) -> usize {
         if let V3Write::Users(change) = self {
-            return change.bytes();
+            return change.size_in_bytes();
         }
         let Some(txn) = self.txn() else { return 0 };
-        let mut bytes = txn.encoded_len() + txn.compare.len() * OPERATION_BYTES;
+        let mut bytes = txn.encoded_len() + txn.compare.len() * OPERATION_OVERHEAD_BYTES;
         txn.any_operation(&mut |operation| {
             bytes += match operation {
-                Operation::Range(_) => RANGE_BYTES,
-                Operation::Put(_) | Operation::Delete(_) => OPERATION_BYTES,
-                Operation::Txn(nested) => (1 + nested.compare.len()) * OPERATION_BYTES,
+                Operation::Range(_) => RANGE_READ_OVERHEAD_BYTES,
+                Operation::Put(_) | Operation::Delete(_) => OPERATION_OVERHEAD_BYTES,
+                Operation::Txn(nested) => (1 + nested.compare.len()) * OPERATION_OVERHEAD_BYTES,
             };
             false
         });
@@ -160,18 +160,18 @@ impl Store {
 
     /// Whether there is any v3 state. Without it, snapshots use the format of older versions.
     pub(crate) fn has_v3(&self) -> bool {
-        !self.v3.keyspace.is_untouched()
+        !self.v3.keyspace.is_in_initial_state()
             || !self.v3.manual_learners.is_empty()
             || self.auth.revision() > 0
             || self.v3.token_key.is_some()
     }
 
-    pub(crate) fn apply_v3(&mut self, command: &V3Command) -> Applied {
+    pub(crate) fn apply_v3(&mut self, command: &V3Command) -> ApplyOutcome {
         let outcome = self.write_v3(&command.caller, &command.write);
         let revision = self.v3.keyspace.revision();
-        Applied {
+        ApplyOutcome {
             v3: Some(V3Applied { revision, outcome }),
-            ..Applied::default()
+            ..ApplyOutcome::default()
         }
     }
 
@@ -213,7 +213,7 @@ impl Store {
             }
             V3Write::Users(change) => {
                 permissions.check_root()?;
-                self.auth.change_v3(change)?;
+                self.auth.apply_v3_change_atomically(change)?;
             }
         }
         Ok(None)

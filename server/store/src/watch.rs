@@ -1,6 +1,6 @@
 //! The v2 watch registry and event matching rules. Delivery is up to the caller.
 
-use crate::apply::{Applied, Store};
+use crate::apply::{ApplyOutcome, Store};
 use crate::event::Event;
 use crate::key::{Key, descendant_range};
 use crate::tree::Tree;
@@ -118,7 +118,7 @@ impl Watches {
     }
 
     /// Returns the notifications for an applied command. Non-streaming watches are closed by their first event.
-    pub fn dispatch(&mut self, applied: &Applied) -> Vec<WatchNotification> {
+    pub fn dispatch(&mut self, applied: &ApplyOutcome) -> Vec<WatchNotification> {
         let mut notifications = Vec::new();
         if self.is_empty() {
             return notifications;
@@ -196,7 +196,7 @@ impl Watches {
         }
         let key = &event.node.key;
         let root = Some(1).filter(|_| !key.is_root());
-        let prefixes = key.ancestor_ends().chain(root).chain([key.as_bytes().len()]);
+        let prefixes = key.ancestor_path_lengths().chain(root).chain([key.as_bytes().len()]);
         for end in prefixes {
             let ids = self.by_key.get(&key.as_bytes()[..end]).into_iter().flatten();
             matched.extend(ids.filter(|id| self.by_id.get(id).is_some_and(|watch| watch.matches(event))));
@@ -243,7 +243,7 @@ mod tests {
     use crate::Key;
 
     #[test]
-    fn only_components_below_the_watched_key_can_hide() {
+    fn watch_hides_only_underscore_names_below_its_key() {
         let hidden = |a: &str, b: &str| is_hidden(&Key::parse(a).unwrap(), &Key::parse(b).unwrap());
         assert!(hidden("/", "/_foo") && hidden("/_foo", "/_foo/_foo") && hidden("/a", "/a/b/_c/d"));
         assert!(!hidden("/_foo", "/_foo") && !hidden("/_foo", "/_foo/foo") && !hidden("/", "/a_/b_"));

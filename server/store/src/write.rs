@@ -1,53 +1,53 @@
 //! Writing v2 keys: set, create, create in order, update and compare-and-swap.
 
-use crate::apply::{Applied, Store};
+use crate::apply::{ApplyOutcome, Store};
 use crate::command::{Condition, Put};
 use crate::error::{StoreError, code};
 use crate::event::{Action, Event};
 use crate::key::{Key, Value, to_string_lossy};
-use crate::tree::{Lookup, Node};
+use crate::tree::{LookupResult, Node};
 use std::sync::Arc;
 
 impl Store {
-    pub(crate) fn set(&mut self, put: &Put) -> Result<Applied, StoreError> {
+    pub(crate) fn set(&mut self, put: &Put) -> Result<ApplyOutcome, StoreError> {
         let key = &put.key;
         let old = match self.tree.locate(key) {
-            Lookup::Root => return self.reject_root(),
-            Lookup::Blocked { file } => return self.reject_not_a_directory(key, file),
-            Lookup::Missing { first } if put.refresh => return self.reject_not_found(key, first),
-            Lookup::Missing { first } => {
+            LookupResult::Root => return self.reject_root_write(),
+            LookupResult::Blocked { file } => return self.reject_not_a_directory(key, file),
+            LookupResult::Missing { first } if put.refresh => return self.reject_not_found(key, first),
+            LookupResult::Missing { first } => {
                 self.create_parents(key, first);
                 None
             }
-            Lookup::Found(node) if node.is_dir() => return self.reject(code::NOT_A_FILE, key),
-            Lookup::Found(node) => Some(node),
+            LookupResult::Found(node) if node.is_dir() => return self.reject(code::NOT_A_FILE, key),
+            LookupResult::Found(node) => Some(node),
         };
         let kept = old.as_ref().filter(|_| put.refresh).and_then(|old| old.value.clone());
         let index = self.index + 1;
         let node = self.new_node(put, kept.unwrap_or_else(|| put.value.clone()), index);
-        Ok(self.replace(Action::Set, key, node, old, put.refresh))
+        Ok(self.put_node_with_event(Action::Set, key, node, old, put.refresh))
     }
 
-    pub(crate) fn create(&mut self, put: &Put) -> Result<Applied, StoreError> {
-        self.create_at(put, &put.key)
+    pub(crate) fn create(&mut self, put: &Put) -> Result<ApplyOutcome, StoreError> {
+        self.create_at_key(put, &put.key)
     }
 
-    pub(crate) fn create_in_order(&mut self, put: &Put) -> Result<Applied, StoreError> {
-        self.create_at(put, &put.key.in_order_child(self.index + 1))
+    pub(crate) fn create_in_order(&mut self, put: &Put) -> Result<ApplyOutcome, StoreError> {
+        self.create_at_key(put, &put.key.in_order_child(self.index + 1))
     }
 
-    fn create_at(&mut self, put: &Put, key: &Key) -> Result<Applied, StoreError> {
+    fn create_at_key(&mut self, put: &Put, key: &Key) -> Result<ApplyOutcome, StoreError> {
         match self.tree.locate(key) {
-            Lookup::Root => return self.reject_root(),
-            Lookup::Blocked { file } => return self.reject_not_a_directory(key, file),
-            Lookup::Found(_) => return self.reject(code::KEY_EXISTS, key),
-            Lookup::Missing { first } => self.create_parents(key, first),
+            LookupResult::Root => return self.reject_root_write(),
+            LookupResult::Blocked { file } => return self.reject_not_a_directory(key, file),
+            LookupResult::Found(_) => return self.reject(code::KEY_EXISTS, key),
+            LookupResult::Missing { first } => self.create_parents(key, first),
         }
         let node = self.new_node(put, put.value.clone(), self.index + 1);
-        Ok(self.replace(Action::Create, key, node, None, false))
+        Ok(self.put_node_with_event(Action::Create, key, node, None, false))
     }
 
-    pub(crate) fn update(&mut self, put: &Put) -> Result<Applied, StoreError> {
+    pub(crate) fn update(&mut self, put: &Put) -> Result<ApplyOutcome, StoreError> {
         let key = &put.key;
         let old = self.get_existing_node(key)?;
         if old.is_dir() && !put.value.is_empty() {
@@ -56,17 +56,17 @@ impl Store {
         Ok(self.update_node(Action::Update, put, old))
     }
 
-    pub(crate) fn compare_and_swap(&mut self, put: &Put, condition: &Condition) -> Result<Applied, StoreError> {
+    pub(crate) fn compare_and_swap(&mut self, put: &Put, condition: &Condition) -> Result<ApplyOutcome, StoreError> {
         let old = self.get_existing_node(&put.key)?;
         let Some(value) = &old.value else {
             return self.reject(code::NOT_A_FILE, &put.key);
         };
-        self.compare(condition, value, old.modified)?;
+        self.check_condition(condition, value, old.modified)?;
         Ok(self.update_node(Action::CompareAndSwap, put, old))
     }
 
     /// Updates a node's value and deadline, keeping its `createdIndex`.
-    fn update_node(&mut self, action: Action, put: &Put, old: Arc<Node>) -> Applied {
+    fn update_node(&mut self, action: Action, put: &Put, old: Arc<Node>) -> ApplyOutcome {
         let value = old
             .value
             .as_ref()
@@ -77,18 +77,25 @@ impl Store {
             created: old.created,
             modified: self.index + 1,
             deadline: self.deadline(put),
-            lease: self.lease_of(put),
+            lease: self.get_or_register_lease(put),
         };
-        self.replace(action, &put.key, node, Some(old), put.refresh)
+        self.put_node_with_event(action, &put.key, node, Some(old), put.refresh)
     }
 
-    fn replace(&mut self, action: Action, key: &Key, mut node: Node, old: Option<Arc<Node>>, refresh: bool) -> Applied {
+    fn put_node_with_event(
+        &mut self,
+        action: Action,
+        key: &Key,
+        mut node: Node,
+        old: Option<Arc<Node>>,
+        refresh: bool,
+    ) -> ApplyOutcome {
         let event = Event {
             action,
             index: self.index + 1,
             cluster_ms: self.cluster_ms,
-            node: self.event_node(key, &node),
-            prev: old.as_ref().map(|old| self.event_node(key, old)),
+            node: self.build_event_node(key, &node),
+            prev: old.as_ref().map(|old| self.build_event_node(key, old)),
             refresh,
         };
         // The response to a directory update shows the new index, but the directory keeps its old one.
@@ -96,9 +103,9 @@ impl Store {
             node.modified = old.modified;
         }
         self.put_node(key, node);
-        Applied {
-            events: vec![self.record(event)],
-            ..Applied::default()
+        ApplyOutcome {
+            events: vec![self.record_event(event)],
+            ..ApplyOutcome::default()
         }
     }
 
@@ -109,7 +116,7 @@ impl Store {
             created: index,
             modified: index,
             deadline: self.deadline(put),
-            lease: self.lease_of(put),
+            lease: self.get_or_register_lease(put),
         }
     }
 
@@ -133,15 +140,20 @@ impl Store {
     /// Looks up the node to update or delete; fails if it does not exist.
     pub(crate) fn get_existing_node(&self, key: &Key) -> Result<Arc<Node>, StoreError> {
         match self.tree.locate(key) {
-            Lookup::Root => self.reject_root(),
-            Lookup::Found(node) => Ok(node),
-            Lookup::Missing { first } => self.reject_not_found(key, first),
-            Lookup::Blocked { file } => self.reject_not_a_directory(key, file),
+            LookupResult::Root => self.reject_root_write(),
+            LookupResult::Found(node) => Ok(node),
+            LookupResult::Missing { first } => self.reject_not_found(key, first),
+            LookupResult::Blocked { file } => self.reject_not_a_directory(key, file),
         }
     }
 
     /// Checks `prevValue` and `prevIndex`; the error's cause lists only the mismatches.
-    pub(crate) fn compare(&self, condition: &Condition, value: &Value, modified: u64) -> Result<(), StoreError> {
+    pub(crate) fn check_condition(
+        &self,
+        condition: &Condition,
+        value: &Value,
+        modified: u64,
+    ) -> Result<(), StoreError> {
         let mut differences = Vec::new();
         if let Some(expected) = condition
             .prev_value
@@ -171,9 +183,9 @@ impl Store {
 
 /// Truncates a value for an error message, since many small requests can fail on one large value at once.
 fn truncate_for_error(value: &[u8]) -> String {
-    const MAX_BYTES: usize = 1 << 10;
-    if value.len() <= MAX_BYTES {
+    const MAX_ERROR_VALUE_BYTES: usize = 1 << 10;
+    if value.len() <= MAX_ERROR_VALUE_BYTES {
         return to_string_lossy(value).into_owned();
     }
-    format!("{}...", to_string_lossy(&value[..MAX_BYTES]))
+    format!("{}...", to_string_lossy(&value[..MAX_ERROR_VALUE_BYTES]))
 }

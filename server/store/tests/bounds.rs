@@ -6,7 +6,7 @@
 )]
 
 use berth_store::{
-    CHUNK_BYTES, CodecError, Command, EXPIRIES_PER_TICK, Event, HISTORY_EVENTS, Key, Kind, MAX_COMMAND_BYTES, Put,
+    CHUNK_BYTES, CodecError, Command, EXPIRIES_PER_TICK, Event, Key, Kind, MAX_COMMAND_BYTES, MAX_HISTORY_EVENTS, Put,
     RegisterOutcome, Restorer, SnapshotError, Store, WatchId, Watches, restore,
 };
 use std::sync::Arc;
@@ -15,7 +15,7 @@ fn key(text: &str) -> Key {
     Key::parse(text).unwrap()
 }
 
-fn set(store: &mut Store, path: &str, value: &[u8]) -> Arc<Event> {
+fn set_key(store: &mut Store, path: &str, value: &[u8]) -> Arc<Event> {
     let applied = store.apply(&Kind::Set(Put::file(key(path), value)).into()).unwrap();
     Arc::clone(applied.event().unwrap())
 }
@@ -43,16 +43,16 @@ fn one_tick_expires_a_bounded_number_of_nodes() {
 #[test]
 fn large_state_round_trips_through_small_chunks() {
     let mut store = Store::new();
-    store.apply(&Command::bump()).unwrap();
+    store.apply(&Command::bump_index()).unwrap();
     for number in 0..3000 {
-        set(
+        set_key(
             &mut store,
             &format!("/d{}/{number}", number % 7),
             format!("value {number}").as_bytes(),
         );
     }
-    set(&mut store, "/large", &vec![7; 1 << 20]);
-    let chunks: Vec<_> = store.chunks().collect();
+    set_key(&mut store, "/large", &vec![7; 1 << 20]);
+    let chunks: Vec<_> = store.snapshot_chunks().collect();
     assert!(chunks.iter().all(|(_, chunk)| chunk.len() <= CHUNK_BYTES));
     assert!(chunks.iter().rev().skip(1).all(|(_, chunk)| chunk.len() == CHUNK_BYTES));
     let restored = restore(chunks).unwrap();
@@ -65,9 +65,9 @@ fn large_state_round_trips_through_small_chunks() {
 fn chunks_must_be_complete_and_in_order() {
     let mut store = Store::new();
     for number in 0..1000 {
-        set(&mut store, &format!("/{number}"), b"some value");
+        set_key(&mut store, &format!("/{number}"), b"some value");
     }
-    let chunks: Vec<_> = store.chunks().collect();
+    let chunks: Vec<_> = store.snapshot_chunks().collect();
     assert!(chunks.len() > 3);
     let mut swapped = chunks.clone();
     swapped.swap(1, 2);
@@ -92,13 +92,13 @@ fn chunks_must_be_complete_and_in_order() {
 
 #[test]
 fn unknown_versions_are_refused() {
-    let (number, mut chunk) = Store::new().chunks().next().unwrap();
+    let (number, mut chunk) = Store::new().snapshot_chunks().next().unwrap();
     // The snapshot version is the third byte, after the header record's length and tag.
     assert_eq!(chunk[2], 1);
     chunk[2] = 9;
     let error = Restorer::new().push(&number, &chunk).unwrap_err();
     assert_eq!(error, SnapshotError::Record(CodecError::Version { version: 9 }));
-    let mut command = Command::bump().encode();
+    let mut command = Command::bump_index().encode();
     command[0] = 2;
     assert_eq!(Command::decode(&command), Err(CodecError::Version { version: 2 }));
     let bytes = MAX_COMMAND_BYTES + 1;
@@ -133,7 +133,7 @@ fn watches_catch_up_after_a_snapshot_install() {
         RegisterOutcome::Waiting
     );
     let previous_index = store.index();
-    let [one, two] = [&b"1"[..], b"2"].map(|value| set(&mut store, "/a", value));
+    let [one, two] = [&b"1"[..], b"2"].map(|value| set_key(&mut store, "/a", value));
     let outcomes = watches.catch_up(previous_index, &store);
     let (first, both) = (vec![Arc::clone(&one)], vec![one, two]);
     assert_eq!(
@@ -145,14 +145,14 @@ fn watches_catch_up_after_a_snapshot_install() {
     );
     assert_eq!(watches.len(), 3);
     assert_eq!(watches.catch_up(store.index(), &store), []);
-    let three = set(&mut store, "/a", b"3");
+    let three = set_key(&mut store, "/a", b"3");
     let outcomes = watches.catch_up(2, &store);
     assert_eq!(outcomes.len(), 2);
     assert_eq!(outcomes[1], (WatchId(4), RegisterOutcome::FromHistory(vec![three])));
 
     let previous_index = store.index();
-    for _ in 0..=HISTORY_EVENTS {
-        set(&mut store, "/c", b"");
+    for _ in 0..=MAX_HISTORY_EVENTS {
+        set_key(&mut store, "/c", b"");
     }
     let outcomes = watches.catch_up(previous_index, &store);
     let cleared = RegisterOutcome::Cleared {
@@ -170,7 +170,7 @@ fn values_and_names_may_be_any_bytes() {
     let put = Put::file(name.clone(), &b"\x00\xff"[..]);
     let command = Command::from(Kind::Set(put));
     store.apply(&Command::decode(&command.encode()).unwrap()).unwrap();
-    let restored = restore(store.chunks()).unwrap();
+    let restored = restore(store.snapshot_chunks()).unwrap();
     assert_eq!(
         restored.view().get(&name, false).unwrap().value.as_deref(),
         Some(&b"\x00\xff"[..])

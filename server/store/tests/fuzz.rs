@@ -10,9 +10,9 @@ mod mutate;
 
 use berth_store::{
     AuthChange, CHUNK_BYTES, Command, Condition, Key, KeyError, Kind, MAX_COMMAND_BYTES, MAX_DEPTH, MAX_KEY_BYTES,
-    MAX_TTL_SECONDS, Permissions, Put, Requirement, Restorer, Role, SnapshotError, Store, Transaction, restore,
+    MAX_TTL_SECONDS, Permissions, Precondition, Put, Restorer, Role, SnapshotError, Store, Transaction, restore,
 };
-use mutate::{Mutator, Naming, Noise, ROUNDS, corpus, rounds};
+use mutate::{FuzzRng, Mutator, PrintInputOnPanic, ROUNDS, corpus, rounds};
 
 const PATH_TOKENS: &[&[u8]] = &[
     b"/", b"//", b"/.", b"/..", b"/../", b"/./", b"...", b"..", b".", b"/a/b/c", b"\0", b"\xff", b"a",
@@ -45,7 +45,7 @@ fn key_parsing_matches_the_reference() {
     let mut inputs = Mutator::new("path", Vec::new(), PATH_TOKENS, 2 * MAX_KEY_BYTES);
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
+        let _naming = PrintInputOnPanic { round, input: &input };
         let key = Key::parse(&input).unwrap();
         assert_eq!(key.as_bytes(), reference_clean_path(&input));
         assert_eq!(Key::parse(key.as_bytes()), Ok(key.clone()), "parsing twice");
@@ -86,7 +86,7 @@ fn in_order_child_of_the_largest_key_survives_a_snapshot() {
         assert_eq!(Command::decode(&command.encode()), Ok(command.clone()));
         store.apply(&command).unwrap();
     }
-    let restored = restore(store.chunks()).unwrap();
+    let restored = restore(store.snapshot_chunks()).unwrap();
     assert_eq!(restored.digest(), store.digest());
 }
 
@@ -112,7 +112,7 @@ fn ttl_is_capped_and_deadlines_do_not_overflow() {
 
 /// A transaction that creates a lease with an attached key, and a second lease that is deleted while a key is
 /// still attached.
-fn transaction() -> Kind {
+fn sample_lease_transaction() -> Kind {
     let key = |path: &str| Key::parse(path).unwrap();
     let file = |path: &str, value: &str| Put::file(key(path), value.as_bytes());
     let attached = |path, lease| {
@@ -122,7 +122,7 @@ fn transaction() -> Kind {
         })
     };
     Kind::Transaction(Transaction {
-        conditions: vec![Requirement {
+        conditions: vec![Precondition {
             key: key("/d/b"),
             exists: Some(true),
             condition: Condition::default(),
@@ -142,7 +142,7 @@ fn transaction() -> Kind {
 }
 
 /// Commands of every kind.
-fn commands() -> Vec<Command> {
+fn sample_commands() -> Vec<Command> {
     let key = |path: &str| Key::parse(path).unwrap();
     let file = |path: &str, value: &str| Put::file(key(path), value.as_bytes());
     let condition = |value: Option<&str>, prev_index| Condition {
@@ -172,7 +172,7 @@ fn commands() -> Vec<Command> {
         },
         Kind::Tick,
         Kind::Bump,
-        transaction(),
+        sample_lease_transaction(),
         Kind::Auth(AuthChange::CreateUser {
             name: "root".to_owned(),
             hash: Some("$2b$10$".to_owned()),
@@ -211,7 +211,7 @@ fn corpus_commands_still_decode() {
 
 #[test]
 fn mutated_commands_are_rejected_or_apply_consistently() {
-    let seeds = commands().iter().map(Command::encode).collect();
+    let seeds = sample_commands().iter().map(Command::encode).collect();
     let tokens: &[&[u8]] = &[
         b"/",
         b"/a",
@@ -224,7 +224,7 @@ fn mutated_commands_are_rejected_or_apply_consistently() {
     let mut decoded = 0_u64;
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
+        let _naming = PrintInputOnPanic { round, input: &input };
         let Ok(command) = Command::decode(&input) else {
             continue;
         };
@@ -241,7 +241,7 @@ fn mutated_commands_are_rejected_or_apply_consistently() {
         };
         assert!(quiet || store.index() == index + moved);
         if round % 5_000 == 0 {
-            assert_eq!(restore(store.chunks()).unwrap().digest(), store.digest());
+            assert_eq!(restore(store.snapshot_chunks()).unwrap().digest(), store.digest());
             store = Store::new();
         }
     }
@@ -251,9 +251,9 @@ fn mutated_commands_are_rejected_or_apply_consistently() {
 }
 
 /// A small state that exercises the snapshot's record types.
-fn small_state() -> Store {
+fn small_sample_store() -> Store {
     let mut store = Store::new();
-    for command in commands().iter().take(15) {
+    for command in sample_commands().iter().take(15) {
         // Some commands fail on purpose, to exercise the failure counters.
         let _ = store.apply(&Command {
             cluster_ms: 10,
@@ -264,7 +264,7 @@ fn small_state() -> Store {
 }
 
 fn snapshot_bytes(store: &Store) -> Vec<u8> {
-    store.chunks().flat_map(|(_, chunk)| chunk).collect()
+    store.snapshot_chunks().flat_map(|(_, chunk)| chunk).collect()
 }
 
 /// Restores a snapshot from its bytes, split into chunks of the given length.
@@ -289,16 +289,19 @@ fn corpus_snapshots_still_restore() {
 
 #[test]
 fn mutated_snapshots_are_rejected() {
-    let originals: Vec<Vec<u8>> = [Store::new(), small_state()].iter().map(snapshot_bytes).collect();
+    let originals: Vec<Vec<u8>> = [Store::new(), small_sample_store()]
+        .iter()
+        .map(snapshot_bytes)
+        .collect();
     let kept = corpus("snapshot").into_iter().map(|(_, bytes)| bytes);
     let known: Vec<Vec<u8>> = originals.iter().cloned().chain(kept).collect();
     let mut inputs = Mutator::new("snapshot", originals, &[b"\x05", b"\x02\x02/a"], 2 * CHUNK_BYTES);
-    let mut noise = Noise::new("chunks");
+    let mut rng = FuzzRng::new("chunks");
     let mut same = 0;
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
-        let chunk = 1 + noise.below(CHUNK_BYTES);
+        let _naming = PrintInputOnPanic { round, input: &input };
+        let chunk = 1 + rng.below(CHUNK_BYTES);
         if let Ok(store) = read_snapshot(&input, chunk) {
             assert!(known.contains(&input), "a mutated snapshot was accepted");
             assert_eq!(snapshot_bytes(&store), input);
@@ -310,17 +313,17 @@ fn mutated_snapshots_are_rejected() {
 
 #[test]
 fn out_of_order_chunks_are_rejected() {
-    let mut store = small_state();
+    let mut store = small_sample_store();
     let value = vec![b'x'; 5 * CHUNK_BYTES];
     store
         .apply(&Kind::Set(Put::file(Key::parse("/large").unwrap(), value)).into())
         .unwrap();
-    let chunks: Vec<_> = store.chunks().collect();
-    let mut noise = Noise::new("out of place");
+    let chunks: Vec<_> = store.snapshot_chunks().collect();
+    let mut rng = FuzzRng::new("out of place");
     for _ in 0..500 {
         let mut moved = chunks.clone();
-        let (from, to) = (noise.below(moved.len()), noise.below(moved.len()));
-        match noise.below(3) {
+        let (from, to) = (rng.below(moved.len()), rng.below(moved.len()));
+        match rng.below(3) {
             0 if from != to => moved.swap(from, to),
             1 => drop(moved.remove(from)),
             _ => moved.insert(to, moved[from].clone()),

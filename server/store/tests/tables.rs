@@ -6,64 +6,64 @@
 )]
 
 use berth_store::{
-    Applied, Command, Condition, Event, EventNode, Key, Kind, NodeView, Put, RegisterOutcome, Requirement, Stats,
+    ApplyOutcome, Command, Condition, Event, EventNode, Key, Kind, NodeView, Precondition, Put, RegisterOutcome, Stats,
     Store, StoreError, Transaction, WatchId, Watches, restore,
 };
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 #[test]
-fn actions() {
+fn key_actions_match_expected_responses() {
     run_table(include_str!("tables/actions.txt"));
 }
 
 #[test]
-fn directories() {
+fn directories_match_expected_responses() {
     run_table(include_str!("tables/directories.txt"));
 }
 
 #[test]
-fn ttls() {
+fn ttls_match_expected_responses() {
     run_table(include_str!("tables/ttl.txt"));
 }
 
 #[test]
-fn transactions() {
+fn transactions_match_expected_responses() {
     run_table(include_str!("tables/transactions.txt"));
 }
 
 #[test]
-fn leases() {
+fn leases_match_expected_responses() {
     run_table(include_str!("tables/leases.txt"));
 }
 
 #[test]
-fn refreshes() {
+fn ttl_refreshes_match_expected_responses() {
     run_table(include_str!("tables/refresh.txt"));
 }
 
 #[test]
-fn hidden_keys() {
+fn hidden_keys_match_expected_responses() {
     run_table(include_str!("tables/hidden.txt"));
 }
 
 #[test]
-fn in_order_keys() {
+fn in_order_keys_match_expected_responses() {
     run_table(include_str!("tables/in_order.txt"));
 }
 
 #[test]
-fn watches() {
+fn watches_match_expected_responses() {
     run_table(include_str!("tables/watches.txt"));
 }
 
 #[test]
-fn event_history() {
+fn event_history_matches_expected_responses() {
     run_table(include_str!("tables/history.txt"));
 }
 
 #[test]
-fn snapshots_and_counters() {
+fn snapshots_and_counters_match_expected_responses() {
     run_table(include_str!("tables/snapshot.txt"));
 }
 
@@ -107,7 +107,7 @@ impl World {
             "TIME" => self.cluster_ms = first.parse().unwrap(),
             "BUMP" => {
                 for _ in 0..first.parse().unwrap() {
-                    self.store.apply(&Command::bump()).unwrap();
+                    self.store.apply(&Command::bump_index()).unwrap();
                 }
             }
             "FILL" => {
@@ -118,7 +118,7 @@ impl World {
             }
             "RESTORE" => {
                 let digest = self.store.digest();
-                self.store = restore(self.store.chunks()).unwrap();
+                self.store = restore(self.store.snapshot_chunks()).unwrap();
                 assert_eq!(self.store.digest(), digest);
             }
             "STATS" => return render_stats(self.store.stats()),
@@ -130,10 +130,10 @@ impl World {
             }
             "BEGIN" => self.open = Some(Transaction::default()),
             "IF" => {
-                let requirement = Requirement {
+                let requirement = Precondition {
                     key: key(&first),
                     exists: options.get("prevExist").map(|token| *token == "true"),
-                    condition: condition(&options),
+                    condition: parse_condition(&options),
                 };
                 self.open.as_mut().unwrap().conditions.push(requirement);
             }
@@ -170,7 +170,7 @@ impl World {
         lines
     }
 
-    fn render_notifications(&mut self, applied: &Applied) -> Vec<String> {
+    fn render_notifications(&mut self, applied: &ApplyOutcome) -> Vec<String> {
         let notifications = self.watches.dispatch(applied);
         let line = |notification: &berth_store::WatchNotification| {
             let name = &self.names[usize::try_from(notification.watch.0).unwrap()];
@@ -214,7 +214,7 @@ fn key(text: &str) -> Key {
     Key::parse(text).unwrap()
 }
 
-fn condition(options: &BTreeMap<&str, &str>) -> Condition {
+fn parse_condition(options: &BTreeMap<&str, &str>) -> Condition {
     Condition {
         prev_value: options.get("prevValue").map(|value| value.as_bytes().into()),
         prev_index: options.get("prevIndex").map_or(0, |index| index.parse().unwrap()),
@@ -225,7 +225,7 @@ fn condition(options: &BTreeMap<&str, &str>) -> Condition {
 fn parse_operation(verb: &str, path: &str, options: &BTreeMap<&str, &str>) -> Kind {
     let text = |name: &str| options.get(name).copied();
     let is = |name: &str| text(name) == Some("true");
-    let condition = condition(options);
+    let condition = parse_condition(options);
     let compares = condition != Condition::default();
     if verb == "TICK" {
         return Kind::Tick;
@@ -271,7 +271,7 @@ fn render_event(event: &Event) -> String {
         format!(" was{}", render_node(prev, event.prev_ttl()))
     });
     let node = &event.node;
-    assert!(event.action.removes() || node.modified == event.index);
+    assert!(event.action.removes_node() || node.modified == event.index);
     format!(
         "{status} {} {}{}{prev}",
         event.action.name(),

@@ -11,10 +11,10 @@ mod mutate;
 use berth_etcd3::Error;
 use berth_etcd3::auth::Permission;
 use berth_etcd3::kv::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
-use berth_store::{Caller, Command, Kind, Store, TokenKey, UserChange, V3_LEVEL, V3Command, V3Write, restore};
-use mutate::{Mutator, Naming, ROUNDS, corpus, rounds};
+use berth_store::{Caller, Command, Kind, Store, TokenKey, UserChange, V3_FEATURE_LEVEL, V3Command, V3Write, restore};
+use mutate::{Mutator, PrintInputOnPanic, ROUNDS, corpus, rounds};
 
-fn put(key: &'static str, lease: i64) -> V3Write {
+fn put_with_lease(key: &'static str, lease: i64) -> V3Write {
     let (key, value) = (key.into(), "value".into());
     V3Write::Txn(TxnRequest::with_single_operation(PutRequest {
         key,
@@ -24,7 +24,7 @@ fn put(key: &'static str, lease: i64) -> V3Write {
     }))
 }
 
-fn command(caller: Caller, write: V3Write) -> Command {
+fn v3_command(caller: Caller, write: V3Write) -> Command {
     Kind::V3(V3Command { caller, write }).into()
 }
 
@@ -73,7 +73,7 @@ fn user_changes() -> [UserChange; 15] {
 }
 
 /// One command of each kind, all of which succeed.
-fn commands() -> Vec<Command> {
+fn sample_commands() -> Vec<Command> {
     let txn = TxnRequest {
         compare: vec![Compare {
             key: "a".into(),
@@ -97,12 +97,12 @@ fn commands() -> Vec<Command> {
         ],
     };
     let writes = [1, 2, -3].map(|id| V3Write::Grant { id, ttl: 5 }).into_iter().chain([
-        put("old", -3),
-        put("a", 0),
-        put("b", 1),
+        put_with_lease("old", -3),
+        put_with_lease("a", 0),
+        put_with_lease("b", 1),
         V3Write::Txn(txn),
         V3Write::Compact(5),
-        put("b", 2),
+        put_with_lease("b", 2),
         V3Write::Revoke(1),
         V3Write::Expire(vec![(2, 2), (-3, 99)]),
         V3Write::MarkManualLearner(u64::MAX),
@@ -112,7 +112,7 @@ fn commands() -> Vec<Command> {
         .cycle();
     callers
         .zip(writes.chain(user_changes().map(V3Write::Users)))
-        .map(|(caller, write)| command(caller, write))
+        .map(|(caller, write)| v3_command(caller, write))
         .collect()
 }
 
@@ -122,39 +122,39 @@ fn apply(store: &mut Store, command: &Command) -> Result<(), Error> {
 
 fn populated_store() -> Store {
     let mut store = Store::new();
-    commands()
+    sample_commands()
         .iter()
         .for_each(|command| apply(&mut store, command).unwrap());
     store
 }
 
 fn snapshot_bytes(store: &Store) -> Vec<u8> {
-    store.chunks().flat_map(|(_, chunk)| chunk).collect()
+    store.snapshot_chunks().flat_map(|(_, chunk)| chunk).collect()
 }
 
 #[test]
 fn restoring_a_snapshot_after_any_command_gives_the_same_state() {
     let (mut original, mut restored) = (Store::new(), Store::new());
-    for command in commands() {
+    for command in sample_commands() {
         assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
         let before = original.digest();
         assert_eq!(
             (apply(&mut original, &command), apply(&mut restored, &command)),
             (Ok(()), Ok(()))
         );
-        restored = restore(restored.chunks()).unwrap();
+        restored = restore(restored.snapshot_chunks()).unwrap();
         assert!(
             original.digest() == restored.digest() && original.digest() != before,
             "{command:?}"
         );
     }
-    assert_eq!((restored.level(), restored.index()), (V3_LEVEL, 0));
+    assert_eq!((restored.feature_level(), restored.index()), (V3_FEATURE_LEVEL, 0));
     assert!(
         restored.v3().get(b"old").is_some(),
         "expiry of an earlier lease with the same ID is ignored"
     );
     assert_eq!(
-        apply(&mut restored, &command(Caller::Anonymous, put("a", 0))),
+        apply(&mut restored, &v3_command(Caller::Anonymous, put_with_lease("a", 0))),
         Err(Error::UserEmpty)
     );
 }
@@ -163,7 +163,7 @@ fn restoring_a_snapshot_after_any_command_gives_the_same_state() {
 fn rejected_command_keeps_the_old_snapshot_format() {
     let mut store = Store::new();
     assert_eq!(
-        apply(&mut store, &command(Caller::Anonymous, put("a", 7))),
+        apply(&mut store, &v3_command(Caller::Anonymous, put_with_lease("a", 7))),
         Err(Error::LeaseNotFound)
     );
     assert_eq!(
@@ -179,14 +179,14 @@ fn write_authenticated_with_an_old_password_is_rejected() {
     let (name, hash) = ("root".to_owned(), "4".to_owned());
     apply(
         &mut store,
-        &command(
+        &v3_command(
             before.clone(),
             V3Write::Users(UserChange::ChangePassword { name, hash }),
         ),
     )
     .unwrap();
     assert_eq!(
-        apply(&mut store, &command(before, put("a", 0))),
+        apply(&mut store, &v3_command(before, put_with_lease("a", 0))),
         Err(Error::InvalidAuthToken)
     );
 }
@@ -196,25 +196,25 @@ fn encoding_matches_the_first_version_corpus() {
     let recorded = |name| corpus(name).into_iter().map(|(_, bytes)| bytes).collect::<Vec<_>>();
     assert_eq!(
         recorded("v3-command"),
-        commands().iter().map(Command::encode).collect::<Vec<_>>()
+        sample_commands().iter().map(Command::encode).collect::<Vec<_>>()
     );
     assert_eq!(recorded("v3-snapshot"), [snapshot_bytes(&populated_store())]);
 }
 
 #[test]
 fn state_survives_a_snapshot_after_mutated_commands() {
-    let seeds = commands().iter().map(Command::encode).collect();
+    let seeds = sample_commands().iter().map(Command::encode).collect();
     let tokens: &[&[u8]] = &[b"\0", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", b"root"];
     let (mut inputs, mut store) = (Mutator::new("v3-command", seeds, tokens, 1 << 10), populated_store());
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
+        let _naming = PrintInputOnPanic { round, input: &input };
         if let Ok(command) = Command::decode(&input) {
             assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
             drop(store.apply(&command));
         }
         if round % 500 == 0 {
-            assert_eq!(restore(store.chunks()).unwrap().digest(), store.digest());
+            assert_eq!(restore(store.snapshot_chunks()).unwrap().digest(), store.digest());
             store = populated_store();
         }
     }
@@ -226,7 +226,7 @@ fn mutated_snapshots_are_rejected() {
     let mut inputs = Mutator::new("v3-snapshot", vec![original.clone()], &[b"\x0a", b"\x0e"], 4 << 10);
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _naming = Naming { round, input: &input };
+        let _naming = PrintInputOnPanic { round, input: &input };
         assert_eq!(restore([([0; 8], &input)]).is_ok(), input == original);
     }
 }
@@ -235,7 +235,7 @@ fn mutated_snapshots_are_rejected() {
 fn limits_in_an_entry_are_enforced_and_entries_without_limits_still_apply() {
     let mut store = Store::new();
     let apply = |store: &mut Store, write| {
-        let command = Command::decode(&command(Caller::Cluster, write).encode()).unwrap();
+        let command = Command::decode(&v3_command(Caller::Cluster, write).encode()).unwrap();
         store.apply(&command).unwrap().v3.unwrap().outcome.map(drop)
     };
     let put = |value: Vec<u8>| {
@@ -268,7 +268,7 @@ fn limits_in_an_entry_are_enforced_and_entries_without_limits_still_apply() {
     for byte in [1, 2] {
         apply(&mut store, V3Write::SetTokenKey(TokenKey([byte; 32]))).unwrap();
     }
-    for mut store in [restore(store.chunks()).unwrap(), store] {
+    for mut store in [restore(store.snapshot_chunks()).unwrap(), store] {
         // All versions share one copy of the value, so that a store filled by `ignore_value` puts can still restart.
         let values: Vec<_> = store
             .v3()
@@ -277,7 +277,10 @@ fn limits_in_an_entry_are_enforced_and_entries_without_limits_still_apply() {
             .collect();
         assert_eq!(values, vec![values[0].clone(); 3]);
         assert_eq!(store.view().token_key(), Some(&TokenKey([1; 32])));
-        store.redact(&berth_store::Key::root());
-        assert_eq!(restore(store.chunks()).unwrap().level(), V3_LEVEL);
+        store.redact_secrets(&berth_store::Key::root());
+        assert_eq!(
+            restore(store.snapshot_chunks()).unwrap().feature_level(),
+            V3_FEATURE_LEVEL
+        );
     }
 }

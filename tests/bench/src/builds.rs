@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use berth_harness::{Berth, Dockerd, Engine, Scratch, busybox_rootfs, reference_version, request_unix};
+use berth_harness::{Berth, Dockerd, Engine, Scratch, reference_version, request_unix, write_busybox_rootfs};
 use serde_json::Value;
 
 use crate::clients::Client;
 use crate::compose;
-use crate::containers::import;
-use crate::stats::{median, print_table, rounds};
+use crate::containers::import_app_image;
+use crate::stats::{configured_rounds, median, print_table};
 
 /// Number of measured rounds per benchmark case; `BERTH_BENCH_ROUNDS` overrides it.
-const ROUNDS: usize = 15;
+const MEASURED_ROUNDS: usize = 15;
 
 /// A Dockerfile with ten steps after `FROM`, covering the common instructions.
 const CACHED_DOCKERFILE: &str = "FROM app\nENV A=1\nWORKDIR /app\nCOPY a ./\nRUN echo one > one\nCOPY b c ./\nRUN echo two > two\n\
@@ -39,7 +39,7 @@ struct BenchTarget {
 }
 
 /// Creates a build context directory with a Dockerfile.
-fn context_dir(scratch: &Scratch, name: &str, dockerfile: &str) -> anyhow::Result<String> {
+fn create_build_context(scratch: &Scratch, name: &str, dockerfile: &str) -> anyhow::Result<String> {
     let folder = scratch.join(name);
     std::fs::create_dir_all(&folder)?;
     std::fs::write(folder.join("Dockerfile"), dockerfile)?;
@@ -51,22 +51,22 @@ fn context_dir(scratch: &Scratch, name: &str, dockerfile: &str) -> anyhow::Resul
 
 impl BenchTarget {
     fn new(name: &'static str, client: Client, socket: PathBuf, scratch: &Scratch) -> anyhow::Result<Self> {
-        import(&socket, &busybox_rootfs(scratch.path()))?;
+        import_app_image(&socket, &write_busybox_rootfs(scratch.path()))?;
         Ok(Self {
             name,
             client,
             socket,
-            cached: context_dir(scratch, "cached", CACHED_DOCKERFILE)?,
-            baseline: context_dir(scratch, "nothing", "FROM app\n")?,
-            run: context_dir(scratch, "run", "FROM app\nRUN true\n")?,
+            cached: create_build_context(scratch, "cached", CACHED_DOCKERFILE)?,
+            baseline: create_build_context(scratch, "nothing", "FROM app\n")?,
+            run: create_build_context(scratch, "run", "FROM app\nRUN true\n")?,
         })
     }
 
-    fn time_client(&self, args: &[&str]) -> anyhow::Result<f64> {
-        self.client.time(&self.socket, args).context(self.name)
+    fn time_docker_command(&self, args: &[&str]) -> anyhow::Result<f64> {
+        self.client.time_command(&self.socket, args).context(self.name)
     }
 
-    fn time_container(&self) -> anyhow::Result<f64> {
+    fn time_container_run(&self) -> anyhow::Result<f64> {
         let send = |method: &str, target: &str, body: &[u8]| {
             let json = [("Content-Type", "application/json")];
             let response = request_unix(&self.socket, method, target, &json, body)?;
@@ -84,18 +84,18 @@ impl BenchTarget {
     }
 
     fn measure_round(&self) -> anyhow::Result<[f64; MEASUREMENT_LABELS.len()]> {
-        let baseline = self.time_client(&["build", "--no-cache", &self.baseline])?;
+        let baseline = self.time_docker_command(&["build", "--no-cache", &self.baseline])?;
         Ok([
-            self.time_client(&["build", "-t", "built", &self.cached])?,
-            self.time_client(&["buildx", "version"])?,
-            self.time_client(&["build", "--no-cache", &self.run])? - baseline,
-            self.time_container()?,
+            self.time_docker_command(&["build", "-t", "built", &self.cached])?,
+            self.time_docker_command(&["buildx", "version"])?,
+            self.time_docker_command(&["build", "--no-cache", &self.run])? - baseline,
+            self.time_container_run()?,
         ])
     }
 }
 
 pub(crate) fn run() -> anyhow::Result<()> {
-    let rounds = rounds(ROUNDS);
+    let rounds = configured_rounds(MEASURED_ROUNDS);
     let scratch = Scratch::new();
     let client = Client::new(&scratch)?;
     println!(
@@ -113,9 +113,9 @@ pub(crate) fn run() -> anyhow::Result<()> {
             let dockerd = Dockerd::start(&scratch);
             let theirs = BenchTarget::new("docker", client.clone(), dockerd.socket(), &scratch)?;
             let sockets = [ours.socket.clone(), theirs.socket.clone()];
-            let measured =
-                measure(rounds, &[ours, theirs]).and_then(|()| compose::measure(&scratch, rounds, &client, sockets));
-            dockerd.clear();
+            let measured = measure_builds(rounds, &[ours, theirs])
+                .and_then(|()| compose::measure_up_and_down(&scratch, rounds, &client, sockets));
+            dockerd.remove_all_objects();
             measured
         });
         measuring.join().expect("the benchmark thread does not panic")
@@ -124,7 +124,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     measured
 }
 
-fn measure(rounds: usize, targets: &[BenchTarget; 2]) -> anyhow::Result<()> {
+fn measure_builds(rounds: usize, targets: &[BenchTarget; 2]) -> anyhow::Result<()> {
     let mut samples: [Vec<[f64; MEASUREMENT_LABELS.len()]>; 2] = [Vec::new(), Vec::new()];
     for round in 0..=rounds {
         for (target, samples) in targets.iter().zip(&mut samples) {

@@ -44,8 +44,8 @@ impl Client {
     }
 
     /// Runs a Docker CLI command and returns its duration in milliseconds.
-    pub(crate) fn time(&self, socket: &Path, args: &[&str]) -> anyhow::Result<f64> {
-        time(&mut self.command(socket, args))
+    pub(crate) fn time_command(&self, socket: &Path, args: &[&str]) -> anyhow::Result<f64> {
+        time_command(&mut self.command(socket, args))
     }
 
     /// The version printed by the given Docker CLI or plugin command.
@@ -62,7 +62,7 @@ impl Client {
 }
 
 /// Runs a command to completion and returns its duration in milliseconds.
-pub(crate) fn time(command: &mut Command) -> anyhow::Result<f64> {
+pub(crate) fn time_command(command: &mut Command) -> anyhow::Result<f64> {
     let started = Instant::now();
     let output = command.output().with_context(|| format!("{command:?}"))?;
     let time = started.elapsed().as_secs_f64() * 1e3;

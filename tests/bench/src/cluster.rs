@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use berth_harness::{Berth, Cluster, EtcdCluster, Scratch, reference_version, request, request_within};
 
-use crate::load::{TABLE_HEADER, best_of_two, comparison_row, create_benchmark_key, measurement_seconds};
+use crate::load::{TABLE_HEADER, comparison_row, create_benchmark_key, measure_best_of_two_runs, measurement_seconds};
 use crate::stats::print_table;
 
 /// Members of each cluster.
-const MEMBERS: usize = 3;
+const MEMBER_COUNT: usize = 3;
 /// The connection counts to measure.
-const CONNECTIONS: [u32; 2] = [64, 256];
+const CONNECTION_COUNTS: [u32; 2] = [64, 256];
 /// How many times each cluster's leader is killed.
 pub(crate) const LEADER_KILL_COUNT: usize = 50;
 /// The default election timeout of both Berth and etcd.
@@ -26,7 +26,7 @@ const STABLE_PERIOD: Duration = Duration::from_millis(500);
 const MAX_DOWNTIME: Duration = Duration::from_secs(60);
 
 /// The requests to measure: method, query, label, and whether to send to the leader.
-const REQUESTS: [(&str, &str, &str, bool); 3] = [
+const BENCHMARKED_REQUESTS: [(&str, &str, &str, bool); 3] = [
     ("PUT", "", "PUT to the leader", true),
     ("PUT", "", "PUT to a follower", false),
     ("GET", "?quorum=true", "GET with quorum from the leader", true),
@@ -34,7 +34,7 @@ const REQUESTS: [(&str, &str, &str, bool); 3] = [
 
 pub(crate) fn run() -> anyhow::Result<()> {
     println!(
-        "# cluster: {MEMBERS} members of Berth beside {MEMBERS} of etcd {} --enable-v2=true on one machine, \
+        "# cluster: {MEMBER_COUNT} members of Berth beside {MEMBER_COUNT} of etcd {} --enable-v2=true on one machine, \
          64-byte values, {} s each, load by wrk -t1, processor time of all members",
         reference_version("etcd"),
         measurement_seconds()
@@ -42,19 +42,19 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let berth = Berth::new(crate::berth_program()?);
     let mut rows = Vec::new();
     let mut batches = Vec::new();
-    for (method, query, name, leader) in REQUESTS {
-        for connections in CONNECTIONS {
+    for (method, query, name, leader) in BENCHMARKED_REQUESTS {
+        for connections in CONNECTION_COUNTS {
             let scratch = Scratch::new();
-            let etcd = EtcdCluster::start(&scratch, MEMBERS);
-            let cluster = Cluster::start(&berth, &scratch, MEMBERS, &[]);
+            let etcd = EtcdCluster::start(&scratch, MEMBER_COUNT);
+            let cluster = Cluster::start(&berth, &scratch, MEMBER_COUNT, &[]);
             cluster.wait_all_healthy();
-            let pick = |at: usize| if leader { at } else { (at + 1) % MEMBERS };
+            let pick = |at: usize| if leader { at } else { (at + 1) % MEMBER_COUNT };
             let ours = cluster.client(pick(cluster.leader()));
             let theirs = etcd.client(pick(etcd.leader()));
             create_benchmark_key(ours)?;
             create_benchmark_key(theirs)?;
-            let before = log_metrics(cluster.client(cluster.leader()))?;
-            let [mine, other] = best_of_two(
+            let before = fetch_wal_counters(cluster.client(cluster.leader()))?;
+            let [mine, other] = measure_best_of_two_runs(
                 [(ours, &cluster.pids()), (theirs, &etcd.pids())],
                 (method, query),
                 connections,
@@ -62,7 +62,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
             )?;
             let name = format!("{name}, {connections} connections");
             rows.push(comparison_row(&name, &mine, &other));
-            let after = log_metrics(cluster.client(cluster.leader()))?;
+            let after = fetch_wal_counters(cluster.client(cluster.leader()))?;
             if method == "PUT" {
                 let per_flush = (after.0 - before.0) / (after.1 - before.1).max(1.0);
                 batches.push(vec![name, format!("{per_flush:.1}")]);
@@ -75,7 +75,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
 }
 
 /// A member's counts of Raft log entries written and of log fsyncs.
-fn log_metrics(address: SocketAddr) -> anyhow::Result<(f64, f64)> {
+fn fetch_wal_counters(address: SocketAddr) -> anyhow::Result<(f64, f64)> {
     let page = request(address, "GET", "/metrics", &[], b"")?.text();
     let metric = |name: &str| {
         page.lines()
@@ -88,32 +88,32 @@ fn log_metrics(address: SocketAddr) -> anyhow::Result<(f64, f64)> {
 /// Repeatedly kills each cluster's leader while one client writes, and reports the downtime.
 pub(crate) fn measure_leader_failover(kills: usize) -> anyhow::Result<()> {
     println!(
-        "# kills, beside etcd {}: the leader of {MEMBERS} members is killed {kills} times; the time without an \
+        "# kills, beside etcd {}: the leader of {MEMBER_COUNT} members is killed {kills} times; the time without an \
          acknowledged write, election timeout {} ms",
         reference_version("etcd"),
         ELECTION_TIMEOUT.as_millis()
     );
     let berth = Berth::new(crate::berth_program()?);
     let scratch = Scratch::new();
-    let mut ours = Cluster::start(&berth, &scratch, MEMBERS, &[]);
+    let mut ours = Cluster::start(&berth, &scratch, MEMBER_COUNT, &[]);
     ours.wait_all_healthy();
     let mut gaps = Vec::new();
     for _ in 0..kills {
         let leader = ours.leader();
         let clients = ours.clients();
-        gaps.push(measure_downtime(write, &clients, leader, || ours.kill(leader))?);
+        gaps.push(measure_downtime(try_put_key, &clients, leader, || ours.kill(leader))?);
         ours.restart(leader);
         ours.wait_healthy(leader);
     }
     drop(ours);
-    let mut theirs = EtcdCluster::start(&scratch, MEMBERS);
-    let clients: Vec<SocketAddr> = (0..MEMBERS).map(|at| theirs.client(at)).collect();
+    let mut theirs = EtcdCluster::start(&scratch, MEMBER_COUNT);
+    let clients: Vec<SocketAddr> = (0..MEMBER_COUNT).map(|at| theirs.client(at)).collect();
     let mut their_gaps = Vec::new();
     for _ in 0..kills {
         let leader = theirs.leader();
-        their_gaps.push(measure_downtime(write, &clients, leader, || theirs.kill(leader))?);
+        their_gaps.push(measure_downtime(try_put_key, &clients, leader, || theirs.kill(leader))?);
         theirs.restart(leader);
-        wait_until_stable(write, &clients, leader)?;
+        wait_until_stable(try_put_key, &clients, leader)?;
     }
     let quantile = |gaps: &mut Vec<Duration>, percent: usize| {
         gaps.sort_unstable();
@@ -132,7 +132,7 @@ pub(crate) fn measure_leader_failover(kills: usize) -> anyhow::Result<()> {
 /// Writes to a member and returns whether the write was acknowledged.
 type WriteFn = fn(SocketAddr) -> bool;
 
-fn write(address: SocketAddr) -> bool {
+fn try_put_key(address: SocketAddr) -> bool {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     request_within(address, "PUT", "/v2/keys/gap", &form, b"value=1", WRITE_TIMEOUT)
         .is_ok_and(|response| response.status < 300)

@@ -6,19 +6,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use berth_harness::{Berth, Hosts, request, request_unix_within, until};
-use berth_scheduler::{Request, Rule, Scheduler, State, keys, submit};
+use berth_scheduler::{Request, Rule, Scheduler, State, keys, submit_create_request};
 use berth_wire::cluster::HostDocument;
 use berth_wire::transaction::{Transaction, Write};
 use serde_json::{Value, json};
 
-use crate::containers::JSON;
-use crate::stats::{cpu_seconds, from_env, median, print_table, rounds};
+use crate::containers::JSON_HEADERS;
+use crate::stats::{configured_rounds, cpu_seconds, median, parse_env_var, print_table};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of hosts in the large cluster.
-const HOSTS: u8 = 100;
+const LARGE_CLUSTER_HOST_COUNT: u8 = 100;
 /// The number of requests for the scheduler to place.
-const REQUESTS: usize = 10_000;
+const PLACEMENT_REQUEST_COUNT: usize = 10_000;
 /// Seconds of idle time to measure; long enough for every host to check its status at least once.
 const IDLE_SECONDS: u64 = 60;
 
@@ -31,10 +31,10 @@ pub(crate) fn run() -> anyhow::Result<()> {
         );
     };
     show(vec![measure_scheduler()?]);
-    show(measure_runs(&berth)?);
+    show(measure_container_starts(&berth)?);
     show(measure_large_cluster(
         &berth,
-        from_env("BERTH_BENCH_HOSTS").unwrap_or(HOSTS),
+        parse_env_var("BERTH_BENCH_HOSTS").unwrap_or(LARGE_CLUSTER_HOST_COUNT),
     )?);
     Ok(())
 }
@@ -45,7 +45,7 @@ fn api_request(socket: &Path, method: &str, target: &str, body: &Value) -> anyho
     } else {
         body.to_string()
     };
-    let response = request_unix_within(socket, method, target, &JSON, body.as_bytes(), REQUEST_TIMEOUT)?;
+    let response = request_unix_within(socket, method, target, &JSON_HEADERS, body.as_bytes(), REQUEST_TIMEOUT)?;
     ensure!(response.status < 300, "{method} {target}: {}", response.text());
     Ok(serde_json::from_str(&response.text()).unwrap_or_default())
 }
@@ -60,7 +60,7 @@ fn time_container_start(socket: &Path, variables: &[String]) -> anyhow::Result<(
     Ok((id.to_owned(), started.elapsed().as_secs_f64() * 1e3))
 }
 
-fn measure_runs(berth: &Berth) -> anyhow::Result<Vec<[String; 3]>> {
+fn measure_container_starts(berth: &Berth) -> anyhow::Result<Vec<[String; 3]>> {
     let hosts = Hosts::start(berth, 3);
     hosts.join_all();
     let cases = [
@@ -77,7 +77,7 @@ fn measure_runs(berth: &Berth) -> anyhow::Result<Vec<[String; 3]>> {
         ),
     ];
     let mut times = [const { Vec::new() }; 3];
-    for _ in 0..rounds(50) {
+    for _ in 0..configured_rounds(50) {
         for ((_, socket, constraint), times) in cases.iter().zip(&mut times) {
             let socket = hosts.path(1, socket);
             let (id, time) = time_container_start(&socket, &Vec::from_iter(constraint.map(str::to_owned)))?;
@@ -106,7 +106,7 @@ fn measure_scheduler() -> anyhow::Result<[String; 3]> {
             }
         }
     };
-    for number in 0..HOSTS {
+    for number in 0..LARGE_CLUSTER_HOST_COUNT {
         let host = HostDocument {
             id: format!("{number:032}"),
             name: format!("host{number}"),
@@ -127,7 +127,7 @@ fn measure_scheduler() -> anyhow::Result<[String; 3]> {
         );
         set(&mut state, &keys::document_key("leases", &host.id), "lease");
     }
-    for number in 0..REQUESTS {
+    for number in 0..PLACEMENT_REQUEST_COUNT {
         let mut request = Request {
             name: format!("c{number}"),
             service: format!("service{}", number % 50),
@@ -135,7 +135,7 @@ fn measure_scheduler() -> anyhow::Result<[String; 3]> {
             ..Request::default()
         };
         request.requirements.reserved.memory = 256 << 20;
-        commit(&mut state, &submit(&format!("{number:064}"), &request));
+        commit(&mut state, &submit_create_request(&format!("{number:064}"), &request));
     }
     let mut scheduler = Scheduler::new(&format!("{:032}", 0), "lease");
     let started = Instant::now();
@@ -154,11 +154,14 @@ fn measure_scheduler() -> anyhow::Result<[String; 3]> {
         .values()
         .filter(|container| container.placement.is_some())
         .count();
-    ensure!(placed == REQUESTS, "{placed} of {REQUESTS} requests were placed");
+    ensure!(
+        placed == PLACEMENT_REQUEST_COUNT,
+        "{placed} of {PLACEMENT_REQUEST_COUNT} requests were placed"
+    );
     let label = "decisions a second, half with a constraint, without the store";
     Ok([
         label.to_owned(),
-        format!("{HOSTS} simulated"),
+        format!("{LARGE_CLUSTER_HOST_COUNT} simulated"),
         format!("{:.0}", placed as f64 / seconds),
     ])
 }
@@ -181,7 +184,7 @@ fn measure_large_cluster(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String
     for _ in 0..count {
         time_container_start(&socket, &[])?;
     }
-    let times = (0..rounds(30)).map(|_| time_ps(&socket, count));
+    let times = (0..configured_rounds(30)).map(|_| time_ps(&socket, count));
     let times = times.collect::<anyhow::Result<Vec<f64>>>()?;
     let is_leader = |at: &u8| {
         let response = hosts.lan.on_host(*at, || {
@@ -194,7 +197,7 @@ fn measure_large_cluster(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String
     let leader = (0..count).find(is_leader).context("no host leads the store")?;
     let processes = [leader, count - 1].map(|at| hosts.process(at).id());
     let before = processes.map(cpu_seconds);
-    let seconds = from_env("BERTH_BENCH_SECONDS").unwrap_or(IDLE_SECONDS);
+    let seconds = parse_env_var("BERTH_BENCH_SECONDS").unwrap_or(IDLE_SECONDS);
     let (started, span) = (Instant::now(), Duration::from_secs(seconds));
     until("the end of the idle time", span + REQUEST_TIMEOUT, || {
         (started.elapsed() >= span).then_some(())

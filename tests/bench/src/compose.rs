@@ -5,20 +5,25 @@ use std::process::{Command, Stdio};
 
 use berth_harness::Scratch;
 
-use crate::clients::{Client, time};
+use crate::clients::{Client, time_command};
 use crate::stats::{median, print_table};
 
-const SERVICES: usize = 10;
+const SERVICE_COUNT: usize = 10;
 
 /// Builds a Compose command: the program and its leading arguments.
-type Compose<'a> = Box<dyn Fn() -> Command + 'a>;
+type ComposeCommandFn<'a> = Box<dyn Fn() -> Command + 'a>;
 
 /// Runs `up` and `down` with each Compose client. `sockets` are Berth's and dockerd's; both must have the image `app`.
-pub(crate) fn measure(scratch: &Scratch, rounds: usize, client: &Client, sockets: [PathBuf; 2]) -> anyhow::Result<()> {
+pub(crate) fn measure_up_and_down(
+    scratch: &Scratch,
+    rounds: usize,
+    client: &Client,
+    sockets: [PathBuf; 2],
+) -> anyhow::Result<()> {
     let project = scratch.join("ten");
     std::fs::create_dir_all(&project)?;
     let mut file = "services:\n".to_owned();
-    for number in 0..SERVICES {
+    for number in 0..SERVICE_COUNT {
         file.push_str(&format!(
             "  s{number}:\n    image: app\n    command: sleep 1000\n    stop_signal: SIGKILL\n"
         ));
@@ -33,7 +38,7 @@ pub(crate) fn measure(scratch: &Scratch, rounds: usize, client: &Client, sockets
             .env("BERTH_HOST", format!("unix://{}", berth.display()));
         command
     };
-    let clients: [(&str, Compose<'_>); 3] = [
+    let clients: [(&str, ComposeCommandFn<'_>); 3] = [
         ("`berth compose`", Box::new(own)),
         (
             "`docker compose` on Berth",
@@ -47,7 +52,7 @@ pub(crate) fn measure(scratch: &Scratch, rounds: usize, client: &Client, sockets
     let mut samples = vec![Vec::new(); clients.len()];
     for round in 0..=rounds {
         for ((_, compose), samples) in clients.iter().zip(&mut samples) {
-            let run = |args: &[&str]| time(compose().args(args).current_dir(&project).stdin(Stdio::null()));
+            let run = |args: &[&str]| time_command(compose().args(args).current_dir(&project).stdin(Stdio::null()));
             let up = run(&["up", "-d"])?;
             run(&["down"])?;
             // The first round is a warm-up.
@@ -65,7 +70,7 @@ pub(crate) fn measure(scratch: &Scratch, rounds: usize, client: &Client, sockets
             format!("{:.2}", time / slowest),
         ]
     });
-    let title = format!("`up -d` of {SERVICES} services");
+    let title = format!("`up -d` of {SERVICE_COUNT} services");
     print_table(&[&title, "ms", "ratio"], &rows.collect::<Vec<_>>());
     Ok(())
 }

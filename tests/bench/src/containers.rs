@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use berth_harness::{
-    Berth, Engine, Process, Scratch, busybox_rootfs, reference_command, reference_version, request_unix, until,
+    Berth, Engine, Process, Scratch, reference_command, reference_version, request_unix, until, write_busybox_rootfs,
 };
 use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
@@ -17,10 +17,10 @@ use crate::stats::{median, print_table, resident_mebibytes};
 use crate::{containers_flushes, containers_many, containers_throughput, stats};
 
 /// The default number of measured rounds per benchmark case, after one warm-up round.
-const ROUNDS: usize = 50;
+const DEFAULT_MEASURED_ROUNDS: usize = 50;
 
-pub(crate) fn rounds() -> usize {
-    stats::rounds(ROUNDS)
+pub(crate) fn configured_rounds() -> usize {
+    stats::configured_rounds(DEFAULT_MEASURED_ROUNDS)
 }
 
 /// The pause before each start in the isolated measurement. Back-to-back starts see kernel locks held and
@@ -31,7 +31,7 @@ const PAUSE_BETWEEN_STARTS: Duration = Duration::from_millis(150);
 /// down the exited container's network, which takes longer than the next burst of starts.
 const SUBNET: &str = "10.212.0.0/16";
 
-pub(crate) const JSON: [(&str, &str); 1] = [("Content-Type", "application/json")];
+pub(crate) const JSON_HEADERS: [(&str, &str); 1] = [("Content-Type", "application/json")];
 
 /// A daemon under test, and the network mode of its containers.
 pub(crate) struct Daemon {
@@ -46,7 +46,7 @@ impl Daemon {
     }
 
     fn request(&self, method: &str, target: &str, body: &[u8], expected_status: &[u16]) -> anyhow::Result<Value> {
-        let response = request_unix(&self.socket, method, target, &JSON, body)?;
+        let response = request_unix(&self.socket, method, target, &JSON_HEADERS, body)?;
         ensure!(
             expected_status.contains(&response.status),
             "{} {method} {target}: {} {}",
@@ -58,7 +58,7 @@ impl Daemon {
     }
 
     /// The duration of one container start, in milliseconds.
-    pub(crate) fn start_time(&self) -> anyhow::Result<f64> {
+    pub(crate) fn time_container_start(&self) -> anyhow::Result<f64> {
         self.time_container_lifecycle().map(|times| times[1])
     }
 
@@ -93,7 +93,7 @@ impl Daemon {
 /// Interleaves the daemons' rounds, so that drift in machine speed affects them equally.
 fn measure_interleaved(daemons: &[Daemon], pause: Duration) -> anyhow::Result<Vec<[f64; 5]>> {
     let mut samples: Vec<Vec<[f64; 5]>> = daemons.iter().map(|_| Vec::new()).collect();
-    for round in 0..=rounds() {
+    for round in 0..=configured_rounds() {
         for (daemon, samples) in daemons.iter().zip(&mut samples) {
             std::thread::park_timeout(pause);
             let times = daemon.time_container_lifecycle()?;
@@ -110,7 +110,7 @@ fn measure_interleaved(daemons: &[Daemon], pause: Duration) -> anyhow::Result<Ve
 
 /// Starts dockerd with a scratch root and socket, and imports the test image. Its bridge and firewall rules
 /// live in a private network namespace that disappears with it.
-fn dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, PathBuf)> {
+fn start_dockerd_in_netns(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, PathBuf)> {
     let start = || {
         unshare(CloneFlags::CLONE_NEWNET)?;
         let up = Command::new("ip").args(["link", "set", "lo", "up"]).status()?;
@@ -137,12 +137,12 @@ fn start_dockerd(scratch: &Scratch, rootfs: &Path) -> anyhow::Result<(Process, P
             .ok()
             .filter(|response| response.status == 200)
     });
-    import(&socket, rootfs)?;
+    import_app_image(&socket, rootfs)?;
     Ok((process, socket))
 }
 
 /// Imports a root file system archive as the image `app`.
-pub(crate) fn import(socket: &Path, rootfs: &Path) -> anyhow::Result<()> {
+pub(crate) fn import_app_image(socket: &Path, rootfs: &Path) -> anyhow::Result<()> {
     let archive = std::fs::read(rootfs)?;
     let tar = [("Content-Type", "application/x-tar")];
     let response = request_unix(
@@ -167,15 +167,15 @@ pub(crate) enum BenchSelection {
 pub(crate) fn run(part: BenchSelection) -> anyhow::Result<()> {
     println!(
         "\n# containers: create, start, wait and remove of `true` from a busybox image, medians of {}, beside docker {}",
-        rounds(),
+        configured_rounds(),
         reference_version("dockerd")
     );
     let scratch = Scratch::new();
-    let rootfs = busybox_rootfs(scratch.path());
+    let rootfs = write_busybox_rootfs(scratch.path());
     let berth = Berth::new(crate::berth_program()?);
-    let mut engine = Engine::start_on(&berth, &scratch, SUBNET, &[]);
-    import(&engine.socket(), &rootfs)?;
-    let (mut docker, docker_socket) = dockerd(&scratch, &rootfs)?;
+    let mut engine = Engine::start_with_subnet(&berth, &scratch, SUBNET, &[]);
+    import_app_image(&engine.socket(), &rootfs)?;
+    let (mut docker, docker_socket) = start_dockerd_in_netns(&scratch, &rootfs)?;
     let daemon = |socket: &Path, name, network| Daemon {
         socket: socket.to_path_buf(),
         name,
@@ -189,7 +189,7 @@ pub(crate) fn run(part: BenchSelection) -> anyhow::Result<()> {
     ];
     let processes = [engine.id(), docker.id()];
     let measured = match part {
-        BenchSelection::All => measure(&daemons, processes, &scratch, &rootfs),
+        BenchSelection::All => run_container_benchmarks(&daemons, processes, &scratch, &rootfs),
         BenchSelection::Throughput => measure_throughput(&daemons, processes[1]),
     };
     docker.stop();
@@ -197,7 +197,12 @@ pub(crate) fn run(part: BenchSelection) -> anyhow::Result<()> {
     measured
 }
 
-fn measure(daemons: &[Daemon; 4], processes: [u32; 2], scratch: &Scratch, rootfs: &Path) -> anyhow::Result<()> {
+fn run_container_benchmarks(
+    daemons: &[Daemon; 4],
+    processes: [u32; 2],
+    scratch: &Scratch,
+    rootfs: &Path,
+) -> anyhow::Result<()> {
     let both = || processes.map(resident_mebibytes);
     let idle = both();
     let bundle = Bundle::new(scratch, rootfs, &daemons[1])?;
@@ -206,7 +211,7 @@ fn measure(daemons: &[Daemon; 4], processes: [u32; 2], scratch: &Scratch, rootfs
         ("each alone, ms", PAUSE_BETWEEN_STARTS),
     ] {
         let medians = measure_interleaved(daemons, pause)?;
-        report(title, daemons, &medians, &bundle.time(pause)?);
+        print_timings(title, daemons, &medians, &bundle.time_oci_runtimes(pause)?);
     }
     report_memory(&[("idle, with one image", idle), ("after the rounds", both())]);
     containers_flushes::run([&daemons[0], &daemons[1]], scratch.path())?;
@@ -225,7 +230,7 @@ fn measure_throughput(daemons: &[Daemon; 4], docker_process: u32) -> anyhow::Res
 }
 
 /// Prints the timings of the daemons and of the crun and runc commands.
-fn report(title: &str, daemons: &[Daemon], medians: &[[f64; 5]], commands: &[(String, f64)]) {
+fn print_timings(title: &str, daemons: &[Daemon], medians: &[[f64; 5]], commands: &[(String, f64)]) {
     let docker = |at: usize| medians.get(at).map_or(f64::NAN, |times| times[4]);
     let (plain, bridged) = (docker(1), docker(3));
     let ratios = |total: f64| [total / plain, total / bridged].map(|ratio| format!("{ratio:.3}"));

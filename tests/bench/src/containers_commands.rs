@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 use berth_harness::{Scratch, reference_command, reference_version};
 use serde_json::{Value, json};
 
-use crate::containers::{Daemon, rounds};
+use crate::containers::{Daemon, configured_rounds};
 use crate::stats::median;
 
 /// The hidden subcommand that times commands inside a private mount namespace.
@@ -37,10 +37,10 @@ impl Bundle {
             .arg(&root)
             .status()?;
         ensure!(unpacked.success(), "tar failed");
-        let id = docker.start(&["sleep", "1000"], "")?;
+        let id = docker.start_container(&["sleep", "1000"], "")?;
         let config = scratch.join(BUNDLE_DIR).join(&id).join("config.json");
         let mut spec: Value = serde_json::from_slice(&std::fs::read(&config).context("docker's settings")?)?;
-        docker.remove(&id)?;
+        docker.remove_container(&id)?;
         spec["root"] = json!({ "path": "rootfs" });
         spec.as_object_mut().context("no settings")?.remove("hooks");
         spec["process"]["args"] = json!(["true"]);
@@ -55,7 +55,7 @@ impl Bundle {
     }
 
     /// The median time of each command in milliseconds, with a pause before each run.
-    pub(crate) fn time(&self, pause: Duration) -> anyhow::Result<Vec<(String, f64)>> {
+    pub(crate) fn time_oci_runtimes(&self, pause: Duration) -> anyhow::Result<Vec<(String, f64)>> {
         // crun rejects a hybrid cgroup layout, so unmount cgroup v2 in a private mount namespace.
         let script = "umount /sys/fs/cgroup/unified 2>/dev/null; exec \"$@\"";
         // Make the child find crun and runc in the same location as this process does.
@@ -92,7 +92,7 @@ pub(crate) fn time_commands(args: &[&str]) -> anyhow::Result<()> {
     };
     let pause = Duration::from_millis(pause.parse()?);
     let mut samples: [Vec<f64>; 2] = [Vec::new(), Vec::new()];
-    for round in 0..=rounds() {
+    for round in 0..=configured_rounds() {
         for (program, samples) in ["crun", "runc"].iter().zip(&mut samples) {
             std::thread::park_timeout(pause);
             let started = Instant::now();

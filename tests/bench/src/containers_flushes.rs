@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use anyhow::Context;
 
-use crate::containers::{Daemon, rounds};
+use crate::containers::{Daemon, configured_rounds};
 use crate::stats::{median, print_table};
 
 const CONCURRENT_CREATES: usize = 50;
@@ -20,10 +20,10 @@ fn measure_fdatasync(directory: &Path) -> anyhow::Result<f64> {
     let path = directory.join("flushed");
     let file = File::create(&path)?;
     let record = vec![b'x'; RECORD_BYTES];
-    file.write_all_at(&vec![0; RECORD_BYTES * rounds()], 0)?;
+    file.write_all_at(&vec![0; RECORD_BYTES * configured_rounds()], 0)?;
     file.sync_all()?;
     let mut times = Vec::new();
-    for round in 0..rounds() {
+    for round in 0..configured_rounds() {
         let started = Instant::now();
         file.write_all_at(&record, (round * RECORD_BYTES) as u64)?;
         file.sync_data()?;
@@ -34,23 +34,23 @@ fn measure_fdatasync(directory: &Path) -> anyhow::Result<f64> {
 }
 
 /// Creates a container without starting it. Returns its id and the milliseconds taken.
-fn create(daemon: &Daemon) -> anyhow::Result<(String, f64)> {
+fn time_container_create(daemon: &Daemon) -> anyhow::Result<(String, f64)> {
     let body = r#"{"Image":"app","Cmd":["true"]}"#;
     let started = Instant::now();
-    let created = daemon.slow_request("POST", "/v1.41/containers/create", body, 201)?;
+    let created = daemon.request_with_long_timeout("POST", "/v1.41/containers/create", body, 201)?;
     let time = started.elapsed().as_secs_f64() * 1e3;
     Ok((created["Id"].as_str().context("no id")?.to_owned(), time))
 }
 
 /// Milliseconds per create, sequential and concurrent.
 fn measure_creates(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
-    let sequential = (0..rounds())
-        .map(|_| create(daemon))
+    let sequential = (0..configured_rounds())
+        .map(|_| time_container_create(daemon))
         .collect::<anyhow::Result<Vec<_>>>()?;
     let started = Instant::now();
     let concurrent = std::thread::scope(|scope| {
         let all: Vec<_> = (0..CONCURRENT_CREATES)
-            .map(|_| scope.spawn(|| create(daemon)))
+            .map(|_| scope.spawn(|| time_container_create(daemon)))
             .collect();
         all.into_iter()
             .map(|thread| thread.join().expect("a client does not panic"))
@@ -59,7 +59,7 @@ fn measure_creates(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
     #[allow(clippy::cast_precision_loss, reason = "a small number")]
     let each = started.elapsed().as_secs_f64() * 1e3 / CONCURRENT_CREATES as f64;
     for (id, _) in sequential.iter().chain(&concurrent) {
-        daemon.remove(id)?;
+        daemon.remove_container(id)?;
     }
     Ok([median(sequential.into_iter().map(|(_, time)| time).collect()), each])
 }

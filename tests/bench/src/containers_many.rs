@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use berth_harness::request_unix_within;
 use serde_json::Value;
 
-use crate::containers::{Daemon, JSON, rounds};
+use crate::containers::{Daemon, JSON_HEADERS, configured_rounds};
 use crate::stats::{median, print_table};
 
 /// Containers started concurrently in one burst.
@@ -24,14 +24,21 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Daemon {
     /// Like [`Daemon::request`], with a longer timeout.
-    pub(crate) fn slow_request(
+    pub(crate) fn request_with_long_timeout(
         &self,
         method: &str,
         target: &str,
         body: &str,
         expected_status: u16,
     ) -> anyhow::Result<Value> {
-        let response = request_unix_within(&self.socket, method, target, &JSON, body.as_bytes(), REQUEST_TIMEOUT)?;
+        let response = request_unix_within(
+            &self.socket,
+            method,
+            target,
+            &JSON_HEADERS,
+            body.as_bytes(),
+            REQUEST_TIMEOUT,
+        )?;
         ensure!(
             response.status == expected_status,
             "{} {method} {target}: {} {}",
@@ -43,29 +50,29 @@ impl Daemon {
     }
 
     /// Creates and starts a container, and returns its id.
-    pub(crate) fn start(&self, command: &[&str], extra_host_config: &str) -> anyhow::Result<String> {
+    pub(crate) fn start_container(&self, command: &[&str], extra_host_config: &str) -> anyhow::Result<String> {
         let command = serde_json::to_string(command)?;
         let body = format!(
             r#"{{"Image":"app","Cmd":{command},"ExposedPorts":{{"80/tcp":{{}}}},
             "HostConfig":{{"NetworkMode":"{}"{extra_host_config}}}}}"#,
             self.network
         );
-        let created = self.slow_request("POST", "/v1.41/containers/create", &body, 201)?;
+        let created = self.request_with_long_timeout("POST", "/v1.41/containers/create", &body, 201)?;
         let id = created["Id"].as_str().context("no id")?.to_owned();
-        self.slow_request("POST", &format!("/v1.41/containers/{id}/start"), "", 204)?;
+        self.request_with_long_timeout("POST", &format!("/v1.41/containers/{id}/start"), "", 204)?;
         Ok(id)
     }
 
-    pub(crate) fn remove(&self, id: &str) -> anyhow::Result<()> {
-        self.slow_request("DELETE", &format!("/v1.41/containers/{id}?force=1"), "", 204)
+    pub(crate) fn remove_container(&self, id: &str) -> anyhow::Result<()> {
+        self.request_with_long_timeout("DELETE", &format!("/v1.41/containers/{id}?force=1"), "", 204)
             .map(drop)
     }
 
     /// Milliseconds from the first request until all [`BURST_SIZE`] containers have exited.
     fn time_burst(&self) -> anyhow::Result<f64> {
         let job = || -> anyhow::Result<String> {
-            let id = self.start(&["true"], "")?;
-            self.slow_request("POST", &format!("/v1.41/containers/{id}/wait"), "", 200)?;
+            let id = self.start_container(&["true"], "")?;
+            self.request_with_long_timeout("POST", &format!("/v1.41/containers/{id}/wait"), "", 200)?;
             Ok(id)
         };
         let started = Instant::now();
@@ -76,20 +83,20 @@ impl Daemon {
                 .collect::<anyhow::Result<Vec<_>>>()
         })?;
         let time = started.elapsed();
-        ids.iter().try_for_each(|id| self.remove(id))?;
+        ids.iter().try_for_each(|id| self.remove_container(id))?;
         Ok(time.as_secs_f64() * 1e3)
     }
 
     /// Milliseconds to exec `true` in a container: create, start, and wait for the exit.
-    fn exec(&self, id: &str) -> anyhow::Result<f64> {
+    fn time_exec(&self, id: &str) -> anyhow::Result<f64> {
         let started = Instant::now();
         let body = r#"{"Cmd":["true"],"AttachStdout":true}"#;
-        let created = self.slow_request("POST", &format!("/v1.41/containers/{id}/exec"), body, 201)?;
+        let created = self.request_with_long_timeout("POST", &format!("/v1.41/containers/{id}/exec"), body, 201)?;
         let exec = created["Id"].as_str().context("no id")?.to_owned();
         // The response ends when the process exits, but Docker may record the exit slightly later.
-        self.slow_request("POST", &format!("/v1.41/exec/{exec}/start"), "{}", 200)?;
+        self.request_with_long_timeout("POST", &format!("/v1.41/exec/{exec}/start"), "{}", 200)?;
         for _ in 0..MAX_EXIT_POLLS {
-            let inspected = self.slow_request("GET", &format!("/v1.41/exec/{exec}/json"), "", 200)?;
+            let inspected = self.request_with_long_timeout("GET", &format!("/v1.41/exec/{exec}/json"), "", 200)?;
             if inspected["Running"] == false {
                 ensure!(inspected["ExitCode"] == 0, "{inspected}");
                 return Ok(started.elapsed().as_secs_f64() * 1e3);
@@ -110,7 +117,7 @@ fn total_pss_kib(processes: &[u32]) -> f64 {
 }
 
 /// PIDs of a daemon, its keeper (container shim), and any process with the daemon's directory in its command line.
-fn processes(directory: &str, daemon: u32) -> Vec<u32> {
+fn find_daemon_pids(directory: &str, daemon: u32) -> Vec<u32> {
     let mut pids = Vec::new();
     for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Ok(process) = entry.file_name().to_string_lossy().parse::<u32>() else {
@@ -131,11 +138,11 @@ fn processes(directory: &str, daemon: u32) -> Vec<u32> {
 /// The memory overhead per running container in KiB, excluding the container's own process.
 fn memory_per_container(daemon: &Daemon, directory: &Path, process: u32) -> anyhow::Result<f64> {
     let directory = directory.to_string_lossy();
-    let before = total_pss_kib(&processes(&directory, process));
-    let start = |_| daemon.start(&["sleep", "1000"], "");
+    let before = total_pss_kib(&find_daemon_pids(&directory, process));
+    let start = |_| daemon.start_container(&["sleep", "1000"], "");
     let ids = (0..IDLE_CONTAINERS).map(start).collect::<anyhow::Result<Vec<_>>>()?;
-    let after = total_pss_kib(&processes(&directory, process));
-    ids.iter().try_for_each(|id| daemon.remove(id))?;
+    let after = total_pss_kib(&find_daemon_pids(&directory, process));
+    ids.iter().try_for_each(|id| daemon.remove_container(id))?;
     #[allow(clippy::cast_precision_loss, reason = "a small number")]
     Ok((after - before) / IDLE_CONTAINERS as f64)
 }
@@ -160,11 +167,11 @@ pub(crate) fn run(daemons: &[Daemon], matchers: &[ProcessMatcher]) -> anyhow::Re
         let burst = (0..bursts)
             .map(|_| daemon.time_burst())
             .collect::<anyhow::Result<Vec<_>>>()?;
-        let exec_target = daemon.start(&["sleep", "1000"], "")?;
-        let execs = (0..=rounds())
-            .map(|_| daemon.exec(&exec_target))
+        let exec_target = daemon.start_container(&["sleep", "1000"], "")?;
+        let execs = (0..=configured_rounds())
+            .map(|_| daemon.time_exec(&exec_target))
             .collect::<anyhow::Result<Vec<_>>>()?;
-        daemon.remove(&exec_target)?;
+        daemon.remove_container(&exec_target)?;
         rows.push((daemon.name, [Some(median(burst)), Some(median(execs)), overhead]));
     }
     let docker = rows.get(1).map_or([None; 3], |(_, results)| *results);

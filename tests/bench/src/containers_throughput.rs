@@ -16,9 +16,9 @@ const LOG_BYTES: usize = 32 << 20;
 /// The log line that the container repeats, without the newline.
 const LOG_LINE: &str = "a line of a log as programs write them: time, level, place, and what has happened to it";
 /// Bytes sent through the published port.
-const PORT_BYTES: usize = 1 << 30;
+const PORT_TRANSFER_BYTES: usize = 1 << 30;
 /// Interleaved transfers per daemon. A single result depends heavily on where the kernel schedules the two endpoints.
-const PORT_ROUNDS: usize = 9;
+const PORT_TRANSFER_ROUNDS: usize = 9;
 /// Bytes per read or write call.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Timeout for any step of these benchmarks.
@@ -33,8 +33,8 @@ fn megabytes_per_second(bytes: usize, time: Duration) -> f64 {
 fn measure_log_throughput(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
     let script = format!("busybox yes '{LOG_LINE}' | head -c {LOG_BYTES}");
     let started = Instant::now();
-    let id = daemon.start(&["sh", "-c", &script], "")?;
-    daemon.slow_request("POST", &format!("/v1.41/containers/{id}/wait"), "", 200)?;
+    let id = daemon.start_container(&["sh", "-c", &script], "")?;
+    daemon.request_with_long_timeout("POST", &format!("/v1.41/containers/{id}/wait"), "", 200)?;
     let written = started.elapsed();
     let started = Instant::now();
     let target = format!("/v1.41/containers/{id}/logs?stdout=1");
@@ -53,7 +53,7 @@ fn measure_log_throughput(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
         "{}: {logged} of {LOG_BYTES} bytes are in the log",
         daemon.name
     );
-    daemon.remove(&id)?;
+    daemon.remove_container(&id)?;
     Ok([
         megabytes_per_second(LOG_BYTES, written),
         megabytes_per_second(LOG_BYTES, read),
@@ -64,8 +64,8 @@ fn measure_log_throughput(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
 /// so only the network path is measured.
 fn measure_port_throughput(daemon: &Daemon) -> anyhow::Result<f64> {
     let binding = r#","PortBindings":{"80/tcp":[{"HostIp":"127.0.0.1","HostPort":"0"}]}"#;
-    let id = daemon.start(&["sleep", "1000"], binding)?;
-    let inspected = daemon.slow_request("GET", &format!("/v1.41/containers/{id}/json"), "", 200)?;
+    let id = daemon.start_container(&["sleep", "1000"], binding)?;
+    let inspected = daemon.request_with_long_timeout("GET", &format!("/v1.41/containers/{id}/json"), "", 200)?;
     let port = inspected["NetworkSettings"]["Ports"]["80/tcp"][0]["HostPort"].as_str();
     let port: u16 = port.context("no port")?.parse()?;
     let netns_path = format!("/proc/{}/ns/net", inspected["State"]["Pid"]);
@@ -77,7 +77,7 @@ fn measure_port_throughput(daemon: &Daemon) -> anyhow::Result<f64> {
         ready.send(())?;
         let (mut client, _) = listener.accept()?;
         let chunk = vec![7; CHUNK_BYTES];
-        for _ in 0..PORT_BYTES / CHUNK_BYTES {
+        for _ in 0..PORT_TRANSFER_BYTES / CHUNK_BYTES {
             client.write_all(&chunk)?;
         }
         Ok(())
@@ -99,12 +99,12 @@ fn measure_port_throughput(daemon: &Daemon) -> anyhow::Result<f64> {
     let time = started.elapsed();
     server.join().expect("it does not panic")?;
     ensure!(
-        received == PORT_BYTES,
-        "{}: {received} of {PORT_BYTES} bytes received",
+        received == PORT_TRANSFER_BYTES,
+        "{}: {received} of {PORT_TRANSFER_BYTES} bytes received",
         daemon.name
     );
-    daemon.remove(&id)?;
-    Ok(megabytes_per_second(PORT_BYTES, time))
+    daemon.remove_container(&id)?;
+    Ok(megabytes_per_second(PORT_TRANSFER_BYTES, time))
 }
 
 /// Measures port throughput for a daemon whose bridge is in the network namespace of `process`.
@@ -124,7 +124,7 @@ fn measure_port_throughput_in_netns(daemon: &Daemon, process: u32) -> anyhow::Re
 pub(crate) fn run(plain: [&Daemon; 2], bridged: [&Daemon; 2], docker: u32) -> anyhow::Result<()> {
     let [ours, theirs] = [measure_log_throughput(plain[0])?, measure_log_throughput(plain[1])?];
     let mut ports = [Vec::new(), Vec::new()];
-    for _ in 0..PORT_ROUNDS {
+    for _ in 0..PORT_TRANSFER_ROUNDS {
         ports[0].push(measure_port_throughput(bridged[0])?);
         ports[1].push(measure_port_throughput_in_netns(bridged[1], docker)?);
     }

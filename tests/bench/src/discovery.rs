@@ -7,24 +7,24 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use berth_harness::{Berth, Cluster, Engine, Scratch, Store, busybox_rootfs, request_unix, until};
+use berth_harness::{Berth, Cluster, Engine, Scratch, Store, request_unix, until, write_busybox_rootfs};
 use serde_json::Value;
 
 use crate::cluster;
-use crate::containers::{JSON, import};
-use crate::dns_load::{ReferenceServer, encode_dns_query, load, resolves, socket};
+use crate::containers::{JSON_HEADERS, import_app_image};
+use crate::dns_load::{ReferenceServer, connect_udp_socket, encode_dns_query, name_resolves, run_dns_load};
 use crate::registered;
-use crate::stats::{print_table, rounds};
+use crate::stats::{configured_rounds, print_table};
 
 /// The number of containers started and stopped.
-const ROUNDS: usize = 200;
+const CONTAINER_START_STOP_ROUNDS: usize = 200;
 /// How many times each cluster's leader is killed.
 const LEADER_KILL_COUNT: usize = 20;
 /// The number of registered names.
 const DNS_NAME_COUNT: u16 = 10_000;
 /// Lookups per member and protocol.
-const LOOKUPS: usize = 10_000;
-const MEMBERS: usize = 3;
+const LOOKUP_COUNT: usize = 10_000;
+const MEMBER_COUNT: usize = 3;
 /// The DNS poll interval, which leaves CPU time for the container's start.
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// How long to wait for a name before failing.
@@ -35,7 +35,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let berth = Berth::new(crate::berth_program()?);
     measure_dns_propagation(&berth)?;
     measure_name_lookups(&berth)?;
-    cluster::measure_leader_failover(rounds(LEADER_KILL_COUNT))
+    cluster::measure_leader_failover(configured_rounds(LEADER_KILL_COUNT))
 }
 
 /// Reads the DNS listen address from a server's log.
@@ -60,7 +60,7 @@ fn latency_row(label: &str, times: &mut [Duration], digits: usize) -> Vec<String
 
 fn container_request(engine: &Path, method: &str, target: &str, body: &str) -> anyhow::Result<Value> {
     let target = format!("/v1.41/containers/{target}");
-    let response = request_unix(engine, method, &target, &JSON, body.as_bytes())?;
+    let response = request_unix(engine, method, &target, &JSON_HEADERS, body.as_bytes())?;
     ensure!(response.status < 300, "{method} {target}: {}", response.text());
     Ok(serde_json::from_slice(&response.body).unwrap_or_default())
 }
@@ -71,12 +71,12 @@ fn time_until_dns_update(
     (server, name): (SocketAddr, &str),
     request: impl FnOnce() -> anyhow::Result<Value> + Send,
 ) -> anyhow::Result<Duration> {
-    let (socket, question) = (socket(server)?, encode_dns_query(name));
+    let (socket, question) = (connect_udp_socket(server)?, encode_dns_query(name));
     std::thread::scope(|scope| {
         let started = Instant::now();
         let request = scope.spawn(request);
         // The server returns an error until it has loaded its names.
-        while resolves(&socket, &question).ok() != Some(should_resolve) {
+        while name_resolves(&socket, &question).ok() != Some(should_resolve) {
             ensure!(
                 started.elapsed() < TIMEOUT,
                 "{name} did not reach the expected DNS state"
@@ -90,7 +90,7 @@ fn time_until_dns_update(
 }
 
 /// Measures the latency of a container start request, then removes the container.
-fn start_latency(engine: &Path, name: &str, body: &str) -> anyhow::Result<Duration> {
+fn measure_start_latency(engine: &Path, name: &str, body: &str) -> anyhow::Result<Duration> {
     container_request(engine, "POST", &format!("create?name={name}"), body)?;
     let started = Instant::now();
     container_request(engine, "POST", &format!("{name}/start"), "")?;
@@ -105,13 +105,13 @@ fn measure_dns_propagation(berth: &Berth) -> anyhow::Result<()> {
     let store = Store::start(berth, &scratch);
     let url = store.url();
     let mut engine = Engine::start(berth, &scratch, &["--store", &url, "--listen-dns", "127.0.0.1:0"]);
-    import(&engine.socket(), &busybox_rootfs(scratch.path()))?;
+    import_app_image(&engine.socket(), &write_busybox_rootfs(scratch.path()))?;
     let (dns, path) = (dns_address(|| engine.log()), engine.socket());
     let (mut until_resolves, mut until_removed) = (Vec::new(), Vec::new());
     let (mut with_registration, mut without_registration) = (Vec::new(), Vec::new());
     let body = "{\"Image\":\"app\",\"Cmd\":[\"sleep\",\"1000\"],\"ExposedPorts\":{\"80/tcp\":{}}}";
     let without_ports = "{\"Image\":\"app\",\"Cmd\":[\"sleep\",\"1000\"]}";
-    for round in 0..=rounds(ROUNDS) {
+    for round in 0..=configured_rounds(CONTAINER_START_STOP_ROUNDS) {
         let name = format!("web{round}");
         container_request(&path, "POST", &format!("create?name={name}"), body)?;
         let start = || container_request(&path, "POST", &format!("{name}/start"), "");
@@ -123,8 +123,8 @@ fn measure_dns_propagation(berth: &Berth) -> anyhow::Result<()> {
         container_request(&path, "DELETE", &name, "")?;
         // Starting a container with a port also waits for its service registration in the store, so measure
         // with and without a port.
-        let with_port = start_latency(&path, &name, body)?;
-        let without_port = start_latency(&path, &name, without_ports)?;
+        let with_port = measure_start_latency(&path, &name, body)?;
+        let without_port = measure_start_latency(&path, &name, without_ports)?;
         // The first round is a warm-up.
         if round > 0 {
             until_resolves.push(times.0);
@@ -162,24 +162,24 @@ fn measure_name_lookups(berth: &Berth) -> anyhow::Result<()> {
         })
         .collect();
     let questions: Vec<Vec<u8>> = names.iter().map(|(name, _)| encode_dns_query(name)).collect();
-    let cluster = Cluster::start(berth, &scratch, MEMBERS, &["--listen-dns", "127.0.0.1:0"]);
+    let cluster = Cluster::start(berth, &scratch, MEMBER_COUNT, &["--listen-dns", "127.0.0.1:0"]);
     cluster.wait_all_healthy();
-    registered::register(cluster.client(cluster.leader()), &names)?;
+    registered::register_service_names(cluster.client(cluster.leader()), &names)?;
     let (mut by_http, mut by_dns, mut servers) = (Vec::new(), Vec::new(), Vec::new());
-    for member in 0..MEMBERS {
+    for member in 0..MEMBER_COUNT {
         let server = dns_address(|| cluster.log(member));
-        let socket = socket(server)?;
+        let socket = connect_udp_socket(server)?;
         until("all names at a member", TIMEOUT, || {
-            let mut all = questions.iter().map(|question| resolves(&socket, question));
+            let mut all = questions.iter().map(|question| name_resolves(&socket, question));
             all.all(|known| known.unwrap_or(false)).then_some(())
         });
         let mut connection = Connection::open(cluster.client(member))?;
-        for at in (0..names.len()).cycle().take(LOOKUPS) {
+        for at in (0..names.len()).cycle().take(LOOKUP_COUNT) {
             let started = Instant::now();
             connection.get(&format!("/v2/keys/services/{}?recursive=true", names[at].0))?;
             by_http.push(started.elapsed());
             let started = Instant::now();
-            ensure!(resolves(&socket, &questions[at])?, "{} is lost", names[at].0);
+            ensure!(name_resolves(&socket, &questions[at])?, "{} is lost", names[at].0);
             by_dns.push(started.elapsed());
         }
         servers.push(server);
@@ -208,7 +208,10 @@ fn compare_dns_servers(
     let others = peers.iter().map(|peer| (peer.name, peer.address, peer.process.id()));
     let mut rows: Vec<Vec<String>> = Vec::new();
     for (name, address, process) in others.chain([("Berth", address, process)]) {
-        let runs = [load(address, process, questions)?, load(address, process, questions)?];
+        let runs = [
+            run_dns_load(address, process, questions)?,
+            run_dns_load(address, process, questions)?,
+        ];
         let best = runs
             .into_iter()
             .max_by(|one, other| one.per_second.total_cmp(&other.per_second))

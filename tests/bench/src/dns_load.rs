@@ -12,7 +12,7 @@ use berth_harness::{Process, Scratch, free_port, until};
 use crate::stats::cpu_seconds;
 
 /// Concurrent clients, each with its own source port, because servers distribute work by port.
-const CLIENTS: usize = 8;
+const CLIENT_COUNT: usize = 8;
 /// Maximum outstanding queries per client.
 const MAX_OUTSTANDING_QUERIES: usize = 16;
 /// A run stops after this many queries per client, or after the maximum duration.
@@ -48,7 +48,7 @@ fn has_address(response: &[u8]) -> anyhow::Result<bool> {
 }
 
 /// A UDP socket connected to one DNS server.
-pub(crate) fn socket(server: SocketAddr) -> anyhow::Result<UdpSocket> {
+pub(crate) fn connect_udp_socket(server: SocketAddr) -> anyhow::Result<UdpSocket> {
     let socket = UdpSocket::bind("127.0.0.1:0")?;
     socket.connect(server)?;
     socket.set_read_timeout(Some(QUERY_TIMEOUT))?;
@@ -56,7 +56,7 @@ pub(crate) fn socket(server: SocketAddr) -> anyhow::Result<UdpSocket> {
 }
 
 /// Sends one query and returns whether the name resolves.
-pub(crate) fn resolves(socket: &UdpSocket, question: &[u8]) -> anyhow::Result<bool> {
+pub(crate) fn name_resolves(socket: &UdpSocket, question: &[u8]) -> anyhow::Result<bool> {
     let mut response = [0; 512];
     socket.send(question)?;
     let length = socket.recv(&mut response)?;
@@ -71,11 +71,11 @@ pub(crate) struct DnsLoadResult {
 }
 
 /// Queries all names round-robin, from several source ports concurrently.
-pub(crate) fn load(server: SocketAddr, process: u32, questions: &[Vec<u8>]) -> anyhow::Result<DnsLoadResult> {
+pub(crate) fn run_dns_load(server: SocketAddr, process: u32, questions: &[Vec<u8>]) -> anyhow::Result<DnsLoadResult> {
     let (started, used) = (Instant::now(), cpu_seconds(process));
     let all = std::thread::scope(|scope| {
-        let clients: Vec<_> = (0..CLIENTS)
-            .map(|client| scope.spawn(move || run_client(server, questions, client * questions.len() / CLIENTS)))
+        let clients: Vec<_> = (0..CLIENT_COUNT)
+            .map(|client| scope.spawn(move || run_client(server, questions, client * questions.len() / CLIENT_COUNT)))
             .collect();
         clients
             .into_iter()
@@ -94,7 +94,7 @@ pub(crate) fn load(server: SocketAddr, process: u32, questions: &[Vec<u8>]) -> a
 
 /// Runs one client. Returns the number of responses and of lost queries.
 fn run_client(server: SocketAddr, questions: &[Vec<u8>], from: usize) -> anyhow::Result<(f64, usize)> {
-    let socket = socket(server)?;
+    let socket = connect_udp_socket(server)?;
     let mut next = questions.iter().cycle().skip(from).take(MAX_QUERIES);
     let (started, mut response) = (Instant::now(), [0; 512]);
     let (mut outstanding, mut responses, mut lost) = (0, 0.0, 0);
@@ -179,10 +179,10 @@ impl ReferenceServer {
         let mut process = Process::start(command, &directory.join(format!("{name}.log")));
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let (last, _) = names.last().context("no names")?;
-        let (socket, last) = (socket(address)?, encode_dns_query(last));
+        let (socket, last) = (connect_udp_socket(address)?, encode_dns_query(last));
         until(&format!("a response from {name}"), START_TIMEOUT, || {
             assert!(process.exit_status().is_none(), "{name} exited: {}", process.output());
-            resolves(&socket, &last).ok().filter(|known| *known)
+            name_resolves(&socket, &last).ok().filter(|known| *known)
         });
         Ok(ReferenceServer { name, address, process })
     }

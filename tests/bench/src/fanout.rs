@@ -28,7 +28,12 @@ struct Watcher {
 
 /// Opens `count` watches and counts the delivered events, keeping at most `window` writes undelivered (etcd
 /// drops a watcher that is 100 events behind).
-pub(crate) fn measure(address: SocketAddr, process: u32, count: usize, window: u64) -> anyhow::Result<FanoutResult> {
+pub(crate) fn measure_watch_fanout(
+    address: SocketAddr,
+    process: u32,
+    count: usize,
+    window: u64,
+) -> anyhow::Result<FanoutResult> {
     let epoll = Epoll::new(EpollCreateFlags::empty())?;
     let mut watchers = Vec::with_capacity(count);
     for number in 0..count {

@@ -7,18 +7,18 @@ use anyhow::Context;
 use berth_harness::{Berth, Cluster, EtcdCluster, Scratch, Store};
 
 use crate::fanout;
-use crate::load::{create_benchmark_key, load_with_value_size};
+use crate::load::{create_benchmark_key, run_wrk_with_value_size};
 use crate::plot::{Chart, render_svg};
 use crate::stats::resident_mebibytes;
 
-const MEMBERS: [usize; 3] = [1, 3, 5];
-const KEYS: [u32; 4] = [1_000, 10_000, 100_000, 300_000];
-const WATCHERS: [usize; 4] = [10, 100, 1_000, 5_000];
+const CLUSTER_SIZES: [usize; 3] = [1, 3, 5];
+const KEY_COUNTS: [u32; 4] = [1_000, 10_000, 100_000, 300_000];
+const WATCHER_COUNTS: [usize; 4] = [10, 100, 1_000, 5_000];
 /// Maximum writes whose events have not yet reached all watchers.
 const MAX_UNDELIVERED_WRITES: u64 = 16;
 const VALUE_SIZES: [usize; 5] = [64, 1_024, 8_192, 65_536, 524_288];
 /// Connections used by each load run.
-const CONNECTIONS: u32 = 64;
+const CONNECTION_COUNT: u32 = 64;
 /// The value size in benchmarks that do not vary it.
 const VALUE_BYTES: usize = 64;
 
@@ -48,19 +48,19 @@ fn to_f64(value: impl TryInto<u32>) -> f64 {
 
 fn chart_by_member_count(berth: &Berth) -> anyhow::Result<Chart> {
     let mut lines = [Vec::new(), Vec::new(), Vec::new(), Vec::new()];
-    for size in MEMBERS {
+    for size in CLUSTER_SIZES {
         let scratch = Scratch::new();
         let cluster = Cluster::start(berth, &scratch, size, &[]);
         cluster.wait_all_healthy();
         let address = cluster.client(cluster.leader());
         create_benchmark_key(address)?;
         for (line, operation) in [(0, ("PUT", "")), (1, ("GET", "?quorum=true"))] {
-            let run = load_with_value_size(
+            let run = run_wrk_with_value_size(
                 address,
                 &cluster.pids(),
                 operation,
                 VALUE_BYTES,
-                CONNECTIONS,
+                CONNECTION_COUNT,
                 scratch.path(),
             )?;
             lines[line].push((to_f64(size), run.per_second));
@@ -70,12 +70,12 @@ fn chart_by_member_count(berth: &Berth) -> anyhow::Result<Chart> {
         let address = etcd.client(etcd.leader());
         create_benchmark_key(address)?;
         for (line, operation) in [(2, ("PUT", "")), (3, ("GET", "?quorum=true"))] {
-            let run = load_with_value_size(
+            let run = run_wrk_with_value_size(
                 address,
                 &etcd.pids(),
                 operation,
                 VALUE_BYTES,
-                CONNECTIONS,
+                CONNECTION_COUNT,
                 scratch.path(),
             )?;
             lines[line].push((to_f64(size), run.per_second));
@@ -83,7 +83,7 @@ fn chart_by_member_count(berth: &Berth) -> anyhow::Result<Chart> {
     }
     let names = ["Berth PUT", "Berth quorum GET", "etcd PUT", "etcd quorum GET"];
     Ok(Chart {
-        title: format!("Requests a second by members, all on one machine, {CONNECTIONS} connections"),
+        title: format!("Requests a second by members, all on one machine, {CONNECTION_COUNT} connections"),
         x_label: "members".to_owned(),
         y_label: "requests a second".to_owned(),
         series: names.map(str::to_owned).into_iter().zip(lines).collect(),
@@ -93,7 +93,7 @@ fn chart_by_member_count(berth: &Berth) -> anyhow::Result<Chart> {
 fn chart_by_key_count(berth: &Berth) -> anyhow::Result<Chart> {
     let mut points = Vec::new();
     let mut theirs = Vec::new();
-    for count in KEYS {
+    for count in KEY_COUNTS {
         let scratch = Scratch::new();
         let store = Store::start(berth, &scratch);
         crate::store::populate_keys(store.address(), count)?;
@@ -113,11 +113,11 @@ fn chart_by_key_count(berth: &Berth) -> anyhow::Result<Chart> {
 
 fn chart_by_watcher_count(berth: &Berth) -> anyhow::Result<Chart> {
     let measure = |address: SocketAddr, process: u32, count: usize| -> anyhow::Result<(f64, f64)> {
-        let run = fanout::measure(address, process, count, MAX_UNDELIVERED_WRITES)?;
+        let run = fanout::measure_watch_fanout(address, process, count, MAX_UNDELIVERED_WRITES)?;
         Ok((to_f64(count), run.per_second))
     };
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    for count in WATCHERS {
+    for count in WATCHER_COUNTS {
         let scratch = Scratch::new();
         let store = Store::start(berth, &scratch);
         ours.push(measure(store.address(), store.id(), count)?);
@@ -140,16 +140,30 @@ fn chart_by_value_size(berth: &Berth) -> anyhow::Result<Chart> {
         let store = Store::start(berth, &scratch);
         create_benchmark_key(store.address())?;
         let put = ("PUT", "");
-        let run = load_with_value_size(store.address(), &[store.id()], put, bytes, CONNECTIONS, scratch.path())?;
+        let run = run_wrk_with_value_size(
+            store.address(),
+            &[store.id()],
+            put,
+            bytes,
+            CONNECTION_COUNT,
+            scratch.path(),
+        )?;
         ours.push((to_f64(bytes), run.per_second));
         drop(store);
         let etcd = berth_harness::Etcd::start(&scratch);
         create_benchmark_key(etcd.address())?;
-        let run = load_with_value_size(etcd.address(), &[etcd.id()], put, bytes, CONNECTIONS, scratch.path())?;
+        let run = run_wrk_with_value_size(
+            etcd.address(),
+            &[etcd.id()],
+            put,
+            bytes,
+            CONNECTION_COUNT,
+            scratch.path(),
+        )?;
         theirs.push((to_f64(bytes), run.per_second));
     }
     Ok(Chart {
-        title: format!("PUTs a second by the size of the value, {CONNECTIONS} connections, one member"),
+        title: format!("PUTs a second by the size of the value, {CONNECTION_COUNT} connections, one member"),
         x_label: "bytes of the value".to_owned(),
         y_label: "requests a second".to_owned(),
         series: vec![("Berth".to_owned(), ours), ("etcd".to_owned(), theirs)],

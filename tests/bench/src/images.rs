@@ -4,17 +4,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use berth_harness::{Berth, Disk, Dockerd, Engine, Registry, Scratch, busybox_rootfs, reference_version};
+use berth_harness::{Berth, Disk, Dockerd, Engine, Registry, Scratch, reference_version, write_busybox_rootfs};
 
 use crate::clients::Client;
-use crate::containers::{Daemon, import};
-use crate::images_pull::{measure_starts, unpack_by_tar};
-use crate::stats::{median, print_table, rounds};
+use crate::containers::{Daemon, import_app_image};
+use crate::images_pull::{measure_container_starts, unpack_by_tar};
+use crate::stats::{configured_rounds, median, print_table};
 
 /// Number of times each image operation is measured.
-const ROUNDS: usize = 3;
+const MEASURED_ROUNDS: usize = 3;
 /// The image's layer count and the size of each layer, which is filled with files from this machine.
-const LAYERS: usize = 12;
+const LAYER_COUNT: usize = 12;
 const LAYER_BYTES: u64 = 25 << 20;
 /// The size of the disk that both daemons use. Its backing file is sparse.
 const DISK_MEBIBYTES: u64 = 12 << 10;
@@ -32,8 +32,8 @@ struct DaemonUnderTest {
 
 impl DaemonUnderTest {
     /// Runs a Docker CLI command and returns its duration in milliseconds.
-    fn time(&self, arguments: &[&str]) -> anyhow::Result<f64> {
-        self.client.time(&self.socket, arguments).context(self.name)
+    fn time_docker_command(&self, arguments: &[&str]) -> anyhow::Result<f64> {
+        self.client.time_command(&self.socket, arguments).context(self.name)
     }
 
     fn image(&self) -> String {
@@ -46,13 +46,13 @@ impl DaemonUnderTest {
         let (image, file) = (self.image(), scratch.join("saved.tar"));
         let file = file.to_string_lossy();
         let other = format!("{}/other{round}{}:1", self.registry, self.name);
-        let pull = self.time(&["pull", "-q", &image])?;
-        let save = self.time(&["save", "-o", &file, &image])?;
-        self.time(&["rmi", &image])?;
-        let load = self.time(&["load", "-q", "-i", &file])?;
-        self.time(&["tag", &image, &other])?;
-        let push = self.time(&["push", "-q", &other])?;
-        self.time(&["rmi", &other, &image])?;
+        let pull = self.time_docker_command(&["pull", "-q", &image])?;
+        let save = self.time_docker_command(&["save", "-o", &file, &image])?;
+        self.time_docker_command(&["rmi", &image])?;
+        let load = self.time_docker_command(&["load", "-q", "-i", &file])?;
+        self.time_docker_command(&["tag", &image, &other])?;
+        let push = self.time_docker_command(&["push", "-q", &other])?;
+        self.time_docker_command(&["rmi", &other, &image])?;
         std::fs::remove_file(&*file)?;
         Ok([pull, save, load, push])
     }
@@ -61,15 +61,15 @@ impl DaemonUnderTest {
 impl DaemonUnderTest {
     /// Container start times on an idle daemon and during a pull.
     fn measure_container_starts(&self, scratch: &Scratch) -> anyhow::Result<[f64; 2]> {
-        import(&self.socket, &busybox_rootfs(scratch.path()))?;
+        import_app_image(&self.socket, &write_busybox_rootfs(scratch.path()))?;
         let daemon = Daemon {
             socket: self.socket.clone(),
             name: self.name,
             network: "bridge",
         };
         let image = self.image();
-        let times = measure_starts(&daemon, || self.time(&["pull", "-q", &image]).map(drop))?;
-        self.time(&["rmi", &image])?;
+        let times = measure_container_starts(&daemon, || self.time_docker_command(&["pull", "-q", &image]).map(drop))?;
+        self.time_docker_command(&["rmi", &image])?;
         Ok(times)
     }
 }
@@ -104,7 +104,7 @@ fn push_test_image(scratch: &Scratch, registry: &str) -> anyhow::Result<()> {
     run_tool("umoci", &["init", "--layout", &layout.to_string_lossy()])?;
     run_tool("umoci", &["new", "--image", &image])?;
     let mut files = files_below(Path::new("/usr"))?.into_iter();
-    for number in 0..LAYERS {
+    for number in 0..LAYER_COUNT {
         let (list, archive) = (scratch.join("list"), scratch.join("layer.tar"));
         let mut bytes = 0;
         let mut names = String::new();
@@ -170,9 +170,9 @@ fn files_below(root: &Path) -> anyhow::Result<Vec<(PathBuf, u64)>> {
 
 pub(crate) fn run() -> anyhow::Result<()> {
     println!(
-        "\n# images: {LAYERS} layers of {} MiB by docker's client, medians of {}, beside docker {}",
+        "\n# images: {LAYER_COUNT} layers of {} MiB by docker's client, medians of {}, beside docker {}",
         LAYER_BYTES >> 20,
-        rounds(ROUNDS),
+        configured_rounds(MEASURED_ROUNDS),
         reference_version("dockerd")
     );
     // Use a fresh disk like a new host's: on one that discards blocks on every delete, both daemons would
@@ -202,8 +202,8 @@ pub(crate) fn run() -> anyhow::Result<()> {
                 socket: dockerd.socket(),
                 registry: registry.address().to_string(),
             };
-            let measured = measure(&scratch, &[ours, theirs]);
-            dockerd.clear();
+            let measured = measure_image_operations(&scratch, &[ours, theirs]);
+            dockerd.remove_all_objects();
             measured
         });
         measuring.join().expect("it does not panic")
@@ -213,9 +213,9 @@ pub(crate) fn run() -> anyhow::Result<()> {
     measured
 }
 
-fn measure(scratch: &Scratch, sides: &[DaemonUnderTest; 2]) -> anyhow::Result<()> {
+fn measure_image_operations(scratch: &Scratch, sides: &[DaemonUnderTest; 2]) -> anyhow::Result<()> {
     let mut samples: [Vec<[f64; 4]>; 2] = [Vec::new(), Vec::new()];
-    for round in 0..=rounds(ROUNDS) {
+    for round in 0..=configured_rounds(MEASURED_ROUNDS) {
         for (side, samples) in sides.iter().zip(&mut samples) {
             let times = side.measure_round(scratch, round)?;
             if round > 0 {
@@ -223,7 +223,8 @@ fn measure(scratch: &Scratch, sides: &[DaemonUnderTest; 2]) -> anyhow::Result<()
             }
         }
     }
-    let tar = (0..rounds(ROUNDS)).map(|_| unpack_by_tar(&scratch.join("layout"), &scratch.join("unpacked")));
+    let tar = (0..configured_rounds(MEASURED_ROUNDS))
+        .map(|_| unpack_by_tar(&scratch.join("layout"), &scratch.join("unpacked")));
     let tar = median(tar.collect::<anyhow::Result<_>>()?);
     let mut starts = Vec::new();
     for side in sides {

@@ -58,20 +58,20 @@ pub(crate) fn unpack_by_tar(layout: &Path, into: &Path) -> anyhow::Result<f64> {
 }
 
 /// Median container start time in milliseconds, on an idle daemon and while `pull` runs.
-pub(crate) fn measure_starts(
+pub(crate) fn measure_container_starts(
     daemon: &Daemon,
     pull: impl FnOnce() -> anyhow::Result<()> + Send,
 ) -> anyhow::Result<[f64; 2]> {
     let mut baseline = Vec::new();
     let started = Instant::now();
     while started.elapsed() < BASELINE_DURATION {
-        baseline.push(daemon.start_time()?);
+        baseline.push(daemon.time_container_start()?);
     }
     let mut during_pull = Vec::new();
     thread::scope(|scope| {
         let pulling = scope.spawn(pull);
         while !pulling.is_finished() {
-            during_pull.push(daemon.start_time()?);
+            during_pull.push(daemon.time_container_start()?);
         }
         pulling.join().expect("it does not panic")
     })?;

@@ -7,13 +7,13 @@ use std::process::Command;
 use anyhow::{Context, bail, ensure};
 use berth_harness::request;
 
-use crate::stats::{cpu_seconds, from_env};
+use crate::stats::{cpu_seconds, parse_env_var};
 
 /// Seconds per measurement, unless overridden by `BERTH_BENCH_SECONDS`.
 const DEFAULT_DURATION_SECS: u32 = 5;
 
 pub(crate) fn measurement_seconds() -> u32 {
-    from_env("BERTH_BENCH_SECONDS").unwrap_or(DEFAULT_DURATION_SECS)
+    parse_env_var("BERTH_BENCH_SECONDS").unwrap_or(DEFAULT_DURATION_SECS)
 }
 
 /// The default value size.
@@ -40,18 +40,18 @@ pub(crate) struct LoadResult {
 }
 
 /// Runs wrk against one address. CPU time is summed over `processes`.
-pub(crate) fn load(
+pub(crate) fn run_wrk(
     address: SocketAddr,
     processes: &[u32],
     operation: (&str, &str),
     connections: u32,
     directory: &Path,
 ) -> anyhow::Result<LoadResult> {
-    load_with_value_size(address, processes, operation, VALUE_BYTES, connections, directory)
+    run_wrk_with_value_size(address, processes, operation, VALUE_BYTES, connections, directory)
 }
 
 /// Runs wrk with values of the given size.
-pub(crate) fn load_with_value_size(
+pub(crate) fn run_wrk_with_value_size(
     address: SocketAddr,
     processes: &[u32],
     (method, query): (&str, &str),
@@ -119,7 +119,7 @@ pub(crate) fn create_benchmark_key(address: SocketAddr) -> anyhow::Result<()> {
 
 /// Runs the same load on both servers alternately, twice, and keeps each one's better run, because machine
 /// speed drifts.
-pub(crate) fn best_of_two(
+pub(crate) fn measure_best_of_two_runs(
     sides: [(SocketAddr, &[u32]); 2],
     operation: (&str, &str),
     connections: u32,
@@ -128,8 +128,8 @@ pub(crate) fn best_of_two(
     let once = || -> anyhow::Result<[LoadResult; 2]> {
         let [ours, theirs] = sides;
         // Run etcd first, so that Berth does not benefit from a cold machine.
-        let theirs = load(theirs.0, theirs.1, operation, connections, directory)?;
-        let ours = load(ours.0, ours.1, operation, connections, directory)?;
+        let theirs = run_wrk(theirs.0, theirs.1, operation, connections, directory)?;
+        let ours = run_wrk(ours.0, ours.1, operation, connections, directory)?;
         Ok([ours, theirs])
     };
     let ([a, b], [c, d]) = (once()?, once()?);

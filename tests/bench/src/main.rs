@@ -33,7 +33,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use containers::BenchSelection;
-use stats::rounds;
+use stats::configured_rounds;
 
 const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|kills|soak MINUTES|containers \
  [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (default: store, including watches, and \
@@ -52,7 +52,7 @@ fn main() -> ExitCode {
         ["v3"] => v3::run(),
         ["cluster"] => cluster::run(),
         ["cluster-run"] => cluster_run::run(),
-        ["kills"] => cluster::measure_leader_failover(rounds(cluster::LEADER_KILL_COUNT)),
+        ["kills"] => cluster::measure_leader_failover(configured_rounds(cluster::LEADER_KILL_COUNT)),
         ["discovery"] => discovery::run(),
         ["growth"] => sizes::run(&sizes::BENCHMARK_NAMES),
         ["growth", part] => sizes::run(&[part]),

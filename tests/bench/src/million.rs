@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use berth_harness::{Berth, Cluster, Response, Scratch, Store, request_within};
 
-use crate::stats::{cpu_seconds, from_env, print_table};
+use crate::stats::{cpu_seconds, parse_env_var, print_table};
 
 /// The number of keys with 64-byte values (override with `BERTH_BENCH_KEYS`), and of directories that they
 /// are spread over.
-const KEYS: u32 = 1_000_000;
-const DIRECTORIES: u32 = 100;
+const DEFAULT_KEY_COUNT: u32 = 1_000_000;
+const DIRECTORY_COUNT: u32 = 100;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -45,16 +45,16 @@ const BACKGROUND_REQUESTS: [(&str, &str, &str); 2] = [
 
 /// Prints the rates of the imports, then a row for each large request.
 pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
-    let keys = from_env("BERTH_BENCH_KEYS").unwrap_or(KEYS);
+    let keys = parse_env_var("BERTH_BENCH_KEYS").unwrap_or(DEFAULT_KEY_COUNT);
     let scratch = Scratch::new();
     let file = scratch.join("keys");
-    write_keys(&file, keys)?;
-    let single_rate = import(berth, Store::start(berth, &scratch).address(), &file, keys)?;
+    write_import_file(&file, keys)?;
+    let single_rate = measure_import_rate(berth, Store::start(berth, &scratch).address(), &file, keys)?;
     let cluster = Cluster::start(berth, &scratch, 3, &[]);
     cluster.wait_all_healthy();
     let leader = cluster.client(cluster.leader());
-    let first_term = term(leader)?;
-    let cluster_rate = import(berth, leader, &file, keys)?;
+    let first_term = fetch_raft_term(leader)?;
+    let cluster_rate = measure_import_rate(berth, leader, &file, keys)?;
     print_table(
         &[&format!("import of {keys} keys"), "thousand per second"],
         &[("one member", single_rate), ("three members", cluster_rate)]
@@ -70,12 +70,15 @@ pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
         ],
         &measure_large_requests(berth, &cluster, &scratch)?,
     );
-    println!("\nelections since before the import: {}", term(leader)? - first_term);
+    println!(
+        "\nelections since before the import: {}",
+        fetch_raft_term(leader)? - first_term
+    );
     Ok(())
 }
 
 /// Waits until the members are idle. Writes trigger background snapshots, which would distort the next measurement.
-fn wait_for_quiet(cluster: &Cluster) -> anyhow::Result<()> {
+fn wait_until_members_idle(cluster: &Cluster) -> anyhow::Result<()> {
     let spent = || cluster.pids().into_iter().map(cpu_seconds).sum::<f64>();
     let started = Instant::now();
     loop {
@@ -88,25 +91,25 @@ fn wait_for_quiet(cluster: &Cluster) -> anyhow::Result<()> {
     }
 }
 
-fn write_keys(file: &Path, keys: u32) -> anyhow::Result<()> {
+fn write_import_file(file: &Path, keys: u32) -> anyhow::Result<()> {
     let mut out = BufWriter::new(File::create(file)?);
     for number in 0..keys {
-        let directory = number % DIRECTORIES;
+        let directory = number % DIRECTORY_COUNT;
         writeln!(out, r#"{{"key":"/fill/{directory}/{number}","value":"{number:064}"}}"#)?;
     }
     Ok(out.flush()?)
 }
 
 /// Imports the keys and returns the rate in thousands of keys per second.
-fn import(berth: &Berth, address: SocketAddr, file: &Path, keys: u32) -> anyhow::Result<f64> {
+fn measure_import_rate(berth: &Berth, address: SocketAddr, file: &Path, keys: u32) -> anyhow::Result<f64> {
     let started = Instant::now();
-    command(berth, address, &["import", "--keys", &file.to_string_lossy()])?;
-    Ok(f64::from(keys) / milliseconds(started.elapsed()))
+    run_berth(berth, address, &["import", "--keys", &file.to_string_lossy()])?;
+    Ok(f64::from(keys) / duration_to_millis(started.elapsed()))
 }
 
 /// Runs a `berth` command without the test harness's overall timeout, since each request that the command
 /// sends has its own timeout.
-fn command(berth: &Berth, address: SocketAddr, args: &[&str]) -> anyhow::Result<()> {
+fn run_berth(berth: &Berth, address: SocketAddr, args: &[&str]) -> anyhow::Result<()> {
     let url = format!("http://{address}");
     let output = berth.command(&[&["--endpoints", &url], args].concat()).output()?;
     ensure!(
@@ -124,11 +127,11 @@ fn measure_large_requests(berth: &Berth, cluster: &Cluster, scratch: &Scratch) -
     // Keep the backup files until the end, because deleting one would also load the disk.
     let take_backup = || {
         let file = scratch.join(&format!("backup-{}", backups.replace(backups.get() + 1)));
-        command(berth, leader, &["backup", &file.to_string_lossy()])
+        run_berth(berth, leader, &["backup", &file.to_string_lossy()])
     };
     let put_large = || send("PUT", "/v2/keys/large", &value);
     let no_pause = Some(Duration::ZERO);
-    let requests: [(&str, Option<Duration>, Request<'_>); 7] = [
+    let requests: [(&str, Option<Duration>, RequestFn<'_>); 7] = [
         ("none", None, &|| Ok(())),
         ("GET of all keys", no_pause, &|| {
             send("GET", "/v2/keys/?recursive=true", "")
@@ -145,8 +148,8 @@ fn measure_large_requests(berth: &Berth, cluster: &Cluster, scratch: &Scratch) -
     ];
     let (mut rows, mut baseline_p99) = (Vec::new(), None);
     for (name, pause, request) in requests {
-        wait_for_quiet(cluster)?;
-        let (duration, latencies) = measure_with_background(leader, pause, request).context(name.to_owned())?;
+        wait_until_members_idle(cluster)?;
+        let (duration, latencies) = measure_under_load(leader, pause, request).context(name.to_owned())?;
         let (p99, max) = (latencies[latencies.len() * 99 / 100], latencies[latencies.len() - 1]);
         let results = [duration, p99, p99 - *baseline_p99.get_or_insert(p99), max];
         let results = results.map(|millis| format!("{millis:.1} ms"));
@@ -155,14 +158,14 @@ fn measure_large_requests(berth: &Berth, cluster: &Cluster, scratch: &Scratch) -
     Ok(rows)
 }
 
-type Request<'a> = &'a dyn Fn() -> anyhow::Result<()>;
+type RequestFn<'a> = &'a dyn Fn() -> anyhow::Result<()>;
 
 /// Runs a request under background load. Returns its slowest duration and the sorted background latencies, in
 /// milliseconds.
-fn measure_with_background(
+fn measure_under_load(
     leader: SocketAddr,
     pause: Option<Duration>,
-    request: Request<'_>,
+    request: RequestFn<'_>,
 ) -> anyhow::Result<(f64, Vec<f64>)> {
     send_request(leader, BACKGROUND_REQUESTS[0])?;
     let is_done = &AtomicBool::new(false);
@@ -190,7 +193,7 @@ fn measure_with_background(
 }
 
 /// Repeats the request with `pause` between runs until the window ends; with no pause given, sends it once.
-fn repeat_for_measurement_window(pause: Option<Duration>, request: Request<'_>) -> anyhow::Result<f64> {
+fn repeat_for_measurement_window(pause: Option<Duration>, request: RequestFn<'_>) -> anyhow::Result<f64> {
     let (end, mut slowest) = (Instant::now() + MEASUREMENT_WINDOW, Duration::ZERO);
     loop {
         let started = Instant::now();
@@ -198,7 +201,7 @@ fn repeat_for_measurement_window(pause: Option<Duration>, request: Request<'_>) 
         slowest = slowest.max(started.elapsed());
         wait_until(pause.map_or(end, |pause| Instant::now() + pause));
         if Instant::now() >= end {
-            return Ok(milliseconds(slowest));
+            return Ok(duration_to_millis(slowest));
         }
     }
 }
@@ -216,7 +219,7 @@ fn run_background_client(
         if let Err(error) = send_request(leader, request) {
             println!("another client's request failed: {error:#}");
         }
-        latencies.push(milliseconds(due.elapsed()));
+        latencies.push(duration_to_millis(due.elapsed()));
         ensure!(
             due.elapsed() < REQUEST_TIMEOUT,
             "the store does not keep up with the other clients"
@@ -241,11 +244,11 @@ fn send_request(address: SocketAddr, (method, target, body): (&str, &str, &str))
 }
 
 /// The current Raft term, which each election increments.
-fn term(address: SocketAddr) -> anyhow::Result<u64> {
+fn fetch_raft_term(address: SocketAddr) -> anyhow::Result<u64> {
     let response = send_request(address, BACKGROUND_REQUESTS[0])?;
     Ok(response.header("x-raft-term").context("no term")?.parse()?)
 }
 
-fn milliseconds(time: Duration) -> f64 {
+fn duration_to_millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }

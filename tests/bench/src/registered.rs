@@ -13,7 +13,7 @@ use crate::stats::{cpu_seconds, print_table};
 
 const CONTAINERS_PER_HOST: usize = 100;
 /// The lease TTL in seconds, longer than the benchmark runs.
-const TTL: u64 = 3600;
+const LEASE_TTL_SECS: u64 = 3600;
 /// How often an engine renews its lease with the default TTL.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// The simulated clock skew between two hosts.
@@ -26,7 +26,7 @@ fn host_lease_key(host: usize) -> String {
 }
 
 /// Sends all writes in one transaction.
-fn transact(member: SocketAddr, writes: &[Value]) -> anyhow::Result<()> {
+fn send_transaction(member: SocketAddr, writes: &[Value]) -> anyhow::Result<()> {
     let json = [("Content-Type", "application/json")];
     let body = json!({ "writes": writes }).to_string();
     let response = request(member, "POST", "/berth/transaction", &json, body.as_bytes())?;
@@ -35,18 +35,18 @@ fn transact(member: SocketAddr, writes: &[Value]) -> anyhow::Result<()> {
 }
 
 /// Registers the names through one member, host by host.
-pub(crate) fn register(member: SocketAddr, names: &[(String, Ipv4Addr)]) -> anyhow::Result<()> {
+pub(crate) fn register_service_names(member: SocketAddr, names: &[(String, Ipv4Addr)]) -> anyhow::Result<()> {
     for (host, names) in names.chunks(CONTAINERS_PER_HOST).enumerate() {
         let lease = host_lease_key(host);
-        transact(
+        send_transaction(
             member,
-            &[json!({"action": "set", "key": lease, "value": "own", "ttl": TTL})],
+            &[json!({"action": "set", "key": lease, "value": "own", "ttl": LEASE_TTL_SECS})],
         )?;
         let write = |(name, address): &(String, Ipv4Addr)| {
             let key = format!("/services/{name}/80-tcp");
             json!({"action": "set", "key": key, "value": format!("{address}:80"), "lease": lease})
         };
-        transact(member, &names.iter().map(write).collect::<Vec<_>>())?;
+        send_transaction(member, &names.iter().map(write).collect::<Vec<_>>())?;
     }
     Ok(())
 }
@@ -58,7 +58,7 @@ struct Members {
 }
 
 impl Members {
-    fn put(&self, host: usize, body: &str) -> anyhow::Result<()> {
+    fn put_host_lease(&self, host: usize, body: &str) -> anyhow::Result<()> {
         let form = [("Content-Type", "application/x-www-form-urlencoded")];
         let target = format!("/v2/keys{}", host_lease_key(host));
         let member = self.clients[host % self.clients.len()];
@@ -88,7 +88,7 @@ impl Members {
             for _ in 0..MEASURED_RENEW_INTERVALS {
                 for due in all.chunks(per_second) {
                     wait_until(second);
-                    self.renew(due)?;
+                    self.renew_host_leases(due)?;
                     second += Duration::from_secs(1);
                 }
             }
@@ -99,12 +99,12 @@ impl Members {
     }
 
     /// Renews the hosts' leases. Hosts renew on whole seconds of their slightly skewed clocks.
-    fn renew(&self, hosts: &[usize]) -> anyhow::Result<()> {
-        let body = format!("ttl={TTL}&refresh=true&prevValue=own");
+    fn renew_host_leases(&self, hosts: &[usize]) -> anyhow::Result<()> {
+        let body = format!("ttl={LEASE_TTL_SECS}&refresh=true&prevValue=own");
         thread::scope(|scope| {
             let renew = |host: usize| {
                 thread::park_timeout(CLOCK_SKEW * u32::try_from(host % hosts.len())?);
-                self.put(host, &body)
+                self.put_host_lease(host, &body)
             };
             let renewals: Vec<_> = hosts.iter().map(|host| scope.spawn(move || renew(*host))).collect();
             renewals
@@ -139,7 +139,7 @@ pub(crate) fn measure_lease_renewal_cpu(cluster: &Cluster, names: usize) -> anyh
         ids: etcd.pids(),
     };
     for host in 0..hosts {
-        theirs.put(host, &format!("ttl={TTL}&value=own"))?;
+        theirs.put_host_lease(host, &format!("ttl={LEASE_TTL_SECS}&value=own"))?;
     }
     let their_shares = theirs.idle_and_renewal_cpu(hosts)?;
     let title = format!("{names} names of {hosts} hosts on three members, of one processor");

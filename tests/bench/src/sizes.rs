@@ -5,27 +5,29 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
-use berth_harness::{Berth, Engine, Scratch, Store, busybox_rootfs, enter_new_netns, request, request_unix_within};
+use berth_harness::{
+    Berth, Engine, Scratch, Store, enter_new_netns, request, request_unix_within, write_busybox_rootfs,
+};
 
-use crate::containers::JSON;
+use crate::containers::JSON_HEADERS;
 use crate::stats::{median, print_table};
 use crate::store::populate_keys;
 
 const REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(120);
 
 /// The sizes to measure at: numbers of containers, networks and keys, and megabytes of log.
-const CONTAINERS: [usize; 3] = [100, 300, 1000];
-const NETWORKS: [usize; 3] = [10, 100, 500];
-const KEYS: [u32; 3] = [10_000, 50_000, 250_000];
+const CONTAINER_COUNTS: [usize; 3] = [100, 300, 1000];
+const NETWORK_COUNTS: [usize; 3] = [10, 100, 500];
+const KEY_COUNTS: [u32; 3] = [10_000, 50_000, 250_000];
 const LOG_MEGABYTES: [usize; 3] = [20, 100, 500];
 
 /// How many of the last operations at each size are measured.
-const SAMPLES: usize = 20;
-const START_SAMPLES: usize = 100;
+const SAMPLES_PER_SIZE: usize = 20;
+const CONTAINER_START_SAMPLES: usize = 100;
 
 /// Address ranges for 1,000 containers and 500 networks. This process has its own network namespace.
 const SUBNET: &str = "10.238.0.0/16";
-const POOL: &str = "base=10.240.0.0/14,size=24";
+const NETWORK_ADDRESS_POOL: &str = "base=10.240.0.0/14,size=24";
 
 /// The benchmarks that can be run individually.
 pub(crate) const BENCHMARK_NAMES: [&str; 5] = ["containers", "networks", "keys", "logs", "million"];
@@ -48,52 +50,55 @@ pub(crate) fn run(parts: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn row(label: &str, sizes: &str, results: &[f64], unit: &str) -> Vec<String> {
+fn format_result_row(label: &str, sizes: &str, results: &[f64], unit: &str) -> Vec<String> {
     let results = results.iter().map(|value| format!("{value:.1} {unit}"));
     [label, sizes].map(str::to_owned).into_iter().chain(results).collect()
 }
 
 fn api_request(socket: &Path, method: &str, target: &str, body: &str) -> anyhow::Result<()> {
-    let response = request_unix_within(socket, method, target, &JSON, body.as_bytes(), REQUEST_TIMEOUT)?;
+    let response = request_unix_within(socket, method, target, &JSON_HEADERS, body.as_bytes(), REQUEST_TIMEOUT)?;
     ensure!(response.status < 300, "{method} {target}: {}", response.text());
     Ok(())
 }
 
-fn milliseconds(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
+fn time_in_millis(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<f64> {
     let started = Instant::now();
     work()?;
     Ok(started.elapsed().as_secs_f64() * 1e3)
 }
 
-fn import(berth: &Berth, engine: &Engine, scratch: &Scratch) {
-    let rootfs = busybox_rootfs(scratch.path());
+fn import_app_image(berth: &Berth, engine: &Engine, scratch: &Scratch) {
+    let rootfs = write_busybox_rootfs(scratch.path());
     let rootfs = rootfs.to_string_lossy();
-    berth.run(&["--host", &engine.host(), "import", &rootfs, "app"]).ok();
+    berth
+        .run(&["--host", &engine.socket_url(), "import", &rootfs, "app"])
+        .ok();
 }
 
 /// Measures starting a registered container while many others run, and an engine boot that restarts them all.
 fn measure_container_scaling(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     let scratch = Scratch::new();
     let store = Store::start(berth, &scratch);
-    let mut engine = Engine::start_on(berth, &scratch, SUBNET, &["--store", &store.url(), "--stop-containers"]);
-    import(berth, &engine, &scratch);
+    let mut engine =
+        Engine::start_with_subnet(berth, &scratch, SUBNET, &["--store", &store.url(), "--stop-containers"]);
+    import_app_image(berth, &engine, &scratch);
     let socket = engine.socket();
     let (mut starts, mut boots, mut existing) = (Vec::new(), Vec::new(), 0);
-    for size in CONTAINERS {
+    for size in CONTAINER_COUNTS {
         let mut times = Vec::new();
         for number in existing..size {
             let body = r#"{"Image":"app","Cmd":["sleep","100000"],"StopSignal":"SIGKILL","ExposedPorts":{"80/tcp":{}},
                 "HostConfig":{"RestartPolicy":{"Name":"always"}}}"#;
             api_request(&socket, "POST", &format!("/containers/create?name=c{number}"), body)?;
-            times.push(milliseconds(|| {
+            times.push(time_in_millis(|| {
                 api_request(&socket, "POST", &format!("/containers/c{number}/start"), "")
             })?);
         }
         existing = size;
-        starts.push(median(times.split_off(times.len() - START_SAMPLES)));
+        starts.push(median(times.split_off(times.len() - CONTAINER_START_SAMPLES)));
         engine.stop();
         boots.push(
-            milliseconds(|| {
+            time_in_millis(|| {
                 engine.restart();
                 wait_until_running(&socket, size)
             })? / 1e3,
@@ -102,8 +107,8 @@ fn measure_container_scaling(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> 
     engine.teardown();
     let sizes = "100, 300, 1,000 running containers";
     Ok(vec![
-        row("a container's start, with a store", sizes, &starts, "ms"),
-        row("an engine's start until they all run again", sizes, &boots, "s"),
+        format_result_row("a container's start, with a store", sizes, &starts, "ms"),
+        format_result_row("an engine's start until they all run again", sizes, &boots, "s"),
     ])
 }
 
@@ -128,27 +133,37 @@ fn wait_until_running(socket: &Path, count: usize) -> anyhow::Result<()> {
 
 fn measure_network_scaling(berth: &Berth) -> anyhow::Result<Vec<String>> {
     let scratch = Scratch::new();
-    let mut engine = Engine::start_on(berth, &scratch, SUBNET, &["--default-address-pool", POOL]);
+    let mut engine = Engine::start_with_subnet(
+        berth,
+        &scratch,
+        SUBNET,
+        &["--default-address-pool", NETWORK_ADDRESS_POOL],
+    );
     let (mut results, mut existing) = (Vec::new(), 0);
-    for size in NETWORKS {
+    for size in NETWORK_COUNTS {
         let mut times = Vec::new();
         for number in existing..size {
             let body = format!(r#"{{"Name":"n{number}"}}"#);
-            times.push(milliseconds(|| {
+            times.push(time_in_millis(|| {
                 api_request(&engine.socket(), "POST", "/networks/create", &body)
             })?);
         }
         existing = size;
-        results.push(median(times.split_off(times.len().saturating_sub(SAMPLES))));
+        results.push(median(times.split_off(times.len().saturating_sub(SAMPLES_PER_SIZE))));
     }
     engine.teardown();
-    Ok(row("a new network", "10, 100, 500 networks", &results, "ms"))
+    Ok(format_result_row(
+        "a new network",
+        "10, 100, 500 networks",
+        &results,
+        "ms",
+    ))
 }
 
 /// Measures how much listing all keys delays another client, and the import rate.
 fn measure_key_scaling(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     let (mut max_latency, mut imports) = (Vec::new(), Vec::new());
-    for size in KEYS {
+    for size in KEY_COUNTS {
         let scratch = Scratch::new();
         let store = Store::start(berth, &scratch);
         populate_keys(store.address(), size)?;
@@ -159,7 +174,7 @@ fn measure_key_scaling(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
             .ok();
         drop(store);
         let other = Store::start_in(berth, &scratch.join("other"), &[]);
-        let time = milliseconds(|| {
+        let time = time_in_millis(|| {
             berth
                 .run(&["--endpoints", &other.url(), "import", "--keys", &file])
                 .ok();
@@ -169,13 +184,13 @@ fn measure_key_scaling(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     }
     let sizes = "10,000, 50,000, 250,000 keys";
     Ok(vec![
-        row(
+        format_result_row(
             "the longest of other reads while all keys are listed",
             sizes,
             &max_latency,
             "ms",
         ),
-        row("keys imported", sizes, &imports, "thousand per second"),
+        format_result_row("keys imported", sizes, &imports, "thousand per second"),
     ])
 }
 
@@ -185,7 +200,7 @@ fn read_latency_during_listing(address: SocketAddr) -> anyhow::Result<f64> {
         let listing = scope.spawn(move || request(address, "GET", "/v2/keys/?recursive=true", &[], b""));
         let mut max_latency: f64 = 0.0;
         while !listing.is_finished() {
-            let latency = milliseconds(|| {
+            let latency = time_in_millis(|| {
                 request(address, "GET", "/v2/keys/fill?dir=true", &[], b"")?;
                 Ok(())
             })?;
@@ -200,15 +215,20 @@ fn read_latency_during_listing(address: SocketAddr) -> anyhow::Result<f64> {
 /// Measures how long `docker logs --since` takes to return the last line of a long log.
 fn measure_log_scaling(berth: &Berth) -> anyhow::Result<Vec<String>> {
     let scratch = Scratch::new();
-    let mut engine = Engine::start_on(berth, &scratch, SUBNET, &[]);
-    import(berth, &engine, &scratch);
+    let mut engine = Engine::start_with_subnet(berth, &scratch, SUBNET, &[]);
+    import_app_image(berth, &engine, &scratch);
     let mut results = Vec::new();
     for size in LOG_MEGABYTES {
         let name = format!("log{size}");
         let script = format!(
             "dd if=/dev/zero bs=1M count={size} 2>/dev/null | busybox tr '\\0' x | busybox fold -w 1000; sleep 2; echo last"
         );
-        let run = |args: &[&str]| berth.run(&[&["--host", &engine.host()], args].concat()).ok().to_owned();
+        let run = |args: &[&str]| {
+            berth
+                .run(&[&["--host", &engine.socket_url()], args].concat())
+                .ok()
+                .to_owned()
+        };
         run(&[
             "run",
             "--name",
@@ -223,8 +243,8 @@ fn measure_log_scaling(berth: &Berth) -> anyhow::Result<Vec<String>> {
         ]);
         run(&["wait", &name]);
         let mut times = Vec::new();
-        for _ in 0..SAMPLES / 4 {
-            times.push(milliseconds(|| {
+        for _ in 0..SAMPLES_PER_SIZE / 4 {
+            times.push(time_in_millis(|| {
                 let last = run(&["logs", "--since", "1s", &name]);
                 // The marker text `last` is appended to a log line that has no newline, so check only the end
                 // of the output.
@@ -239,7 +259,7 @@ fn measure_log_scaling(berth: &Berth) -> anyhow::Result<Vec<String>> {
         results.push(median(times));
     }
     engine.teardown();
-    Ok(row(
+    Ok(format_result_row(
         "logs --since for the last line",
         "20, 100, 500 MB of log",
         &results,

@@ -17,7 +17,7 @@ use crate::stats::resident_mebibytes;
 use clients::Clients;
 use watches::Watches;
 
-const MEMBERS: usize = 3;
+const MEMBER_COUNT: usize = 3;
 /// The time from the end of one fault to the next fault.
 const FAULT_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a member stays down or paused.
@@ -27,16 +27,16 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum run time: each third of the run must include a fault of each kind.
 const MIN_MINUTES: u64 = 3;
 /// Writes per snapshot; low, so that the logs reach their steady-state length early.
-const SNAPSHOT_COUNT: &str = "5000";
+const WRITES_PER_SNAPSHOT: &str = "5000";
 
 /// Allowed growth of all members' memory from the middle third of the run to the last. Covers a snapshot
 /// being written or received (about 2 MiB) and allocator caching (about 10 MiB per member).
-const MEMORY_GROWTH_MIB: f64 = 36.0;
+const MAX_MEMORY_GROWTH_MIB: f64 = 36.0;
 /// Allowed growth in file descriptors. Covers in-flight requests, and reconnected watches whose old
 /// connections are not yet detected as closed.
-const DESCRIPTOR_GROWTH: f64 = 200.0;
+const MAX_FD_GROWTH: f64 = 200.0;
 /// Allowed growth in disk usage: one log segment and one snapshot per member.
-const DISK_GROWTH_MIB: f64 = 48.0;
+const MAX_DISK_GROWTH_MIB: f64 = 48.0;
 
 /// A member's resource usage at one moment.
 #[derive(Clone, Copy, Debug, Default)]
@@ -97,7 +97,7 @@ impl UsageSample {
 }
 
 /// The peak total usage of each resource between two times.
-fn peak(samples: &[UsageSample], from: Duration, to: Duration) -> anyhow::Result<ResourceUsage> {
+fn peak_resource_usage(samples: &[UsageSample], from: Duration, to: Duration) -> anyhow::Result<ResourceUsage> {
     let within = samples.iter().filter(|sample| (from..to).contains(&sample.at));
     let peak = within
         .map(UsageSample::total)
@@ -109,24 +109,24 @@ fn peak(samples: &[UsageSample], from: Duration, to: Duration) -> anyhow::Result
 fn inject_fault(cluster: &mut Cluster, number: usize) -> String {
     // Each kind of fault rotates through the leader and the followers.
     let leader = cluster.leader();
-    let victim = (leader + number / 3) % MEMBERS;
+    let victim = (leader + number / 3) % MEMBER_COUNT;
     let role = if victim == leader { "the leader" } else { "a follower" };
     let kind = match number % 3 {
         0 => {
             cluster.kill(victim);
-            wait_for(FAULT_DURATION);
+            sleep_for(FAULT_DURATION);
             cluster.restart(victim);
             "killed"
         }
         1 => {
             cluster.pause(victim);
-            wait_for(FAULT_DURATION);
+            sleep_for(FAULT_DURATION);
             cluster.resume(victim);
             "paused"
         }
         _ => {
             cluster.stop(victim);
-            wait_for(FAULT_DURATION);
+            sleep_for(FAULT_DURATION);
             cluster.restart(victim);
             "stopped"
         }
@@ -135,7 +135,7 @@ fn inject_fault(cluster: &mut Cluster, number: usize) -> String {
     format!("{role} {kind}")
 }
 
-fn wait_for(time: Duration) {
+fn sleep_for(time: Duration) {
     let end = Instant::now() + time;
     until("the delay to elapse", time + Duration::from_secs(30), || {
         (Instant::now() >= end).then_some(())
@@ -181,14 +181,19 @@ pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
     ensure!(minutes >= MIN_MINUTES, "a soak takes {MIN_MINUTES} minutes at least");
     let time = Duration::from_secs(minutes * 60);
     println!(
-        "# soak: {MEMBERS} members for {minutes} minutes, {}, {}, a fault every {} s",
-        clients::DESCRIPTION,
-        watches::DESCRIPTION,
+        "# soak: {MEMBER_COUNT} members for {minutes} minutes, {}, {}, a fault every {} s",
+        clients::WORKLOAD_DESCRIPTION,
+        watches::WORKLOAD_DESCRIPTION,
         FAULT_INTERVAL.as_secs()
     );
     let berth = Berth::new(crate::berth_program()?);
     let scratch = Scratch::new();
-    let mut cluster = Cluster::start(&berth, &scratch, MEMBERS, &["--snapshot-count", SNAPSHOT_COUNT]);
+    let mut cluster = Cluster::start(
+        &berth,
+        &scratch,
+        MEMBER_COUNT,
+        &["--snapshot-count", WRITES_PER_SNAPSHOT],
+    );
     cluster.wait_all_healthy();
     let clients = Arc::new(Clients::new(cluster.clients()));
     let working = clients.start();
@@ -198,7 +203,7 @@ pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
     let (mut samples, mut reported_minute, mut faults) = (Vec::new(), 0, Vec::new());
     let mut next = FAULT_INTERVAL;
     while started.elapsed() < time {
-        wait_for(SAMPLE_INTERVAL);
+        sleep_for(SAMPLE_INTERVAL);
         if watching.is_finished() {
             join_watch_thread(watching)?;
             bail!("the watch thread exited early");
@@ -225,14 +230,18 @@ pub(crate) fn run(minutes: &str) -> anyhow::Result<()> {
     if let Some(last) = samples.last() {
         print_progress("the end", last, &clients, &watches);
     }
-    ensure!(clients.lost() == 0, "{} acknowledged writes were lost", clients.lost());
-    check_growth(&samples, time)
+    ensure!(
+        clients.lost_write_count() == 0,
+        "{} acknowledged writes were lost",
+        clients.lost_write_count()
+    );
+    check_resource_growth(&samples, time)
 }
 
 /// Fails if resource usage grew too much from the middle third of the run to the last.
-fn check_growth(samples: &[UsageSample], time: Duration) -> anyhow::Result<()> {
-    let middle = peak(samples, time / 3, time * 2 / 3)?;
-    let last = peak(samples, time * 2 / 3, time * 2)?;
+fn check_resource_growth(samples: &[UsageSample], time: Duration) -> anyhow::Result<()> {
+    let middle = peak_resource_usage(samples, time / 3, time * 2 / 3)?;
+    let last = peak_resource_usage(samples, time * 2 / 3, time * 2)?;
     let grown = last.combine(middle, |last, middle| last - middle);
     for (label, middle, last, grown, limit) in [
         (
@@ -240,21 +249,21 @@ fn check_growth(samples: &[UsageSample], time: Duration) -> anyhow::Result<()> {
             middle.memory_mib,
             last.memory_mib,
             grown.memory_mib,
-            MEMORY_GROWTH_MIB,
+            MAX_MEMORY_GROWTH_MIB,
         ),
         (
             "descriptors",
             middle.descriptors,
             last.descriptors,
             grown.descriptors,
-            DESCRIPTOR_GROWTH,
+            MAX_FD_GROWTH,
         ),
         (
             "MiB of disk",
             middle.disk_mib,
             last.disk_mib,
             grown.disk_mib,
-            DISK_GROWTH_MIB,
+            MAX_DISK_GROWTH_MIB,
         ),
     ] {
         println!("all members: at most {middle:.0} {label} in the middle third, {last:.0} in the last one");

@@ -6,12 +6,12 @@ use std::path::Path;
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The number of rounds: `BERTH_BENCH_ROUNDS`, or a default that is large enough for stable results.
-pub(crate) fn rounds(default: usize) -> usize {
-    from_env("BERTH_BENCH_ROUNDS").unwrap_or(default)
+pub(crate) fn configured_rounds(default: usize) -> usize {
+    parse_env_var("BERTH_BENCH_ROUNDS").unwrap_or(default)
 }
 
 /// Parses an environment variable.
-pub(crate) fn from_env<T: std::str::FromStr>(name: &str) -> Option<T> {
+pub(crate) fn parse_env_var<T: std::str::FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok()?.parse().ok()
 }
 

@@ -7,16 +7,18 @@ use anyhow::bail;
 use berth_harness::{Berth, Etcd, Scratch, Store, reference_version, request};
 
 use crate::fanout::{self, FanoutResult};
-use crate::load::{LoadResult, TABLE_HEADER, best_of_two, comparison_row, create_benchmark_key, measurement_seconds};
+use crate::load::{
+    LoadResult, TABLE_HEADER, comparison_row, create_benchmark_key, measure_best_of_two_runs, measurement_seconds,
+};
 use crate::stats::{print_table, resident_mebibytes};
 
 /// The connection counts to measure.
-const CONNECTIONS: [u32; 3] = [1, 64, 256];
+const CONNECTION_COUNTS: [u32; 3] = [1, 64, 256];
 /// Number of keys written before memory usage is measured.
-const KEYS: u32 = 100_000;
+const KEY_COUNT: u32 = 100_000;
 
 /// The requests to measure: method, query and label.
-const REQUESTS: [(&str, &str, &str); 3] = [
+const BENCHMARKED_REQUESTS: [(&str, &str, &str); 3] = [
     ("PUT", "", "PUT"),
     ("GET", "", "GET"),
     ("GET", "?quorum=true", "GET with quorum"),
@@ -46,7 +48,7 @@ pub(crate) fn populate_keys(address: SocketAddr, keys: u32) -> anyhow::Result<()
 }
 
 /// Measures one kind of request on fresh Berth and etcd members. Also returns their idle memory.
-fn compare(
+fn measure_berth_and_etcd(
     berth: &Berth,
     operation: (&str, &str),
     connections: u32,
@@ -58,7 +60,7 @@ fn compare(
     for address in [etcd.address(), store.address()] {
         create_benchmark_key(address)?;
     }
-    let [ours, theirs] = best_of_two(
+    let [ours, theirs] = measure_best_of_two_runs(
         [(store.address(), &[store.id()]), (etcd.address(), &[etcd.id()])],
         operation,
         connections,
@@ -76,9 +78,9 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let berth = Berth::new(crate::berth_program()?);
     let mut rows = Vec::new();
     let mut idle = (0.0, 0.0);
-    for (method, query, name) in REQUESTS {
-        for connections in CONNECTIONS {
-            let (ours, theirs, fresh) = compare(&berth, (method, query), connections)?;
+    for (method, query, name) in BENCHMARKED_REQUESTS {
+        for connections in CONNECTION_COUNTS {
+            let (ours, theirs, fresh) = measure_berth_and_etcd(&berth, (method, query), connections)?;
             idle = fresh;
             rows.push(comparison_row(
                 &format!("{name}, {connections} connections"),
@@ -88,22 +90,22 @@ pub(crate) fn run() -> anyhow::Result<()> {
         }
     }
     print_table(&TABLE_HEADER, &rows);
-    fan_out(&berth)?;
+    compare_watch_fanout(&berth)?;
     measure_memory(&berth, idle)
 }
 
 /// Fan-out cases: the number of watchers of one key, and the maximum undelivered writes.
-const FAN_OUTS: [(usize, u64); 5] = [(1, 1), (10, 1), (10, 16), (1_000, 16), (5_000, 16)];
+const WATCH_FANOUT_CASES: [(usize, u64); 5] = [(1, 1), (10, 1), (10, 16), (1_000, 16), (5_000, 16)];
 
 /// Runs only the watch fan-out benchmark.
 pub(crate) fn run_watch_benchmark() -> anyhow::Result<()> {
-    fan_out(&Berth::new(crate::berth_program()?))
+    compare_watch_fanout(&Berth::new(crate::berth_program()?))
 }
 
 /// Measures event delivery to few and many watchers, keeping each server's better of two runs.
-fn fan_out(berth: &Berth) -> anyhow::Result<()> {
+fn compare_watch_fanout(berth: &Berth) -> anyhow::Result<()> {
     let mut rows = Vec::new();
-    for (count, window) in FAN_OUTS {
+    for (count, window) in WATCH_FANOUT_CASES {
         let scratch = Scratch::new();
         let etcd = Etcd::start(&scratch);
         let store = Store::start(berth, &scratch);
@@ -113,7 +115,7 @@ fn fan_out(berth: &Berth) -> anyhow::Result<()> {
                 .iter_mut()
                 .zip([(store.address(), store.id()), (etcd.address(), etcd.id())])
             {
-                let run = fanout::measure(address, process, count, window)?;
+                let run = fanout::measure_watch_fanout(address, process, count, window)?;
                 if best.as_ref().is_none_or(|best| run.per_second > best.per_second) {
                     *best = Some(run);
                 }
@@ -149,8 +151,8 @@ fn measure_memory(berth: &Berth, idle: (f64, f64)) -> anyhow::Result<()> {
     let scratch = Scratch::new();
     let etcd = Etcd::start(&scratch);
     let store = Store::start(berth, &scratch);
-    populate_keys(etcd.address(), KEYS)?;
-    populate_keys(store.address(), KEYS)?;
+    populate_keys(etcd.address(), KEY_COUNT)?;
+    populate_keys(store.address(), KEY_COUNT)?;
     let full = (resident_mebibytes(store.id()), resident_mebibytes(etcd.id()));
     let row = |label: &str, (ours, theirs): (f64, f64)| {
         vec![
@@ -164,7 +166,7 @@ fn measure_memory(berth: &Berth, idle: (f64, f64)) -> anyhow::Result<()> {
         &["resident memory", "Berth MiB", "etcd MiB", "ratio"],
         &[
             row("fresh member", idle),
-            row(&format!("{KEYS} keys of 64 bytes"), full),
+            row(&format!("{KEY_COUNT} keys of 64 bytes"), full),
         ],
     );
     Ok(())

@@ -14,15 +14,15 @@ use berth_harness::{Berth, Cluster, Etcd, EtcdCluster, Scratch, Store, V3JsonCli
 
 use crate::load::measurement_seconds;
 use crate::stats::{
-    anonymous_mebibytes, cpu_seconds, drop_page_cache, mapped_executable_files, median, print_table,
-    resident_mebibytes, rounds,
+    anonymous_mebibytes, configured_rounds, cpu_seconds, drop_page_cache, mapped_executable_files, median, print_table,
+    resident_mebibytes,
 };
 
-const CONNECTIONS: &str = "64";
-const VALUE: [u8; 64] = [b'v'; 64];
-const KEYS: usize = 100_000;
+const CONNECTION_COUNT: &str = "64";
+const PUT_VALUE: [u8; 64] = [b'v'; 64];
+const KEY_COUNT: usize = 100_000;
 /// Rounds per load; the best one is reported.
-const ROUNDS: usize = 5;
+const ROUNDS_PER_WORKLOAD: usize = 5;
 /// How many times the leader is killed, and the timeout for one write before trying the next member.
 const LEADER_KILL_COUNT: usize = 9;
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -58,9 +58,9 @@ struct BenchmarkedServer {
 
 /// A function that runs one round of a workload. Its first result is the throughput per second, which decides
 /// the best round.
-type Load = fn(&SingleMember) -> anyhow::Result<Vec<f64>>;
+type WorkloadFn = fn(&SingleMember) -> anyhow::Result<Vec<f64>>;
 
-const LOADS: [Load; 3] = [measure_range_requests, measure_put_requests, measure_watch_events];
+const WORKLOADS: [WorkloadFn; 3] = [measure_range_requests, measure_put_requests, measure_watch_events];
 
 impl BenchmarkedServer {
     /// Takes the measurements that do not depend on machine speed, and starts members for the rest.
@@ -68,7 +68,7 @@ impl BenchmarkedServer {
         let code = mapped_executable_files(start(Scratch::new()).process)?;
         code.iter().try_for_each(|path| drop_page_cache(path))?;
         let others = [measure_memory(&start(Scratch::new()))?, vec![downtime]].concat();
-        let loaded = LOADS.map(|_| (start(Scratch::new()), Vec::new())).into();
+        let loaded = WORKLOADS.map(|_| (start(Scratch::new()), Vec::new())).into();
         Ok(BenchmarkedServer { name, loaded, others })
     }
 
@@ -80,7 +80,7 @@ impl BenchmarkedServer {
 
 pub(crate) fn run() -> anyhow::Result<()> {
     println!(
-        "# v3: 64-byte values, {CONNECTIONS} connections, {} s each, load by h2load -t1",
+        "# v3: 64-byte values, {CONNECTION_COUNT} connections, {} s each, load by h2load -t1",
         measurement_seconds()
     );
     let berth = Berth::new(crate::berth_program()?);
@@ -96,7 +96,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let mut all = vec![BenchmarkedServer::new(
         "Berth".to_owned(),
         start,
-        berth_downtime(&berth)?,
+        measure_berth_failover(&berth)?,
     )?];
     let start = |scratch| {
         let etcd = Etcd::start(&scratch);
@@ -110,11 +110,11 @@ pub(crate) fn run() -> anyhow::Result<()> {
     all.push(BenchmarkedServer::new(
         format!("etcd {}", reference_version("etcd")),
         start,
-        etcd_downtime()?,
+        measure_etcd_failover()?,
     )?);
     // Interleave the servers, because a shared machine's speed varies from minute to minute.
-    for (at, load) in LOADS.iter().enumerate() {
-        for _ in 0..rounds(ROUNDS) {
+    for (at, load) in WORKLOADS.iter().enumerate() {
+        for _ in 0..configured_rounds(ROUNDS_PER_WORKLOAD) {
             for (member, best) in all.iter_mut().map(|contender| &mut contender.loaded[at]) {
                 let results = load(member)?;
                 if results.first() > best.first() {
@@ -123,11 +123,11 @@ pub(crate) fn run() -> anyhow::Result<()> {
             }
         }
     }
-    print(&all[0], &all[1..]);
+    print_results(&all[0], &all[1..]);
     Ok(())
 }
 
-fn print(berth: &BenchmarkedServer, peers: &[BenchmarkedServer]) {
+fn print_results(berth: &BenchmarkedServer, peers: &[BenchmarkedServer]) {
     let (mut header, ours) = (vec!["what", &berth.name], berth.results());
     let named = MEASUREMENT_LABELS.iter().zip(&ours);
     let mut rows: Vec<_> = named
@@ -147,7 +147,7 @@ fn format_result(value: f64) -> String {
 }
 
 fn measure_range_requests(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
-    let written = V3JsonClient::new(member.address).put("key", str::from_utf8(&VALUE)?);
+    let written = V3JsonClient::new(member.address).put("key", str::from_utf8(&PUT_VALUE)?);
     written.map_err(anyhow::Error::msg)?;
     let range = RangeRequest {
         key: "key".into(),
@@ -157,24 +157,27 @@ fn measure_range_requests(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
 }
 
 fn measure_put_requests(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
-    measure_requests(member, "Put", &put("key".to_owned()))
+    measure_requests(member, "Put", &put_request("key".to_owned()))
 }
 
 fn measure_watch_events(member: &SingleMember) -> anyhow::Result<Vec<f64>> {
-    Ok(vec![grpc::block_on(grpc::fan_out(member.address))?])
+    Ok(vec![grpc::block_on(grpc::measure_watch_fanout(member.address))?])
 }
 
 fn measure_memory(&SingleMember { address, process, .. }: &SingleMember) -> anyhow::Result<Vec<f64>> {
-    grpc::block_on(grpc::populate_keys(address, KEYS))?;
+    grpc::block_on(grpc::populate_keys(address, KEY_COUNT))?;
     let (filled, anonymous) = (resident_mebibytes(process), anonymous_mebibytes(process));
-    ensure!(grpc::block_on(grpc::list(address))? == KEYS, "keys are missing");
+    ensure!(
+        grpc::block_on(grpc::list_all_keys(address))? == KEY_COUNT,
+        "keys are missing"
+    );
     Ok(vec![filled, anonymous, resident_mebibytes(process)])
 }
 
-fn put(key: String) -> PutRequest {
+fn put_request(key: String) -> PutRequest {
     PutRequest {
         key: key.into(),
-        value: VALUE[..].into(),
+        value: PUT_VALUE[..].into(),
         ..PutRequest::default()
     }
 }
@@ -182,10 +185,14 @@ fn put(key: String) -> PutRequest {
 /// Measures requests per second and the server's CPU time per request.
 fn measure_requests(member: &SingleMember, method: &str, request: &impl Message) -> anyhow::Result<Vec<f64>> {
     let (address, process, body) = (member.address, member.process, member.scratch.join("request"));
-    std::fs::write(&body, berth_grpc::framed(request))?;
-    let (done_before, cpu_before, started) = (successful_calls(address, method)?, cpu_seconds(process), Instant::now());
+    std::fs::write(&body, berth_grpc::encode_framed_message(request))?;
+    let (done_before, cpu_before, started) = (
+        count_successful_calls(address, method)?,
+        cpu_seconds(process),
+        Instant::now(),
+    );
     let load = Command::new("h2load")
-        .args(["-t1", "-c", CONNECTIONS, "-D", &measurement_seconds().to_string()])
+        .args(["-t1", "-c", CONNECTION_COUNT, "-D", &measurement_seconds().to_string()])
         .args(["-H", "content-type: application/grpc", "-H", "te: trailers", "-d"])
         .arg(&body)
         .arg(format!("http://{address}/etcdserverpb.KV/{method}"))
@@ -197,13 +204,13 @@ fn measure_requests(member: &SingleMember, method: &str, request: &impl Message)
         String::from_utf8_lossy(&load.stderr)
     );
     let (time, cpu) = (started.elapsed().as_secs_f64(), cpu_seconds(process) - cpu_before);
-    let done = successful_calls(address, method)? - done_before;
+    let done = count_successful_calls(address, method)? - done_before;
     ensure!(done > 0.0, "no {method} has succeeded");
     Ok(vec![done / time, cpu * 1e6 / done])
 }
 
 /// The number of successful calls of a method, from the server's metrics, because h2load ignores the gRPC status.
-fn successful_calls(address: SocketAddr, method: &str) -> anyhow::Result<f64> {
+fn count_successful_calls(address: SocketAddr, method: &str) -> anyhow::Result<f64> {
     let page = berth_harness::request(address, "GET", "/metrics", &[], b"")?.text();
     let name = format!("grpc_server_handled_total{{grpc_code=\"OK\",grpc_method=\"{method}\",");
     let line = page.lines().find(|line| line.starts_with(&name));
@@ -212,13 +219,13 @@ fn successful_calls(address: SocketAddr, method: &str) -> anyhow::Result<f64> {
         .unwrap_or(0.0))
 }
 
-fn berth_downtime(berth: &Berth) -> anyhow::Result<f64> {
+fn measure_berth_failover(berth: &Berth) -> anyhow::Result<f64> {
     let scratch = Scratch::new();
     let mut cluster = Cluster::start(berth, &scratch, 3, &[]);
     cluster.wait_all_healthy();
-    let gaps = (0..rounds(LEADER_KILL_COUNT)).map(|_| {
+    let gaps = (0..configured_rounds(LEADER_KILL_COUNT)).map(|_| {
         let (leader, clients) = (cluster.leader(), cluster.clients());
-        let gap = crate::cluster::measure_downtime(write, &clients, leader, || cluster.kill(leader))?;
+        let gap = crate::cluster::measure_downtime(try_put_key, &clients, leader, || cluster.kill(leader))?;
         cluster.restart(leader);
         cluster.wait_healthy(leader);
         Ok(gap.as_secs_f64() * 1e3)
@@ -226,21 +233,21 @@ fn berth_downtime(berth: &Berth) -> anyhow::Result<f64> {
     Ok(median(gaps.collect::<anyhow::Result<_>>()?))
 }
 
-fn etcd_downtime() -> anyhow::Result<f64> {
+fn measure_etcd_failover() -> anyhow::Result<f64> {
     let scratch = Scratch::new();
     let mut cluster = EtcdCluster::start(&scratch, 3);
     let clients: Vec<SocketAddr> = (0..3).map(|at| cluster.client(at)).collect();
-    let gaps = (0..rounds(LEADER_KILL_COUNT)).map(|_| {
+    let gaps = (0..configured_rounds(LEADER_KILL_COUNT)).map(|_| {
         let leader = cluster.leader();
-        let gap = crate::cluster::measure_downtime(write, &clients, leader, || cluster.kill(leader))?;
+        let gap = crate::cluster::measure_downtime(try_put_key, &clients, leader, || cluster.kill(leader))?;
         cluster.restart(leader);
-        crate::cluster::wait_until_stable(write, &clients, leader)?;
+        crate::cluster::wait_until_stable(try_put_key, &clients, leader)?;
         Ok(gap.as_secs_f64() * 1e3)
     });
     Ok(median(gaps.collect::<anyhow::Result<_>>()?))
 }
 
-fn write(address: SocketAddr) -> bool {
+fn try_put_key(address: SocketAddr) -> bool {
     let client = V3JsonClient {
         timeout: WRITE_TIMEOUT,
         ..V3JsonClient::new(address)

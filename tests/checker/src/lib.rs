@@ -6,4 +6,4 @@ pub mod prng;
 mod register;
 pub mod v3;
 
-pub use register::{Call, CallResult, Compare, NEVER, Op, RegisterValue, Verdict, check};
+pub use register::{Call, CallResult, Compare, NEVER_RETURNED, Op, RegisterValue, Verdict, check};

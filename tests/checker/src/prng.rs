@@ -47,7 +47,7 @@ impl Prng {
     }
 
     /// A fair coin flip.
-    pub fn coin(&mut self) -> bool {
+    pub fn flip_coin(&mut self) -> bool {
         self.next_u64() >> 63 == 1
     }
 
@@ -58,7 +58,7 @@ impl Prng {
     }
 
     /// A duration around `typical` with a long tail: occasionally many times larger.
-    pub fn long_tailed(&mut self, typical: u64) -> u64 {
+    pub fn long_tailed_duration(&mut self, typical: u64) -> u64 {
         let mut scale = typical;
         while self.chance(PROBABILITY_SCALE / 5) && scale < typical.saturating_mul(64) {
             scale *= 2;
@@ -100,7 +100,7 @@ mod tests {
         let mut prng = Prng::new(1, "test");
         assert!((0..1_000).all(|_| (3..=5).contains(&prng.between(3, 5))));
         assert!((0..1_000).all(|_| !prng.chance(0) && prng.chance(PROBABILITY_SCALE)));
-        let heads = (0..1_000).filter(|_| prng.coin()).count();
+        let heads = (0..1_000).filter(|_| prng.flip_coin()).count();
         assert!((400..600).contains(&heads), "{heads}");
         assert_eq!(prng.pick::<u64>(&[]), None);
     }

@@ -7,11 +7,11 @@ use crate::prng::mix64;
 
 /// Maximum search steps per key; beyond this the verdict is `Undecided`. Unique values and indexes leave
 /// almost no choice, so a valid history needs about one step per operation.
-const MAX_STEPS: u64 = 200_000;
+const MAX_SEARCH_STEPS: u64 = 200_000;
 
 /// The return time of an operation that got no response: it may have taken effect at any time after its
 /// invocation, or never.
-pub const NEVER: u64 = u64::MAX;
+pub const NEVER_RETURNED: u64 = u64::MAX;
 
 /// The register's value and modification index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,7 +103,7 @@ pub enum Verdict {
 
 /// The register's value and the index of the last change, which later changes must exceed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct State {
+struct RegisterState {
     cell: Option<RegisterValue>,
     last_index: u64,
 }
@@ -119,7 +119,7 @@ pub fn check(ops: &[Op]) -> Verdict {
     let mut changes: Vec<usize> = (0..end).filter(|op| ops[*op].is_acknowledged_change()).collect();
     changes.sort_by_key(|op| ops[*op].change_index());
     Search {
-        remaining: ops.iter().filter(|op| op.returned_at != NEVER).count(),
+        remaining: ops.iter().filter(|op| op.returned_at != NEVER_RETURNED).count(),
         by_return: OpList::new(end, 0..end),
         by_invocation: OpList::new(end, by_invocation),
         by_change: OpList::new(end, changes),
@@ -143,7 +143,7 @@ impl Op {
 
     /// Whether the operation is an acknowledged write or delete.
     fn is_acknowledged_change(&self) -> bool {
-        self.returned_at != NEVER && self.change_index().is_some()
+        self.returned_at != NEVER_RETURNED && self.change_index().is_some()
     }
 }
 
@@ -171,7 +171,7 @@ impl OpList {
         queue
     }
 
-    fn end(&self) -> usize {
+    fn sentinel_index(&self) -> usize {
         self.next.len() - 1
     }
 
@@ -188,8 +188,8 @@ impl OpList {
     }
 
     fn iter(&self) -> impl Iterator<Item = usize> {
-        let after = |op: usize| Some(self.next[op]).filter(|next| *next != self.end());
-        std::iter::successors(after(self.end()), move |op| after(*op))
+        let after = |op: usize| Some(self.next[op]).filter(|next| *next != self.sentinel_index());
+        std::iter::successors(after(self.sentinel_index()), move |op| after(*op))
     }
 }
 
@@ -209,11 +209,11 @@ struct Search {
     linearized_hash: u128,
     /// Scratch buffer for the operations that could be linearized next.
     candidates: Vec<usize>,
-    visited: BTreeSet<(u128, State)>,
+    visited: BTreeSet<(u128, RegisterState)>,
 }
 
-struct Frame {
-    state: State,
+struct SearchFrame {
+    state: RegisterState,
     /// The next operation to try.
     next: usize,
     /// The operation that was linearized to reach this frame.
@@ -228,19 +228,19 @@ fn op_hash(op: usize) -> u128 {
 
 impl Search {
     fn run(mut self) -> Verdict {
-        let mut stack = vec![Frame {
-            state: State::default(),
+        let mut stack = vec![SearchFrame {
+            state: RegisterState::default(),
             next: 0,
             linearized: None,
         }];
-        for _ in 0..MAX_STEPS {
+        for _ in 0..MAX_SEARCH_STEPS {
             if self.remaining == 0 {
                 return Verdict::Linearizable;
             }
             let Some(top) = stack.last_mut() else {
                 return Verdict::Violation;
             };
-            match self.advance(top) {
+            match self.try_next_candidate(top) {
                 Some(frame) => stack.push(frame),
                 None => {
                     let linearized = stack.pop().and_then(|frame| frame.linearized);
@@ -252,7 +252,7 @@ impl Search {
     }
 
     /// Linearizes the next viable candidate; `None` if all have been tried.
-    fn advance(&mut self, frame: &mut Frame) -> Option<Frame> {
+    fn try_next_candidate(&mut self, frame: &mut SearchFrame) -> Option<SearchFrame> {
         let first_to_return = self.by_return.iter().next()?;
         let latest = self.ops[first_to_return].returned_at;
         let mut candidates = std::mem::take(&mut self.candidates);
@@ -261,14 +261,14 @@ impl Search {
         candidates.extend(invoked.take_while(|op| self.ops[*op].invoke <= latest));
         // Try the operations with the earliest return time first.
         candidates.sort_unstable();
-        let next = self.try_each(&candidates, frame);
+        let next = self.try_candidates(&candidates, frame);
         self.candidates = candidates;
         next
     }
 
-    fn try_each(&mut self, candidates: &[usize], frame: &mut Frame) -> Option<Frame> {
+    fn try_candidates(&mut self, candidates: &[usize], frame: &mut SearchFrame) -> Option<SearchFrame> {
         if frame.next == 0
-            && let Some(at) = self.find_read_only(candidates, frame.state)
+            && let Some(at) = self.find_read_only_op(candidates, frame.state)
         {
             frame.next = self.ops.len();
             return self.linearize(at, frame.state);
@@ -295,7 +295,7 @@ impl Search {
 
     /// Finds an operation that is valid in the current state and does not change it. Linearizing it right
     /// away never rules out a valid order, so no alternative needs to be tried.
-    fn find_read_only(&self, candidates: &[usize], state: State) -> Option<usize> {
+    fn find_read_only_op(&self, candidates: &[usize], state: RegisterState) -> Option<usize> {
         let changes_nothing = |at: &usize| {
             let op = self.ops[*at];
             state.apply_operation(op.call, op.response) == Some(state)
@@ -304,10 +304,10 @@ impl Search {
     }
 
     /// Linearizes an operation; `None` if the resulting search state was already visited.
-    fn linearize(&mut self, at: usize, state: State) -> Option<Frame> {
+    fn linearize(&mut self, at: usize, state: RegisterState) -> Option<SearchFrame> {
         self.toggle_linearized(at);
         if self.visited.insert((self.linearized_hash, state)) {
-            return Some(Frame {
+            return Some(SearchFrame {
                 state,
                 next: 0,
                 linearized: Some(at),
@@ -320,7 +320,7 @@ impl Search {
     fn toggle_linearized(&mut self, op: usize) {
         self.linearized_hash ^= op_hash(op);
         self.linearized[op] = !self.linearized[op];
-        let completed = usize::from(self.ops[op].returned_at != NEVER);
+        let completed = usize::from(self.ops[op].returned_at != NEVER_RETURNED);
         if self.linearized[op] {
             self.by_return.unlink(op);
             self.by_invocation.unlink(op);
@@ -339,9 +339,9 @@ impl Search {
     }
 }
 
-impl State {
+impl RegisterState {
     /// The state after an operation with this response; `None` if the response is impossible in the current state.
-    fn apply_operation(self, call: Call, response: CallResult) -> Option<State> {
+    fn apply_operation(self, call: Call, response: CallResult) -> Option<RegisterState> {
         match response {
             CallResult::Found(found) => (self.cell == Some(found) && call == Call::Read).then_some(self),
             CallResult::Missing => {
@@ -362,7 +362,7 @@ impl State {
         }
     }
 
-    fn apply_successful_write(self, call: Call, modified: u64, prev: Option<RegisterValue>) -> Option<State> {
+    fn apply_successful_write(self, call: Call, modified: u64, prev: Option<RegisterValue>) -> Option<RegisterState> {
         if self.cell != prev || modified <= self.last_index {
             return None;
         }
@@ -378,7 +378,7 @@ impl State {
             Call::Delete | Call::Expire => prev.map(|_| None)?,
             Call::CompareDelete(expected) => prev?.satisfies_condition(expected).then_some(None)?,
         };
-        Some(State {
+        Some(RegisterState {
             cell,
             last_index: modified,
         })

@@ -84,7 +84,7 @@ pub struct RecordedWatchResponse {
 
 /// A recording of all client activity.
 #[derive(Clone, Debug, Default)]
-pub struct Record {
+pub struct ClientRecording {
     /// All recorded client calls, with their outcomes.
     pub calls: Vec<RecordedCall>,
     /// The responses of all watches. Together they cover every revision.
@@ -125,7 +125,7 @@ fn value_at_revision(cells: &KeyVersions, key: u64, revision: i64) -> Option<Val
     *cells.range((key, 0)..=(key, revision.max(0))).next_back()?.1
 }
 
-impl Record {
+impl ClientRecording {
     /// Records an acknowledged grant or renewal, sent at `sent`, that keeps the lease alive for `ttl`.
     pub fn record_lease_renewal(&mut self, lease: u64, sent: u64, ttl: u64) {
         let until = self.min_lease_expiry.entry(lease).or_default();
@@ -137,7 +137,7 @@ impl Record {
     /// # Errors
     /// Returns the first violation.
     pub fn check(&self) -> Result<usize, RuleViolation> {
-        let history = self.history();
+        let history = self.build_event_history();
         let events = || history.values().flat_map(|(_, events)| events);
         let cells: KeyVersions = events()
             .map(|event| {
@@ -154,11 +154,11 @@ impl Record {
         self.calls
             .iter()
             .try_for_each(|op| check_response(op, &history, &cells))?;
-        self.check_order()?;
+        self.check_real_time_order()?;
         Ok(history.len())
     }
 
-    fn history(&self) -> History {
+    fn build_event_history(&self) -> History {
         let mut history = History::new();
         for response in &self.watch_responses {
             for events in response.events.chunk_by(|a, b| a.revision == b.revision) {
@@ -243,7 +243,7 @@ impl Record {
 
     /// Checks real-time order: a call sent after another's response must not see an earlier revision, and a
     /// write must get a later one.
-    fn check_order(&self) -> Result<(), RuleViolation> {
+    fn check_real_time_order(&self) -> Result<(), RuleViolation> {
         let revision = |op: &RecordedCall| match op.outcome {
             CallOutcome::Found(revision, _) | CallOutcome::Swapped(revision) => Some(revision),
             CallOutcome::Unknown | CallOutcome::Rejected => None,
@@ -261,7 +261,7 @@ impl Record {
             let before = completed
                 .partition_point(|(returned_at, _)| *returned_at < op.sent)
                 .checked_sub(1);
-            let min_revision = before.map_or(0, |at| completed[at].1) + i64::from(has_written(op));
+            let min_revision = before.map_or(0, |at| completed[at].1) + i64::from(call_created_revision(op));
             require(
                 revision(op).is_none_or(|own| own >= min_revision),
                 Rule::Linearizable,
@@ -272,7 +272,7 @@ impl Record {
 }
 
 /// Whether a call created a revision. Deleting a missing key does not.
-fn has_written(op: &RecordedCall) -> bool {
+fn call_created_revision(op: &RecordedCall) -> bool {
     matches!(op.outcome, CallOutcome::Swapped(_)) && op.call != Call::Swap(0, None)
 }
 
@@ -287,7 +287,7 @@ fn check_response(op: &RecordedCall, history: &History, cells: &KeyVersions) -> 
                 Rule::Linearizable,
             )
         }
-        (Call::Swap(expected, value), CallOutcome::Swapped(revision)) if has_written(op) => {
+        (Call::Swap(expected, value), CallOutcome::Swapped(revision)) if call_created_revision(op) => {
             let own = history
                 .get(&revision)
                 .map(|(_, events)| (events[0].key, events[0].value));
@@ -304,11 +304,12 @@ fn check_response(op: &RecordedCall, history: &History, cells: &KeyVersions) -> 
 #[cfg(test)]
 mod tests {
     use super::{
-        Call, CallOutcome, Event, LEASED_KEY_BIT, PAIRED_KEY_BIT, Record, RecordedCall, RecordedWatchResponse, Rule,
+        Call, CallOutcome, ClientRecording, Event, LEASED_KEY_BIT, PAIRED_KEY_BIT, RecordedCall, RecordedWatchResponse,
+        Rule,
     };
 
     /// A valid recording: key 1 is created and updated, and a lease expires at time 90.
-    fn valid_record() -> Record {
+    fn valid_record() -> ClientRecording {
         let event = |revision, key, value, previous: Option<_>| Event {
             revision,
             key,
@@ -331,7 +332,7 @@ mod tests {
             (1, Call::Get, CallOutcome::Found(4, Some((11, 3)))),
         ];
         let timed_calls = calls.into_iter().zip((0..).step_by(10));
-        Record {
+        ClientRecording {
             calls: timed_calls
                 .map(|((key, call, outcome), sent)| RecordedCall {
                     key,
@@ -356,9 +357,9 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_violates_its_rule() {
+    fn each_injected_fault_violates_the_expected_rule() {
         assert_eq!(valid_record().check(), Ok(4));
-        type Mutation = fn(&mut Record);
+        type Mutation = fn(&mut ClientRecording);
         let faults: [(Mutation, Rule); 11] = [
             (|record| record.watch_responses[1].events.swap(0, 2), Rule::Watch),
             (|record| record.watch_responses[1].events.truncate(5), Rule::Watch),

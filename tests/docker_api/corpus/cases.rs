@@ -109,7 +109,7 @@ pub(super) fn parse(text: &str) -> Vec<Case> {
     cases
 }
 
-pub(super) fn render(cases: &[Case]) -> String {
+pub(super) fn format_case_file(cases: &[Case]) -> String {
     let mut text = String::new();
     for case in cases {
         if !case.comments.is_empty() {

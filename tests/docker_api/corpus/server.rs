@@ -9,7 +9,7 @@ use std::time::Duration;
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The served files: path, extra response headers and content.
-const FILES: [(&str, &str, &str); 4] = [
+const SERVED_FILES: [(&str, &str, &str); 4] = [
     (
         "/files/tool-1.2",
         "Last-Modified: Tue, 05 Mar 2024 10:00:00 GMT\r\n",
@@ -65,7 +65,7 @@ fn handle_request(mut connection: &TcpStream, extra_files: &[(String, Vec<u8>)])
             "HTTP/1.1 302 Found\r\nLocation: /files/{name}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
         );
     }
-    let found = FILES.iter().find(|(own, _, _)| *own == path);
+    let found = SERVED_FILES.iter().find(|(own, _, _)| *own == path);
     let other = extra_files.iter().find(|(own, _)| *own == path);
     let (status, headers, content) = match (found, other) {
         (Some((_, headers, content)), _) => ("200 OK", *headers, content.as_bytes()),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::leftovers::Leftovers;
+use crate::leftovers::LeakedResources;
 use crate::process::{CommandOutput, Process, run};
 use crate::scratch::Scratch;
 use crate::wait::until;
@@ -120,7 +120,7 @@ impl Store {
         let extra_flags: Vec<String> = extra_flags.iter().map(|flag| (*flag).to_owned()).collect();
         let log_offset = std::fs::metadata(&log).map_or(0, |metadata| usize::try_from(metadata.len()).unwrap());
         let mut process = Self::spawn(berth, data, &log, listen, &extra_flags);
-        let address = first_address(&wait_ready(&mut process, log_offset, "client"));
+        let address = parse_first_address(&wait_ready(&mut process, log_offset, "client"));
         Self {
             berth: berth.clone(),
             data: data.to_path_buf(),
@@ -196,7 +196,7 @@ impl Store {
     }
 }
 
-fn first_address(list: &str) -> SocketAddr {
+fn parse_first_address(list: &str) -> SocketAddr {
     let first = list.split(',').next().unwrap_or_default();
     first
         .parse()
@@ -221,7 +221,7 @@ impl Engine {
     /// If the engine does not become ready.
     #[must_use]
     pub fn start(berth: &Berth, scratch: &Scratch, extra_flags: &[&str]) -> Self {
-        Self::start_on(berth, scratch, &scratch.subnet(), extra_flags)
+        Self::start_with_subnet(berth, scratch, &scratch.subnet(), extra_flags)
     }
 
     /// Like `start`, with a subnet that the caller must ensure is free.
@@ -229,7 +229,7 @@ impl Engine {
     /// # Panics
     /// If the engine does not become ready.
     #[must_use]
-    pub fn start_on(berth: &Berth, scratch: &Scratch, subnet: &str, extra_flags: &[&str]) -> Self {
+    pub fn start_with_subnet(berth: &Berth, scratch: &Scratch, subnet: &str, extra_flags: &[&str]) -> Self {
         let (name, subnet) = (scratch.name(), subnet.to_owned());
         let split = std::env::var_os(FORCE_PRIVILEGE_SPLIT_ENV).map(|_| &PRIVILEGE_SPLIT_FLAG);
         let split = split.filter(|flag| !extra_flags.contains(flag));
@@ -280,7 +280,7 @@ impl Engine {
 
     /// The socket URL for `docker -H`.
     #[must_use]
-    pub fn host(&self) -> String {
+    pub fn socket_url(&self) -> String {
         format!("unix://{}", self.socket().display())
     }
 
@@ -332,8 +332,8 @@ impl Engine {
 
     /// Lists the resources that this engine still has on the host.
     #[must_use]
-    pub fn leftovers(&self) -> Leftovers {
-        Leftovers::find_by_names(&[&self.name, &self.scratch_path.to_string_lossy()])
+    pub fn leftovers(&self) -> LeakedResources {
+        LeakedResources::find_by_names(&[&self.name, &self.scratch_path.to_string_lossy()])
     }
 
     /// Stops every container and removes all of this engine's resources from the host, whatever state it is in.

@@ -197,7 +197,7 @@ impl Cluster {
     /// # Panics
     /// If the member's name is not listed before the timeout.
     #[must_use]
-    pub fn id(&self, via: usize, index: usize) -> String {
+    pub fn member_id(&self, via: usize, index: usize) -> String {
         until("a listed member", START_TIMEOUT, || {
             let listed = self.request(via, "GET", "/v2/members", "").ok()?.json();
             let members = listed["members"].as_array()?;

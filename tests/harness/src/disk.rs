@@ -14,7 +14,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Perl script that issues `EXT4_IOC_SHUTDOWN` without a journal flush, so ext4 rejects further I/O and drops
 /// its dirty data.
-const SHUTDOWN_SCRIPT: &str =
+const EXT4_SHUTDOWN_SCRIPT: &str =
     r#"open my $disk, "<", $ARGV[0] or die; my $how = pack("I", 2); ioctl($disk, 0x8004587D, $how) or die"#;
 
 /// A mounted disk. Dropping it unmounts and removes it.
@@ -58,7 +58,7 @@ impl Disk {
         disk
     }
 
-    fn numbered_image(&self) -> PathBuf {
+    fn image_after_power_cut(&self) -> PathBuf {
         self.image.with_extension(self.power_cuts.to_string())
     }
 
@@ -67,7 +67,7 @@ impl Disk {
         if self.power_cuts == 0 {
             self.image.clone()
         } else {
-            self.numbered_image()
+            self.image_after_power_cut()
         }
     }
 
@@ -131,7 +131,7 @@ impl Disk {
     /// # Panics
     /// If the shutdown ioctl fails.
     pub fn cut_power(&self) {
-        run_ok("perl", &["-e", SHUTDOWN_SCRIPT, path_str(&self.mount_point)]);
+        run_ok("perl", &["-e", EXT4_SHUTDOWN_SCRIPT, path_str(&self.mount_point)]);
     }
 
     /// Remounts the disk after [`Self::cut_power`].
@@ -167,7 +167,11 @@ impl Disk {
         // file system's cache.
         run_ok(
             "cp",
-            &["--sparse=always", path_str(&from), path_str(&self.numbered_image())],
+            &[
+                "--sparse=always",
+                path_str(&from),
+                path_str(&self.image_after_power_cut()),
+            ],
         );
     }
 

@@ -15,7 +15,7 @@ const TYPE_SRV: u16 = 33;
 
 /// A test DNS server, stopped on drop.
 #[derive(Debug)]
-pub struct Dns {
+pub struct TestDnsServer {
     address: SocketAddr,
     query_count: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
@@ -78,7 +78,7 @@ fn build_response(zone: &Zone, query: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-impl Dns {
+impl TestDnsServer {
     /// Starts the server on a free loopback port.
     ///
     /// # Panics
@@ -133,7 +133,7 @@ impl Dns {
     }
 }
 
-impl Drop for Dns {
+impl Drop for TestDnsServer {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         drop(self.thread.take().map(JoinHandle::join));

@@ -80,9 +80,9 @@ impl DockerCli {
 /// # Panics
 /// If no Docker CLI is installed.
 #[must_use]
-pub fn clients(socket: &Path, config: &Path) -> Vec<DockerCli> {
-    static PROGRAMS: OnceLock<Vec<(PathBuf, String)>> = OnceLock::new();
-    let installed = PROGRAMS.get_or_init(find_docker_binaries);
+pub fn installed_docker_clis(socket: &Path, config: &Path) -> Vec<DockerCli> {
+    static DOCKER_BINARIES: OnceLock<Vec<(PathBuf, String)>> = OnceLock::new();
+    let installed = DOCKER_BINARIES.get_or_init(find_docker_binaries);
     assert!(
         !installed.is_empty(),
         "the tests need a docker client: Debian's docker.io has one"

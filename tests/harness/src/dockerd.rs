@@ -138,7 +138,7 @@ impl Dockerd {
     }
 
     /// Removes containers, networks, volumes and images.
-    pub fn clear(&self) {
+    pub fn remove_all_objects(&self) {
         for (list, kind, key, flags) in [
             ("/containers/json?all=1", "containers", "Id", "?force=1&v=1"),
             ("/networks", "networks", "Id", ""),
@@ -178,7 +178,7 @@ fn list_objects(socket: &Path, list: &str) -> Vec<Value> {
 
 impl Drop for Dockerd {
     fn drop(&mut self) {
-        self.clear();
+        self.remove_all_objects();
         let Some(spawned) = &mut self.spawned else { return };
         if spawned.process.exit_status().is_none() {
             spawned.process.signal(nix::sys::signal::Signal::SIGTERM);

@@ -39,7 +39,7 @@ impl Etcd {
     #[must_use]
     pub fn start_at(scratch: &Scratch, client: u16, peer: u16) -> Self {
         let initial_cluster = format!("m0=http://127.0.0.1:{peer}");
-        let mut process = spawn(scratch.path(), "m0", (client, peer), &initial_cluster);
+        let mut process = spawn_etcd(scratch.path(), "m0", (client, peer), &initial_cluster);
         let address = SocketAddr::from(([127, 0, 0, 1], client));
         until("etcd's health", START_TIMEOUT, || {
             if let Some(status) = process.exit_status() {
@@ -70,7 +70,7 @@ impl Etcd {
     }
 }
 
-fn spawn(scratch: &Path, name: &str, (client, peer): (u16, u16), initial_cluster: &str) -> Process {
+fn spawn_etcd(scratch: &Path, name: &str, (client, peer): (u16, u16), initial_cluster: &str) -> Process {
     let client_url = format!("http://127.0.0.1:{client}");
     let peer_url = format!("http://127.0.0.1:{peer}");
     let mut command = reference_programs::reference_command("/usr/bin/etcd");
@@ -109,7 +109,7 @@ impl EtcdCluster {
             .collect();
         let initial_cluster = initial_cluster.join(",");
         let member = |index: usize| {
-            Some(spawn(
+            Some(spawn_etcd(
                 scratch.path(),
                 &format!("m{index}"),
                 ports[index],
@@ -172,7 +172,7 @@ impl EtcdCluster {
 
     /// Starts a member that was killed.
     pub fn restart(&mut self, index: usize) {
-        let process = spawn(
+        let process = spawn_etcd(
             &self.scratch,
             &format!("m{index}"),
             self.ports[index],

@@ -7,7 +7,10 @@ use std::time::Duration;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statvfs::statvfs;
 
-use crate::{Berth, CommandOutput, DockerCli, Lan, Leftovers, Process, Scratch, clients, import_app_image, run, until};
+use crate::{
+    Berth, CommandOutput, DockerCli, Lan, LeakedResources, Process, Scratch, import_app_image, installed_docker_clis,
+    run, until,
+};
 
 /// Timeout for a host to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -220,7 +223,7 @@ impl Hosts {
     }
 
     /// Runs `berth` on a host, against its own socket.
-    pub fn berth(&self, index: u8, args: &[&str]) -> CommandOutput {
+    pub fn run_berth(&self, index: u8, args: &[&str]) -> CommandOutput {
         let socket = format!("unix://{}", self.path(index, "berth.sock").display());
         let mut command = self.berth.command(&[&["--host", &socket], args].concat());
         self.lan.on_host(index, || run(&mut command, COMMAND_TIMEOUT))
@@ -229,13 +232,13 @@ impl Hosts {
     /// Docker clients for a host's local engine socket.
     #[must_use]
     pub fn docker(&self, index: u8) -> Vec<DockerCli> {
-        clients(&self.path(index, "berth.sock"), self.host(index).scratch.path())
+        installed_docker_clis(&self.path(index, "berth.sock"), self.host(index).scratch.path())
     }
 
     /// Docker clients for a host's cluster socket.
     #[must_use]
-    pub fn cluster(&self, index: u8) -> Vec<DockerCli> {
-        clients(&self.path(index, "cluster.sock"), self.host(index).scratch.path())
+    pub fn cluster_docker_clis(&self, index: u8) -> Vec<DockerCli> {
+        installed_docker_clis(&self.path(index, "cluster.sock"), self.host(index).scratch.path())
     }
 
     /// Joins all hosts into one cluster. The first three become the initial store members.
@@ -243,16 +246,16 @@ impl Hosts {
     /// # Panics
     /// When a host does not join.
     pub fn join_all(&self) {
-        let join_command = self.berth(0, &["up"]).ok().to_owned();
+        let join_command = self.run_berth(0, &["up"]).ok().to_owned();
         let args: Vec<&str> = join_command.split_whitespace().skip(1).collect();
         for index in 1..u8::try_from(self.hosts.len()).unwrap() {
             if index == 3 {
                 crate::until("three members", COMMAND_TIMEOUT, || {
-                    let members = self.berth(0, &["member", "list"]).stdout;
+                    let members = self.run_berth(0, &["member", "list"]).stdout;
                     (members.matches("name=host").count() == 3).then_some(())
                 });
             }
-            self.berth(index, &args).ok();
+            self.run_berth(index, &args).ok();
         }
     }
 }
@@ -302,7 +305,7 @@ impl Drop for Hosts {
         }
         if !std::thread::panicking() {
             let names: Vec<&str> = to_clean.iter().map(|(_, name)| name.as_str()).collect();
-            Leftovers::find_by_names(&names).expect_none();
+            LeakedResources::find_by_names(&names).expect_none();
         }
     }
 }

@@ -48,14 +48,14 @@ impl Response {
 
 /// A streaming response whose body is read chunk by chunk.
 #[derive(Debug)]
-pub struct Stream {
+pub struct StreamingResponse {
     reader: BufReader<TcpStream>,
     chunked: bool,
     /// The status and headers; the body is empty.
     pub head: Response,
 }
 
-impl Stream {
+impl StreamingResponse {
     /// Sends a GET request and reads the response headers.
     ///
     /// # Panics
@@ -108,7 +108,7 @@ impl Stream {
     }
 
     /// The next chunk of the body; `None` at its end.
-    pub fn chunk(&mut self) -> Option<String> {
+    pub fn next_chunk(&mut self) -> Option<String> {
         assert!(self.chunked, "the response is not chunked: {:?}", self.head);
         let mut size = String::new();
         self.reader.read_line(&mut size).ok()?;
@@ -148,7 +148,7 @@ pub fn request_within(
 ) -> std::io::Result<Response> {
     let socket = TcpStream::connect_timeout(&address, timeout)?;
     socket.set_read_timeout(Some(timeout))?;
-    exchange(socket, method, target, headers, body)
+    send_and_read_response(socket, method, target, headers, body)
 }
 
 /// Like `request`, over a Unix socket.
@@ -179,7 +179,7 @@ pub fn request_unix_within(
 ) -> std::io::Result<Response> {
     let socket = UnixStream::connect(path)?;
     socket.set_read_timeout(Some(timeout))?;
-    exchange(socket, method, target, headers, body)
+    send_and_read_response(socket, method, target, headers, body)
 }
 
 /// A keep-alive connection. Connecting for every request would double the cost.
@@ -208,7 +208,7 @@ impl Connection {
     }
 }
 
-fn exchange(
+fn send_and_read_response(
     mut socket: impl Read + Write,
     method: &str,
     target: &str,

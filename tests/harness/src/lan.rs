@@ -66,7 +66,7 @@ impl Lan {
             hosts,
         };
         let bridge = lan.bridge_namespace();
-        let namespaces = (0..hosts).map(|host| lan.host(host)).chain([bridge.clone()]);
+        let namespaces = (0..hosts).map(|host| lan.host_netns(host)).chain([bridge.clone()]);
         run_ip_batch(&[], namespaces.map(|name| format!("netns add {name}")));
         let setup = [
             "link add br0 up type bridge",
@@ -76,14 +76,14 @@ impl Lan {
         let links = (0..hosts).map(|host| {
             format!(
                 "link add v{host} master br0 up type veth peer name eth0 netns {}",
-                lan.host(host)
+                lan.host_netns(host)
             )
         });
         run_ip_batch(&["-n", &bridge], setup.map(str::to_owned).into_iter().chain(links));
         for host in 0..hosts {
             let address = format!("addr add {}/24 dev eth0", lan.address(host));
             run_ip_batch(
-                &["-n", &lan.host(host)],
+                &["-n", &lan.host_netns(host)],
                 [address, "link set eth0 up".into(), "link set lo up".into()],
             );
         }
@@ -96,7 +96,7 @@ impl Lan {
 
     /// The namespace of a host.
     #[must_use]
-    pub fn host(&self, host: u8) -> String {
+    pub fn host_netns(&self, host: u8) -> String {
         format!("{}h{host}", self.name)
     }
 
@@ -110,7 +110,7 @@ impl Lan {
     #[must_use]
     pub fn member_endpoint(&self, host: u8) -> (Option<String>, SocketAddr, SocketAddr) {
         let address = |port| SocketAddr::new(self.address(host), port);
-        (Some(self.host(host)), address(CLIENT_PORT), address(PEER_PORT))
+        (Some(self.host_netns(host)), address(CLIENT_PORT), address(PEER_PORT))
     }
 
     /// The member endpoints of all hosts.
@@ -123,7 +123,7 @@ impl Lan {
     ///
     /// # Panics
     /// If `work` panics.
-    pub fn on_bridge<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+    pub fn run_in_bridge_netns<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         run_in_netns(&self.bridge_namespace(), work)
     }
 
@@ -132,7 +132,7 @@ impl Lan {
     /// # Panics
     /// If `work` panics.
     pub fn on_host<T: Send>(&self, host: u8, work: impl FnOnce() -> T + Send) -> T {
-        run_in_netns(&self.host(host), work)
+        run_in_netns(&self.host_netns(host), work)
     }
 
     /// Drops packets from `from` to `to`, using a static ARP entry with an unused MAC address.
@@ -140,7 +140,7 @@ impl Lan {
     /// # Panics
     /// If the `ip` command fails.
     pub fn cut_link(&self, from: u8, to: u8) {
-        let (namespace, address) = (self.host(from), self.address(to));
+        let (namespace, address) = (self.host_netns(from), self.address(to));
         let blackhole = "lladdr 02:00:00:00:00:99 nud permanent";
         run_ok(
             "ip",
@@ -161,7 +161,7 @@ impl Lan {
     /// # Panics
     /// If the `iptables` command fails.
     pub fn add_packet_loss(&self, host: u8, percent: u8) {
-        let namespace = self.host(host);
+        let namespace = self.host_netns(host);
         let chance = f64::from(percent) / 100.0;
         run_ok(
             "ip",
@@ -176,7 +176,7 @@ impl Lan {
     /// # Panics
     /// If the `tc` command fails.
     pub fn throttle_egress(&self, host: u8, kilobits: u32) {
-        let namespace = self.host(host);
+        let namespace = self.host_netns(host);
         let shape = format!("tbf rate {kilobits}kbit burst 8kb latency 500ms");
         run_ok("tc", &format!("-n {namespace} qdisc replace dev eth0 root {shape}"));
     }
@@ -193,7 +193,7 @@ impl Lan {
 
     /// Removes packet loss and egress throttling from a host's link.
     pub fn restore_link(&self, host: u8) {
-        let namespace = self.host(host);
+        let namespace = self.host_netns(host);
         // Ignore failures of the cleanup commands: the link may have had only throttling or only packet loss.
         for line in [
             format!("tc -n {namespace} qdisc del dev eth0 root"),
@@ -210,7 +210,7 @@ impl Lan {
         for from in 0..self.hosts {
             // The flush fails if traffic recreates ARP entries as fast as they are removed. That is harmless:
             // the new entries are correct.
-            let arguments = format!("-n {} neigh flush dev eth0 nud all", self.host(from));
+            let arguments = format!("-n {} neigh flush dev eth0 nud all", self.host_netns(from));
             run(Command::new("ip").args(arguments.split_whitespace()), COMMAND_TIMEOUT);
         }
     }
@@ -218,7 +218,7 @@ impl Lan {
 
 impl Drop for Lan {
     fn drop(&mut self) {
-        let hosts = (0..self.hosts).map(|host| self.host(host));
+        let hosts = (0..self.hosts).map(|host| self.host_netns(host));
         for namespace in hosts.chain([self.bridge_namespace()]) {
             // Equivalent to `ip netns del`.
             let path = format!("/run/netns/{namespace}");

@@ -6,9 +6,9 @@ use std::path::Path;
 
 /// The leaked host resources (interfaces, mounts, cgroups and so on) that mention one of the names unique to a test.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leftovers(pub BTreeSet<String>);
+pub struct LeakedResources(pub BTreeSet<String>);
 
-impl Leftovers {
+impl LeakedResources {
     /// Finds all host resources that mention one of `names` (bridge, table, cgroup parent, scratch directory).
     #[must_use]
     pub fn find_by_names(names: &[&str]) -> Self {

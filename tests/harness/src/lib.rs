@@ -27,19 +27,19 @@ mod wait;
 pub use berth::{Berth, Engine, Store};
 pub use cluster::{Cluster, Member};
 pub use disk::Disk;
-pub use dns::{Dns, Zone, srv_zone};
-pub use docker::{DockerCli, clients};
+pub use dns::{TestDnsServer, Zone, srv_zone};
+pub use docker::{DockerCli, installed_docker_clis};
 pub use dockerd::{Dockerd, enter_new_netns, unmount_below};
 pub use etcd::{Etcd, EtcdCluster};
 pub use hosts::Hosts;
-pub use http::{Connection, Response, Stream, request, request_unix, request_unix_within, request_within};
+pub use http::{Connection, Response, StreamingResponse, request, request_unix, request_unix_within, request_within};
 pub use lan::Lan;
-pub use leftovers::Leftovers;
+pub use leftovers::LeakedResources;
 pub use process::{CommandOutput, Process, run};
 pub use pty::PtyClient;
 pub use reference_programs::{reference_client_path, reference_command, reference_version, set_reference_root};
 pub use registry::{ProxyRules, Registry, RegistryProxy};
-pub use rootfs::{busybox_rootfs, import_app_image, tools_rootfs};
+pub use rootfs::{import_app_image, write_busybox_rootfs, write_stub_tools_rootfs};
 pub use saved_images::{SavedImage, SavedImages};
 pub use scratch::{Scratch, free_port};
 pub use v3::{V3JsonClient, V3Stream, base64, decode_int64, decode_text};
@@ -58,7 +58,7 @@ pub fn short_or_full<T>(short: T, long: T) -> T {
 }
 
 /// Reports that the test, or a part of it, does not run. `cargo xtask test` then counts it as skipped.
-pub fn skip(reason: &str) {
+pub fn report_skip(reason: &str) {
     // Write to stderr directly, because `cargo test` captures the output of `eprintln!`.
     let line = format!("\nskipped: {reason}\n");
     std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
@@ -70,7 +70,7 @@ pub fn skip(reason: &str) {
 /// If `BERTH_FAULT_SEED` is not a number.
 #[must_use]
 #[allow(clippy::print_stdout, reason = "the seed is shown when the test fails")]
-pub fn seed(fixed: u64) -> u64 {
+pub fn choose_random_seed(fixed: u64) -> u64 {
     let from_env = std::env::var("BERTH_FAULT_SEED").map(|text| text.parse().unwrap());
     let seed = from_env.unwrap_or_else(|_| short_or_full(fixed, fastrand::u64(..)));
     println!("to repeat this run: BERTH_FAULT_SEED={seed}");

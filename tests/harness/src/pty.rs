@@ -28,7 +28,7 @@ pub struct PtyClient {
 /// Displays the terminal output so far.
 impl std::fmt::Display for PtyClient {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(&self.text())
+        formatter.write_str(&self.terminal_output())
     }
 }
 
@@ -93,7 +93,7 @@ impl PtyClient {
     /// If the text does not appear in time. The panic message includes all output.
     pub fn expect_output(&self, text: &str) {
         until(&format_args!("{text:?} on the terminal: {self}"), TIMEOUT, || {
-            self.text().contains(text).then_some(())
+            self.terminal_output().contains(text).then_some(())
         });
     }
 
@@ -102,7 +102,7 @@ impl PtyClient {
     /// # Panics
     /// If the reader thread has panicked.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn terminal_output(&self) -> String {
         self.output.lock().unwrap().clone()
     }
 

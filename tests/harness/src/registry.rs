@@ -159,7 +159,7 @@ impl RegistryProxy {
     /// # Panics
     /// If a token or password leaked to a redirect target.
     #[must_use]
-    pub fn requests(&self) -> Vec<String> {
+    pub fn take_request_log(&self) -> Vec<String> {
         let mut state = self.state.lock().unwrap();
         assert!(state.leaks.is_empty(), "{:?}", state.leaks);
         std::mem::take(&mut state.requests)
@@ -291,7 +291,7 @@ fn handle_connection(
         let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
         state.rules.truncate_blobs = Some((bytes, times - 1));
     }
-    forward(socket, reader, &request, &path, registry, limit.map(|(bytes, _)| bytes))
+    forward_to_registry(socket, reader, &request, &path, registry, limit.map(|(bytes, _)| bytes))
 }
 
 /// Forwards the POST that starts a blob upload and rewrites the response's `Location`, so that the upload
@@ -339,7 +339,7 @@ fn issue_token(socket: &mut TcpStream, request: &RequestHead, rules: &ProxyRules
 }
 
 /// Forwards a request and relays the response, truncated to `limit` bytes if set.
-fn forward(
+fn forward_to_registry(
     socket: TcpStream,
     reader: BufReader<TcpStream>,
     request: &RequestHead,

@@ -22,7 +22,7 @@ const APPLETS: &[&str] = &[
 /// # Panics
 /// When busybox is missing or the file cannot be written.
 #[must_use]
-pub fn busybox_rootfs(dir: &Path) -> PathBuf {
+pub fn write_busybox_rootfs(dir: &Path) -> PathBuf {
     let path = dir.join("rootfs.tar");
     let busybox = std::fs::read("/bin/busybox").expect("the tests need Debian's busybox-static");
     let mut tar = Builder::new(std::fs::File::create(&path).unwrap());
@@ -71,7 +71,7 @@ pub fn busybox_rootfs(dir: &Path) -> PathBuf {
 /// # Panics
 /// If the import fails.
 pub fn import_app_image(dir: &Path, socket: &Path) {
-    let archive = std::fs::read(busybox_rootfs(dir)).unwrap();
+    let archive = std::fs::read(write_busybox_rootfs(dir)).unwrap();
     let response = crate::request_unix(socket, "POST", "/images/create?fromSrc=-&repo=app", &[], &archive).unwrap();
     assert!(response.text().contains(r#""status":"sha256:"#), "{}", response.text());
 }
@@ -82,7 +82,7 @@ pub fn import_app_image(dir: &Path, socket: &Path) {
 /// # Panics
 /// When busybox is missing or the file cannot be written.
 #[must_use]
-pub fn tools_rootfs(dir: &Path, tools: &str, names: &[&str]) -> PathBuf {
+pub fn write_stub_tools_rootfs(dir: &Path, tools: &str, names: &[&str]) -> PathBuf {
     const DIRECTORIES: [&str; 18] = [
         "bin/",
         "etc/",
@@ -103,9 +103,9 @@ pub fn tools_rootfs(dir: &Path, tools: &str, names: &[&str]) -> PathBuf {
         "var/log/",
         "var/tmp/",
     ];
-    const ACCOUNTS: &[u8] = b"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n\
+    const ETC_PASSWD: &[u8] = b"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n\
                               www-data:x:33:33:www-data:/var/www:/bin/false\nnode:x:1000:1000::/home/node:/bin/sh\n";
-    const GROUPS: &[u8] = b"root:x:0:\nnogroup:x:65534:\nwww-data:x:33:\nstaff:x:50:\nnode:x:1000:\n";
+    const ETC_GROUP: &[u8] = b"root:x:0:\nnogroup:x:65534:\nwww-data:x:33:\nstaff:x:50:\nnode:x:1000:\n";
     let path = dir.join("tools.tar");
     let busybox = std::fs::read("/bin/busybox").expect("the tests need Debian's busybox-static");
     let applets = run(Command::new("/bin/busybox").arg("--list"), COMMAND_TIMEOUT);
@@ -119,8 +119,8 @@ pub fn tools_rootfs(dir: &Path, tools: &str, names: &[&str]) -> PathBuf {
     home.set_gid(1000);
     tar.append_data(&mut home, "home/node/", &b""[..]).unwrap();
     append_entry(&mut tar, "bin/busybox", EntryType::Regular, 0o755, &busybox);
-    append_entry(&mut tar, "etc/passwd", EntryType::Regular, 0o644, ACCOUNTS);
-    append_entry(&mut tar, "etc/group", EntryType::Regular, 0o644, GROUPS);
+    append_entry(&mut tar, "etc/passwd", EntryType::Regular, 0o644, ETC_PASSWD);
+    append_entry(&mut tar, "etc/group", EntryType::Regular, 0o644, ETC_GROUP);
     append_entry(
         &mut tar,
         "usr/local/bin/tools",

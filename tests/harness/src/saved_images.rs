@@ -133,7 +133,7 @@ fn apply_layer(tree: &mut FileTree, layer: &FileTree) {
 }
 
 /// Returns the path of an uncompressed version of the archive, decompressing it if needed.
-fn decompressed(path: &Path) -> PathBuf {
+fn decompress_if_gzipped(path: &Path) -> PathBuf {
     let mut magic = [0; 2];
     File::open(path).unwrap().read_exact(&mut magic).unwrap();
     if magic != GZIP_MAGIC {
@@ -151,7 +151,7 @@ fn decompressed(path: &Path) -> PathBuf {
 
 fn read_layer(path: &Path) -> FileTree {
     let mut tree = FileTree::new();
-    let mut archive = Archive::new(File::open(decompressed(path)).unwrap());
+    let mut archive = Archive::new(File::open(decompress_if_gzipped(path)).unwrap());
     for entry in archive.entries().unwrap() {
         let mut entry = entry.unwrap();
         let path = entry.path().unwrap().to_string_lossy().into_owned();

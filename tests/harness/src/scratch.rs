@@ -10,9 +10,9 @@ use std::sync::{Mutex, PoisonError};
 use tempfile::TempDir;
 
 /// Number of /24 subnets available to tests.
-const SUBNETS: u32 = 2048;
+const SUBNET_COUNT: u32 = 2048;
 
-static COUNT: AtomicU32 = AtomicU32::new(0);
+static SCRATCH_COUNTER: AtomicU32 = AtomicU32::new(0);
 
 /// Test ports lie below the ephemeral range, so outgoing connections cannot take the port of a server that is
 /// starting or restarting.
@@ -49,9 +49,9 @@ impl Scratch {
     pub fn new_in(directory: &Path) -> Self {
         let new = tempfile::Builder::new().prefix("berth-test-").tempdir_in(directory);
         // Skip subnets that are in use: killed tests leave their bridges behind.
-        let number = std::iter::repeat_with(|| COUNT.fetch_add(1, Ordering::Relaxed))
-            .take(SUBNETS as usize)
-            .find(|number| is_free(subnet(*number)))
+        let number = std::iter::repeat_with(|| SCRATCH_COUNTER.fetch_add(1, Ordering::Relaxed))
+            .take(SUBNET_COUNT as usize)
+            .find(|number| is_subnet_unused(subnet_prefix(*number)))
             .expect("an unused subnet");
         Self {
             directory: new.unwrap(),
@@ -81,20 +81,20 @@ impl Scratch {
     /// A /24 within 10.213.0.0/16 … 10.220.0.0/16, derived from the PID and a counter. Only the test's bridges use it.
     #[must_use]
     pub fn subnet(&self) -> String {
-        let [first, second, third] = subnet(self.number);
+        let [first, second, third] = subnet_prefix(self.number);
         format!("{first}.{second}.{third}.0/24")
     }
 }
 
 /// The first three octets of a test subnet. Unique within a process, and unlikely to collide with concurrent processes.
-fn subnet(number: u32) -> [u8; 3] {
-    let slot = (std::process::id().wrapping_mul(131) + number) % SUBNETS;
+fn subnet_prefix(number: u32) -> [u8; 3] {
+    let slot = (std::process::id().wrapping_mul(131) + number) % SUBNET_COUNT;
     let [.., second, third] = slot.to_be_bytes();
     [10, 213 + second, third]
 }
 
 /// Whether no host interface has an address in the subnet.
-fn is_free(subnet: [u8; 3]) -> bool {
+fn is_subnet_unused(subnet: [u8; 3]) -> bool {
     let addresses = nix::ifaddrs::getifaddrs().unwrap();
     addresses
         .filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()))
@@ -116,12 +116,12 @@ pub fn free_port() -> u16 {
     let start = u16::try_from(std::process::id() * 64 % u32::from(PORT_COUNT)).unwrap();
     (0..PORT_COUNT)
         .map(|_| FIRST_PORT + (start + NEXT_PORT.fetch_add(1, Ordering::Relaxed)) % PORT_COUNT)
-        .find(|port| reserve(*port) && TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .find(|port| try_reserve_port(*port) && TcpListener::bind(("127.0.0.1", *port)).is_ok())
         .expect("a free port")
 }
 
 /// Reserves a port until this process exits, so that concurrent test binaries do not pick it.
-fn reserve(port: u16) -> bool {
+fn try_reserve_port(port: u16) -> bool {
     let name = SocketAddr::from_abstract_name(format!("berth-test-port-{port}")).unwrap();
     let Ok(lock_socket) = UnixDatagram::bind_addr(&name) else {
         return false;

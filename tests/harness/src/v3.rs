@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-use crate::http::{Stream, request_within};
+use crate::http::{StreamingResponse, request_within};
 
 /// A v3 JSON client for one member.
 #[derive(Clone, Debug)]
@@ -109,7 +109,7 @@ impl V3JsonClient {
     /// When the connection fails.
     pub fn stream(&self, path: &str, requests: &[Value]) -> std::io::Result<V3Stream> {
         let body: String = requests.iter().map(Value::to_string).collect();
-        let stream = Stream::post(
+        let stream = StreamingResponse::post(
             self.address,
             &format!("/v3/{path}"),
             &self.headers(),
@@ -129,7 +129,7 @@ impl V3JsonClient {
 /// Iterates over a stream's responses, yielding each `result` field or the whole error object. Ends on a read timeout.
 #[derive(Debug)]
 pub struct V3Stream {
-    stream: Stream,
+    stream: StreamingResponse,
     buffer: String,
 }
 
@@ -139,7 +139,7 @@ impl Iterator for V3Stream {
     fn next(&mut self) -> Option<Value> {
         while !self.buffer.contains('\n') {
             self.stream.head.header("transfer-encoding")?;
-            self.buffer += &self.stream.chunk()?;
+            self.buffer += &self.stream.next_chunk()?;
         }
         let line: String = self.buffer.drain(..=self.buffer.find('\n')?).collect();
         let mut document: Value = serde_json::from_str(&line).ok()?;

@@ -15,7 +15,7 @@ const MIN_SLEEP_FACTOR: u32 = 2;
 const BACKOFF_DIVISOR: u32 = 4;
 const MAX_SLEEP_FACTOR: u32 = 15;
 /// The cap on the sleep in [`eventually`], as a multiple of the check's duration.
-const MAX_LAZY_SLEEP_FACTOR: u32 = 100;
+const SLOW_POLL_MAX_SLEEP_FACTOR: u32 = 100;
 const MAX_BACKOFF: Duration = Duration::from_millis(700);
 
 /// Polls `condition` until it returns a value, for at most `timeout`.
@@ -27,7 +27,7 @@ pub fn until<T>(
     timeout: Duration,
     mut condition: impl FnMut() -> Option<T>,
 ) -> T {
-    poll(&description, timeout, MAX_SLEEP_FACTOR, &mut condition)
+    poll_until(&description, timeout, MAX_SLEEP_FACTOR, &mut condition)
 }
 
 /// Like [`until`] but polls less often. Use it for conditions that stay true once met and contain no assertions.
@@ -35,10 +35,10 @@ pub fn until<T>(
 /// # Panics
 /// On timeout.
 pub fn eventually<T>(description: &str, timeout: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
-    poll(&description, timeout, MAX_LAZY_SLEEP_FACTOR, &mut condition)
+    poll_until(&description, timeout, SLOW_POLL_MAX_SLEEP_FACTOR, &mut condition)
 }
 
-fn poll<T>(
+fn poll_until<T>(
     description: &dyn Display,
     timeout: Duration,
     max_sleep_factor: u32,

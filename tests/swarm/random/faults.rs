@@ -7,13 +7,13 @@ use serde_json::Value;
 use super::RandomClusterTest;
 use super::users::LOCAL_SOCKET;
 use crate::processes::{kill_process, sleep_processes};
-use crate::{TIMEOUT, shell};
+use crate::{TIMEOUT, run_shell_on_host};
 
 impl RandomClusterTest {
     pub(super) fn inject_fault(&mut self) {
         let host_index = self.random.u8(..self.count);
         if self.powered_off.contains(&host_index) {
-            return self.recover(host_index);
+            return self.clear_host_faults(host_index);
         }
         match self.random.u8(..100) {
             0..20 => self.power_off(host_index),
@@ -31,7 +31,7 @@ impl RandomClusterTest {
                 self.log(&format!("the disk of host{host_index} is full"));
                 self.hosts.set_free_space(host_index, 0);
             }
-            45..52 if self.knows_a_member(host_index) => {
+            45..52 if self.knows_current_member_address(host_index) => {
                 let old = self.addresses[usize::from(host_index)];
                 let new = (old + 100) % 200;
                 self.addresses[usize::from(host_index)] = new;
@@ -54,13 +54,13 @@ impl RandomClusterTest {
                     &format!("iptables -A INPUT -i eth0 -s 192.0.2.{from} -j DROP"),
                 );
             }
-            _ => (0..self.count).for_each(|host_index| self.recover(host_index)),
+            _ => (0..self.count).for_each(|host_index| self.clear_host_faults(host_index)),
         }
     }
 
     /// Whether a host knows the current address of another member, if there is one. Members that all change
     /// address at once cannot find each other (`docs/CLUSTER.md`).
-    fn knows_a_member(&self, host_index: u8) -> bool {
+    fn knows_current_member_address(&self, host_index: u8) -> bool {
         let rows = self.host_rows(host_index).unwrap_or_default();
         let is_member =
             |row: &&Value| row["host"]["is_member"] == true && row["host"]["name"] != format!("host{host_index}");
@@ -75,12 +75,12 @@ impl RandomClusterTest {
 
     fn run_network_command(&self, host_index: u8, script: &str) {
         self.log(&format!("host{host_index}: {script}"));
-        shell(&self.hosts, host_index, script);
+        run_shell_on_host(&self.hosts, host_index, script);
     }
 
     fn power_off(&mut self, host_index: u8) {
         self.log(&format!("host{host_index} loses power"));
-        shell(
+        run_shell_on_host(
             &self.hosts,
             host_index,
             "iptables -A INPUT -i eth0 -j DROP; iptables -A OUTPUT -o eth0 -j DROP",
@@ -99,9 +99,9 @@ impl RandomClusterTest {
         self.powered_off.insert(host_index);
     }
 
-    fn recover(&mut self, host_index: u8) {
+    fn clear_host_faults(&mut self, host_index: u8) {
         self.log(&format!("host{host_index} recovers"));
-        shell(&self.hosts, host_index, "iptables -F INPUT; iptables -F OUTPUT");
+        run_shell_on_host(&self.hosts, host_index, "iptables -F INPUT; iptables -F OUTPUT");
         self.hosts.set_free_space(host_index, 4_096);
         if self.powered_off.remove(&host_index) {
             self.hosts.start_host(host_index, &format!("host{host_index}"));
@@ -112,18 +112,22 @@ impl RandomClusterTest {
     pub(super) fn host_rows(&self, host_index: u8) -> Option<Vec<Value>> {
         serde_json::from_str(
             &self
-                .query(host_index, LOCAL_SOCKET, &["--output", "json", "hosts"])
+                .run_unlogged_command(host_index, LOCAL_SOCKET, &["--output", "json", "hosts"])
                 .stdout,
         )
         .ok()
     }
 
     /// Clears all faults and rejoins the hosts that have left, following the advice in the error messages.
-    pub(super) fn repair(&mut self) {
-        (0..self.count).for_each(|host_index| self.recover(host_index));
+    pub(super) fn heal_and_rejoin_hosts(&mut self) {
+        (0..self.count).for_each(|host_index| self.clear_host_faults(host_index));
         let via = self.usable_hosts()[0];
         until("a majority", 2 * TIMEOUT, || {
-            (self.query(via, LOCAL_SOCKET, &["set", "repaired", "yes"]).code == 0).then_some(())
+            (self
+                .run_unlogged_command(via, LOCAL_SOCKET, &["set", "repaired", "yes"])
+                .code
+                == 0)
+                .then_some(())
         });
         for host_index in self.departed.clone() {
             until(&format!("host{host_index} to be in the cluster"), 3 * TIMEOUT, || {
@@ -133,10 +137,12 @@ impl RandomClusterTest {
                     .find(|row| row["host"]["name"] == format!("host{host_index}"));
                 match (local_view.is_empty(), listed) {
                     (true, None) => self.join(host_index, via, false),
-                    (true, Some(_)) => {
-                        drop(self.command(via, LOCAL_SOCKET, &["hosts", "rm", &format!("host{host_index}")]))
-                    }
-                    (false, None) => drop(self.command(host_index, LOCAL_SOCKET, &["leave", "--force"])),
+                    (true, Some(_)) => drop(self.run_and_log_command(
+                        via,
+                        LOCAL_SOCKET,
+                        &["hosts", "rm", &format!("host{host_index}")],
+                    )),
+                    (false, None) => drop(self.run_and_log_command(host_index, LOCAL_SOCKET, &["leave", "--force"])),
                     (false, Some(_)) => self.join(host_index, via, true),
                 }
                 (!self.departed.contains(&host_index)).then_some(())
@@ -145,7 +151,11 @@ impl RandomClusterTest {
         for host_index in 0..self.count {
             let name = format!("host{host_index}");
             until(&format!("the drain of {name} to be undone"), TIMEOUT, || {
-                (self.query(via, LOCAL_SOCKET, &["drain", "--undo", &name]).code == 0).then_some(())
+                (self
+                    .run_unlogged_command(via, LOCAL_SOCKET, &["drain", "--undo", &name])
+                    .code
+                    == 0)
+                    .then_some(())
             });
         }
         self.log("all faults cleared");

@@ -21,7 +21,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The result of a check; the error describes the violated invariant.
 type CheckResult = Result<(), String>;
 
-fn require(holds: bool, otherwise: impl FnOnce() -> String) -> CheckResult {
+fn check_invariant(holds: bool, otherwise: impl FnOnce() -> String) -> CheckResult {
     holds.then_some(()).ok_or_else(otherwise)
 }
 
@@ -59,14 +59,15 @@ impl fmt::Display for Violation {
 }
 
 impl RandomClusterTest {
-    pub(super) fn check(&self) {
+    pub(super) fn assert_final_state(&self) {
         let violation = Violation(RefCell::default());
         until(&violation, SETTLE_TIMEOUT, || {
             self.check_state().map_err(|error| violation.0.replace(error)).ok()
         });
         for key in &self.keys {
             assert_eq!(
-                self.query(0, LOCAL_SOCKET, &["get", "--quorum", key]).ok(),
+                self.run_unlogged_command(0, LOCAL_SOCKET, &["get", "--quorum", key])
+                    .ok(),
                 "acknowledged",
                 "{key}"
             );
@@ -74,7 +75,7 @@ impl RandomClusterTest {
         for (volume, lines) in self.volumes.iter().enumerate().filter(|(_, lines)| !lines.is_empty()) {
             let mount = format!("v{volume}:/data");
             let log = self
-                .command(
+                .run_and_log_command(
                     self.count - 1,
                     CLUSTER_SOCKET,
                     &["run", "--rm", "-v", &mount, "app", "cat", "/data/log"],
@@ -95,7 +96,7 @@ impl RandomClusterTest {
                 .filter(|process| process.marker == container.marker)
                 .collect();
             self.check_container(container, &matching).map_err(|error| {
-                let why = self.query(0, LOCAL_SOCKET, &["why", &container.id]);
+                let why = self.run_unlogged_command(0, LOCAL_SOCKET, &["why", &container.id]);
                 format!("{container:?} {error}; why: {}{}", why.stdout, why.stderr)
             })?;
         }
@@ -108,31 +109,31 @@ impl RandomClusterTest {
             ExpectedState::Stopped | ExpectedState::Removed => 0..=0,
             ExpectedState::Unknown => 0..=1,
         };
-        require(allowed.contains(&processes.len()), || format!("runs as {processes:?}"))?;
+        check_invariant(allowed.contains(&processes.len()), || format!("runs as {processes:?}"))?;
         if let (Some(version), [process]) = (&container.version, processes) {
-            let actual = process.read("/version").unwrap_or_default();
-            require(actual == *version, || format!("runs on the image {actual:?}"))?;
+            let actual = process.read_container_file("/version").unwrap_or_default();
+            check_invariant(actual == *version, || format!("runs on the image {actual:?}"))?;
         }
         if container.expected == ExpectedState::Unknown {
             return Ok(());
         }
-        let inspected = self.query(0, CLUSTER_SOCKET, &["inspect", &container.id]);
+        let inspected = self.run_unlogged_command(0, CLUSTER_SOCKET, &["inspect", &container.id]);
         if container.expected == ExpectedState::Removed {
-            return require(inspected.code != 0, || "is back".to_owned());
+            return check_invariant(inspected.code != 0, || "is back".to_owned());
         }
         let document: Value = serde_json::from_str(&inspected.stdout).unwrap_or_default();
         let (name, shares) = (&document[0]["Name"], &document[0]["HostConfig"]["CpuShares"]);
-        require(inspected.code == 0, || {
+        check_invariant(inspected.code == 0, || {
             format!("cannot be inspected: {}", inspected.stderr)
         })?;
-        require(
+        check_invariant(
             container
                 .name
                 .as_ref()
                 .is_none_or(|expected| *name == format!("/{expected}")),
             || format!("has the name {name}"),
         )?;
-        require(container.cpu_shares.is_none_or(|expected| *shares == expected), || {
+        check_invariant(container.cpu_shares.is_none_or(|expected| *shares == expected), || {
             format!("has {shares} shares")
         })
     }
@@ -156,7 +157,7 @@ impl RandomClusterTest {
         let real: Vec<String> = (0..self.count)
             .map(|host| format!(r#""host{host}" "{}" null {}"#, address(host), count_on(host)))
             .collect();
-        require(rows == real, || {
+        check_invariant(rows == real, || {
             format!("host{host_index} lists {rows:?} instead of {real:?}")
         })?;
         let services =
@@ -175,7 +176,7 @@ impl RandomClusterTest {
                 .count()
                 == count_on(host)
         });
-        require(counts_match && registered.len() == processes.len(), || {
+        check_invariant(counts_match && registered.len() == processes.len(), || {
             format!("host{host_index} finds {registered:?} for {processes:?}")
         })
     }

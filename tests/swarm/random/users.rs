@@ -25,14 +25,14 @@ impl RandomClusterTest {
             (0..self.containers.len()).filter(|index| self.containers[*index].expected != ExpectedState::Removed);
         let container = self.random.choice(existing.collect::<Vec<_>>());
         match (self.random.u8(..100), container) {
-            (0..12, _) => self.put(host_index),
+            (0..12, _) => self.write_new_key(host_index),
             (12..18, _) => self.build_image(host_index),
             (18..28, _) => self.drain(host_index),
             (28..36, _) => self.leave_or_join(host_index),
             (36..58, _) | (_, None) => self.run_container(host_index),
             (58..66, Some(index)) => self.stop_or_remove(host_index, index, &["stop"], ExpectedState::Stopped),
             (66..74, Some(index)) => self.stop_or_remove(host_index, index, &["rm", "-f"], ExpectedState::Removed),
-            (74..80, Some(index)) => self.update(host_index, index),
+            (74..80, Some(index)) => self.update_cpu_shares(host_index, index),
             (80..86, Some(index)) => {
                 let name = format!("c{}", self.serial);
                 self.containers[index].name =
@@ -43,7 +43,7 @@ impl RandomClusterTest {
     }
 
     fn container_command(&self, host_index: u8, index: usize, before: &[&str], after: &[&str]) -> CommandOutput {
-        self.command(
+        self.run_and_log_command(
             host_index,
             CLUSTER_SOCKET,
             &[before, &[&self.containers[index].id], after].concat(),
@@ -51,7 +51,7 @@ impl RandomClusterTest {
     }
 
     /// Updates a container's CPU shares through the API, because the `berth` CLI has no `update` command.
-    fn update(&mut self, host_index: u8, index: usize) {
+    fn update_cpu_shares(&mut self, host_index: u8, index: usize) {
         let (shares, target) = (
             100 + self.serial,
             format!("/containers/{}/update", self.containers[index].id),
@@ -75,10 +75,10 @@ impl RandomClusterTest {
         self.containers[index].cpu_shares = status.is_ok_and(|status| status == 200).then_some(shares);
     }
 
-    fn put(&mut self, host_index: u8) {
+    fn write_new_key(&mut self, host_index: u8) {
         let key = format!("random/{}", self.serial);
         if self
-            .command(host_index, LOCAL_SOCKET, &["set", &key, "acknowledged"])
+            .run_and_log_command(host_index, LOCAL_SOCKET, &["set", &key, "acknowledged"])
             .code
             == 0
         {
@@ -94,7 +94,7 @@ impl RandomClusterTest {
             format!("FROM app\nRUN echo {} > /version", self.serial),
         )
         .unwrap();
-        self.command(
+        self.run_and_log_command(
             host_index,
             CLUSTER_SOCKET,
             &["build", "-q", "-t", "app", &context.to_string_lossy()],
@@ -128,7 +128,7 @@ impl RandomClusterTest {
         {
             self.join(other, host_index, false);
         } else if self.departed.len() + 1 < usize::from(self.count) {
-            let output = self.command(host_index, LOCAL_SOCKET, &["leave"]);
+            let output = self.run_and_log_command(host_index, LOCAL_SOCKET, &["leave"]);
             if !output.stderr.contains("the host stays in its cluster") {
                 self.departed.insert(host_index);
             }
@@ -138,7 +138,7 @@ impl RandomClusterTest {
     /// Joins a host. If the cluster still lists it (`is_listed`), an error saying that it has already joined
     /// counts as success.
     pub(super) fn join(&mut self, host_index: u8, via: u8, is_listed: bool) {
-        let up_output = self.query(via, LOCAL_SOCKET, &["up"]);
+        let up_output = self.run_unlogged_command(via, LOCAL_SOCKET, &["up"]);
         let Some(token) = up_output
             .stdout
             .split_whitespace()
@@ -148,7 +148,7 @@ impl RandomClusterTest {
             return;
         };
         // `join` waits for any `leave` that is still running after its client timed out.
-        let joined = self.command(host_index, LOCAL_SOCKET, &["join", "--drop-keys", token]);
+        let joined = self.run_and_log_command(host_index, LOCAL_SOCKET, &["join", "--drop-keys", token]);
         if joined.code == 0 || is_listed && joined.stderr.contains("already") {
             self.departed.remove(&host_index);
         }
@@ -171,12 +171,17 @@ impl RandomClusterTest {
             "create --name {name} -l berth.single={is_single} {mount} --restart unless-stopped \
              --stop-signal KILL -p 80 app sleep 10000 {marker}"
         );
-        let created = self.command(host_index, CLUSTER_SOCKET, &line.split_whitespace().collect::<Vec<_>>());
+        let created =
+            self.run_and_log_command(host_index, CLUSTER_SOCKET, &line.split_whitespace().collect::<Vec<_>>());
         if created.code != 0 {
             return;
         }
         let id = created.stdout.trim().to_owned();
-        let expected = if self.command(host_index, CLUSTER_SOCKET, &["start", &id]).code == 0 {
+        let expected = if self
+            .run_and_log_command(host_index, CLUSTER_SOCKET, &["start", &id])
+            .code
+            == 0
+        {
             ExpectedState::Running
         } else {
             ExpectedState::Unknown
@@ -185,8 +190,8 @@ impl RandomClusterTest {
             .into_iter()
             .find(|process| process.marker == marker);
         let version = process
-            .filter(|process| process.read("/etc/passwd").is_some())
-            .map(|process| process.read("/version").unwrap_or_default());
+            .filter(|process| process.read_container_file("/etc/passwd").is_some())
+            .map(|process| process.read_container_file("/version").unwrap_or_default());
         self.containers.push(Container {
             id,
             marker,

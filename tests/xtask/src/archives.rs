@@ -9,7 +9,7 @@ use anyhow::Context;
 use serde_json::json;
 
 use crate::cargo;
-use crate::package::{VERSION, capture_stdout, run};
+use crate::package::{VERSION, capture_stdout, run_checked};
 
 /// Maps the systemd files in `tests/xtask/debian` to their paths under `usr/lib` in the tarball.
 const SYSTEMD_FILES: [(&str, &str); 5] = [
@@ -21,13 +21,13 @@ const SYSTEMD_FILES: [(&str, &str); 5] = [
 ];
 
 /// The UID and GID (`nobody`) that the store runs as in the image.
-const USER: &str = "65534:65534";
+const IMAGE_USER_ID: &str = "65534:65534";
 
 fn artifact_name() -> String {
     format!("berth-{VERSION}-{}", std::env::consts::ARCH)
 }
 
-fn tar(from: &Path, to: &Path) -> Command {
+fn tar_create_command(from: &Path, to: &Path) -> Command {
     let mut tar = Command::new("tar");
     tar.args(["--sort=name", "--numeric-owner", "-C"])
         .arg(from)
@@ -37,26 +37,33 @@ fn tar(from: &Path, to: &Path) -> Command {
 }
 
 /// Creates the parent directory of `path` and returns `path`.
-fn with_parent_dir(path: PathBuf) -> anyhow::Result<PathBuf> {
+fn ensure_parent_dir(path: PathBuf) -> anyhow::Result<PathBuf> {
     fs::create_dir_all(path.parent().context("path has no parent directory")?)?;
     Ok(path)
 }
 
 /// Builds the tarball from `usr` and `etc` in `files`, adding the systemd units and an install script.
 pub(crate) fn build_tarball(files: &Path, out_dir: &Path) -> anyhow::Result<PathBuf> {
-    let (staging, xtask_dir) = (out_dir.join(artifact_name()), cargo::root().join("tests/xtask"));
+    let (staging, xtask_dir) = (
+        out_dir.join(artifact_name()),
+        cargo::repository_root().join("tests/xtask"),
+    );
     fs::create_dir_all(&staging)?;
-    let (script, license) = (xtask_dir.join("install.sh"), cargo::root().join("LICENSE"));
-    run(Command::new("cp")
-        .arg("-a")
-        .args([&files.join("usr"), &files.join("etc"), &script, &license, &staging]))?;
+    let (script, license) = (xtask_dir.join("install.sh"), cargo::repository_root().join("LICENSE"));
+    run_checked(Command::new("cp").arg("-a").args([
+        &files.join("usr"),
+        &files.join("etc"),
+        &script,
+        &license,
+        &staging,
+    ]))?;
     for (from, to) in SYSTEMD_FILES {
         let text = fs::read_to_string(xtask_dir.join("debian").join(from))?;
         let text = text.replace("/usr/bin/berth", "/usr/local/bin/berth");
-        fs::write(with_parent_dir(staging.join("usr/lib").join(to))?, text)?;
+        fs::write(ensure_parent_dir(staging.join("usr/lib").join(to))?, text)?;
     }
     let archive = out_dir.join(format!("{}.tar.gz", artifact_name()));
-    run(tar(out_dir, &archive).args(["--owner=0", "--group=0", &artifact_name()]))?;
+    run_checked(tar_create_command(out_dir, &archive).args(["--owner=0", "--group=0", &artifact_name()]))?;
     fs::remove_dir_all(staging)?;
     Ok(archive)
 }
@@ -65,20 +72,20 @@ pub(crate) fn build_tarball(files: &Path, out_dir: &Path) -> anyhow::Result<Path
 pub(crate) fn build_store_image(binary: &Path, out_dir: &Path) -> anyhow::Result<PathBuf> {
     let staging = out_dir.join("image");
     let (root, layer) = (staging.join("root"), staging.join("layer.tar"));
-    fs::copy(binary, with_parent_dir(root.join("usr/bin/berth"))?)?;
+    fs::copy(binary, ensure_parent_dir(root.join("usr/bin/berth"))?)?;
     let libraries = capture_stdout(Command::new("ldd").arg(binary))?;
     for library in libraries.split_whitespace().filter_map(|word| word.strip_prefix('/')) {
-        fs::copy(Path::new("/").join(library), with_parent_dir(root.join(library))?)?;
+        fs::copy(Path::new("/").join(library), ensure_parent_dir(root.join(library))?)?;
     }
     let data = staging.join("data");
     fs::create_dir_all(root.join("var/lib"))?;
     fs::create_dir_all(data.join("var/lib/berth"))?;
-    run(tar(&root, &layer).args(["--owner=0", "--group=0", "--mode=a+rX", "."]))?;
+    run_checked(tar_create_command(&root, &layer).args(["--owner=0", "--group=0", "--mode=a+rX", "."]))?;
     let mut append = Command::new("tar");
     append
         .args(["--numeric-owner", "--owner=65534", "--group=65534", "-C"])
         .arg(&data);
-    run(append.arg("-rf").arg(&layer).arg("./var/lib/berth"))?;
+    run_checked(append.arg("-rf").arg(&layer).arg("./var/lib/berth"))?;
     let sum = capture_stdout(Command::new("sha256sum").arg(&layer))?;
     let config = json!({
         "architecture": capture_stdout(Command::new("dpkg").arg("--print-architecture"))?.trim(),
@@ -86,7 +93,7 @@ pub(crate) fn build_store_image(binary: &Path, out_dir: &Path) -> anyhow::Result
         "config": {
             "Entrypoint": ["berth"],
             "Cmd": ["store"],
-            "User": USER,
+            "User": IMAGE_USER_ID,
             "Env": ["PATH=/usr/bin", "BERTH_LISTEN_CLIENT=0.0.0.0:2379"],
             "ExposedPorts": { "2379/tcp": {}, "2380/tcp": {} },
             "Volumes": { "/var/lib/berth": {} },
@@ -98,7 +105,7 @@ pub(crate) fn build_store_image(binary: &Path, out_dir: &Path) -> anyhow::Result
     fs::write(staging.join("config.json"), config.to_string())?;
     fs::write(staging.join("manifest.json"), manifest.to_string())?;
     let image = out_dir.join(format!("{}-image.tar", artifact_name()));
-    run(tar(&staging, &image).args(["manifest.json", "config.json", "layer.tar"]))?;
+    run_checked(tar_create_command(&staging, &image).args(["manifest.json", "config.json", "layer.tar"]))?;
     fs::remove_dir_all(staging)?;
     Ok(image)
 }

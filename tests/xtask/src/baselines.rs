@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use crate::cargo;
 
 /// Packages to fetch from Debian sid, which changes daily.
-const PACKAGES: [&str; 8] = [
+const BASELINE_PACKAGES: [&str; 8] = [
     "crun",
     "docker-buildx",
     "docker-cli",
@@ -31,12 +31,12 @@ const NFT_ALTERNATIVES: [&str; 2] = ["iptables", "ip6tables"];
 
 /// Returns the directory with the unpacked packages, refreshing it if it is stale.
 pub(crate) fn ensure_unpacked() -> anyhow::Result<PathBuf> {
-    let dir = cargo::root().join("target/peers");
+    let dir = cargo::repository_root().join("target/peers");
     let modified = fs::metadata(&dir).and_then(|dir| dir.modified());
     if modified.is_ok_and(|modified| modified.elapsed().is_ok_and(|age| age < CACHE_TTL)) {
         return Ok(dir);
     }
-    println!("== unpacking {} of Debian sid", PACKAGES.join(", "));
+    println!("== unpacking {} of Debian sid", BASELINE_PACKAGES.join(", "));
     let staging = dir.with_extension("making");
     for old in [&staging, &dir] {
         if old.exists() {
@@ -45,10 +45,10 @@ pub(crate) fn ensure_unpacked() -> anyhow::Result<PathBuf> {
     }
     fs::create_dir_all(&staging)?;
     let status = Command::new("sh")
-        .arg(cargo::root().join("tests/clients/debian13.sh"))
+        .arg(cargo::repository_root().join("tests/clients/debian13.sh"))
         .arg(&staging)
         .args(["--suite", "sid", "--whole"])
-        .args(PACKAGES)
+        .args(BASELINE_PACKAGES)
         .status()?;
     ensure!(status.success(), "cannot unpack the benchmark baselines: {status}");
     for name in NFT_ALTERNATIVES {

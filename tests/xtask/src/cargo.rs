@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 
 /// The repository root.
-pub(crate) fn root() -> PathBuf {
+pub(crate) fn repository_root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.ancestors().nth(2).unwrap_or(here).to_path_buf()
 }
@@ -20,15 +20,15 @@ pub(crate) fn root() -> PathBuf {
 /// Builds a cargo command without the variables that `cargo run` sets for xtask. They would trigger rebuilds
 /// of crates whose build scripts read them.
 fn command(arguments: &[&str]) -> Command {
-    let mut command = clean_command(&env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let mut command = command_without_cargo_env(&env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(arguments);
     command
 }
 
 /// Like `command`, for another program that invokes cargo.
-pub(crate) fn clean_command(program: &OsStr) -> Command {
+pub(crate) fn command_without_cargo_env(program: &OsStr) -> Command {
     let mut command = Command::new(program);
-    command.current_dir(root());
+    command.current_dir(repository_root());
     let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_"];
     for (name, _) in env::vars_os() {
         let name_text = name.to_string_lossy();
@@ -40,10 +40,10 @@ pub(crate) fn clean_command(program: &OsStr) -> Command {
 }
 
 pub(crate) fn run(arguments: &[&str]) -> anyhow::Result<()> {
-    run_with(arguments, &[])
+    run_with_env(arguments, &[])
 }
 
-pub(crate) fn run_with(arguments: &[&str], environment: &[(&str, &str)]) -> anyhow::Result<()> {
+pub(crate) fn run_with_env(arguments: &[&str], environment: &[(&str, &str)]) -> anyhow::Result<()> {
     run_timed(arguments, command(arguments).envs(environment.iter().copied())).map(drop)
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn run_build(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
 /// Like `run_build`, with `tests/rustc.sh` as the rustc wrapper, which also lints.
 pub(crate) fn run_build_with_lints(arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
     let mut build = command(arguments);
-    build.env("RUSTC_WORKSPACE_WRAPPER", root().join("tests/rustc.sh"));
+    build.env("RUSTC_WORKSPACE_WRAPPER", repository_root().join("tests/rustc.sh"));
     run_build_command(arguments, build)
 }
 

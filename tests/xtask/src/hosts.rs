@@ -10,7 +10,7 @@ use anyhow::bail;
 use crate::{cargo, package, packages};
 
 /// The Debian releases to test, with the extra packages for their disk images.
-const RELEASES: [(&str, &[&str]); 2] = [
+const DEBIAN_RELEASES: [(&str, &[&str]); 2] = [
     (
         "bookworm",
         &["dnsmasq-base", "libpam-systemd", "docker.io", "firewalld", "ufw"],
@@ -29,7 +29,7 @@ const RELEASES: [(&str, &[&str]); 2] = [
 ];
 
 /// The scripts of each test case; the VM reboots between scripts.
-const CASES: [(&str, &[&str]); 4] = [
+const VM_TEST_CASES: [(&str, &[&str]); 4] = [
     ("service", &["service.sh", "reboot.sh"]),
     ("beside", &["beside.sh"]),
     ("hardened", &["hardened.sh"]),
@@ -37,7 +37,7 @@ const CASES: [(&str, &[&str]); 4] = [
 ];
 
 /// Additional test cases: the `berth machine` drivers that provision a stock system.
-const DRIVERS: [&str; 2] = ["generic", "qemu"];
+const MACHINE_DRIVERS: [&str; 2] = ["generic", "qemu"];
 
 /// Packages for the driver tests' disk, as in Debian's cloud images. debootstrap does not resolve
 /// `python3-cffi-backend` by itself.
@@ -55,17 +55,17 @@ const CASE_TIMEOUT_SECS: &str = "2400";
 
 /// Runs every case on every release, or only the releases and cases named in `selected`.
 pub(crate) fn run(selected: &[String]) -> anyhow::Result<()> {
-    let releases = RELEASES.map(|(release, _)| release);
-    let cases = [&CASES.map(|(case, _)| case)[..], &DRIVERS].concat();
+    let releases = DEBIAN_RELEASES.map(|(release, _)| release);
+    let cases = [&VM_TEST_CASES.map(|(case, _)| case)[..], &MACHINE_DRIVERS].concat();
     let is_known = |name: &&String| releases.contains(&name.as_str()) || cases.contains(&name.as_str());
     if let Some(unknown) = selected.iter().find(|name| !is_known(name)) {
         bail!("unknown release or case {unknown}");
     }
-    packages::install(packages::FOR_HOSTS)?;
+    packages::install(packages::VM_TEST_PACKAGES)?;
     let artifacts = package::build("release")?;
     let newer = package::repack_with_higher_version(&artifacts.package)?;
-    let scripts = cargo::root().join("tests/hosts");
-    let disks = cargo::root().join("target/hosts");
+    let scripts = cargo::repository_root().join("tests/hosts");
+    let disks = cargo::repository_root().join("target/hosts");
     let is_selected = |name: &str, kind: &[&str]| {
         let mut of_kind = selected
             .iter()
@@ -74,7 +74,7 @@ pub(crate) fn run(selected: &[String]) -> anyhow::Result<()> {
         of_kind.peek().is_none() || of_kind.any(|selected| selected == name)
     };
     let build = |release: &str, disk: &Path, extras: &[&str]| {
-        package::run(
+        package::run_checked(
             Command::new(scripts.join("build.sh"))
                 .arg(release)
                 .arg(disk)
@@ -82,11 +82,11 @@ pub(crate) fn run(selected: &[String]) -> anyhow::Result<()> {
         )
     };
     let mut failed = Vec::new();
-    for (release, extras) in RELEASES
+    for (release, extras) in DEBIAN_RELEASES
         .into_iter()
         .filter(|(release, _)| is_selected(release, &releases))
     {
-        for (case, case_scripts) in CASES.into_iter().filter(|(case, _)| is_selected(case, &cases)) {
+        for (case, case_scripts) in VM_TEST_CASES.into_iter().filter(|(case, _)| is_selected(case, &cases)) {
             let disk = disks.join(release);
             build(release, &disk, extras)?;
             let mut boot = vm_boot_command(&scripts, &disk, case_scripts);
@@ -99,10 +99,10 @@ pub(crate) fn run(selected: &[String]) -> anyhow::Result<()> {
             ]);
             failed.extend(run_case(format!("{release}: {case}"), &mut boot)?);
         }
-        for driver in DRIVERS.into_iter().filter(|driver| is_selected(driver, &cases)) {
+        for driver in MACHINE_DRIVERS.into_iter().filter(|driver| is_selected(driver, &cases)) {
             let disk = disks.join(format!("{release}-cloud"));
             build(release, &disk, &CLOUD_IMAGE_PACKAGES)?;
-            package::run(Command::new(scripts.join("cloud.sh")).arg(&disk))?;
+            package::run_checked(Command::new(scripts.join("cloud.sh")).arg(&disk))?;
             let mut create = Command::new(scripts.join("machines.sh"));
             create.arg(driver).arg(&artifacts.binary).arg(disk.join("image"));
             failed.extend(run_case(format!("{release}: {driver}"), &mut create)?);

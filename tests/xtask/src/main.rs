@@ -17,7 +17,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, bail};
 
-use crate::suite::Selection;
+use crate::suite::TestSelection;
 
 /// The environment variable that enables the full, slow test run.
 const FULL_RUN_ENV: &str = "BERTH_TEST_FULL";
@@ -45,7 +45,7 @@ fn main() -> ExitCode {
     let result = match command.as_str() {
         "check" => check(),
         "test" if rest.is_empty() => test(),
-        "test" => suite::run(&Selection::Named(rest)),
+        "test" => suite::run(&TestSelection::Named(rest)),
         "ci" => test().and_then(|()| run_cargo_deny()),
         "bench" => bench(&rest),
         "peers" => baselines::ensure_unpacked().map(|dir| println!("{}", dir.display())),
@@ -81,7 +81,7 @@ fn check_format() -> anyhow::Result<()> {
 
 fn check() -> anyhow::Result<()> {
     check_format()?;
-    suite::run(&Selection::Quick)
+    suite::run(&TestSelection::Quick)
 }
 
 fn test() -> anyhow::Result<()> {
@@ -90,7 +90,7 @@ fn test() -> anyhow::Result<()> {
     if is_full_run() {
         build_docs()?;
     }
-    suite::run(&Selection::All)
+    suite::run(&TestSelection::All)
 }
 
 fn run_cargo_deny() -> anyhow::Result<()> {
@@ -107,7 +107,7 @@ fn run_cargo_deny() -> anyhow::Result<()> {
 
 /// Benchmarks the release build (`dist` profile), building it once.
 fn bench(arguments: &[String]) -> anyhow::Result<()> {
-    packages::install(packages::FOR_BENCHMARKS)?;
+    packages::install(packages::BENCHMARK_PACKAGES)?;
     let both = ["--package", "berth", "--package", "berth-bench"];
     let built = cargo::run_build(&[&["build", "--profile", "dist"][..], &both].concat())?;
     let program = built
@@ -126,5 +126,5 @@ fn bench(arguments: &[String]) -> anyhow::Result<()> {
 }
 
 fn build_docs() -> anyhow::Result<()> {
-    cargo::run_with(&["doc", "--workspace", "--no-deps"], &[("RUSTDOCFLAGS", "-D warnings")])
+    cargo::run_with_env(&["doc", "--workspace", "--no-deps"], &[("RUSTDOCFLAGS", "-D warnings")])
 }

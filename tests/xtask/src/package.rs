@@ -23,20 +23,23 @@ pub(crate) struct ReleaseArtifacts {
 
 /// Builds berth with the given cargo profile, and all release artifacts from it.
 pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
-    packages::install(packages::FOR_PACKAGING)?;
+    packages::install(packages::PACKAGING_PACKAGES)?;
     let binary = portable::build(profile)?;
-    let out_dir = cargo::root().join("target/package");
+    let out_dir = cargo::repository_root().join("target/package");
     // Clear the output directory, including packages of other versions.
     drop(fs::remove_dir_all(&out_dir));
     let source = out_dir.join("berth");
-    copy(&cargo::root().join("tests/xtask/debian"), &source.join("debian"))?;
+    copy(
+        &cargo::repository_root().join("tests/xtask/debian"),
+        &source.join("debian"),
+    )?;
     fs::create_dir_all(source.join("usr/bin"))?;
     fs::copy(&binary, source.join("usr/bin/berth"))?;
-    run(Command::new(&binary).arg("__manual").arg(&source))?;
+    run_checked(Command::new(&binary).arg("__manual").arg(&source))?;
     let archive = archives::build_tarball(&source, &out_dir)?;
     let image = archives::build_store_image(&binary, &out_dir)?;
-    fs::write(source.join("debian/changelog"), changelog()?)?;
-    run(Command::new("debian/rules").arg("binary").current_dir(&source))?;
+    fs::write(source.join("debian/changelog"), generate_debian_changelog()?)?;
+    run_checked(Command::new("debian/rules").arg("binary").current_dir(&source))?;
     fs::remove_dir_all(&source)?;
     let outputs = fs::read_dir(&out_dir)?.filter_map(Result::ok).map(|entry| entry.path());
     let mut outputs = outputs.filter(|path| path.extension().is_some_and(|extension| extension == "deb"));
@@ -52,22 +55,22 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<ReleaseArtifacts> {
 /// Repacks the package with a higher version, for upgrade tests.
 pub(crate) fn repack_with_higher_version(package: &Path) -> anyhow::Result<PathBuf> {
     let tree = package.with_extension("tree");
-    run(Command::new("dpkg-deb").arg("-R").args([package, &tree]))?;
+    run_checked(Command::new("dpkg-deb").arg("-R").args([package, &tree]))?;
     let control = tree.join("DEBIAN/control");
     let version = format!("Version: {VERSION}");
     let text = fs::read_to_string(&control)?.replace(&version, &format!("{version}+newer"));
     fs::write(&control, text)?;
     let newer = package.with_file_name("berth-newer.deb");
-    run(Command::new("dpkg-deb").args(["-Zgzip", "-b"]).args([&tree, &newer]))?;
+    run_checked(Command::new("dpkg-deb").args(["-Zgzip", "-b"]).args([&tree, &newer]))?;
     fs::remove_dir_all(&tree)?;
     Ok(newer)
 }
 
 /// A minimal `debian/changelog` with only version and date. The real changes are in `CHANGELOG.md`.
-fn changelog() -> anyhow::Result<String> {
+fn generate_debian_changelog() -> anyhow::Result<String> {
     let date = Command::new("git")
         .args(["log", "-1", "--format=%cD"])
-        .current_dir(cargo::root())
+        .current_dir(cargo::repository_root())
         .output()
         .context("git")?;
     let date = String::from_utf8(date.stdout)?;
@@ -101,7 +104,7 @@ pub(crate) fn capture_stdout(command: &mut Command) -> anyhow::Result<String> {
 }
 
 /// Runs a command to completion; fails on a non-zero exit status.
-pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
+pub(crate) fn run_checked(command: &mut Command) -> anyhow::Result<()> {
     let status = command.status().with_context(|| format!("{command:?}"))?;
     if !status.success() {
         bail!("{command:?}: {status}");

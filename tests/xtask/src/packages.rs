@@ -28,19 +28,19 @@ const ETCD: Package = package("etcd-server", "/usr/bin/etcd");
 const ETCDCTL: Package = package("etcd-client", "/usr/bin/etcdctl");
 const GO: Package = package("golang-go", "/usr/bin/go");
 const HAPROXY: Package = package("haproxy", "/usr/sbin/haproxy");
-const IP: Package = package("iproute2", "/sbin/ip");
+const IPROUTE2: Package = package("iproute2", "/sbin/ip");
 const IPTABLES: Package = package("iptables", "/usr/sbin/iptables");
 const LIBKV: Package = package(
     "golang-github-docker-libkv-dev",
     "/usr/share/gocode/src/github.com/docker/libkv/store/etcd/etcd_test.go",
 );
 const NFT: Package = package("nftables", "/usr/sbin/nft");
-const NODE: Package = package("nodejs", "/usr/bin/node");
+const NODEJS: Package = package("nodejs", "/usr/bin/node");
 const NPM: Package = package("npm", "/usr/bin/npm");
 const PATRONI: Package = package("patroni", "/usr/bin/patroni");
 const PIP: Package = package("python3-pip", "/usr/bin/pip3");
 const POSTGRESQL: Package = package("postgresql", "/usr/lib/postgresql/15/bin/initdb");
-const REGISTRY: Package = package("docker-registry", "/usr/bin/docker-registry");
+const DOCKER_REGISTRY: Package = package("docker-registry", "/usr/bin/docker-registry");
 const SKOPEO: Package = package("skopeo", "/usr/bin/skopeo");
 const UMOCI: Package = package("umoci", "/usr/bin/umoci");
 const PYTHON_DOCKER: Package = package("python3-docker", "/usr/lib/python3/dist-packages/docker/client.py");
@@ -53,15 +53,15 @@ pub(crate) const SERVERS: &[Package] = &[
     HAPROXY,
     PATRONI,
     POSTGRESQL,
-    REGISTRY,
+    DOCKER_REGISTRY,
     package("openssh-server", "/usr/sbin/sshd"),
 ];
 
 /// Packages required by `cargo xtask check`.
-pub(crate) const FOR_CHECKS: &[Package] = &[BUSYBOX, CURL, ETCDCTL, IP, IPTABLES, NFT];
+pub(crate) const CHECK_PACKAGES: &[Package] = &[BUSYBOX, CURL, ETCDCTL, IPROUTE2, IPTABLES, NFT];
 
 /// Packages that `cargo xtask test` installs: real clients and the contents of test images. None enables a service.
-pub(crate) const FOR_TESTS: &[Package] = &[
+pub(crate) const TEST_PACKAGES: &[Package] = &[
     BTRFS,
     BUSYBOX,
     CHROMEDRIVER,
@@ -71,11 +71,11 @@ pub(crate) const FOR_TESTS: &[Package] = &[
     DOCKER_COMPOSE,
     ETCDCTL,
     GO,
-    IP,
+    IPROUTE2,
     IPTABLES,
     LIBKV,
     NFT,
-    NODE,
+    NODEJS,
     NPM,
     PIP,
     PYTHON_DOCKER,
@@ -92,10 +92,10 @@ pub(crate) const FOR_TESTS: &[Package] = &[
 ];
 
 /// Packages required by `cargo xtask bench` in addition to [`crate::baselines`]: load generators and DNS servers.
-pub(crate) const FOR_BENCHMARKS: &[Package] = &[
+pub(crate) const BENCHMARK_PACKAGES: &[Package] = &[
     BUSYBOX,
-    IP,
-    REGISTRY,
+    IPROUTE2,
+    DOCKER_REGISTRY,
     SKOPEO,
     UMOCI,
     package("dnsmasq-base", "/usr/sbin/dnsmasq"),
@@ -105,18 +105,18 @@ pub(crate) const FOR_BENCHMARKS: &[Package] = &[
 ];
 
 /// Packages required by `cargo xtask package`.
-pub(crate) const FOR_PACKAGING: &[Package] = &[
+pub(crate) const PACKAGING_PACKAGES: &[Package] = &[
     PIP,
     package("binutils", "/usr/bin/readelf"),
     package("debhelper", "/usr/bin/dh"),
 ];
 
 /// Additional packages required by `cargo xtask hosts`.
-pub(crate) const FOR_HOSTS: &[Package] = &[
+pub(crate) const VM_TEST_PACKAGES: &[Package] = &[
     BUSYBOX,
     CURL,
     DOCKER,
-    IP,
+    IPROUTE2,
     package("debootstrap", "/usr/sbin/debootstrap"),
     package("e2fsprogs", "/sbin/mke2fs"),
     package("syslinux", "/usr/bin/syslinux"),

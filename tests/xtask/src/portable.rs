@@ -8,19 +8,19 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 
 use crate::cargo;
-use crate::package::{capture_stdout, run};
+use crate::package::{capture_stdout, run_checked};
 
 /// The oldest supported glibc, as in Debian 10 and RHEL 8.
 const MIN_GLIBC: [u32; 2] = [2, 28];
 
 /// The build tools, installed with pip.
-const TOOLS: [&str; 2] = ["ziglang==0.17.1", "cargo-zigbuild==0.24.1"];
+const ZIGBUILD_PIP_PACKAGES: [&str; 2] = ["ziglang==0.17.1", "cargo-zigbuild==0.24.1"];
 
 /// Builds berth with the given cargo profile.
 pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
     let tools = ensure_tools()?;
     let target = format!("{}-unknown-linux-gnu", env::consts::ARCH);
-    let mut build = cargo::clean_command(tools.join("bin/cargo-zigbuild").as_os_str());
+    let mut build = cargo::command_without_cargo_env(tools.join("bin/cargo-zigbuild").as_os_str());
     build
         .args(["zigbuild", "--profile", profile, "--package", "berth", "--target"])
         .arg(format!("{target}.{}.{}", MIN_GLIBC[0], MIN_GLIBC[1]))
@@ -38,17 +38,19 @@ pub(crate) fn build(profile: &str) -> anyhow::Result<PathBuf> {
 
 /// Returns the directory of the build tools, installing them if they are missing.
 fn ensure_tools() -> anyhow::Result<PathBuf> {
-    let dir = cargo::root().join("target/zig");
-    let (stamp_file, required) = (dir.join("made-from"), TOOLS.join(" "));
+    let dir = cargo::repository_root().join("target/zig");
+    let (stamp_file, required) = (dir.join("made-from"), ZIGBUILD_PIP_PACKAGES.join(" "));
     if fs::read_to_string(&stamp_file).is_ok_and(|installed| installed == required) {
         return Ok(dir);
     }
     println!("== installing {required}");
     drop(fs::remove_dir_all(&dir));
-    run(Command::new("pip3")
-        .args(["install", "--quiet", "--target"])
-        .arg(&dir)
-        .args(TOOLS))?;
+    run_checked(
+        Command::new("pip3")
+            .args(["install", "--quiet", "--target"])
+            .arg(&dir)
+            .args(ZIGBUILD_PIP_PACKAGES),
+    )?;
     fs::write(stamp_file, required)?;
     Ok(dir)
 }

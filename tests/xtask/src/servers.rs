@@ -53,7 +53,7 @@ pub(crate) fn unpack(target: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Overlays the unpacked files on `/usr`. The caller must be in a private mount namespace.
-pub(crate) fn overlay(dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn overlay_on_usr(dir: &Path) -> anyhow::Result<()> {
     for name in USR_SUBDIRS {
         let (unpacked, system) = (dir.join("usr").join(name), Path::new("/usr").join(name));
         if unpacked.exists() && system.exists() {

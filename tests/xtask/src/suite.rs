@@ -20,14 +20,14 @@ use anyhow::{Context, bail, ensure};
 use crate::{packages, servers};
 use catalog::Test;
 use machine::ResourceSnapshot;
-use report::Report;
+use report::TestRunReport;
 
 /// Cargo's profile for lints and tests.
-pub(crate) const PROFILE: &str = "checked";
+pub(crate) const CARGO_PROFILE: &str = "checked";
 
 /// Which tests to run.
 #[derive(Debug)]
-pub(crate) enum Selection {
+pub(crate) enum TestSelection {
     All,
     /// The tests that `cargo xtask check` runs.
     Quick,
@@ -36,19 +36,19 @@ pub(crate) enum Selection {
 }
 
 /// Builds and lints the test programs, and runs the selected tests.
-pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
+pub(crate) fn run(selection: &TestSelection) -> anyhow::Result<()> {
     ensure!(
         nix::unistd::geteuid().is_root(),
         "the tests create namespaces, mounts and cgroups: run them as root"
     );
-    let is_quick = matches!(selection, Selection::Quick);
+    let is_quick = matches!(selection, TestSelection::Quick);
     packages::install(if is_quick {
-        packages::FOR_CHECKS
+        packages::CHECK_PACKAGES
     } else {
-        packages::FOR_TESTS
+        packages::TEST_PACKAGES
     })?;
-    let denies_warnings = !matches!(selection, Selection::Named(_));
-    let (setup, tests) = select(catalog::build(denies_warnings)?, selection)?;
+    let denies_warnings = !matches!(selection, TestSelection::Named(_));
+    let (setup, tests) = select_tests(catalog::build_and_list_tests(denies_warnings)?, selection)?;
     // Derive the target directory from a test binary's path, `TARGET/PROFILE/deps/PROGRAM`.
     let target = tests.first().and_then(|test| test.program.path.ancestors().nth(3));
     let target = target.context("no test is selected")?.to_owned();
@@ -57,7 +57,7 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     drop(fs::remove_dir_all(&logs));
     fs::create_dir_all(&logs).with_context(|| format!("cannot create {}", logs.display()))?;
 
-    let binary = target.join(PROFILE).join("berth");
+    let binary = target.join(CARGO_PROFILE).join("berth");
     copy_for_fast_startup(&binary, &binary).with_context(|| format!("cannot rewrite {}", binary.display()))?;
     let sealed = sandbox::copy_to_sealed_memfd(&binary)?;
     let shared = runner::RunContext {
@@ -71,7 +71,7 @@ pub(crate) fn run(selection: &Selection) -> anyhow::Result<()> {
     let before = ResourceSnapshot::capture()?;
     println!("\n== {} tests, with their output in {}", tests.len(), logs.display());
     let started = Instant::now();
-    let mut report = Report::default();
+    let mut report = TestRunReport::default();
     let mut leftovers = sandbox::with_server_packages_mounted(&servers, || {
         runner::run_setup_steps(&setup)?;
         runner::run(tests, &shared, &mut report)
@@ -104,12 +104,12 @@ fn path_with_docker(dir: &Path) -> anyhow::Result<OsString> {
 }
 
 /// Returns the required setup steps and the selected tests.
-fn select(all: Vec<Test>, selection: &Selection) -> anyhow::Result<(Vec<Test>, Vec<Test>)> {
+fn select_tests(all: Vec<Test>, selection: &TestSelection) -> anyhow::Result<(Vec<Test>, Vec<Test>)> {
     let (mut setup, mut tests): (Vec<Test>, Vec<Test>) = all.into_iter().partition(Test::is_setup);
     match selection {
-        Selection::All => schedule::check_rules(&tests)?,
-        Selection::Quick => tests.retain(|test| schedule::is_in_section("quick", test)),
-        Selection::Named(names) => {
+        TestSelection::All => schedule::check_rules(&tests)?,
+        TestSelection::Quick => tests.retain(|test| schedule::is_in_section("quick", test)),
+        TestSelection::Named(names) => {
             let matches = |test: &Test, name: &String| test.full_name().contains(name);
             if let Some(name) = names.iter().find(|name| !tests.iter().any(|test| matches(test, name))) {
                 bail!("no test has {name:?} in its name");

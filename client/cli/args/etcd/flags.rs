@@ -42,21 +42,21 @@ impl FlagKind {
 }
 
 const LOG_OUTPUTS: FlagKind = FlagKind::OneOf(&["", "default", "stderr"], "the log goes to standard error");
-const LEGACY_FLAG: FlagKind = FlagKind::Ignored(LEGACY_REASON);
-const LEGACY_BOOL_FLAG: FlagKind = FlagKind::IgnoredBool(LEGACY_REASON);
-const LEGACY_REASON: &str = "it is an etcd 0.4 flag that 2.x also ignores";
-const BACKEND_FLAG: FlagKind = FlagKind::Ignored(BACKEND_REASON);
-const BACKEND_BOOL_FLAG: FlagKind = FlagKind::IgnoredBool(BACKEND_REASON);
-const BACKEND_REASON: &str = "it tunes etcd's database, and a member keeps the keys of v3 in memory";
-const GRPC_TUNING_REASON: &str = "a connection allows 10,000 streams and is never closed for sending pings";
-const CLIENT_CERT_REASON: &str = "a member serves JSON directly, without a gRPC connection to itself";
-const AUTH_TOKEN_REASON: &str = "a token is valid until the password changes";
+const IGNORED_LEGACY_FLAG: FlagKind = FlagKind::Ignored(LEGACY_IGNORED_REASON);
+const IGNORED_LEGACY_BOOL_FLAG: FlagKind = FlagKind::IgnoredBool(LEGACY_IGNORED_REASON);
+const LEGACY_IGNORED_REASON: &str = "it is an etcd 0.4 flag that 2.x also ignores";
+const IGNORED_BACKEND_FLAG: FlagKind = FlagKind::Ignored(BACKEND_IGNORED_REASON);
+const IGNORED_BACKEND_BOOL_FLAG: FlagKind = FlagKind::IgnoredBool(BACKEND_IGNORED_REASON);
+const BACKEND_IGNORED_REASON: &str = "it tunes etcd's database, and a member keeps the keys of v3 in memory";
+const GRPC_TUNING_IGNORED_REASON: &str = "a connection allows 10,000 streams and is never closed for sending pings";
+const CLIENT_CERT_IGNORED_REASON: &str = "a member serves JSON directly, without a gRPC connection to itself";
+const AUTH_TOKEN_IGNORED_REASON: &str = "a token is valid until the password changes";
 
-const SOCKET_REUSE_REASON: &str = "a port is free again as soon as its process exits";
-const RAFT_TIMEOUT_REASON: &str = "unresponsive members are detected by heartbeats";
-const PEER_CLIENT_CERT_REASON: &str = "a member authenticates to its peers with --peer-cert-file";
-const LOG_ROTATION_REASON: &str = "the log goes to standard error";
-const TRACING_REASON: &str = "there are no traces; /metrics reports request latency";
+const SOCKET_REUSE_IGNORED_REASON: &str = "a port is free again as soon as its process exits";
+const RAFT_TIMEOUT_IGNORED_REASON: &str = "unresponsive members are detected by heartbeats";
+const PEER_CLIENT_CERT_UNSUPPORTED: &str = "a member authenticates to its peers with --peer-cert-file";
+const LOG_ROTATION_IGNORED_REASON: &str = "the log goes to standard error";
+const TRACING_IGNORED_REASON: &str = "there are no traces; /metrics reports request latency";
 
 /// Unsupported etcd subcommands, each with its alternative.
 pub(super) const UNSUPPORTED_COMMANDS: [(&str, &str); 2] = [
@@ -252,19 +252,19 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
         "",
     ),
     // etcd 0.4 flags that 2.x accepts and ignores.
-    ("cluster-active-size", LEGACY_FLAG, ""),
-    ("cluster-remove-delay", LEGACY_FLAG, ""),
-    ("cluster-sync-interval", LEGACY_FLAG, ""),
-    ("config", LEGACY_FLAG, ""),
-    ("max-result-buffer", LEGACY_FLAG, ""),
-    ("max-retry-attempts", LEGACY_FLAG, ""),
-    ("peer-heartbeat-interval", LEGACY_FLAG, ""),
-    ("peer-election-timeout", LEGACY_FLAG, ""),
-    ("retry-interval", LEGACY_FLAG, ""),
-    ("force", LEGACY_BOOL_FLAG, ""),
-    ("snapshot", LEGACY_BOOL_FLAG, ""),
-    ("v", LEGACY_BOOL_FLAG, ""),
-    ("vv", LEGACY_BOOL_FLAG, ""),
+    ("cluster-active-size", IGNORED_LEGACY_FLAG, ""),
+    ("cluster-remove-delay", IGNORED_LEGACY_FLAG, ""),
+    ("cluster-sync-interval", IGNORED_LEGACY_FLAG, ""),
+    ("config", IGNORED_LEGACY_FLAG, ""),
+    ("max-result-buffer", IGNORED_LEGACY_FLAG, ""),
+    ("max-retry-attempts", IGNORED_LEGACY_FLAG, ""),
+    ("peer-heartbeat-interval", IGNORED_LEGACY_FLAG, ""),
+    ("peer-election-timeout", IGNORED_LEGACY_FLAG, ""),
+    ("retry-interval", IGNORED_LEGACY_FLAG, ""),
+    ("force", IGNORED_LEGACY_BOOL_FLAG, ""),
+    ("snapshot", IGNORED_LEGACY_BOOL_FLAG, ""),
+    ("v", IGNORED_LEGACY_BOOL_FLAG, ""),
+    ("vv", IGNORED_LEGACY_BOOL_FLAG, ""),
     // Behaviour that is always on or not configurable in Berth.
     (
         "strict-reconfig-check",
@@ -323,21 +323,29 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
         FlagKind::Unsupported("all client traffic is HTTP: list the URLs in --listen-client-urls"),
         "",
     ),
-    ("socket-reuse-port", FlagKind::IgnoredBool(SOCKET_REUSE_REASON), ""),
-    ("socket-reuse-address", FlagKind::IgnoredBool(SOCKET_REUSE_REASON), ""),
-    ("raft-read-timeout", FlagKind::Ignored(RAFT_TIMEOUT_REASON), ""),
-    ("raft-write-timeout", FlagKind::Ignored(RAFT_TIMEOUT_REASON), ""),
+    (
+        "socket-reuse-port",
+        FlagKind::IgnoredBool(SOCKET_REUSE_IGNORED_REASON),
+        "",
+    ),
+    (
+        "socket-reuse-address",
+        FlagKind::IgnoredBool(SOCKET_REUSE_IGNORED_REASON),
+        "",
+    ),
+    ("raft-read-timeout", FlagKind::Ignored(RAFT_TIMEOUT_IGNORED_REASON), ""),
+    ("raft-write-timeout", FlagKind::Ignored(RAFT_TIMEOUT_IGNORED_REASON), ""),
     ("v2-deprecation", FlagKind::Ignored("the v2 API stays"), ""),
-    ("client-cert-file", FlagKind::Ignored(CLIENT_CERT_REASON), ""),
-    ("client-key-file", FlagKind::Ignored(CLIENT_CERT_REASON), ""),
+    ("client-cert-file", FlagKind::Ignored(CLIENT_CERT_IGNORED_REASON), ""),
+    ("client-key-file", FlagKind::Ignored(CLIENT_CERT_IGNORED_REASON), ""),
     (
         "peer-client-cert-file",
-        FlagKind::Unsupported(PEER_CLIENT_CERT_REASON),
+        FlagKind::Unsupported(PEER_CLIENT_CERT_UNSUPPORTED),
         "",
     ),
     (
         "peer-client-key-file",
-        FlagKind::Unsupported(PEER_CLIENT_CERT_REASON),
+        FlagKind::Unsupported(PEER_CLIENT_CERT_UNSUPPORTED),
         "",
     ),
     (
@@ -345,8 +353,16 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
         FlagKind::Ignored("self-signed certificates are valid for ten years"),
         "",
     ),
-    ("enable-log-rotation", FlagKind::IgnoredBool(LOG_ROTATION_REASON), ""),
-    ("log-rotation-config-json", FlagKind::Ignored(LOG_ROTATION_REASON), ""),
+    (
+        "enable-log-rotation",
+        FlagKind::IgnoredBool(LOG_ROTATION_IGNORED_REASON),
+        "",
+    ),
+    (
+        "log-rotation-config-json",
+        FlagKind::Ignored(LOG_ROTATION_IGNORED_REASON),
+        "",
+    ),
     (
         "unsafe-no-fsync",
         FlagKind::IgnoredBool("writes are always synced to disk before they are acknowledged"),
@@ -354,27 +370,27 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     ),
     (
         "experimental-enable-distributed-tracing",
-        FlagKind::IgnoredBool(TRACING_REASON),
+        FlagKind::IgnoredBool(TRACING_IGNORED_REASON),
         "",
     ),
     (
         "experimental-distributed-tracing-address",
-        FlagKind::Ignored(TRACING_REASON),
+        FlagKind::Ignored(TRACING_IGNORED_REASON),
         "",
     ),
     (
         "experimental-distributed-tracing-service-name",
-        FlagKind::Ignored(TRACING_REASON),
+        FlagKind::Ignored(TRACING_IGNORED_REASON),
         "",
     ),
     (
         "experimental-distributed-tracing-instance-id",
-        FlagKind::Ignored(TRACING_REASON),
+        FlagKind::Ignored(TRACING_IGNORED_REASON),
         "",
     ),
     (
         "experimental-distributed-tracing-sampling-rate",
-        FlagKind::Ignored(TRACING_REASON),
+        FlagKind::Ignored(TRACING_IGNORED_REASON),
         "",
     ),
     // v3 API flags.
@@ -383,32 +399,64 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
         FlagKind::AlwaysOn("v3 is always served as JSON too"),
         "",
     ),
-    ("backend-bbolt-freelist-type", BACKEND_FLAG, ""),
-    ("experimental-compact-hash-check-enabled", BACKEND_BOOL_FLAG, ""),
-    ("experimental-compact-hash-check-time", BACKEND_FLAG, ""),
-    ("experimental-enable-lease-checkpoint-persist", BACKEND_BOOL_FLAG, ""),
-    ("experimental-compaction-sleep-interval", BACKEND_FLAG, ""),
-    ("experimental-downgrade-check-time", BACKEND_FLAG, ""),
-    ("experimental-memory-mlock", BACKEND_BOOL_FLAG, ""),
-    ("experimental-txn-mode-write-with-shared-buffer", BACKEND_BOOL_FLAG, ""),
-    ("experimental-bootstrap-defrag-threshold-megabytes", BACKEND_FLAG, ""),
-    ("experimental-stop-grpc-service-on-defrag", BACKEND_BOOL_FLAG, ""),
-    ("backend-batch-interval", BACKEND_FLAG, ""),
-    ("backend-batch-limit", BACKEND_FLAG, ""),
-    ("max-concurrent-streams", FlagKind::Ignored(GRPC_TUNING_REASON), ""),
-    ("grpc-keepalive-min-time", FlagKind::Ignored(GRPC_TUNING_REASON), ""),
-    ("grpc-keepalive-interval", FlagKind::Ignored(GRPC_TUNING_REASON), ""),
-    ("grpc-keepalive-timeout", FlagKind::Ignored(GRPC_TUNING_REASON), ""),
-    ("auth-token", FlagKind::Ignored(AUTH_TOKEN_REASON), ""),
-    ("auth-token-ttl", FlagKind::Ignored(AUTH_TOKEN_REASON), ""),
+    ("backend-bbolt-freelist-type", IGNORED_BACKEND_FLAG, ""),
+    ("experimental-compact-hash-check-enabled", IGNORED_BACKEND_BOOL_FLAG, ""),
+    ("experimental-compact-hash-check-time", IGNORED_BACKEND_FLAG, ""),
+    (
+        "experimental-enable-lease-checkpoint-persist",
+        IGNORED_BACKEND_BOOL_FLAG,
+        "",
+    ),
+    ("experimental-compaction-sleep-interval", IGNORED_BACKEND_FLAG, ""),
+    ("experimental-downgrade-check-time", IGNORED_BACKEND_FLAG, ""),
+    ("experimental-memory-mlock", IGNORED_BACKEND_BOOL_FLAG, ""),
+    (
+        "experimental-txn-mode-write-with-shared-buffer",
+        IGNORED_BACKEND_BOOL_FLAG,
+        "",
+    ),
+    (
+        "experimental-bootstrap-defrag-threshold-megabytes",
+        IGNORED_BACKEND_FLAG,
+        "",
+    ),
+    (
+        "experimental-stop-grpc-service-on-defrag",
+        IGNORED_BACKEND_BOOL_FLAG,
+        "",
+    ),
+    ("backend-batch-interval", IGNORED_BACKEND_FLAG, ""),
+    ("backend-batch-limit", IGNORED_BACKEND_FLAG, ""),
+    (
+        "max-concurrent-streams",
+        FlagKind::Ignored(GRPC_TUNING_IGNORED_REASON),
+        "",
+    ),
+    (
+        "grpc-keepalive-min-time",
+        FlagKind::Ignored(GRPC_TUNING_IGNORED_REASON),
+        "",
+    ),
+    (
+        "grpc-keepalive-interval",
+        FlagKind::Ignored(GRPC_TUNING_IGNORED_REASON),
+        "",
+    ),
+    (
+        "grpc-keepalive-timeout",
+        FlagKind::Ignored(GRPC_TUNING_IGNORED_REASON),
+        "",
+    ),
+    ("auth-token", FlagKind::Ignored(AUTH_TOKEN_IGNORED_REASON), ""),
+    ("auth-token-ttl", FlagKind::Ignored(AUTH_TOKEN_IGNORED_REASON), ""),
     (
         "bcrypt-cost",
         FlagKind::Ignored("passwords are hashed with the cost 10"),
         "",
     ),
-    ("experimental-backend-bbolt-freelist-type", BACKEND_FLAG, ""),
-    ("experimental-compaction-batch-limit", BACKEND_FLAG, ""),
-    ("experimental-enable-lease-checkpoint", BACKEND_BOOL_FLAG, ""),
+    ("experimental-backend-bbolt-freelist-type", IGNORED_BACKEND_FLAG, ""),
+    ("experimental-compaction-batch-limit", IGNORED_BACKEND_FLAG, ""),
+    ("experimental-enable-lease-checkpoint", IGNORED_BACKEND_BOOL_FLAG, ""),
 ];
 
 /// The flags that have an effect, with their help text.

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn parse_settings(args: &str) -> Result<Settings, FlagError> {
+fn parse_settings(args: &str) -> Result<MemberSettings, FlagError> {
     let args: Vec<OsString> = args.split_whitespace().map(OsString::from).collect();
     match etcd_args::parse(&args, &[], &|_| Err(String::new()))? {
         EtcdAction::Serve(line) => member_settings(&line),
@@ -12,7 +12,7 @@ fn parse_settings(args: &str) -> Result<Settings, FlagError> {
 
 /// Formats the client listen, client advertise, peer listen and peer advertise addresses.
 fn format_addresses(args: &str) -> String {
-    let Settings { node, .. } = parse_settings(args).unwrap_or_else(|error| panic!("{args}: {}", error.message));
+    let MemberSettings { node, .. } = parse_settings(args).unwrap_or_else(|error| panic!("{args}: {}", error.message));
     let mut listen: Vec<String> = node
         .client_listen
         .iter()

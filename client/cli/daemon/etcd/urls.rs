@@ -8,7 +8,7 @@ use crate::daemon::etcd::ETCD_DEFAULT_PEER_URLS;
 
 /// A member's listen and advertised URLs.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Urls {
+pub(crate) struct MemberUrls {
     pub(crate) listen: Vec<String>,
     pub(crate) advertise: Vec<String>,
 }
@@ -22,17 +22,17 @@ struct UrlFlags {
     addr: &'static str,
 }
 
-const CLIENT_NAMES: UrlFlags = UrlFlags {
+const CLIENT_URL_FLAG_NAMES: UrlFlags = UrlFlags {
     listen: "listen-client-urls",
     advertise: "advertise-client-urls",
     bind: "bind-addr",
     addr: "addr",
 };
 
-impl Urls {
+impl MemberUrls {
     /// The client URLs.
-    pub(crate) fn for_clients(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
-        let names = CLIENT_NAMES;
+    pub(crate) fn for_clients(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<MemberUrls, FlagError> {
+        let names = CLIENT_URL_FLAG_NAMES;
         let given = |name| parsed.get(name).is_some_and(|text| !text.is_empty());
         // A member that may fall back to proxy mode does not need advertised client URLs.
         let may_be_gateway = given("discovery") && flags.discovery_fallback == "proxy";
@@ -41,17 +41,17 @@ impl Urls {
                 "--advertise-client-urls is required when --listen-client-urls is set explicitly",
             ));
         }
-        Urls::for_gateway(parsed, flags)
+        MemberUrls::for_proxy_clients(parsed, flags)
     }
 
     /// The client URLs in proxy mode, where `--advertise-client-urls` is not required.
-    pub(crate) fn for_gateway(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
+    pub(crate) fn for_proxy_clients(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<MemberUrls, FlagError> {
         let is_secure = flags.tls.cert_file.is_some() || flags.tls.auto_tls;
-        Urls::read(parsed, &CLIENT_NAMES, DEFAULT_CLIENT_URLS, is_secure)
+        MemberUrls::read(parsed, &CLIENT_URL_FLAG_NAMES, DEFAULT_CLIENT_URLS, is_secure)
     }
 
     /// The peer URLs.
-    pub(crate) fn for_peers(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<Urls, FlagError> {
+    pub(crate) fn for_peers(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<MemberUrls, FlagError> {
         let names = UrlFlags {
             listen: "listen-peer-urls",
             advertise: "initial-advertise-peer-urls",
@@ -59,11 +59,11 @@ impl Urls {
             addr: "peer-addr",
         };
         let is_secure = flags.tls.peer_cert_file.is_some() || flags.tls.peer_auto_tls;
-        Urls::read(parsed, &names, DEFAULT_PEER_URLS, is_secure)
+        MemberUrls::read(parsed, &names, DEFAULT_PEER_URLS, is_secure)
     }
 
     /// Reads the URLs from the flags. Addresses without a scheme use https if `secure` is set.
-    fn read(parsed: &ParsedFlags, names: &UrlFlags, default: &str, secure: bool) -> Result<Urls, FlagError> {
+    fn read(parsed: &ParsedFlags, names: &UrlFlags, default: &str, secure: bool) -> Result<MemberUrls, FlagError> {
         let get = |name| parsed.get(name).filter(|text| !text.is_empty());
         for (url, old) in [(names.listen, names.bind), (names.advertise, names.addr)] {
             if get(url).is_some() && get(old).is_some() {
@@ -71,22 +71,22 @@ impl Urls {
             }
         }
         let port = match get(names.addr) {
-            Some(text) => Some(host_and_port(names.addr, text, None)?.1),
+            Some(text) => Some(parse_host_and_port(names.addr, text, None)?.1),
             None => None,
         };
         let listen = match (get(names.listen), get(names.bind), get(names.addr)) {
             (Some(urls), _, _) => parse_url_list(names.listen, urls)?,
-            (None, Some(bind), _) => vec![format_url(host_and_port(names.bind, bind, port)?, secure)],
-            (None, None, Some(addr)) => vec![format_url(host_and_port(names.addr, addr, None)?, secure)],
+            (None, Some(bind), _) => vec![format_url(parse_host_and_port(names.bind, bind, port)?, secure)],
+            (None, None, Some(addr)) => vec![format_url(parse_host_and_port(names.addr, addr, None)?, secure)],
             (None, None, None) => parse_url_list(names.listen, default)?,
         };
         let advertise = match (get(names.advertise), get(names.addr), get(names.bind)) {
             (Some(urls), _, _) => parse_url_list(names.advertise, urls)?,
-            (None, Some(addr), _) => vec![format_url(host_and_port(names.addr, addr, None)?, secure)],
+            (None, Some(addr), _) => vec![format_url(parse_host_and_port(names.addr, addr, None)?, secure)],
             (None, None, Some(_)) => listen.clone(),
             (None, None, None) => parse_url_list(names.advertise, default)?,
         };
-        Ok(Urls { listen, advertise })
+        Ok(MemberUrls { listen, advertise })
     }
 
     /// Whether `urls` match the advertised URLs. If those were not set explicitly, any of etcd's default peer
@@ -165,7 +165,7 @@ pub(crate) fn validate_url(flag: &str, url: &str) -> Result<(), FlagError> {
 }
 
 /// Parses `HOST:PORT`, falling back to `port` if the port is missing.
-fn host_and_port(flag: &str, text: &str, port: Option<u16>) -> Result<(String, u16), FlagError> {
+fn parse_host_and_port(flag: &str, text: &str, port: Option<u16>) -> Result<(String, u16), FlagError> {
     let invalid = || config_error(format!("--{flag} {text:?}: it must be HOST:PORT"));
     let is_bracketed = text.starts_with('[') && text.ends_with(']');
     match text.rsplit_once(':') {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use berth_engine::{CONTEXTS_INDEX, NAMED_CONTEXTS_DIR, NamedContext};
-use berth_images::{PackMode, pack_directory, pack_text};
+use berth_images::{PackMode, pack_directory, pack_text_file};
 
 use super::excluded_paths;
 
@@ -16,12 +16,12 @@ type ContextDirectory = (PathBuf, Vec<Vec<u8>>);
 
 /// The named contexts sent in addition to the main build context.
 #[derive(Debug, Default)]
-pub(super) struct Contexts {
+pub(super) struct NamedBuildContexts {
     names: BTreeMap<String, NamedContext>,
     directories: Vec<ContextDirectory>,
 }
 
-impl Contexts {
+impl NamedBuildContexts {
     /// Parses the `--build-context` flags.
     pub(super) fn read(flags: &[String]) -> anyhow::Result<Self> {
         let mut contexts = Self::default();
@@ -54,12 +54,12 @@ impl Contexts {
     }
 
     /// Appends the named contexts to the build archive.
-    pub(super) fn write(&self, writer: &mut dyn Write) -> io::Result<()> {
+    pub(super) fn append_to_archive(&self, writer: &mut dyn Write) -> io::Result<()> {
         if self.is_empty() {
             return Ok(());
         }
         let index = serde_json::to_string(&self.names)?;
-        pack_text(&format!("{NAMED_CONTEXTS_DIR}/{CONTEXTS_INDEX}"), &index, writer)?;
+        pack_text_file(&format!("{NAMED_CONTEXTS_DIR}/{CONTEXTS_INDEX}"), &index, writer)?;
         for (number, (directory, excluded)) in self.directories.iter().enumerate() {
             let excluded: Vec<&[u8]> = excluded.iter().map(Vec::as_slice).collect();
             let prefix = format!("{NAMED_CONTEXTS_DIR}/{number}");

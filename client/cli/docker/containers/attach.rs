@@ -3,11 +3,11 @@
 use berth_sdk::{AttachStreams, EngineClient, SdkError, Size, WaitCondition};
 use berth_wire::docker::{DetachKeys, ExecConfig, ExecStart, Words};
 
-use super::session::{Session, SessionEnd, SessionTarget, lacks_terminal};
-use super::{client, for_each_name};
+use super::session::{AttachSession, SessionEnd, SessionTarget, lacks_terminal};
+use super::{engine_client, for_each_name};
 use crate::args::{AttachArgs, ExecArgs, GlobalFlags, StartArgs};
 use crate::config_file::read_text_file;
-use crate::docker::run_request::{Environment, environment};
+use crate::docker::run_request::{ClientEnvironment, collect_container_env};
 use crate::exit::{self, Failure, Outcome};
 use crate::terminal::{ForwardedSignals, eprint_line};
 
@@ -19,7 +19,7 @@ pub(crate) async fn exec(global: &GlobalFlags, args: ExecArgs) -> Outcome {
     if !args.detach && lacks_terminal(args.tty, args.interactive) {
         return Err(Failure::usage("the input device is not a TTY".to_owned()));
     }
-    let local_env = Environment {
+    let local_env = ClientEnvironment {
         variable: &|name| std::env::var(name).ok(),
         file: &|path| read_text_file(path),
     };
@@ -35,11 +35,11 @@ pub(crate) async fn exec(global: &GlobalFlags, args: ExecArgs) -> Outcome {
         attach_stderr: !args.detach,
         detach: args.detach,
         detach_keys: args.detach_keys.clone().unwrap_or_default(),
-        env: Some(environment(&args.env, &args.env_file, &local_env)?).filter(|lines| !lines.is_empty()),
+        env: Some(collect_container_env(&args.env, &args.env_file, &local_env)?).filter(|lines| !lines.is_empty()),
         working_dir: args.workdir.clone().unwrap_or_default(),
         cmd: Some(Words(args.command().to_vec())),
     };
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let id = client.create_exec(args.container(), &config).await?;
     if args.detach {
         client.start_exec_detached(&id).await?;
@@ -51,7 +51,7 @@ pub(crate) async fn exec(global: &GlobalFlags, args: ExecArgs) -> Outcome {
         console_size,
     };
     let attached = client.start_exec(&id, &start).await?;
-    let session = Session {
+    let session = AttachSession {
         client: &client,
         target: SessionTarget::Exec(&id),
         tty: args.tty,
@@ -67,7 +67,7 @@ pub(crate) async fn exec(global: &GlobalFlags, args: ExecArgs) -> Outcome {
 }
 
 pub(crate) async fn attach(global: &GlobalFlags, args: AttachArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let keys = DetachKeys::parse(args.detach_keys.as_deref().unwrap_or_default())?;
     let inspected = client.inspect(&args.container).await?;
     let message = match &inspected.state {
@@ -97,7 +97,7 @@ pub(crate) async fn attach(global: &GlobalFlags, args: AttachArgs) -> Outcome {
     let attached = client
         .attach(&inspected.id, streams, args.detach_keys.as_deref())
         .await?;
-    let session = Session {
+    let session = AttachSession {
         client: &client,
         target: SessionTarget::Container(&inspected.id),
         tty,
@@ -112,7 +112,7 @@ pub(crate) async fn attach(global: &GlobalFlags, args: AttachArgs) -> Outcome {
 }
 
 pub(crate) async fn start(global: &GlobalFlags, args: StartArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     if !args.attach && !args.interactive {
         let start = async |name: &str| client.start(name).await;
         return for_each_name(global, &args.containers, "started", start).await;
@@ -149,7 +149,7 @@ async fn start_attached(client: &EngineClient, name: &str, args: &StartArgs) -> 
     let wait = client.wait(&inspected.id, condition).await?;
     let start_result: Result<(), SdkError> = client.start(&inspected.id).await;
     start_result.map_err(exit::start_failure)?;
-    let session = Session {
+    let session = AttachSession {
         client,
         target: SessionTarget::Container(&inspected.id),
         tty,

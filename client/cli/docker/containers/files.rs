@@ -7,7 +7,7 @@ use berth_sdk::{ArchiveStream, CommitOptions, EngineClient, Packing, Unpack};
 use berth_wire::docker::PathStat;
 use serde_json::json;
 
-use super::client;
+use super::engine_client;
 use crate::args::{CommitArgs, CpArgs, DiffArgs, ExportContainerArgs, GlobalFlags, Output};
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{print, print_line};
@@ -18,14 +18,14 @@ const GO_MODE_SYMLINK: u32 = 1 << 27;
 
 /// The source or destination of `berth cp`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum CopySide<'a> {
+enum CopyLocation<'a> {
     /// A tar archive on standard input or output.
     Stream,
     Local(&'a str),
     Container(&'a str, &'a str),
 }
 
-impl<'a> CopySide<'a> {
+impl<'a> CopyLocation<'a> {
     /// Parses as docker does: a name without slashes followed by a colon denotes a container path.
     fn parse(text: &'a str) -> Self {
         match text.split_once(':') {
@@ -39,24 +39,24 @@ impl<'a> CopySide<'a> {
 }
 
 pub(crate) async fn copy(global: &GlobalFlags, args: CpArgs) -> Outcome {
-    let client = client(global)?;
-    match (CopySide::parse(&args.from), CopySide::parse(&args.to)) {
-        (CopySide::Container(name, path), CopySide::Stream) => {
-            to_stdout(client.archive(name, path).await?).await?;
+    let client = engine_client(global)?;
+    match (CopyLocation::parse(&args.from), CopyLocation::parse(&args.to)) {
+        (CopyLocation::Container(name, path), CopyLocation::Stream) => {
+            write_archive_to_stdout(client.archive(name, path).await?).await?;
         }
-        (CopySide::Container(name, path), CopySide::Local(target)) => {
+        (CopyLocation::Container(name, path), CopyLocation::Local(target)) => {
             copy_from_container(&client, (name, path), target, &args).await?;
         }
-        (CopySide::Stream, CopySide::Container(name, path)) => {
+        (CopyLocation::Stream, CopyLocation::Container(name, path)) => {
             client.put_archive(name, path, args.archive, tokio::io::stdin()).await?;
         }
-        (CopySide::Local(source), CopySide::Container(name, path)) => {
+        (CopyLocation::Local(source), CopyLocation::Container(name, path)) => {
             copy_to_container(&client, source, (name, path), &args).await?;
         }
-        (CopySide::Container(..), CopySide::Container(..)) => {
+        (CopyLocation::Container(..), CopyLocation::Container(..)) => {
             return Err(Failure::usage("copying between containers is not supported".to_owned()));
         }
-        (CopySide::Stream | CopySide::Local(_), CopySide::Stream | CopySide::Local(_)) => {
+        (CopyLocation::Stream | CopyLocation::Local(_), CopyLocation::Stream | CopyLocation::Local(_)) => {
             return Err(Failure::usage("must specify at least one container source".to_owned()));
         }
     }
@@ -202,7 +202,7 @@ async fn copy_to_container(
     Ok(())
 }
 
-async fn to_stdout(mut archive: ArchiveStream) -> Result<(), Failure> {
+async fn write_archive_to_stdout(mut archive: ArchiveStream) -> Result<(), Failure> {
     while let Some(bytes) = archive.next().await? {
         let mut out = std::io::stdout().lock();
         out.write_all(&bytes)?;
@@ -212,7 +212,7 @@ async fn to_stdout(mut archive: ArchiveStream) -> Result<(), Failure> {
 }
 
 pub(crate) async fn diff(global: &GlobalFlags, args: DiffArgs) -> Outcome {
-    let changes = client(global)?.changes(&args.container).await?;
+    let changes = engine_client(global)?.changes(&args.container).await?;
     match global.output {
         Output::Json => print_line(&serde_json::to_string(&changes)?)?,
         Output::Text => {
@@ -232,9 +232,9 @@ pub(crate) async fn diff(global: &GlobalFlags, args: DiffArgs) -> Outcome {
 }
 
 pub(crate) async fn export(global: &GlobalFlags, args: ExportContainerArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let Some(file) = &args.file else {
-        to_stdout(client.export(&args.container).await?).await?;
+        write_archive_to_stdout(client.export(&args.container).await?).await?;
         return Ok(0);
     };
     let mut archive = client.export(&args.container).await?;
@@ -249,7 +249,7 @@ pub(crate) async fn commit(global: &GlobalFlags, args: CommitArgs) -> Outcome {
     let (repository, tag) = match &args.reference {
         None => (None, None),
         Some(reference) => {
-            let (repository, tag) = name_and_tag(reference);
+            let (repository, tag) = split_name_and_tag(reference);
             (Some(repository), tag)
         }
     };
@@ -261,7 +261,7 @@ pub(crate) async fn commit(global: &GlobalFlags, args: CommitArgs) -> Outcome {
         changes: args.change,
         pause: args.pause,
     };
-    let id = client(global)?.commit(&args.container, &options).await?;
+    let id = engine_client(global)?.commit(&args.container, &options).await?;
     match global.output {
         Output::Json => print_line(&json!({ "Id": id }).to_string())?,
         Output::Text => print_line(&id)?,
@@ -270,7 +270,7 @@ pub(crate) async fn commit(global: &GlobalFlags, args: CommitArgs) -> Outcome {
 }
 
 /// Splits an image reference into name and tag. A colon with a later slash is a registry port, not a tag.
-pub(crate) fn name_and_tag(reference: &str) -> (String, Option<String>) {
+pub(crate) fn split_name_and_tag(reference: &str) -> (String, Option<String>) {
     match reference.rsplit_once(':') {
         Some((name, tag)) if !tag.contains('/') => (name.to_owned(), Some(tag.to_owned())),
         _ => (reference.to_owned(), None),
@@ -284,16 +284,16 @@ mod tests {
     #[test]
     fn parses_copy_paths_and_image_references() {
         for (text, expected) in [
-            ("-", CopySide::Stream),
-            ("web:/etc", CopySide::Container("web", "/etc")),
-            ("web:x:y", CopySide::Container("web", "x:y")),
-            ("./web:/etc", CopySide::Local("./web:/etc")),
-            ("/a:b", CopySide::Local("/a:b")),
-            ("a/b:c", CopySide::Local("a/b:c")),
-            (":x", CopySide::Local(":x")),
-            ("file", CopySide::Local("file")),
+            ("-", CopyLocation::Stream),
+            ("web:/etc", CopyLocation::Container("web", "/etc")),
+            ("web:x:y", CopyLocation::Container("web", "x:y")),
+            ("./web:/etc", CopyLocation::Local("./web:/etc")),
+            ("/a:b", CopyLocation::Local("/a:b")),
+            ("a/b:c", CopyLocation::Local("a/b:c")),
+            (":x", CopyLocation::Local(":x")),
+            ("file", CopyLocation::Local("file")),
         ] {
-            assert_eq!(CopySide::parse(text), expected, "{text}");
+            assert_eq!(CopyLocation::parse(text), expected, "{text}");
         }
         for (path, expected) in [
             ("/a/b", ("/a", "b")),
@@ -303,7 +303,7 @@ mod tests {
         ] {
             assert_eq!(split_dir_and_name(path), expected, "{path}");
         }
-        assert_eq!(name_and_tag("r:5000/a"), ("r:5000/a".to_owned(), None));
-        assert_eq!(name_and_tag("a:1"), ("a".to_owned(), Some("1".to_owned())));
+        assert_eq!(split_name_and_tag("r:5000/a"), ("r:5000/a".to_owned(), None));
+        assert_eq!(split_name_and_tag("a:1"), ("a".to_owned(), Some("1".to_owned())));
     }
 }

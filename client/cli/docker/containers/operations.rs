@@ -6,12 +6,12 @@ use berth_wire::docker::{EventMessage, Stream};
 use serde_json::json;
 
 use super::time_args::to_unix_timestamp;
-use super::{client, for_each_name, parse_filters};
+use super::{engine_client, for_each_name, parse_filters};
 use crate::args::{EventsArgs, GlobalFlags, LogsArgs, Output, PortArgs, RenameArgs, UpdateContainerArgs, WaitArgs};
 use crate::docker::run_request::update_request;
 use crate::exit::{self, Failure, Outcome};
-use crate::format::Format;
-use crate::terminal::{print, print_line, report, write_frame};
+use crate::format::OutputTemplate;
+use crate::terminal::{print, print_diagnostic, print_line, write_frame};
 
 /// Converts a time argument to the engine's timestamp format.
 pub(crate) fn parse_time_flag(flag: &str, text: Option<&str>) -> Result<Option<String>, Failure> {
@@ -46,7 +46,7 @@ pub(crate) async fn logs(global: &GlobalFlags, args: LogsArgs) -> Outcome {
         since: parse_time_flag("--since", args.since.as_deref())?,
         until: parse_time_flag("--until", args.until.as_deref())?,
     };
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let inspected = client.inspect(&args.container).await?;
     let frames = client.logs(&inspected.id, &options).await?;
     let mut frames = frames.raw(inspected.config.tty);
@@ -71,8 +71,8 @@ pub(crate) async fn events(global: &GlobalFlags, args: EventsArgs) -> Outcome {
         since: parse_time_flag("--since", args.since.as_deref())?,
         until: parse_time_flag("--until", args.until.as_deref())?,
     };
-    let mut events = client(global)?.events_of(&options).await?;
-    let format = args.template.as_deref().map(Format::new).transpose()?;
+    let mut events = engine_client(global)?.events_of(&options).await?;
+    let format = args.template.as_deref().map(OutputTemplate::new).transpose()?;
     while let Some(line) = events.next_line().await? {
         if let Some(format) = &format {
             print(&format.render_object(&serde_json::from_str::<serde_json::Value>(&line)?)?)?;
@@ -109,7 +109,7 @@ pub(crate) fn format_event(event: &EventMessage) -> String {
 }
 
 pub(crate) async fn wait(global: &GlobalFlags, args: WaitArgs) -> Outcome {
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let mut code = 0;
     for name in &args.containers {
         let waited = async {
@@ -123,7 +123,7 @@ pub(crate) async fn wait(global: &GlobalFlags, args: WaitArgs) -> Outcome {
             },
             Err(error) if error.is_connection() => return Err(error.into()),
             Err(error) => {
-                report(&error.chain());
+                print_diagnostic(&error.chain());
                 code = exit::FAILED;
             }
         }
@@ -132,7 +132,7 @@ pub(crate) async fn wait(global: &GlobalFlags, args: WaitArgs) -> Outcome {
 }
 
 pub(crate) async fn port(global: &GlobalFlags, args: PortArgs) -> Outcome {
-    let inspected = client(global)?.inspect(&args.container).await?;
+    let inspected = engine_client(global)?.inspect(&args.container).await?;
     let requested = args.port.as_ref().map(|port| {
         let (port, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
         format!("{port}/{}", protocol.to_ascii_lowercase())
@@ -170,7 +170,7 @@ pub(crate) async fn port(global: &GlobalFlags, args: PortArgs) -> Outcome {
 }
 
 pub(crate) async fn rename(global: &GlobalFlags, args: RenameArgs) -> Outcome {
-    client(global)?.rename(&args.container, &args.name).await?;
+    engine_client(global)?.rename(&args.container, &args.name).await?;
     if global.output == Output::Json {
         print_line(&json!({ "Name": args.name, "Action": "renamed" }).to_string())?;
     }
@@ -179,11 +179,11 @@ pub(crate) async fn rename(global: &GlobalFlags, args: RenameArgs) -> Outcome {
 
 pub(crate) async fn update(global: &GlobalFlags, args: UpdateContainerArgs) -> Outcome {
     let request = update_request(&args)?;
-    let client = client(global)?;
+    let client = engine_client(global)?;
     let update = async |name: &str| {
         let response = client.update(name, &request).await?;
         for warning in response.warnings.iter().flatten() {
-            report(&format!("warning: {warning}"));
+            print_diagnostic(&format!("warning: {warning}"));
         }
         Ok(())
     };

@@ -7,17 +7,17 @@ use berth_sdk::{AttachStreams, EngineClient, SdkError, Size, WaitCondition};
 use berth_wire::docker::{CreateResponse, DetachKeys};
 use serde_json::json;
 
-use super::client;
-use super::session::{Session, SessionEnd, SessionTarget, lacks_terminal};
+use super::engine_client;
+use super::session::{AttachSession, SessionEnd, SessionTarget, lacks_terminal};
 use crate::args::{GlobalFlags, Output, RunArgs};
 use crate::config_file::read_text_file;
 use crate::docker::registry::pull_for_create;
-use crate::docker::run_request::{Environment, Streams, create_request};
+use crate::docker::run_request::{AttachedStreams, ClientEnvironment, create_request};
 use crate::exit::{self, ENGINE_ERROR, Failure, Outcome};
-use crate::terminal::{ForwardedSignals, print_line, report};
+use crate::terminal::{ForwardedSignals, print_diagnostic, print_line};
 
 /// docker's error message for `-it` without a terminal.
-const NO_TTY: &str = "the input device is not a TTY";
+const NO_TTY_MESSAGE: &str = "the input device is not a TTY";
 
 fn engine_failure(error: impl Into<anyhow::Error>) -> Failure {
     Failure::new(ENGINE_ERROR, error)
@@ -26,7 +26,7 @@ fn engine_failure(error: impl Into<anyhow::Error>) -> Failure {
 pub(crate) async fn run(global: &GlobalFlags, args: RunArgs) -> Outcome {
     let keys = DetachKeys::parse(args.detach_keys.as_deref().unwrap_or_default()).map_err(engine_failure)?;
     if !args.detach && lacks_terminal(args.tty, args.interactive) {
-        return Err(engine_failure(anyhow::Error::msg(NO_TTY)));
+        return Err(engine_failure(anyhow::Error::msg(NO_TTY_MESSAGE)));
     }
     let (client, created) = create_container(global, &args).await?;
     if !args.detach {
@@ -53,7 +53,7 @@ fn print_created(global: &GlobalFlags, created: &CreateResponse) -> Outcome {
 }
 
 async fn create_container(global: &GlobalFlags, args: &RunArgs) -> Result<(EngineClient, CreateResponse), Failure> {
-    let local_env = Environment {
+    let local_env = ClientEnvironment {
         variable: &|name| std::env::var(name).ok(),
         file: &|path| read_text_file(path),
     };
@@ -61,7 +61,7 @@ async fn create_container(global: &GlobalFlags, args: &RunArgs) -> Result<(Engin
     if let Some(size) = Size::of_stdout().filter(|_| args.tty) {
         request.host_config.console_size = vec![size.rows.into(), size.columns.into()];
     }
-    let client = client(global).map_err(|failure| Failure {
+    let client = engine_client(global).map_err(|failure| Failure {
         code: ENGINE_ERROR,
         ..failure
     })?;
@@ -88,7 +88,7 @@ async fn create_container(global: &GlobalFlags, args: &RunArgs) -> Result<(Engin
     };
     let created = created.map_err(engine_failure)?;
     for warning in &created.warnings {
-        report(&format!("warning: {warning}"));
+        print_diagnostic(&format!("warning: {warning}"));
     }
     if let Some(mut file) = cidfile {
         file.write_all(created.id.as_bytes()).map_err(engine_failure)?;
@@ -113,7 +113,7 @@ fn with_engine_exit_code(failure: Failure) -> Failure {
 pub(crate) async fn run_in_foreground(client: &EngineClient, id: &str, args: &RunArgs, keys: DetachKeys) -> Outcome {
     let signals = args.more.sig_proxy.then(ForwardedSignals::new);
     let mut signals = signals.transpose().map_err(engine_failure)?;
-    let attached = Streams::from_args(args);
+    let attached = AttachedStreams::from_args(args);
     let streams = AttachStreams {
         stdin: attached.stdin && args.interactive,
         stdout: attached.stdout,
@@ -130,7 +130,7 @@ pub(crate) async fn run_in_foreground(client: &EngineClient, id: &str, args: &Ru
     };
     let wait = client.wait(id, condition).await.map_err(engine_failure)?;
     client.start(id).await.map_err(exit::start_failure)?;
-    let session = Session {
+    let session = AttachSession {
         client,
         target: SessionTarget::Container(id),
         tty: args.tty,

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
-use crate::terminal::{ForwardedSignals, report, write_frame};
+use crate::terminal::{ForwardedSignals, print_diagnostic, write_frame};
 
 /// Read buffer size for standard input.
 const INPUT_CHUNK_BYTES: usize = 32 * 1024;
@@ -37,7 +37,7 @@ pub(super) enum SessionEnd {
 }
 
 /// The settings of an attached session.
-pub(super) struct Session<'a> {
+pub(super) struct AttachSession<'a> {
     pub(super) client: &'a EngineClient,
     pub(super) target: SessionTarget<'a>,
     pub(super) tty: bool,
@@ -50,7 +50,7 @@ pub(super) fn lacks_terminal(tty: bool, stdin: bool) -> bool {
     tty && stdin && !stdin_is_terminal()
 }
 
-impl Session<'_> {
+impl AttachSession<'_> {
     /// Relays input and output until the output closes or the user detaches. Forwards `signals` to the
     /// container, if given.
     pub(super) async fn run(
@@ -102,7 +102,7 @@ impl Session<'_> {
             return;
         };
         if let Err(error) = self.client.kill(id, Some(signal)).await {
-            report(&format!("SIG{signal} did not reach the container: {error}"));
+            print_diagnostic(&format!("SIG{signal} did not reach the container: {error}"));
         }
     }
 

@@ -5,18 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::docker::{ContainerConfig, HealthConfig, HostConfig, LogConfig, Words};
 use berth_wire::duration::nanoseconds;
 
-use super::{Environment, FlagError, flag_error, mount, non_empty, parse_key_values};
+use super::{ClientEnvironment, FlagError, flag_error, mount, non_empty, parse_key_values};
 use crate::args::{ExtraRunArgs, RunArgs};
 
 /// Which streams a command line attaches to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Streams {
+pub(crate) struct AttachedStreams {
     pub(crate) stdin: bool,
     pub(crate) stdout: bool,
     pub(crate) stderr: bool,
 }
 
-impl Streams {
+impl AttachedStreams {
     /// The streams given with `--attach`. Defaults to stdout and stderr, plus stdin with `-i`; none when detached.
     pub(crate) fn from_args(args: &RunArgs) -> Self {
         let foreground = !args.detach;
@@ -41,7 +41,7 @@ impl Streams {
 pub(super) fn apply_to_container_config(
     config: &mut ContainerConfig,
     args: &ExtraRunArgs,
-    local_env: &Environment<'_>,
+    local_env: &ClientEnvironment<'_>,
 ) -> Result<(), FlagError> {
     config.healthcheck = health_config(args)?;
     let mut labels = BTreeMap::new();
@@ -64,10 +64,12 @@ pub(super) fn apply_to_container_config(
 /// Applies the additional flags to the `HostConfig`.
 pub(super) fn apply_to_host_config(host: &mut HostConfig, args: &ExtraRunArgs) -> Result<(), FlagError> {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
-    host.log_config = log_config(args)?;
+    host.log_config = build_log_config(args)?;
     host.annotations = parse_key_values("--annotation", &args.annotation, true)?;
     host.runtime = text(&args.runtime);
-    host.mounts = non_empty(&args.mount).map(|all| mount::parse_all(&all)).transpose()?;
+    host.mounts = non_empty(&args.mount)
+        .map(|all| mount::parse_mount_flags(&all))
+        .transpose()?;
     host.volume_driver = text(&args.volume_driver);
     host.blkio_weight = args.blkio_weight.unwrap_or(0);
     host.memory_swappiness = args.memory_swappiness;
@@ -84,7 +86,7 @@ pub(super) fn apply_to_host_config(host: &mut HostConfig, args: &ExtraRunArgs) -
 }
 
 /// Normalizes capabilities like docker's client: full names, sorted and deduplicated.
-pub(super) fn capabilities(texts: &[String]) -> Option<Words> {
+pub(super) fn normalize_capabilities(texts: &[String]) -> Option<Words> {
     let full = texts.iter().map(|text| match text.trim().to_ascii_uppercase() {
         text if text == "ALL" || text.starts_with("CAP_") => text,
         text => format!("CAP_{text}"),
@@ -94,7 +96,7 @@ pub(super) fn capabilities(texts: &[String]) -> Option<Words> {
 }
 
 /// Normalizes `--add-host` values to `NAME:ADDRESS`; also accepts `NAME=ADDRESS` and bracketed IPv6 addresses.
-pub(super) fn extra_hosts(texts: &[String]) -> Result<Vec<String>, FlagError> {
+pub(super) fn normalize_extra_hosts(texts: &[String]) -> Result<Vec<String>, FlagError> {
     let one = |text: &String| match text.split_once('=').or_else(|| text.split_once(':')) {
         Some((name, address)) if !name.is_empty() => {
             let plain = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
@@ -105,7 +107,7 @@ pub(super) fn extra_hosts(texts: &[String]) -> Result<Vec<String>, FlagError> {
     texts.iter().map(one).collect()
 }
 
-fn log_config(args: &ExtraRunArgs) -> Result<LogConfig, FlagError> {
+fn build_log_config(args: &ExtraRunArgs) -> Result<LogConfig, FlagError> {
     let driver = args.log_driver.clone().unwrap_or_default();
     if driver == "none" && !args.log_opt.is_empty() {
         let reason = "the log driver none takes no options";

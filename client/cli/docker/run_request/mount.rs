@@ -5,7 +5,7 @@ use berth_wire::size;
 
 use super::{FlagError, flag_error};
 
-pub(super) fn parse_all(texts: &[String]) -> Result<Vec<Mount>, FlagError> {
+pub(super) fn parse_mount_flags(texts: &[String]) -> Result<Vec<Mount>, FlagError> {
     let one = |text: &String| parse(text).map_err(|reason| flag_error("--mount", text, reason));
     texts.iter().map(one).collect()
 }

@@ -19,7 +19,7 @@ fn request_json_or_error(flags: &str) -> String {
     let Command::Run(args) = cli.command else {
         panic!("not run")
     };
-    let local_env = Environment {
+    let local_env = ClientEnvironment {
         variable: &|name| (name == "HOME").then(|| "/here".to_owned()),
         file: &|path| match path {
             path if path == Path::new("vars") => Ok("# remark\n\nA=1\n  B=x y\nHOME\nNONE\n".to_owned()),

@@ -3,7 +3,7 @@
 use berth_wire::docker::{HostConfig, RestartPolicy};
 use berth_wire::size;
 
-use super::{FlagError, flag_error, restart_policy};
+use super::{FlagError, flag_error, parse_restart_policy};
 use crate::args::UpdateContainerArgs;
 
 /// Builds the container update request from the flags.
@@ -22,7 +22,7 @@ pub(crate) fn update_request(args: &UpdateContainerArgs) -> Result<HostConfig, F
     };
     let restart_policy = match args.restart.as_deref() {
         None => RestartPolicy::default(),
-        policy => restart_policy(policy)?,
+        policy => parse_restart_policy(policy)?,
     };
     Ok(HostConfig {
         memory: size("--memory", &args.memory)?,

@@ -11,7 +11,7 @@ enum Suggestion {
     Unsupported(&'static str),
 }
 
-const COMMANDS: [(&str, Suggestion); 69] = [
+const COMMAND_SUGGESTIONS: [(&str, Suggestion); 69] = [
     // Commands of etcdctl v3.
     ("put", Instead("set KEY VALUE")),
     ("del", Instead("rm KEY")),
@@ -95,7 +95,7 @@ const COMMANDS: [(&str, Suggestion); 69] = [
 ];
 
 /// etcdctl v3 flags: the command they apply to (empty for any), the flag, and the berth equivalent.
-const FLAGS: [(&str, &str, &str); 11] = [
+const FLAG_SUGGESTIONS: [(&str, &str, &str); 11] = [
     ("get", "--prefix", "tree KEY"),
     ("get", "--from-key", "ls --recursive KEY"),
     ("get", "--keys-only", "ls --recursive KEY"),
@@ -111,7 +111,7 @@ const FLAGS: [(&str, &str, &str); 11] = [
 
 /// Suggests the berth equivalent of another tool's command.
 pub(super) fn suggest_command(name: &str) -> Option<String> {
-    let (_, suggestion) = COMMANDS.iter().find(|(word, _)| *word == name)?;
+    let (_, suggestion) = COMMAND_SUGGESTIONS.iter().find(|(word, _)| *word == name)?;
     Some(match suggestion {
         Instead(line) => {
             let word = line.split(' ').next().unwrap_or(line);
@@ -123,7 +123,7 @@ pub(super) fn suggest_command(name: &str) -> Option<String> {
 
 /// Suggests the berth equivalent of another tool's flag.
 pub(super) fn suggest_flag(command: &str, name: &str) -> Option<String> {
-    let mut flags = FLAGS.iter();
+    let mut flags = FLAG_SUGGESTIONS.iter();
     let found = flags.find(|(of, flag, _)| *flag == name && (*of == command || of.is_empty()));
     found.map(|(_, _, line)| format!("there is no flag {name}; this does it: berth {line}"))
 }
@@ -136,7 +136,7 @@ mod tests {
     use crate::args::Cli;
 
     /// Asserts that every command and flag in `line` exists.
-    fn assert_valid(line: &str) {
+    fn assert_valid_command_line(line: &str) {
         let root = Cli::command();
         let mut command = &root;
         let mut follows_flag = false;
@@ -161,21 +161,21 @@ mod tests {
 
     #[test]
     fn suggestions_are_valid_berth_commands() {
-        for (word, suggestion) in COMMANDS {
+        for (word, suggestion) in COMMAND_SUGGESTIONS {
             assert!(
                 Cli::command().find_subcommand(word).is_none(),
                 "{word} is a command here"
             );
             if let Instead(line) = suggestion {
-                assert_valid(line);
+                assert_valid_command_line(line);
             }
         }
-        for (command, name, line) in FLAGS {
+        for (command, name, line) in FLAG_SUGGESTIONS {
             assert!(
                 command.is_empty() || Cli::command().find_subcommand(command).is_some(),
                 "{name}"
             );
-            assert_valid(line);
+            assert_valid_command_line(line);
         }
         let hint = suggest_command("put").expect("a suggestion");
         assert_eq!(

@@ -11,7 +11,7 @@ use berth_wire::cluster::Machine;
 
 use super::Machines;
 use super::shell::Shell;
-use super::show::url;
+use super::show::engine_url;
 use crate::args::{MachineEnvArgs, UserShell};
 use crate::terminal::print;
 
@@ -44,7 +44,7 @@ pub(super) fn fetch_certificates(machine: &Machine) -> anyhow::Result<PathBuf> {
         "{} returned no certificate",
         machine.name
     );
-    remove(machine)?;
+    remove_certificates(machine)?;
     let directory = cert_dir(machine)?;
     let write = || {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
@@ -61,7 +61,7 @@ pub(super) fn fetch_certificates(machine: &Machine) -> anyhow::Result<PathBuf> {
     Ok(directory)
 }
 
-pub(super) fn remove(machine: &Machine) -> anyhow::Result<()> {
+pub(super) fn remove_certificates(machine: &Machine) -> anyhow::Result<()> {
     let directory = cert_dir(machine)?;
     match fs::remove_dir_all(&directory) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -87,7 +87,7 @@ pub(super) fn print_docker_flags(machine: &Machine) -> anyhow::Result<()> {
     let files: String = files
         .map(|(flag, file)| format!("--{flag}=\"{directory}/{file}\"\n"))
         .collect();
-    Ok(print(&format!("--tlsverify\n{files}-H={}\n", url(machine)))?)
+    Ok(print(&format!("--tlsverify\n{files}-H={}\n", engine_url(machine)))?)
 }
 
 pub(super) fn print_docker_env(machines: &Machines, args: &MachineEnvArgs) -> anyhow::Result<()> {
@@ -102,7 +102,7 @@ pub(super) fn print_docker_env(machines: &Machines, args: &MachineEnvArgs) -> an
         return Ok(print(&env_script(shell, [None; 4], "-u"))?);
     };
     let machine = machines.find(name)?;
-    let (url, directory) = (url(machine), ensure_certificates(machine)?);
+    let (url, directory) = (engine_url(machine), ensure_certificates(machine)?);
     Ok(print(&env_script(
         shell,
         ["1", &url, &directory, name].map(Some),

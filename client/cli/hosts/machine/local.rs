@@ -19,7 +19,7 @@ const QEMU_DRIVER_SCRIPT: &str = concat!(include_str!("bridge.sh"), include_str!
 /// The /24 prefix of local machine addresses; the bridge is `.1`. Must match `bridge.sh`.
 const SUBNET_PREFIX: &str = "198.19.255";
 
-pub(super) fn directory(machine: &Machine) -> &str {
+pub(super) fn machine_directory(machine: &Machine) -> &str {
     machine.driver.home().map_or("", |(_, directory)| directory)
 }
 
@@ -40,7 +40,14 @@ pub(super) fn run_driver_script(machine: &Machine, args: &[&str]) -> anyhow::Res
     let number = machine.address.rsplit('.').next().unwrap_or_default();
     let mut command = Command::new("sh");
     command
-        .args(["-c", script, "berth-machine", action, directory(machine), number])
+        .args([
+            "-c",
+            script,
+            "berth-machine",
+            action,
+            machine_directory(machine),
+            number,
+        ])
         .args(rest)
         .stdin(Stdio::null());
     let output = command.output().context("cannot run sh")?;
@@ -98,7 +105,7 @@ pub(super) async fn prepare_machine(machines: &Machines, name: &str, parent: &Pa
 
 /// A separate data directory and cgroup parent for a local machine, which shares this host's file system and cgroups.
 pub(super) fn isolation_settings(machine: &Machine) -> [(&'static str, String); 2] {
-    let directory = directory(machine);
+    let directory = machine_directory(machine);
     // The directory hash distinguishes same-named machines of two clusters on one host.
     let sum = directory
         .bytes()
@@ -136,7 +143,7 @@ pub(super) fn shut_down(machine: &Machine) -> anyhow::Result<()> {
 
 /// Deletes the machine and all its data.
 pub(super) fn destroy(machine: &Machine) -> anyhow::Result<()> {
-    let directory = directory(machine);
+    let directory = machine_directory(machine);
     if !Path::new(directory).exists() {
         return Ok(());
     }

@@ -32,7 +32,7 @@ pub(super) async fn prepare_vm(machines: &Machines, args: &MachineCreateArgs) ->
     );
     base_image_path(args)?;
     let mut machine = local::prepare_machine(machines, &args.name, &args.local_dir).await?;
-    let directory = local::directory(&machine).to_owned();
+    let directory = local::machine_directory(&machine).to_owned();
     machine.settings = "/etc/berth".to_owned();
     machine.driver = MachineDriver::Qemu {
         owner: machines.own_host_id.clone(),

@@ -20,7 +20,7 @@ const SERVICE_SCRIPT: &str = include_str!("service.sh");
 const OUTPUT_MARKER: &str = "berth-output\n";
 
 /// Runs a script as root, using non-interactive sudo if needed.
-const AS_ROOT: &str =
+const RUN_AS_ROOT_SCRIPT: &str =
     r#"echo berth-output; if [ "$(id -u)" = 0 ]; then exec sh -c "$@"; else exec sudo -n sh -c "$@"; fi"#;
 
 /// Give up on an unresponsive machine after ten seconds, even in the middle of a command.
@@ -64,7 +64,9 @@ fn ssh_options(access: &SshAccess) -> Vec<String> {
 
 /// Whether `StrictHostKeyChecking` is at its default, `ask`. Any other setting by the user is respected.
 fn prompts_for_unknown_host_keys(access: &SshAccess, options: &[String]) -> bool {
-    let settings = ssh_with(access, options, &["-G"]).stdin(Stdio::null()).output();
+    let settings = ssh_command_with_options(access, options, &["-G"])
+        .stdin(Stdio::null())
+        .output();
     settings.is_ok_and(|settings| {
         String::from_utf8_lossy(&settings.stdout)
             .lines()
@@ -74,10 +76,10 @@ fn prompts_for_unknown_host_keys(access: &SshAccess, options: &[String]) -> bool
 
 /// An ssh command with options and destination, but no remote command.
 pub(super) fn ssh(access: &SshAccess, flags: &[&str]) -> Command {
-    ssh_with(access, &ssh_options(access), flags)
+    ssh_command_with_options(access, &ssh_options(access), flags)
 }
 
-fn ssh_with(access: &SshAccess, options: &[String], flags: &[&str]) -> Command {
+fn ssh_command_with_options(access: &SshAccess, options: &[String], flags: &[&str]) -> Command {
     let mut command = Command::new("ssh");
     command.args(options).args(flags);
     if !access.user.is_empty() {
@@ -131,7 +133,15 @@ impl<'a> Shell<'a> {
     fn run_script(&self, argv: &[&str], input: Stdio) -> anyhow::Result<Output> {
         let settings = self.machine.settings.as_str();
         let all = [
-            &["sh", "-c", AS_ROOT, "sh", SERVICE_SCRIPT, "berth-machine", settings],
+            &[
+                "sh",
+                "-c",
+                RUN_AS_ROOT_SCRIPT,
+                "sh",
+                SERVICE_SCRIPT,
+                "berth-machine",
+                settings,
+            ],
             argv,
         ]
         .concat();
@@ -299,7 +309,13 @@ mod tests {
     fn login_banner_is_stripped_from_script_output() -> anyhow::Result<()> {
         let line = format!(
             "echo Welcome; {}",
-            wrap_for_any_shell(&shlex::try_join(["sh", "-c", AS_ROOT, "sh", "true\necho 'result'"])?)
+            wrap_for_any_shell(&shlex::try_join([
+                "sh",
+                "-c",
+                RUN_AS_ROOT_SCRIPT,
+                "sh",
+                "true\necho 'result'"
+            ])?)
         );
         let output = Command::new("sh").args(["-c", &line]).output()?;
         assert_eq!(strip_banner(str::from_utf8(&output.stdout)?), "result\n");

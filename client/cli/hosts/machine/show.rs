@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use super::{Machines, client_files, local};
 use crate::args::{GlobalFlags, MachineLsArgs, Output};
 use crate::exit::Failure;
-use crate::format::{Format, Row};
+use crate::format::{OutputTemplate, Row};
 use crate::terminal::{print, print_line};
 
-const TITLES: [(&str, &str); 8] = [
+const MACHINE_COLUMN_HEADERS: [(&str, &str); 8] = [
     ("Name", "NAME"),
     ("Active", "ACTIVE"),
     ("DriverName", "DRIVER"),
@@ -21,7 +21,7 @@ const TITLES: [(&str, &str); 8] = [
     ("Error", "ERRORS"),
 ];
 
-pub(super) fn url(machine: &Machine) -> String {
+pub(super) fn engine_url(machine: &Machine) -> String {
     let Machine {
         address, engine_port, ..
     } = machine;
@@ -32,15 +32,15 @@ pub(super) fn url(machine: &Machine) -> String {
     }
 }
 
-fn into_error(failure: Failure) -> anyhow::Error {
+fn failure_to_anyhow(failure: Failure) -> anyhow::Error {
     failure.error.unwrap_or_else(|| anyhow!("broken pipe"))
 }
 
 impl Machines {
     /// The machine that `DOCKER_HOST` points to.
-    pub(super) fn active(&self) -> Option<&Machine> {
+    pub(super) fn active_machine(&self) -> Option<&Machine> {
         let host = std::env::var("DOCKER_HOST").ok()?;
-        self.all.iter().find(|machine| url(machine) == host)
+        self.all.iter().find(|machine| engine_url(machine) == host)
     }
 
     pub(super) fn state(&self, machine: &Machine, hosts: &[HostRow]) -> &'static str {
@@ -66,31 +66,44 @@ impl Machines {
             }
             let values = [
                 machine.name.clone(),
-                if self.active() == Some(machine) { "*" } else { "-" }.to_owned(),
+                if self.active_machine() == Some(machine) {
+                    "*"
+                } else {
+                    "-"
+                }
+                .to_owned(),
                 machine.driver.name().to_owned(),
                 state.to_owned(),
-                url(machine),
+                engine_url(machine),
                 host.map_or("", |row| if row.host.is_member { "member" } else { "gateway" })
                     .to_owned(),
                 host.map_or_else(|| "Unknown".to_owned(), |row| format!("v{}", row.host.version)),
                 if host.is_none() { "it has left the cluster" } else { "" }.to_owned(),
             ];
-            rows.push(TITLES.iter().map(|(field, _)| *field).zip(values).collect::<Row>());
+            rows.push(
+                MACHINE_COLUMN_HEADERS
+                    .iter()
+                    .map(|(field, _)| *field)
+                    .zip(values)
+                    .collect::<Row>(),
+            );
         }
         if global.output == Output::Json {
             let rows = rows.into_iter().map(|row| row.into_iter().collect::<Value>());
             print_line(&rows.collect::<Value>().to_string())?;
             return Ok(0);
         }
-        let columns = TITLES.map(|(field, _)| format!("{{{{.{field}}}}}")).join("\t");
+        let columns = MACHINE_COLUMN_HEADERS
+            .map(|(field, _)| format!("{{{{.{field}}}}}"))
+            .join("\t");
         let format = match &args.format {
             _ if args.quiet => "{{.Name}}".to_owned(),
             Some(format) => format.clone(),
             None => format!("table {columns}"),
         };
-        Format::new(&format)
-            .and_then(|format| format.print(&TITLES, rows))
-            .map_err(into_error)?;
+        OutputTemplate::new(&format)
+            .and_then(|format| format.print(&MACHINE_COLUMN_HEADERS, rows))
+            .map_err(failure_to_anyhow)?;
         Ok(0)
     }
 }
@@ -139,9 +152,9 @@ pub(super) fn inspect(machine: &Machine, format: Option<&str>) -> anyhow::Result
     });
     match format {
         Some(format) => print(
-            &Format::new(format)
+            &OutputTemplate::new(format)
                 .and_then(|format| format.render_object(&document))
-                .map_err(into_error)?,
+                .map_err(failure_to_anyhow)?,
         )?,
         None => print_line(&serde_json::to_string_pretty(&document)?)?,
     }

@@ -10,14 +10,14 @@ use tokio::sync::Mutex;
 use super::Candidate;
 use crate::boot_time::BootTime;
 use crate::exit::{self, Failure};
-use crate::keys::store_module::OUTAGE_STATUS;
-use crate::lease::{Lease, Renewal};
-use crate::terminal::report;
+use crate::keys::store_module::STORE_UNREACHABLE_STATUS;
+use crate::lease::{Lease, RenewalResult};
+use crate::terminal::print_diagnostic;
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 use berth_discovery::follow::{EventOrGap, ResumableWatch, StoreBackoff, store_error_code};
 
 /// A candidate whose name is stored in the election key while it leads.
-pub(super) struct KeyCandidate<'a> {
+pub(super) struct KeyBasedCandidate<'a> {
     client: &'a EtcdClient,
     key: &'a str,
     name: &'a str,
@@ -29,7 +29,7 @@ pub(super) struct KeyCandidate<'a> {
     create_lock: Arc<Mutex<()>>,
 }
 
-impl<'a> KeyCandidate<'a> {
+impl<'a> KeyBasedCandidate<'a> {
     pub(super) fn new(client: &'a EtcdClient, key: &'a str, name: &'a str, ttl: u64) -> Self {
         Self {
             client,
@@ -64,7 +64,7 @@ impl<'a> KeyCandidate<'a> {
         // The key from this candidate's previous term may not have expired yet.
         if self.has_led.load(Ordering::Relaxed) {
             let sent = BootTime::now();
-            if let Renewal::Done = self.renew(self.client).await {
+            if let RenewalResult::Done = self.renew(self.client).await {
                 return Ok(Some(Lease::new(self.ttl, sent)));
             }
         }
@@ -93,9 +93,9 @@ impl<'a> KeyCandidate<'a> {
     }
 }
 
-impl Candidate for KeyCandidate<'_> {
+impl Candidate for KeyBasedCandidate<'_> {
     async fn campaign(&self) -> Result<Lease, Failure> {
-        let mut retry = StoreBackoff::with_logger(report);
+        let mut retry = StoreBackoff::with_logger(print_diagnostic);
         loop {
             let attempt = async {
                 let lease = self.try_become_leader().await?;
@@ -112,25 +112,25 @@ impl Candidate for KeyCandidate<'_> {
                     }
                 }
                 Err(failures) => {
-                    let retry_result = retry.wait_if_retryable(OUTAGE_STATUS, failures).await;
+                    let retry_result = retry.wait_if_retryable(STORE_UNREACHABLE_STATUS, failures).await;
                     retry_result.map_err(|failures| exit::store_failure(failures.into_error()))?;
                 }
             }
         }
     }
 
-    async fn renew(&self, client: &EtcdClient) -> Renewal {
+    async fn renew(&self, client: &EtcdClient) -> RenewalResult {
         let call = KeysCall::put(self.key)
             .query("prevValue", self.name)
             .form("refresh", true)
             .form("ttl", self.ttl);
         match client.send(&call).await {
-            Ok(_) => Renewal::Done,
+            Ok(_) => RenewalResult::Done,
             Err(failures) if matches!(store_error_code(&failures), Some(COMPARE_FAILED | KEY_NOT_FOUND)) => {
                 self.has_led.store(false, Ordering::Relaxed);
-                Renewal::Gone
+                RenewalResult::Gone
             }
-            Err(failures) => Renewal::Failed(failures.into_error().chain()),
+            Err(failures) => RenewalResult::Failed(failures.into_error().chain()),
         }
     }
 

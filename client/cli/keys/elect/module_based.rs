@@ -4,8 +4,8 @@ use berth_sdk::{EtcdClient, Method, query_of};
 
 use super::Candidate;
 use crate::exit::Failure;
-use crate::keys::store_module::{acquire, call_module};
-use crate::lease::{Lease, Renewal};
+use crate::keys::store_module::{acquire, send_lock_api_request};
+use crate::lease::{Lease, RenewalResult};
 
 /// Key prefix of the leader module's queues.
 const QUEUE_PREFIX: &str = "/_etcd/mod/lock/";
@@ -39,15 +39,15 @@ impl Candidate for LeaderApiCandidate<'_> {
         Ok(lease)
     }
 
-    async fn renew(&self, client: &EtcdClient) -> Renewal {
+    async fn renew(&self, client: &EtcdClient) -> RenewalResult {
         // `timeout=0`: if the queue entry has expired, another candidate leads, so fail instead of queueing again.
         let renewal = format!("{}&timeout=0", self.campaign_path());
-        call_module(client, Method::PUT, &renewal).await.into()
+        send_lock_api_request(client, Method::PUT, &renewal).await.into()
     }
 
     async fn step_down(&self) -> Result<(), String> {
         let path = format!("{}?{}", self.path, query_of(&[("name", self.name)]));
-        call_module(self.client, Method::DELETE, &path)
+        send_lock_api_request(self.client, Method::DELETE, &path)
             .await
             .into_release_result()
     }

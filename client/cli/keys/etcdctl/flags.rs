@@ -89,10 +89,10 @@ pub(super) fn move_flags_to_front(flags: &[Flag], args: &[String]) -> Vec<String
 fn is_flag(flags: &[Flag], arg: &str) -> bool {
     let name = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-'));
     let name = name.map(|name| name.split('=').next().unwrap_or_default());
-    name.is_some_and(|name| find(flags, name).is_some())
+    name.is_some_and(|name| find_flag(flags, name).is_some())
 }
 
-fn find<'a>(flags: &'a [Flag], name: &str) -> Option<&'a Flag> {
+fn find_flag<'a>(flags: &'a [Flag], name: &str) -> Option<&'a Flag> {
     flags.iter().find(|flag| flag.names.contains(&name))
 }
 
@@ -116,7 +116,7 @@ pub(super) fn parse(flags: &[Flag], args: &[String]) -> Result<(FlagValues, Vec<
             Some((name, value)) => (name, Some(value)),
             None => (name, None),
         };
-        let flag = find(flags, name).ok_or_else(|| format!("flag provided but not defined: -{name}"))?;
+        let flag = find_flag(flags, name).ok_or_else(|| format!("flag provided but not defined: -{name}"))?;
         let value = match (value, flag.kind) {
             (Some(value), _) => value.to_owned(),
             (None, FlagKind::Bool) => "true".to_owned(),
@@ -182,7 +182,7 @@ fn parse_go_int(text: &str) -> Result<i64, &'static str> {
 mod tests {
     use super::*;
 
-    const FLAGS: &[Flag] = &[
+    const TEST_FLAGS: &[Flag] = &[
         Flag {
             names: &["in-order"],
             kind: FlagKind::Bool,
@@ -228,7 +228,7 @@ mod tests {
             ("-r / -- env", "-r / -- env"),
         ] {
             assert_eq!(
-                move_flags_to_front(FLAGS, &split_args(line)).join(" "),
+                move_flags_to_front(TEST_FLAGS, &split_args(line)).join(" "),
                 expected,
                 "{line}"
             );
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn parses_flags() {
-        let check = |line: &str| match parse(FLAGS, &split_args(line)) {
+        let check = |line: &str| match parse(TEST_FLAGS, &split_args(line)) {
             Ok((values, rest)) => format!("{:?} {}", values.0, rest.join(" ")),
             Err(reason) => reason,
         };

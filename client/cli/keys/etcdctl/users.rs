@@ -5,20 +5,20 @@ use super::flags::{Flag, FlagKind, FlagValues, move_flags_to_front, parse};
 use super::{Invocation, unknown_command};
 use crate::args::{AccessArgs, AuthCommand, RoleChangeArgs, RoleCommand, UserCommand};
 use crate::exit::{Failure, Outcome};
-use crate::keys::kv::{Session, users};
+use crate::keys::kv::{StoreSession, users};
 use crate::terminal::print;
 
-const fn flag(names: &'static [&'static str], kind: FlagKind, help: &'static str) -> Flag {
+const fn define_flag(names: &'static [&'static str], kind: FlagKind, help: &'static str) -> Flag {
     Flag { names, kind, help }
 }
 
-const USER_GRANT_FLAGS: &[Flag] = &[flag(&["roles"], FlagKind::List, "a role")];
+const USER_GRANT_FLAGS: &[Flag] = &[define_flag(&["roles"], FlagKind::List, "a role")];
 
 const ROLE_GRANT_FLAGS: &[Flag] = &[
-    flag(&["path"], FlagKind::Text, "a key, or a key prefix followed by *"),
-    flag(&["read"], FlagKind::Bool, "read and watch"),
-    flag(&["write"], FlagKind::Bool, "write and remove"),
-    flag(&["readwrite", "rw"], FlagKind::Bool, "both"),
+    define_flag(&["path"], FlagKind::Text, "a key, or a key prefix followed by *"),
+    define_flag(&["read"], FlagKind::Bool, "read and watch"),
+    define_flag(&["write"], FlagKind::Bool, "write and remove"),
+    define_flag(&["readwrite", "rw"], FlagKind::Bool, "both"),
 ];
 
 /// A parsed `user`, `role` or `auth` command.
@@ -29,7 +29,7 @@ enum ParsedCommand {
 }
 
 /// Runs `user`, `role` or `auth`.
-pub(super) async fn execute(invocation: Invocation, mut session: Session, sync: bool) -> Outcome {
+pub(super) async fn execute(invocation: Invocation, mut session: StoreSession, sync: bool) -> Outcome {
     let Some((name, rest)) = invocation.args.split_first() else {
         print(&command_help(invocation.spec))?;
         return Ok(0);
@@ -55,15 +55,15 @@ pub(super) async fn execute(invocation: Invocation, mut session: Session, sync: 
         _ => ParsedCommand::Auth(parse_auth_command(name, &args)?),
     };
     if sync {
-        session.sync().await?;
+        session.sync_endpoints().await?;
     }
     // etcdctl prints the endpoints twice here: once for its client and once for its auth API.
     session.log_endpoints();
     session.log_endpoints();
     match parsed_command {
-        ParsedCommand::User(command) => users::user(&session, command).await,
-        ParsedCommand::Role(command) => users::role(&session, command).await,
-        ParsedCommand::Auth(command) => users::auth(&session, command).await,
+        ParsedCommand::User(command) => users::run_user_command(&session, command).await,
+        ParsedCommand::Role(command) => users::run_role_command(&session, command).await,
+        ParsedCommand::Auth(command) => users::run_auth_command(&session, command).await,
     }
 }
 
@@ -130,7 +130,7 @@ fn parse_role_change(
     let Some(path) = values.string_value("path") else {
         return usage_error("No path specified; please use `--path`");
     };
-    users::check_path(&path)?;
+    users::require_canonical_path(&path)?;
     let access = AccessArgs {
         read: values.is_set("read"),
         write: values.is_set("write"),

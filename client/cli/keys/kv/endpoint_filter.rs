@@ -45,15 +45,15 @@ impl EndpointFilter<'_> {
         let mut named = endpoints.to_vec();
         holders.fill_ids(&mut named);
         let is_unknown = |endpoint: &ServiceEndpoint| holders.owner_of(endpoint).is_none();
-        holders.needs_more_documents(&named) || self.tag.is_some() && named.iter().any(is_unknown)
+        holders.needs_instance_metadata(&named) || self.tag.is_some() && named.iter().any(is_unknown)
     }
 }
 
 /// Reads the service instances' JSON metadata at and below a key.
 async fn read_instances(store: &EtcdClient, key: &str) -> Result<Vec<Instance>, SdkError> {
-    fn collect(node: &Node, documents: &mut Vec<Instance>) {
+    fn collect_instances(node: &Node, documents: &mut Vec<Instance>) {
         documents.extend(node.value.as_deref().map(Instance::new));
-        node.nodes.iter().for_each(|node| collect(node, documents));
+        node.nodes.iter().for_each(|node| collect_instances(node, documents));
     }
     let options = GetOptions {
         recursive: true,
@@ -61,7 +61,7 @@ async fn read_instances(store: &EtcdClient, key: &str) -> Result<Vec<Instance>, 
     };
     let mut documents = Vec::new();
     match store.get(key, options).await {
-        Ok(response) => collect(&response.event.node, &mut documents),
+        Ok(response) => collect_instances(&response.event.node, &mut documents),
         // Treat a missing key or a permission error as having no instance metadata.
         Err(error) if error.is_store_refusal() => {}
         Err(error) => return Err(error),

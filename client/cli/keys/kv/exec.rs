@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use super::Session;
+use super::StoreSession;
 use super::endpoint_filter::EndpointFilter;
 use super::watch::{ChangeStream, exec_watch, signal_exit_code};
 use crate::args::{ExecWatchArgs, PortFilter};
 use crate::child::{Child, Signals};
 use crate::exit::{Failure, Outcome};
-use crate::terminal::report;
+use crate::terminal::print_diagnostic;
 use berth_discovery::announce::{key_segment_error, services_directory};
 use berth_discovery::endpoints::{EndpointOwners, endpoints_by_service};
-use berth_discovery::follow::{Debounce, Follower, KeyValueMap};
+use berth_discovery::follow::{Debounce, DirectoryWatcher, KeyValueMap};
 
 /// Debounce for service changes, so that replacing an instance (a removal and an addition) runs the command only once.
 const DEBOUNCE: Debounce = Debounce {
@@ -19,7 +19,7 @@ const DEBOUNCE: Debounce = Debounce {
     max_delay: Duration::from_secs(1),
 };
 
-pub(crate) async fn run(session: &Session, args: ExecWatchArgs) -> Outcome {
+pub(crate) async fn run(session: &StoreSession, args: ExecWatchArgs) -> Outcome {
     if let Some(service) = args.service.clone() {
         return watch_service(session, &service, args).await;
     }
@@ -31,15 +31,15 @@ pub(crate) async fn run(session: &Session, args: ExecWatchArgs) -> Outcome {
 
 /// Runs the command whenever the address list changes. Changes during a run are coalesced into one more run
 /// with the latest list.
-async fn watch_service(session: &Session, service: &str, args: ExecWatchArgs) -> Outcome {
+async fn watch_service(session: &StoreSession, service: &str, args: ExecWatchArgs) -> Outcome {
     if let Some(reason) = key_segment_error(service) {
         return Err(Failure::usage(format!(
             "{service:?} is not a valid service name: {reason}"
         )));
     }
     let directory = services_directory(&args.prefix);
-    let mut follower =
-        Follower::new(session.client(), vec![format!("{directory}/{service}")], DEBOUNCE).with_logger(report);
+    let mut follower = DirectoryWatcher::new(session.client(), vec![format!("{directory}/{service}")], DEBOUNCE)
+        .with_logger(print_diagnostic);
     let mut signals = Signals::new()?;
     let (mut delivered, mut latest) = (None, None);
     let mut running: Option<Child> = None;
@@ -54,7 +54,7 @@ async fn watch_service(session: &Session, service: &str, args: ExecWatchArgs) ->
             change = follower.next() => {
                 let change = change.map_err(|failures| session.request_failure(failures, false))?;
                 let filter = EndpointFilter { store: session.client(), directory: &directory, service, tag: None };
-                latest = Some(addresses(filter, &change.files, args.port.as_ref()).await);
+                latest = Some(format_service_addresses(filter, &change.files, args.port.as_ref()).await);
             }
             ended = wait_for_exit(running.as_ref()) => {
                 ended?;
@@ -67,7 +67,7 @@ async fn watch_service(session: &Session, service: &str, args: ExecWatchArgs) ->
                     // Wait for the running command before exiting, so that a restarted `exec-watch` cannot
                     // run a second copy alongside it. A second signal exits immediately.
                     tokio::select! {
-                        ended = running.exited() => drop(ended),
+                        ended = running.wait_for_exit() => drop(ended),
                         _ = signals.next() => {}
                     }
                 }
@@ -80,13 +80,17 @@ async fn watch_service(session: &Session, service: &str, args: ExecWatchArgs) ->
 /// Waits for the command to exit, ignoring its status. Fails if it cannot be executed.
 async fn wait_for_exit(running: Option<&Child>) -> Result<(), Failure> {
     match running {
-        Some(running) => running.exited().await.map(drop),
+        Some(running) => running.wait_for_exit().await.map(drop),
         None => std::future::pending().await,
     }
 }
 
 /// The service's addresses, deduplicated and space-separated.
-async fn addresses(filter: EndpointFilter<'_>, files: &KeyValueMap, port: Option<&PortFilter>) -> String {
+async fn format_service_addresses(
+    filter: EndpointFilter<'_>,
+    files: &KeyValueMap,
+    port: Option<&PortFilter>,
+) -> String {
     let files = files.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let mut services = endpoints_by_service(filter.directory, files, &EndpointOwners::default());
     let endpoints = services.remove(filter.service).unwrap_or_default();

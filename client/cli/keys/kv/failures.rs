@@ -5,19 +5,19 @@ use berth_sdk::{Endpoint, Failures, SdkError, TlsProblem};
 use crate::exit::Failure;
 
 /// A failure as etcdctl prints it.
-pub(super) fn error(code: u8, text: &str) -> Failure {
+pub(super) fn etcdctl_error(code: u8, text: &str) -> Failure {
     Failure::new(code, anyhow::Error::msg(format!("Error:  {text}")))
 }
 
 /// Formats a failed request. Requests that etcd's client does not retry are reported without the per-member error list.
-pub(super) fn failure(code: u8, failures: &Failures, once: bool) -> Failure {
+pub(super) fn etcdctl_request_error(code: u8, failures: &Failures, once: bool) -> Failure {
     let errors = failures.errors();
     if let Some(store_error) = failures.refusal() {
-        return error(code, &store_error.to_string());
+        return etcdctl_error(code, &store_error.to_string());
     }
     match errors {
-        [only] if once => error(code, &go_error_message(only)),
-        errors => error(
+        [only] if once => etcdctl_error(code, &go_error_message(only)),
+        errors => etcdctl_error(
             code,
             &format!(
                 "{}\n{}",
@@ -136,7 +136,9 @@ mod tests {
             endpoint,
             source: io::Error::from(nix::errno::Errno::ECONNREFUSED),
         };
-        let failed = failure(4, &Failures::from(refused), false).error.expect("a text");
+        let failed = etcdctl_request_error(4, &Failures::from(refused), false)
+            .error
+            .expect("a text");
         assert_eq!(
             failed.to_string(),
             "Error:  client: etcd cluster is unavailable or misconfigured; error #0: dial tcp 127.0.0.1:1: connect: \

@@ -6,17 +6,17 @@ use std::time::Duration;
 use berth_sdk::{KeysCall, SdkError};
 use serde::Serialize;
 
-use super::Session;
+use super::StoreSession;
 use super::endpoint_filter::EndpointFilter;
 use super::watch::signal_exit_code;
 use crate::args::{LookupArgs, PortFilter};
 use crate::exit::{self, Failure, Outcome};
-use crate::format::Format;
-use crate::terminal::{StopSignals, print, report};
+use crate::format::OutputTemplate;
+use crate::terminal::{StopSignals, print, print_diagnostic};
 use berth_discovery::announce::{key_segment_error, parse_endpoint_key, services_directory};
 use berth_discovery::endpoints;
 use berth_discovery::error_codes::KEY_NOT_FOUND;
-use berth_discovery::follow::{Debounce, Follower, StoreBackoff};
+use berth_discovery::follow::{Debounce, DirectoryWatcher, StoreBackoff};
 
 /// Print every version of the list, without debouncing.
 const NO_DEBOUNCE: Debounce = Debounce {
@@ -39,14 +39,14 @@ struct LookupEndpoint {
 
 /// A service lookup and its output format.
 struct LookupQuery<'a> {
-    session: &'a Session,
+    session: &'a StoreSession,
     directory: String,
     filter: EndpointFilter<'a>,
     port: Option<PortFilter>,
-    format: Option<Format>,
+    format: Option<OutputTemplate>,
 }
 
-pub(crate) async fn lookup(session: &Session, args: LookupArgs) -> Outcome {
+pub(crate) async fn lookup(session: &StoreSession, args: LookupArgs) -> Outcome {
     let LookupArgs { service, port, .. } = &args;
     if let Some(reason) = key_segment_error(service) {
         return Err(Failure::usage(format!(
@@ -64,7 +64,7 @@ pub(crate) async fn lookup(session: &Session, args: LookupArgs) -> Outcome {
             tag: args.tag.as_deref(),
         },
         port: port.clone(),
-        format: args.template.as_deref().map(Format::new).transpose()?,
+        format: args.template.as_deref().map(OutputTemplate::new).transpose()?,
     };
     if args.watch {
         let mut stop_signals = StopSignals::new()?;
@@ -99,15 +99,15 @@ impl LookupQuery<'_> {
         let call = KeysCall::get(&self.directory, false, true, false);
         let nodes = match self.session.send(&call).await {
             Ok(response) => response.event.node.nodes,
-            Err(failure) if is_missing(&failure) => Vec::new(),
+            Err(failure) if is_key_not_found(&failure) => Vec::new(),
             Err(failure) => return Err(failure),
         };
         let values = nodes.iter().filter_map(|node| Some((&node.key, node.value.as_ref()?)));
-        Ok(self.endpoints(values))
+        Ok(self.parse_endpoints(values))
     }
 
     /// Parses key-value pairs into endpoints, keeping those that match the requested port.
-    fn endpoints<'k>(&self, keys: impl Iterator<Item = (&'k String, &'k String)>) -> Vec<LookupEndpoint> {
+    fn parse_endpoints<'k>(&self, keys: impl Iterator<Item = (&'k String, &'k String)>) -> Vec<LookupEndpoint> {
         let fits = |endpoint: &LookupEndpoint| {
             let port = self.port.as_ref();
             port.is_none_or(|port| port.matches(endpoint.port, &endpoint.protocol))
@@ -140,13 +140,14 @@ impl LookupQuery<'_> {
     /// Prints the endpoint list and a blank line on every change, until an error occurs.
     async fn follow(&self) -> Result<Infallible, Failure> {
         let directories = vec![self.directory.clone()];
-        let mut follower = Follower::new(self.session.client(), directories, NO_DEBOUNCE).with_logger(report);
-        let mut retry = StoreBackoff::with_logger(report);
+        let mut follower =
+            DirectoryWatcher::new(self.session.client(), directories, NO_DEBOUNCE).with_logger(print_diagnostic);
+        let mut retry = StoreBackoff::with_logger(print_diagnostic);
         let mut last = None;
         loop {
             let change = follower.next().await;
             let change = change.map_err(|failures| self.session.request_failure(failures, false))?;
-            let endpoints = match self.apply_filter(self.endpoints(change.files.iter())).await {
+            let endpoints = match self.apply_filter(self.parse_endpoints(change.files.iter())).await {
                 Ok(endpoints) => endpoints,
                 Err(error) if error.may_pass() => {
                     retry.wait("changes cannot be watched", &error).await;
@@ -188,7 +189,7 @@ fn address_lines(endpoints: &[LookupEndpoint]) -> String {
     addresses.iter().map(|address| format!("{address}\n")).collect()
 }
 
-fn is_missing(failure: &Failure) -> bool {
+fn is_key_not_found(failure: &Failure) -> bool {
     let error = failure.error.as_ref().and_then(|error| error.downcast_ref());
     error.and_then(SdkError::store_code) == Some(KEY_NOT_FOUND)
 }
@@ -216,18 +217,18 @@ fn is_address(value: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn endpoint(key: &str, value: &str) -> Option<String> {
+    fn endpoint_json(key: &str, value: &str) -> Option<String> {
         endpoint_from_key(key, value).map(|endpoint| serde_json::to_string(&endpoint).expect("a document"))
     }
 
     #[test]
     fn registration_keys_parse_as_endpoints() {
         assert_eq!(
-            endpoint("80-tcp", "10.0.0.2:80").as_deref(),
+            endpoint_json("80-tcp", "10.0.0.2:80").as_deref(),
             Some(r#"{"port":80,"protocol":"tcp","container":null,"address":"10.0.0.2:80"}"#)
         );
         assert_eq!(
-            endpoint("53-udp.0123456789ab", "[fd00::1]:53").as_deref(),
+            endpoint_json("53-udp.0123456789ab", "[fd00::1]:53").as_deref(),
             Some(r#"{"port":53,"protocol":"udp","container":"0123456789ab","address":"[fd00::1]:53"}"#)
         );
         for (key, value) in [
@@ -240,7 +241,7 @@ mod tests {
             ("80-tcp", "a\nb:80"),
             ("80-tcp", ""),
         ] {
-            assert_eq!(endpoint(key, value), None, "{key} {value:?}");
+            assert_eq!(endpoint_json(key, value), None, "{key} {value:?}");
         }
     }
 

@@ -5,15 +5,15 @@ use std::time::Duration;
 use berth_sdk::{Endpoint, MembersError, Method, SdkError, key_path};
 use berth_wire::etcd::{Health, Member, Standing, StandingsBody};
 
-use super::{CliStyle, KeyFormat, Session, failures};
+use super::{CliStyle, KeyFormat, StoreSession, failures};
 use crate::args::{HealthArgs, MemberCommand};
-use crate::exit::{Failure, NOT_HEALTHY, Outcome, STORE_ERROR};
+use crate::exit::{CLUSTER_UNHEALTHY, Failure, Outcome, STORE_ERROR};
 use crate::terminal::{StopSignals, print, print_line};
 
 /// Poll interval of `cluster-health --forever`.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(crate) async fn member(session: &Session, command: MemberCommand) -> Outcome {
+pub(crate) async fn run_member_command(session: &StoreSession, command: MemberCommand) -> Outcome {
     match command {
         MemberCommand::List => list(session).await,
         MemberCommand::Add { name, peer_url } => add(session, &name, &peer_url).await,
@@ -23,7 +23,7 @@ pub(crate) async fn member(session: &Session, command: MemberCommand) -> Outcome
     }
 }
 
-async fn list(session: &Session) -> Outcome {
+async fn list(session: &StoreSession) -> Outcome {
     let client = session.client();
     let failed = |error| session.members_api_failure(error);
     // etcdctl ignores the output format when listing members.
@@ -78,25 +78,25 @@ fn format_member(member: &Member, leader: &str) -> String {
     )
 }
 
-async fn add(session: &Session, name: &str, peer_url: &str) -> Outcome {
+async fn add(session: &StoreSession, name: &str, peer_url: &str) -> Outcome {
     let client = session.client();
     let failed = |error| session.members_api_failure(error);
     let added = client.add_member(&[peer_url.to_owned()]).await.map_err(failed)?;
     print_line(&format!("Added member named {name} with ID {} to cluster", added.id))?;
     let members = client.members().await.map_err(failed)?;
-    print(&etcd_environment(name, &added.id, &members))?;
+    print(&format_new_member_env(name, &added.id, &members))?;
     if session.style() == CliStyle::Berth {
-        let cluster = initial_cluster(name, &added.id, &members);
+        let cluster = format_initial_cluster(name, &added.id, &members);
         print_line(&format!(
             "\nNext, on its host:\n{}",
-            start_command(name, peer_url, &cluster)
+            new_member_command_line(name, peer_url, &cluster)
         ))?;
     }
     Ok(0)
 }
 
 /// The command that starts the new member.
-fn start_command(name: &str, peer_url: &str, cluster: &str) -> String {
+fn new_member_command_line(name: &str, peer_url: &str, cluster: &str) -> String {
     let address = peer_url.split_once("://").map_or(peer_url, |(_, address)| address);
     format!(
         "berth store --name {name} --initial-cluster-state existing --initial-cluster {cluster} \
@@ -105,7 +105,7 @@ fn start_command(name: &str, peer_url: &str, cluster: &str) -> String {
 }
 
 /// The `--initial-cluster` value for the new member.
-fn initial_cluster(name: &str, id: &str, members: &[Member]) -> String {
+fn format_initial_cluster(name: &str, id: &str, members: &[Member]) -> String {
     let mut cluster = Vec::new();
     for member in members {
         let name = if member.id == id { name } else { &member.name };
@@ -117,12 +117,12 @@ fn initial_cluster(name: &str, id: &str, members: &[Member]) -> String {
 }
 
 /// The `ETCD_*` environment variables to start the new member with.
-fn etcd_environment(name: &str, id: &str, members: &[Member]) -> String {
-    let cluster = initial_cluster(name, id, members);
+fn format_new_member_env(name: &str, id: &str, members: &[Member]) -> String {
+    let cluster = format_initial_cluster(name, id, members);
     format!("\nETCD_NAME={name:?}\nETCD_INITIAL_CLUSTER={cluster:?}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n")
 }
 
-async fn remove(session: &Session, id: &str) -> Outcome {
+async fn remove(session: &StoreSession, id: &str) -> Outcome {
     let client = session.client();
     let failed = |error| session.members_api_failure(error);
     let members = client.members().await.map_err(failed)?;
@@ -141,7 +141,7 @@ async fn remove(session: &Session, id: &str) -> Outcome {
     Ok(0)
 }
 
-async fn update(session: &Session, id: &str, peer_urls: &str) -> Outcome {
+async fn update(session: &StoreSession, id: &str, peer_urls: &str) -> Outcome {
     let urls: Vec<String> = peer_urls.split(',').map(str::to_owned).collect();
     let updated = session.client().update_member(id, &urls).await;
     updated.map_err(|error| session.members_api_failure(error))?;
@@ -149,7 +149,7 @@ async fn update(session: &Session, id: &str, peer_urls: &str) -> Outcome {
     Ok(0)
 }
 
-async fn move_leader(session: &Session, member: Option<String>) -> Outcome {
+async fn move_leader(session: &StoreSession, member: Option<String>) -> Outcome {
     let client = session.client();
     let failed = |error| session.members_api_failure(error);
     let members = client.members().await.map_err(failed)?;
@@ -176,7 +176,7 @@ fn resolve_member_id<'a>(members: &'a [Member], wanted: &str) -> Result<&'a str,
     }
 }
 
-pub(crate) async fn health(session: &Session, args: HealthArgs) -> Outcome {
+pub(crate) async fn run_cluster_health(session: &StoreSession, args: HealthArgs) -> Outcome {
     let mut stop_signals = StopSignals::new()?;
     loop {
         let code = tokio::select! {
@@ -197,17 +197,17 @@ pub(crate) async fn health(session: &Session, args: HealthArgs) -> Outcome {
     }
 }
 
-async fn check_cluster_health(session: &Session) -> Outcome {
+async fn check_cluster_health(session: &StoreSession) -> Outcome {
     let members = match session.client().members().await {
         Ok(members) => members,
         Err(error) => {
             print_line("cluster may be unhealthy: failed to list members")?;
             return Err(match (session.style(), error) {
                 (CliStyle::Etcdctl, MembersError::Unanswered(failures)) => {
-                    failures::failure(STORE_ERROR, &failures, false)
+                    failures::etcdctl_request_error(STORE_ERROR, &failures, false)
                 }
                 (CliStyle::Etcdctl, error @ MembersError::Refused { .. }) => {
-                    failures::error(STORE_ERROR, &error.to_string())
+                    failures::etcdctl_error(STORE_ERROR, &error.to_string())
                 }
                 (CliStyle::Berth, error) => session.members_api_failure(error),
             });
@@ -233,15 +233,15 @@ async fn check_cluster_health(session: &Session) -> Outcome {
     }
     let (verdict, code) = match healthy {
         healthy if healthy == members.len() => ("healthy", 0),
-        0 => ("unavailable", NOT_HEALTHY),
-        _ => ("degraded", NOT_HEALTHY),
+        0 => ("unavailable", CLUSTER_UNHEALTHY),
+        _ => ("degraded", CLUSTER_UNHEALTHY),
     };
     print_line(&format!("cluster is {verdict}"))?;
     Ok(code)
 }
 
 /// Checks the health of another host's member through the local member. Older builds do not support this.
-async fn remote_health_problem(session: &Session, member: &Member) -> Option<&'static str> {
+async fn remote_health_problem(session: &StoreSession, member: &Member) -> Option<&'static str> {
     let path = key_path("/berth/hosts", &format!("{}/health", member.name));
     let response = session.client().raw(Method::GET, &path, None).await.ok()?;
     match serde_json::from_slice::<Health>(&response.body).ok()?.health.as_str() {
@@ -270,7 +270,7 @@ async fn is_peer_port_responsive(member: &Member) -> bool {
 }
 
 /// Checks a member's health, trying each client URL until one responds.
-async fn check_member(session: &Session, member: &Member, cluster: Option<&str>) -> Result<bool, Failure> {
+async fn check_member(session: &StoreSession, member: &Member, cluster: Option<&str>) -> Result<bool, Failure> {
     let id = &member.id;
     if member.client_urls.is_empty() {
         print_line(&format!(
@@ -313,13 +313,13 @@ async fn check_member(session: &Session, member: &Member, cluster: Option<&str>)
 }
 
 /// The cluster ID that a URL reports, if it differs from ours.
-async fn mismatched_cluster_id(session: &Session, url: &str, cluster: Option<&str>) -> Option<String> {
+async fn mismatched_cluster_id(session: &StoreSession, url: &str, cluster: Option<&str>) -> Option<String> {
     let (endpoint, cluster) = (Endpoint::parse(url, None).ok()?, cluster?);
     let reported = session.client().cluster_id(Some(&endpoint)).await.ok()??;
     (reported != cluster).then_some(reported)
 }
 
-async fn query_health(session: &Session, url: &str) -> Result<bool, SdkError> {
+async fn query_health(session: &StoreSession, url: &str) -> Result<bool, SdkError> {
     let endpoint = Endpoint::parse(url, None)?;
     session.client().health(&endpoint).await
 }
@@ -328,7 +328,7 @@ async fn query_health(session: &Session, url: &str) -> Result<bool, SdkError> {
 mod tests {
     use super::*;
 
-    fn member(id: &str, name: &str) -> Member {
+    fn sample_member(id: &str, name: &str) -> Member {
         Member {
             id: id.to_owned(),
             name: name.to_owned(),
@@ -340,11 +340,11 @@ mod tests {
     #[test]
     fn members_are_listed() {
         assert_eq!(
-            format_member(&member("a1", "one"), "a1"),
+            format_member(&sample_member("a1", "one"), "a1"),
             "a1: name=one peerURLs=http://a1:1,http://a1:2 clientURLs=http://a1:3 isLeader=true"
         );
         assert_eq!(
-            format_member(&member("b2", ""), "a1"),
+            format_member(&sample_member("b2", ""), "a1"),
             "b2[unstarted]: peerURLs=http://b2:1,http://b2:2"
         );
     }
@@ -352,7 +352,7 @@ mod tests {
     #[test]
     fn new_member_gets_etcd_environment() {
         assert_eq!(
-            etcd_environment("new", "b2", &[member("a1", "one"), member("b2", "")]),
+            format_new_member_env("new", "b2", &[sample_member("a1", "one"), sample_member("b2", "")]),
             "\nETCD_NAME=\"new\"\nETCD_INITIAL_CLUSTER=\"one=http://a1:1,one=http://a1:2,new=http://b2:1,new=http://b2:2\"\n\
              ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n"
         );

@@ -53,7 +53,7 @@ pub(crate) struct ConnectionConfig {
 
 /// A store client with the command's output settings.
 #[derive(Debug, Clone)]
-pub(crate) struct Session {
+pub(crate) struct StoreSession {
     client: EtcdClient,
     key_format: KeyFormat,
     style: CliStyle,
@@ -61,7 +61,7 @@ pub(crate) struct Session {
     debug: bool,
 }
 
-impl Session {
+impl StoreSession {
     /// Opens a session with Berth's conventions.
     pub(crate) fn open(global: &GlobalFlags, store: &StoreClientFlags) -> Result<Self, Failure> {
         let key_format = match global.format {
@@ -85,7 +85,7 @@ impl Session {
         Self::new(connection, key_format, CliStyle::Berth)
     }
 
-    /// Opens a session with etcdctl's conventions. Call [`Session::sync`] next.
+    /// Opens a session with etcdctl's conventions. Call [`StoreSession::sync_endpoints`] next.
     pub(crate) fn for_etcdctl(connection: ConnectionConfig, key_format: KeyFormat) -> Result<Self, Failure> {
         Self::new(connection, key_format, CliStyle::Etcdctl)
     }
@@ -141,7 +141,7 @@ impl Session {
     }
 
     /// Replaces the endpoints with the client URLs of all members, as etcdctl does before a command.
-    pub(crate) async fn sync(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn sync_endpoints(&mut self) -> Result<(), Failure> {
         if self.debug {
             eprint_line(&format!(
                 "start to sync cluster using endpoints({})",
@@ -157,14 +157,14 @@ impl Session {
                     eprint_line(&format!(
                         "Try '--no-sync' if you want to access non-published client endpoints({given})."
                     ));
-                    return Err(failures::error(STORE_ERROR, "client: no endpoints available"));
+                    return Err(failures::etcdctl_error(STORE_ERROR, "client: no endpoints available"));
                 }
                 self.client = self
                     .client
                     .with_members(parse_endpoints(&urls.join(","), Some(DEFAULT_PORT))?)?;
             }
             Err(MembersError::Unanswered(failures)) if failures::never_connected(&failures) => {
-                return Err(failures::failure(STORE_UNREACHABLE, &failures, false));
+                return Err(failures::etcdctl_request_error(STORE_UNREACHABLE, &failures, false));
             }
             // Keep the configured endpoints; the command itself will report any error.
             Err(MembersError::Unanswered(_) | MembersError::Refused { .. }) => {}
@@ -203,7 +203,7 @@ impl Session {
         self.key_format == KeyFormat::Json && self.style == CliStyle::Berth
     }
 
-    pub(crate) fn is_simple(&self) -> bool {
+    pub(crate) fn is_simple_format(&self) -> bool {
         self.key_format == KeyFormat::Simple
     }
 
@@ -214,7 +214,7 @@ impl Session {
 
     /// Like `send`, but formats errors as etcdctl does for requests that it never retries. Retry behaviour is
     /// the same as for `send`.
-    pub(crate) async fn send_once(&self, call: &KeysCall) -> Result<KeyAnswer, Failure> {
+    pub(crate) async fn send_with_brief_errors(&self, call: &KeysCall) -> Result<KeyAnswer, Failure> {
         self.send_with_timeout(call, true).await
     }
 
@@ -241,7 +241,7 @@ impl Session {
                 STORE_UNREACHABLE,
                 anyhow::anyhow!("the store did not respond within {total_timeout:?}"),
             ),
-            CliStyle::Etcdctl => failures::error(STORE_ERROR, "context deadline exceeded"),
+            CliStyle::Etcdctl => failures::etcdctl_error(STORE_ERROR, "context deadline exceeded"),
         }
     }
 
@@ -249,7 +249,7 @@ impl Session {
     pub(crate) fn request_failure(&self, failures: Failures, once: bool) -> Failure {
         match self.style {
             CliStyle::Berth => exit::store_failure(failures.into_error()),
-            CliStyle::Etcdctl => failures::failure(STORE_ERROR, &failures, once),
+            CliStyle::Etcdctl => failures::etcdctl_request_error(STORE_ERROR, &failures, once),
         }
     }
 
@@ -257,7 +257,7 @@ impl Session {
     pub(crate) fn usage_error(&self, text: &str) -> Failure {
         match self.style {
             CliStyle::Berth => Failure::usage(text.to_owned()),
-            CliStyle::Etcdctl => failures::error(FAILED, text),
+            CliStyle::Etcdctl => failures::etcdctl_error(FAILED, text),
         }
     }
 
@@ -273,11 +273,11 @@ impl Session {
     }
 
     /// Prints a key in the requested output format.
-    pub(crate) fn show(&self, response: &KeyAnswer) -> io::Result<()> {
+    pub(crate) fn print_response(&self, response: &KeyAnswer) -> io::Result<()> {
         match &self.key_format {
             KeyFormat::Simple => print(&show::format_simple(&response.event)),
             KeyFormat::Extended => print(&show::format_extended(response)),
-            KeyFormat::Json => print(&show::json(&response.event)),
+            KeyFormat::Json => print(&show::format_json(&response.event)),
             KeyFormat::Unknown(name) => {
                 eprint_line(&format!("Unsupported output format: {name}"));
                 Ok(())

@@ -6,9 +6,9 @@ use berth_wire::etcd::{Event, Node};
 /// The `simple` format: the value, or the previous value after a delete.
 pub(super) fn format_simple(event: &Event) -> String {
     if event.action != "delete" {
-        return format!("{}\n", value(&event.node));
+        return format!("{}\n", value_or_empty(&event.node));
     }
-    let before = event.prev_node.as_ref().map(value).unwrap_or_default();
+    let before = event.prev_node.as_ref().map(value_or_empty).unwrap_or_default();
     format!("PrevNode.Value: {before}\n")
 }
 
@@ -20,49 +20,49 @@ pub(super) fn format_extended(response: &KeyAnswer) -> String {
         node.key, node.created_index, node.modified_index
     );
     if let Some(before) = &response.event.prev_node {
-        text.push_str(&format!("PrevNode.Value: {}\n", value(before)));
+        text.push_str(&format!("PrevNode.Value: {}\n", value_or_empty(before)));
     }
     text.push_str(&format!("TTL: {}\nIndex: {}\n", node.ttl.unwrap_or(0), response.index));
     if response.event.action != "delete" {
-        text.push_str(&format!("\n{}\n", value(node)));
+        text.push_str(&format!("\n{}\n", value_or_empty(node)));
     }
     text
 }
 
-fn value(node: &Node) -> &str {
+fn value_or_empty(node: &Node) -> &str {
     node.value.as_deref().unwrap_or_default()
 }
 
 /// The `json` format, as etcd's client encodes a response: same field order, and `null` for missing fields.
-pub(super) fn json(event: &Event) -> String {
+pub(super) fn format_json(event: &Event) -> String {
     let mut text = String::from("{\"action\":");
-    quote(&event.action, &mut text);
+    write_go_json_string(&event.action, &mut text);
     text.push_str(",\"node\":");
-    json_node(&event.node, &mut text);
+    write_node_json(&event.node, &mut text);
     text.push_str(",\"prevNode\":");
     match &event.prev_node {
-        Some(before) => json_node(before, &mut text),
+        Some(before) => write_node_json(before, &mut text),
         None => text.push_str("null"),
     }
     text.push_str("}\n");
     text
 }
 
-fn json_node(node: &Node, text: &mut String) {
+fn write_node_json(node: &Node, text: &mut String) {
     text.push_str("{\"key\":");
-    quote(&node.key, text);
+    write_go_json_string(&node.key, text);
     if node.dir {
         text.push_str(",\"dir\":true");
     }
     text.push_str(",\"value\":");
-    quote(value(node), text);
+    write_go_json_string(value_or_empty(node), text);
     text.push_str(",\"nodes\":");
     if node.nodes.is_empty() {
         text.push_str("null");
     } else {
         for (at, inner) in node.nodes.iter().enumerate() {
             text.push(if at == 0 { '[' } else { ',' });
-            json_node(inner, text);
+            write_node_json(inner, text);
         }
         text.push(']');
     }
@@ -72,7 +72,7 @@ fn json_node(node: &Node, text: &mut String) {
     ));
     if let Some(expiration) = &node.expiration {
         text.push_str(",\"expiration\":");
-        quote(expiration, text);
+        write_go_json_string(expiration, text);
     }
     if let Some(ttl) = node.ttl.filter(|ttl| *ttl != 0) {
         text.push_str(&format!(",\"ttl\":{ttl}"));
@@ -81,7 +81,7 @@ fn json_node(node: &Node, text: &mut String) {
 }
 
 /// Quotes a string like Go's `encoding/json`, which also escapes HTML characters.
-pub(crate) fn quote(value: &str, text: &mut String) {
+pub(crate) fn write_go_json_string(value: &str, text: &mut String) {
     text.push('"');
     for c in value.chars() {
         match c {
@@ -102,7 +102,7 @@ pub(crate) fn quote(value: &str, text: &mut String) {
 mod tests {
     use super::*;
 
-    fn event(text: &str) -> Event {
+    fn event_from_json(text: &str) -> Event {
         serde_json::from_str(text).expect("an event")
     }
 
@@ -119,14 +119,14 @@ mod tests {
                 "\n",
             ),
         ] {
-            assert_eq!(format_simple(&event(text)), expected);
+            assert_eq!(format_simple(&event_from_json(text)), expected);
         }
     }
 
     #[test]
     fn extended_format_prints_indexes_and_ttl() {
         let response = |text: &str| KeyAnswer {
-            event: event(text),
+            event: event_from_json(text),
             index: 9,
             document: String::new(),
         };
@@ -154,7 +154,7 @@ mod tests {
                 "{\"action\":\"get\",\"node\":{\"key\":\"/q\",\"dir\":true,\"value\":\"\",\"nodes\":[{\"key\":\"/q/1\",\"value\":\"1\",\"nodes\":null,\"createdIndex\":0,\"modifiedIndex\":0}],\"createdIndex\":0,\"modifiedIndex\":0,\"expiration\":\"2026-01-01T00:00:00Z\",\"ttl\":7},\"prevNode\":null}\n",
             ),
         ] {
-            assert_eq!(json(&event(text)), expected);
+            assert_eq!(format_json(&event_from_json(text)), expected);
         }
     }
 }

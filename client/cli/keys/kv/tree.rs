@@ -3,24 +3,24 @@
 use berth_sdk::KeysCall;
 use berth_wire::etcd::Node;
 
-use super::Session;
+use super::StoreSession;
 use crate::args::TreeArgs;
 use crate::exit::Outcome;
 use crate::terminal::print;
 
-pub(crate) async fn run(session: &Session, args: TreeArgs) -> Outcome {
+pub(crate) async fn run(session: &StoreSession, args: TreeArgs) -> Outcome {
     let call = KeysCall::get(&args.key, true, true, args.quorum);
     let response = session.send(&call).await?;
-    if session.is_simple() {
-        print(&draw(&response.event.node, args.values))?;
+    if session.is_simple_format() {
+        print(&render_tree(&response.event.node, args.values))?;
     } else {
-        session.show(&response)?;
+        session.print_response(&response)?;
     }
     Ok(0)
 }
 
 /// Renders the tree, followed by directory and key counts.
-fn draw(root: &Node, values: bool) -> String {
+fn render_tree(root: &Node, values: bool) -> String {
     let mut drawing = TreeRenderer {
         text: String::new(),
         directories: 0,
@@ -89,11 +89,11 @@ mod tests {
         )
         .expect("a node");
         assert_eq!(
-            draw(&root, false),
+            render_tree(&root, false),
             "/\n├── d/\n│   ├── x\n│   └── y\n└── f\n\n1 directory, 3 keys\n"
         );
-        assert!(draw(&root, true).contains("└── f = \"a\\nb\"\n"));
+        assert!(render_tree(&root, true).contains("└── f = \"a\\nb\"\n"));
         let one: Node = serde_json::from_str(r#"{"key":"/f","value":"1"}"#).expect("a node");
-        assert_eq!(draw(&one, false), "/f\n\n0 directories, 1 key\n");
+        assert_eq!(render_tree(&one, false), "/f\n\n0 directories, 1 key\n");
     }
 }

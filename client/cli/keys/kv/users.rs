@@ -4,17 +4,17 @@ use berth_sdk::MembersError;
 use berth_wire::etcd::{KeyPermissions, Permissions, RoleChange, UserChange};
 use serde::Serialize;
 
-use super::{CliStyle, Session};
+use super::{CliStyle, StoreSession};
 use crate::args::{AccessArgs, AuthCommand, RoleChangeArgs, RoleCommand, UserCommand};
 use crate::exit::{Failure, Outcome};
 use crate::password;
 use crate::terminal::{print, print_line, write_stderr};
 
-pub(crate) async fn user(session: &Session, command: UserCommand) -> Outcome {
+pub(crate) async fn run_user_command(session: &StoreSession, command: UserCommand) -> Outcome {
     let client = session.client();
     let failed = |error| session.members_api_failure(error);
     match command {
-        UserCommand::Add { user } => return add(session, &user).await,
+        UserCommand::Add { user } => return add_user(session, &user).await,
         UserCommand::Get { user } => {
             let found = client.user(&user).await.map_err(failed)?;
             if session.is_json() {
@@ -49,14 +49,14 @@ pub(crate) async fn user(session: &Session, command: UserCommand) -> Outcome {
                 grant: roles,
                 ..empty_user_change(&user)
             };
-            update(session, &change).await?;
+            update_user(session, &change).await?;
         }
         UserCommand::Revoke { user, roles } => {
             let change = UserChange {
                 revoke: roles,
                 ..empty_user_change(&user)
             };
-            update(session, &change).await?;
+            update_user(session, &change).await?;
         }
         UserCommand::Passwd { user } => {
             ensure_user_exists(session, &user).await?;
@@ -78,7 +78,7 @@ fn empty_user_change(user: &str) -> UserChange {
     }
 }
 
-async fn update(session: &Session, change: &UserChange) -> Result<(), Failure> {
+async fn update_user(session: &StoreSession, change: &UserChange) -> Result<(), Failure> {
     let updated = session.client().put_user(change).await;
     updated.map_err(|error| session.members_api_failure(error))?;
     print_line(&format!("User {} updated", change.user))?;
@@ -86,7 +86,7 @@ async fn update(session: &Session, change: &UserChange) -> Result<(), Failure> {
 }
 
 /// Fails if the user does not exist. Succeeds for a user that references a missing role.
-async fn ensure_user_exists(session: &Session, user: &str) -> Result<(), Failure> {
+async fn ensure_user_exists(session: &StoreSession, user: &str) -> Result<(), Failure> {
     let users = session.client().users().await;
     let users = users.map_err(|error| session.members_api_failure(error))?;
     if users.iter().any(|found| found.user == user) {
@@ -95,7 +95,7 @@ async fn ensure_user_exists(session: &Session, user: &str) -> Result<(), Failure
     Err(Failure::usage(format!("auth: User {user} does not exist.")))
 }
 
-async fn add(session: &Session, user_arg: &str) -> Outcome {
+async fn add_user(session: &StoreSession, user_arg: &str) -> Outcome {
     let client = session.client();
     let (name, given) = match user_arg.split_once(':') {
         Some((name, password)) => (name, Some(password.to_owned())),
@@ -133,7 +133,7 @@ pub(crate) fn prompt_password(style: CliStyle, prompt: &str) -> Result<String, F
     }
 }
 
-pub(crate) async fn role(session: &Session, command: RoleCommand) -> Outcome {
+pub(crate) async fn run_role_command(session: &StoreSession, command: RoleCommand) -> Outcome {
     let client = session.client();
     let failed = |error| session.members_api_failure(error);
     match command {
@@ -185,7 +185,7 @@ pub(crate) async fn role(session: &Session, command: RoleCommand) -> Outcome {
 }
 
 /// When `role list` is rejected, etcdctl prints only the HTTP status.
-fn role_list_failure(session: &Session, error: MembersError) -> Failure {
+fn role_list_failure(session: &StoreSession, error: MembersError) -> Failure {
     match (session.style(), error) {
         (CliStyle::Etcdctl, MembersError::Refused { status, .. }) => {
             Failure::usage(format!("unexpected status code {status}"))
@@ -194,13 +194,13 @@ fn role_list_failure(session: &Session, error: MembersError) -> Failure {
     }
 }
 
-async fn change_role_permissions(session: &Session, args: RoleChangeArgs, grant: bool) -> Outcome {
+async fn change_role_permissions(session: &StoreSession, args: RoleChangeArgs, grant: bool) -> Outcome {
     let RoleChangeArgs { role, path, access } = args;
-    check_path(&path)?;
+    require_canonical_path(&path)?;
     let client = session.client();
     let failed = |error| session.members_api_failure(error);
     client.role(&role).await.map_err(failed)?;
-    let permissions = Some(permissions(path, access));
+    let permissions = Some(permissions_from_args(path, access));
     let change = RoleChange {
         role,
         grant: permissions.clone().filter(|_| grant),
@@ -211,7 +211,7 @@ async fn change_role_permissions(session: &Session, args: RoleChangeArgs, grant:
     Ok(0)
 }
 
-fn permissions(path: String, access: AccessArgs) -> Permissions {
+fn permissions_from_args(path: String, access: AccessArgs) -> Permissions {
     let AccessArgs { read, write, readwrite } = access;
     let list = |wanted: bool| wanted.then(|| vec![path.clone()]);
     Permissions {
@@ -223,7 +223,7 @@ fn permissions(path: String, access: AccessArgs) -> Permissions {
 }
 
 /// Rejects a non-canonical path, which could never match a key.
-pub(crate) fn check_path(path: &str) -> Result<(), Failure> {
+pub(crate) fn require_canonical_path(path: &str) -> Result<(), Failure> {
     let canonical = canonical_path(path);
     if canonical == path {
         return Ok(());
@@ -251,7 +251,7 @@ fn canonical_path(path: &str) -> String {
     format!("/{}{end}", parts.join("/"))
 }
 
-pub(crate) async fn auth(session: &Session, command: AuthCommand) -> Outcome {
+pub(crate) async fn run_auth_command(session: &StoreSession, command: AuthCommand) -> Outcome {
     let (enabled, message) = match command {
         AuthCommand::Enable => (true, "Authentication Enabled"),
         AuthCommand::Disable => (false, "Authentication Disabled"),

@@ -5,10 +5,10 @@ use std::process::{Child, Command};
 
 use berth_sdk::{KeyAnswer, KeysCall};
 
-use super::{CliStyle, Session};
+use super::{CliStyle, StoreSession};
 use crate::args::WatchArgs;
 use crate::exit::{Failure, Outcome};
-use crate::terminal::{StopSignals, eprint_line, print_line, report};
+use crate::terminal::{StopSignals, eprint_line, print_diagnostic, print_line};
 use berth_discovery::follow::{EventOrGap, ResumableWatch, StoreBackoff};
 
 /// Maximum number of concurrent `exec-watch` commands. At the limit the watch waits for the oldest, then
@@ -17,7 +17,7 @@ const MAX_CONCURRENT_COMMANDS: usize = 32;
 
 /// A stream of key change events.
 pub(crate) struct ChangeStream<'a> {
-    session: &'a Session,
+    session: &'a StoreSession,
     source: WatchMode<'a>,
 }
 
@@ -37,16 +37,22 @@ enum WatchMode<'a> {
 
 impl<'a> ChangeStream<'a> {
     /// Watches a key after the given index, for `exec-watch`.
-    pub(crate) fn new(session: &'a Session, key: &'a str, recursive: bool, after_index: Option<u64>) -> Self {
+    pub(crate) fn new(session: &'a StoreSession, key: &'a str, recursive: bool, after_index: Option<u64>) -> Self {
         Self::with_mode(session, key, recursive, after_index, true)
     }
 
-    fn with_mode(session: &'a Session, key: &'a str, recursive: bool, after_index: Option<u64>, forever: bool) -> Self {
+    fn with_mode(
+        session: &'a StoreSession,
+        key: &'a str,
+        recursive: bool,
+        after_index: Option<u64>,
+        forever: bool,
+    ) -> Self {
         let next = wait_index(after_index);
         let source = if forever && session.style() == CliStyle::Berth {
             WatchMode::Forever {
                 events: Box::new(ResumableWatch::new(session.client(), key, recursive, next)),
-                retry: StoreBackoff::with_logger(report),
+                retry: StoreBackoff::with_logger(print_diagnostic),
             }
         } else {
             WatchMode::Once { key, recursive, next }
@@ -69,7 +75,7 @@ impl<'a> ChangeStream<'a> {
                     Ok(EventOrGap::Resumed) => retry.reset(),
                     Ok(EventOrGap::Gap(why)) => {
                         retry.reset();
-                        report(&format!("changes were missed: {why}"));
+                        print_diagnostic(&format!("changes were missed: {why}"));
                     }
                     Err(failures) => {
                         let retry_result = retry.wait_if_retryable("changes cannot be watched", failures).await;
@@ -86,7 +92,7 @@ fn wait_index(index: Option<u64>) -> Option<u64> {
     index.filter(|index| *index > 0).map(|index| index.saturating_add(1))
 }
 
-pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Outcome {
+pub(crate) async fn watch(session: &StoreSession, args: WatchArgs) -> Outcome {
     let mut stop_signals = StopSignals::new()?;
     let (recursive, after) = (args.recursive, args.after_index);
     let mut changes = ChangeStream::with_mode(session, &args.key, recursive, after, args.forever);
@@ -102,7 +108,7 @@ pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Outcome {
         if args.recursive {
             print_line(&format!("[{}] {}", response.event.action, response.event.node.key))?;
         }
-        session.show(&response)?;
+        session.print_response(&response)?;
         if !args.forever {
             return Ok(0);
         }
@@ -110,14 +116,14 @@ pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Outcome {
 }
 
 /// Exit code of a watch stopped by a signal. Ctrl-C gives 0, as in etcdctl.
-pub(super) fn signal_exit_code(session: &Session, signal: &str) -> u8 {
+pub(super) fn signal_exit_code(session: &StoreSession, signal: &str) -> u8 {
     match (session.style(), signal) {
         (_, "SIGINT") => 0,
         (CliStyle::Etcdctl | CliStyle::Berth, _) => 143,
     }
 }
 
-pub(crate) async fn exec_watch(session: &Session, mut changes: ChangeStream<'_>, command: &[OsString]) -> Outcome {
+pub(crate) async fn exec_watch(session: &StoreSession, mut changes: ChangeStream<'_>, command: &[OsString]) -> Outcome {
     let mut stop_signals = StopSignals::new()?;
     let Some((program, args)) = command.split_first() else {
         return Err(session.usage_error("key and command to exec required"));
@@ -134,15 +140,15 @@ pub(crate) async fn exec_watch(session: &Session, mut changes: ChangeStream<'_>,
         }
         wait_for_free_slot(&mut running).await?;
         let mut command = Command::new(program);
-        command.args(args).envs(environment(&response));
+        command.args(args).envs(watch_event_env_vars(&response));
         match command.spawn() {
             Ok(child) => running.push(child),
-            Err(error) => return Err(cannot_run(session, program, &error)),
+            Err(error) => return Err(spawn_failure(session, program, &error)),
         }
     }
 }
 
-fn cannot_run(session: &Session, program: &OsString, error: &std::io::Error) -> Failure {
+fn spawn_failure(session: &StoreSession, program: &OsString, error: &std::io::Error) -> Failure {
     let program = program.to_string_lossy();
     match session.style() {
         CliStyle::Berth => Failure::usage(format!("{program}: {error}")),
@@ -167,7 +173,7 @@ async fn wait_for_free_slot(running: &mut Vec<Child>) -> Result<(), Failure> {
 }
 
 /// Environment variables passed to an `exec-watch` command.
-fn environment(response: &KeyAnswer) -> [(&'static str, String); 4] {
+fn watch_event_env_vars(response: &KeyAnswer) -> [(&'static str, String); 4] {
     let node = &response.event.node;
     [
         ("ETCD_WATCH_ACTION", response.event.action.clone()),

@@ -8,14 +8,14 @@ use berth_wire::etcd::Node;
 use super::{HeldLock, LockQueue};
 use crate::boot_time::BootTime;
 use crate::exit::{self, Failure};
-use crate::keys::store_module::OUTAGE_STATUS;
-use crate::lease::{Lease, Renewal};
-use crate::terminal::report;
+use crate::keys::store_module::STORE_UNREACHABLE_STATUS;
+use crate::lease::{Lease, RenewalResult};
+use crate::terminal::print_diagnostic;
 use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_discovery::follow::StoreBackoff;
 
 /// A lock waiter, queued with an in-order key.
-pub(super) struct KeyQueue<'a> {
+pub(super) struct KeyBasedLockQueue<'a> {
     client: &'a EtcdClient,
     /// The store directory that holds the lock's wait queue.
     directory: &'a str,
@@ -27,7 +27,7 @@ pub(super) struct KeyQueue<'a> {
     entry_key: RefCell<Option<String>>,
 }
 
-impl<'a> KeyQueue<'a> {
+impl<'a> KeyBasedLockQueue<'a> {
     pub(super) fn new(client: &'a EtcdClient, directory: &'a str, name: String, ttl: u64) -> Self {
         Self {
             client,
@@ -43,7 +43,7 @@ impl<'a> KeyQueue<'a> {
         let call = KeysCall::get(self.directory, false, true, true);
         match self.client.send(&call).await {
             Ok(listed) => Ok((listed.event.node.nodes, listed.index)),
-            Err(failures) if is_missing(&failures) => Ok((Vec::new(), 0)),
+            Err(failures) if is_key_not_found(&failures) => Ok((Vec::new(), 0)),
             Err(failures) => Err(failures),
         }
     }
@@ -56,7 +56,7 @@ impl<'a> KeyQueue<'a> {
         let sent = BootTime::now();
         if let Some(existing) = existing {
             self.entry_key.replace(Some(existing.key));
-            if let Renewal::Done = self.renew(self.client).await {
+            if let RenewalResult::Done = self.renew(self.client).await {
                 return Ok((existing.created_index, Lease::new(self.ttl, sent)));
             }
         }
@@ -103,7 +103,7 @@ impl<'a> KeyQueue<'a> {
             loop {
                 match self.wait_until_first(own_index).await {
                     Ok(first) => return Ok::<_, Failures>(first),
-                    Err(failures) => retry.wait_if_retryable(OUTAGE_STATUS, failures).await?,
+                    Err(failures) => retry.wait_if_retryable(STORE_UNREACHABLE_STATUS, failures).await?,
                 }
             }
         };
@@ -118,33 +118,33 @@ impl<'a> KeyQueue<'a> {
     }
 }
 
-impl LockQueue for KeyQueue<'_> {
+impl LockQueue for KeyBasedLockQueue<'_> {
     async fn acquire(&self) -> Result<HeldLock, Failure> {
-        let mut retry = StoreBackoff::with_logger(report);
+        let mut retry = StoreBackoff::with_logger(print_diagnostic);
         loop {
             match self.wait(&mut retry).await {
                 Ok(Some(turn)) => return Ok(turn),
                 Ok(None) => {}
                 Err(failures) => {
-                    let retry_result = retry.wait_if_retryable(OUTAGE_STATUS, failures).await;
+                    let retry_result = retry.wait_if_retryable(STORE_UNREACHABLE_STATUS, failures).await;
                     retry_result.map_err(|failures| exit::store_failure(failures.into_error()))?;
                 }
             }
         }
     }
 
-    async fn renew(&self, client: &EtcdClient) -> Renewal {
+    async fn renew(&self, client: &EtcdClient) -> RenewalResult {
         let Some(key) = self.entry_key.borrow().clone() else {
-            return Renewal::Gone;
+            return RenewalResult::Gone;
         };
         let call = KeysCall::put(&key)
             .query("prevExist", true)
             .form("refresh", true)
             .form("ttl", self.ttl);
         match client.send(&call).await {
-            Ok(_) => Renewal::Done,
-            Err(failures) if is_missing(&failures) => Renewal::Gone,
-            Err(failures) => Renewal::Failed(failures.into_error().chain()),
+            Ok(_) => RenewalResult::Done,
+            Err(failures) if is_key_not_found(&failures) => RenewalResult::Gone,
+            Err(failures) => RenewalResult::Failed(failures.into_error().chain()),
         }
     }
 
@@ -153,7 +153,7 @@ impl LockQueue for KeyQueue<'_> {
             let (entries, _) = self.list().await?;
             for entry in entries.iter().filter(|entry| self.is_own_entry(entry)) {
                 match self.client.send(&KeysCall::delete(&entry.key)).await {
-                    Err(failures) if !is_missing(&failures) => return Err(failures),
+                    Err(failures) if !is_key_not_found(&failures) => return Err(failures),
                     Ok(_) | Err(_) => {}
                 }
             }
@@ -163,6 +163,6 @@ impl LockQueue for KeyQueue<'_> {
     }
 }
 
-fn is_missing(failures: &Failures) -> bool {
+fn is_key_not_found(failures: &Failures) -> bool {
     failures.refusal().and_then(SdkError::store_code) == Some(KEY_NOT_FOUND)
 }

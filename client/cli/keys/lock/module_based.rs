@@ -4,8 +4,8 @@ use berth_sdk::{EtcdClient, Method, query_of};
 
 use super::{HeldLock, LockQueue};
 use crate::exit::Failure;
-use crate::keys::store_module::{acquire, call_module};
-use crate::lease::Renewal;
+use crate::keys::store_module::{acquire, send_lock_api_request};
+use crate::lease::RenewalResult;
 
 /// A lock waiter, identified in the queue by a name unique to this process.
 pub(super) struct LockApiQueue<'a> {
@@ -33,14 +33,14 @@ impl LockQueue for LockApiQueue<'_> {
         Ok(HeldLock { index, lease })
     }
 
-    async fn renew(&self, client: &EtcdClient) -> Renewal {
-        call_module(client, Method::PUT, &self.request_path(Some(self.ttl)))
+    async fn renew(&self, client: &EtcdClient) -> RenewalResult {
+        send_lock_api_request(client, Method::PUT, &self.request_path(Some(self.ttl)))
             .await
             .into()
     }
 
     async fn release(&self) -> Result<(), String> {
-        call_module(self.client, Method::DELETE, &self.request_path(None))
+        send_lock_api_request(self.client, Method::DELETE, &self.request_path(None))
             .await
             .into_release_result()
     }

@@ -3,8 +3,8 @@
 
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 
-use super::{ExportLine, LineResult, write_key};
-use crate::keys::kv::Session;
+use super::{ExportLine, LineImportResult, write_key};
+use crate::keys::kv::StoreSession;
 
 /// Maximum keys per batch, equal to the store's limit on writes per transaction.
 const MAX_BATCH_KEYS: usize = 100;
@@ -34,17 +34,25 @@ impl Batch {
     }
 
     /// Writes the keys and returns each line's result, stopping at the first whose outcome is unknown.
-    pub(super) async fn write(self, session: Session, skip_existing: bool) -> Vec<(u64, String, LineResult)> {
+    pub(super) async fn write(
+        self,
+        session: StoreSession,
+        skip_existing: bool,
+    ) -> Vec<(u64, String, LineImportResult)> {
         if let [(number, first), _, ..] = &self.lines[..] {
             match session.client().transaction(&self.transaction(skip_existing)).await {
                 Ok(_) => {
                     let lines = self.lines.into_iter();
                     return lines
-                        .map(|(number, line)| (number, line.key, LineResult::Written))
+                        .map(|(number, line)| (number, line.key, LineImportResult::Written))
                         .collect();
                 }
                 Err(error) if error.may_pass() && !error.knows_no_transactions() => {
-                    return vec![(*number, first.key.clone(), LineResult::Indeterminate(error.into()))];
+                    return vec![(
+                        *number,
+                        first.key.clone(),
+                        LineImportResult::Indeterminate(error.into()),
+                    )];
                 }
                 // The store does not support transactions, or rejected a key. Fall back to single writes to
                 // find out which.
@@ -54,7 +62,7 @@ impl Batch {
         let mut results = Vec::new();
         for (number, line) in self.lines {
             let written = write_key(&session, &line, skip_existing).await;
-            let is_indeterminate = matches!(written, LineResult::Indeterminate(_));
+            let is_indeterminate = matches!(written, LineImportResult::Indeterminate(_));
             results.push((number, line.key, written));
             if is_indeterminate {
                 break;

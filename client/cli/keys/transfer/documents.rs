@@ -57,7 +57,7 @@ impl From<ResponseOrNode> for Node {
 }
 
 /// Whether input with these first bytes must be parsed as a document rather than line by line.
-pub(super) fn is_document(first_bytes: &[u8]) -> bool {
+pub(super) fn is_whole_json_document(first_bytes: &[u8]) -> bool {
     // Windows editors may add a byte order mark.
     let text = first_bytes
         .strip_prefix(b"\xef\xbb\xbf")
@@ -99,7 +99,7 @@ pub(super) fn parse_nodes(text: &[u8]) -> Result<Vec<Node>, String> {
 mod tests {
     use super::*;
 
-    fn keys(text: &str) -> String {
+    fn parsed_keys_or_error(text: &str) -> String {
         match parse_nodes(text.as_bytes()) {
             Ok(nodes) => nodes.iter().map(|node| format!("{} ", node.key)).collect(),
             Err(why) => why,
@@ -118,7 +118,7 @@ mod tests {
             ("\n{\r\n    \"key\": \"/a\"", true),
             ("[{\"key\":\"/a\"", true),
         ] {
-            assert_eq!(is_document(text.as_bytes()), whole, "{text}");
+            assert_eq!(is_whole_json_document(text.as_bytes()), whole, "{text}");
         }
     }
 
@@ -126,18 +126,18 @@ mod tests {
     fn parses_responses_and_pretty_printed_exports() {
         let response = r#"{"action":"get","node":{"dir":true,"nodes":[
             {"key":"/d","dir":true,"nodes":[{"key":"/d/a","value":"1"}],"ttl":5,"expiration":"x"},{"key":"/e","value":""}]}}"#;
-        assert_eq!(keys(response), "/d /d/a /e ");
+        assert_eq!(parsed_keys_or_error(response), "/d /d/a /e ");
         assert_eq!(
-            keys("{\n \"key\": \"/a\",\n \"value\": \"1\"\n}\n{\"key\":\"/b\"}"),
+            parsed_keys_or_error("{\n \"key\": \"/a\",\n \"value\": \"1\"\n}\n{\"key\":\"/b\"}"),
             "/a /b "
         );
         assert_eq!(
-            keys(r#"[{"key":"/a","value":"1","createdIndex":1},{"key":"/b","dir":true}]"#),
+            parsed_keys_or_error(r#"[{"key":"/a","value":"1","createdIndex":1},{"key":"/b","dir":true}]"#),
             "/a /b "
         );
-        let v3 = keys("{\n \"header\": {},\n \"kvs\": []\n}");
+        let v3 = parsed_keys_or_error("{\n \"header\": {},\n \"kvs\": []\n}");
         assert!(v3.starts_with("line 2: unknown field `header`"), "{v3}");
-        let cut = keys("{\n \"key\": \"/a\"");
+        let cut = parsed_keys_or_error("{\n \"key\": \"/a\"");
         assert_eq!(cut, format!("line 2: unexpected end of input; {INPUT_FORMAT_HINT}"));
     }
 }

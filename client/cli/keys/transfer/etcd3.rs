@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use crate::args::ImportCommandArgs;
 use crate::exit::{FAILED, Failure, Outcome};
-use crate::keys::kv::Session;
+use crate::keys::kv::StoreSession;
 use crate::terminal::eprint_line;
 use leases::LeaseMirror;
 use source::SourceEtcd;
@@ -27,7 +27,7 @@ const ALL_KEYS: &[u8] = b"\0";
 
 /// Initial and maximum number of keys per range request. Each request makes etcd count all remaining keys, so
 /// fewer pages are cheaper: the limit doubles while responses are smaller than [`PAGE_BYTES`].
-const PAGE_KEYS: std::ops::RangeInclusive<i64> = 64..=16_384;
+const KEYS_PER_PAGE_RANGE: std::ops::RangeInclusive<i64> = 64..=16_384;
 const PAGE_BYTES: usize = 4 << 20;
 
 /// Operation and byte limits per transaction, within the store's default limits. A single large key may
@@ -40,13 +40,13 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_WATCH_RETRIES: u32 = 30;
 
 /// New values by key; `None` means delete.
-type Changes = BTreeMap<Bytes, Option<KeyValue>>;
+type KeyChanges = BTreeMap<Bytes, Option<KeyValue>>;
 
-pub(crate) async fn import(session: &Session, args: ImportCommandArgs) -> Outcome {
+pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> Outcome {
     let source = SourceEtcd::new(&args)?;
     let target = session.with_keep_alive().client().clone();
     let leases = LeaseMirror::new(source.clone(), target.clone());
-    let mut mirror = Mirror {
+    let mut mirror = EtcdMirror {
         source,
         target,
         leases: leases.clone(),
@@ -59,7 +59,7 @@ pub(crate) async fn import(session: &Session, args: ImportCommandArgs) -> Outcom
     ended.map(|()| 0).map_err(|error| Failure::new(FAILED, error))
 }
 
-struct Mirror {
+struct EtcdMirror {
     source: SourceEtcd,
     target: EtcdClient,
     leases: LeaseMirror,
@@ -67,7 +67,7 @@ struct Mirror {
     revision: i64,
 }
 
-impl Mirror {
+impl EtcdMirror {
     async fn run(&mut self, follow: bool) -> anyhow::Result<()> {
         self.preflight_check().await?;
         let keys = self.copy_all_keys().await?;
@@ -97,7 +97,7 @@ impl Mirror {
     /// Safety checks before the first write.
     async fn preflight_check(&mut self) -> anyhow::Result<()> {
         let source_has_auth = self.source.log_in().await.context("cannot log in to etcd")?;
-        let source_header = self.source.header().await?;
+        let source_header = self.source.fetch_response_header().await?;
         let own: Result<RangeResponse, _> = self.target.v3("kv/range", &probe_request()).await;
         let own = own
             .context("cannot reach the store's v3 API")?
@@ -123,7 +123,7 @@ impl Mirror {
             key: Bytes::from_static(ALL_KEYS),
             range_end: Bytes::from_static(ALL_KEYS),
             revision: self.revision,
-            limit: *PAGE_KEYS.start(),
+            limit: *KEYS_PER_PAGE_RANGE.start(),
             ..Default::default()
         };
         loop {
@@ -136,13 +136,13 @@ impl Mirror {
             };
             let sizes = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len());
             if sizes.sum::<usize>() < PAGE_BYTES {
-                request.limit = (request.limit * 2).min(*PAGE_KEYS.end());
+                request.limit = (request.limit * 2).min(*KEYS_PER_PAGE_RANGE.end());
             }
             let last = page.kvs.last().filter(|_| page.more);
             let next = last.map(|last| [&last.key[..], ALL_KEYS].concat());
             bar.inc(page.kvs.len() as u64);
             let changes = page.kvs.into_iter().map(|kv| (kv.key.clone(), Some(kv)));
-            self.write(changes.collect()).await?;
+            self.write_changes(changes.collect()).await?;
             let Some(next) = next else {
                 bar.finish_and_clear();
                 return Ok(bar.position());
@@ -160,7 +160,7 @@ impl Mirror {
                 received = self.source.next_watch_response(&mut watch, self.revision + 1) => received,
                 () = stop.recv() => {
                     ensure!(last == i64::MAX, "interrupted");
-                    last = self.source.header().await?.revision;
+                    last = self.source.fetch_response_header().await?.revision;
                     continue;
                 }
             };
@@ -169,7 +169,7 @@ impl Mirror {
                     if !response.events.is_empty() {
                         failures = 0;
                     }
-                    self.apply(response).await?;
+                    self.apply_watch_response(response).await?;
                 }
                 Err(error) if error.may_pass() && failures < MAX_WATCH_RETRIES => {
                     failures += 1;
@@ -181,7 +181,7 @@ impl Mirror {
         Ok(())
     }
 
-    async fn apply(&mut self, response: WatchResponse) -> anyhow::Result<()> {
+    async fn apply_watch_response(&mut self, response: WatchResponse) -> anyhow::Result<()> {
         if response.compact_revision > 0 {
             bail!("etcd has compacted them");
         }
@@ -190,7 +190,7 @@ impl Mirror {
             "etcd cancelled the watch: {}",
             response.cancel_reason
         );
-        let mut changes = Changes::new();
+        let mut changes = KeyChanges::new();
         let mut revision = self.revision;
         for event in response.events {
             let is_put = event.kind == EventType::Put as i32;
@@ -198,14 +198,14 @@ impl Mirror {
             revision = kv.mod_revision;
             changes.insert(kv.key.clone(), is_put.then_some(kv));
         }
-        self.write(changes).await?;
+        self.write_changes(changes).await?;
         if !response.fragment {
             self.revision = revision;
         }
         Ok(())
     }
 
-    async fn write(&self, changes: Changes) -> anyhow::Result<()> {
+    async fn write_changes(&self, changes: KeyChanges) -> anyhow::Result<()> {
         let lease_ids = changes.values().flatten().map(|kv| kv.lease);
         let expired = self.leases.copy(lease_ids).await?;
         let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -214,16 +214,16 @@ impl Mirror {
             let kv = kv.filter(|kv| !expired.contains(&kv.lease));
             let size = key.len() + kv.as_ref().map_or(0, |kv| kv.value.len());
             if batch.len() == MAX_TXN_OPS || bytes + size > MAX_TXN_BYTES {
-                self.transact(std::mem::take(&mut batch)).await?;
+                self.commit_batch(std::mem::take(&mut batch)).await?;
                 bytes = 0;
             }
             bytes += size;
             batch.push((key, kv));
         }
-        self.transact(batch).await
+        self.commit_batch(batch).await
     }
 
-    async fn transact(&self, batch: Vec<(Bytes, Option<KeyValue>)>) -> anyhow::Result<()> {
+    async fn commit_batch(&self, batch: Vec<(Bytes, Option<KeyValue>)>) -> anyhow::Result<()> {
         let Some(first) = batch.first().map(|(key, _)| key.escape_ascii().to_string()) else {
             return Ok(());
         };

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use berth_discovery::announce::{self, CHANGES, HEALTHY};
+use berth_discovery::announce::{self, CHANGE_LOG_SUBDIR, STATE_HEALTHY};
 use berth_discovery::endpoints::{
     EndpointOwners, Instance, ServiceEndpoint, endpoints_by_service, parse_instance_documents, sanitize,
 };
-use berth_discovery::follow::{Change, KeyValueMap};
+use berth_discovery::follow::{DirectorySnapshot, KeyValueMap};
 
 /// A service instance that has disappeared.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -44,7 +44,7 @@ impl LostInstanceTracker {
     }
 
     /// Stores the new snapshot and returns the instances that disappeared. The first call returns none.
-    pub(super) fn update(&mut self, change: Change) -> Vec<LostInstance> {
+    pub(super) fn update(&mut self, change: DirectorySnapshot) -> Vec<LostInstance> {
         let Some(old) = self.files.replace(change.files) else {
             return Vec::new();
         };
@@ -65,7 +65,9 @@ impl LostInstanceTracker {
                 }
                 let left = count_same_port(now, endpoint);
                 let has_moved = match instance {
-                    Some(known) => later.iter().any(|found| found.id == known.id && found.state == HEALTHY),
+                    Some(known) => later
+                        .iter()
+                        .any(|found| found.id == known.id && found.state == STATE_HEALTHY),
                     // Without an instance ID, treat the endpoint as restarted at a new address if the number
                     // of endpoints on this port has not dropped.
                     None => left >= count_same_port(endpoints, endpoint),
@@ -87,7 +89,7 @@ impl LostInstanceTracker {
                     let reported =
                         instance.and_then(|instance| self.reported_reason(new, service, &instance.id, &later));
                     let expired = change.expired.iter().any(|key| old.get(key) == Some(&endpoint.address));
-                    departure.reason = reported.unwrap_or_else(|| inferred_reason(expired).to_owned());
+                    departure.reason = reported.unwrap_or_else(|| infer_loss_reason(expired).to_owned());
                 }
             }
         }
@@ -119,10 +121,10 @@ impl LostInstanceTracker {
         if let Some(now) = now.filter(|now| !now.state.is_empty()) {
             return Some(format_state(&now.state, &now.reason));
         }
-        let entries = files.get(&format!("{}/{CHANGES}/{service}", self.directory))?;
-        let entries: Vec<announce::Change> = serde_json::from_str(entries).ok()?;
+        let entries = files.get(&format!("{}/{CHANGE_LOG_SUBDIR}/{service}", self.directory))?;
+        let entries: Vec<announce::ChangeLogEntry> = serde_json::from_str(entries).ok()?;
         let last = entries.into_iter().find(|entry| entry.id == id)?;
-        (last.state != HEALTHY).then(|| format_state(&sanitize(&last.state), &sanitize(&last.reason)))
+        (last.state != STATE_HEALTHY).then(|| format_state(&sanitize(&last.state), &sanitize(&last.reason)))
     }
 }
 
@@ -147,7 +149,7 @@ fn format_state(state: &str, reason: &str) -> String {
     }
 }
 
-fn inferred_reason(expired: bool) -> &'static str {
+fn infer_loss_reason(expired: bool) -> &'static str {
     if expired {
         "its host is gone: nobody renewed its key"
     } else {
@@ -159,11 +161,15 @@ fn inferred_reason(expired: bool) -> &'static str {
 mod tests {
     use super::*;
 
-    fn observe(tracker: &mut LostInstanceTracker, files: &[(&str, &str)], expired: &[&str]) -> Vec<String> {
+    fn lost_instances_after_update(
+        tracker: &mut LostInstanceTracker,
+        files: &[(&str, &str)],
+        expired: &[&str],
+    ) -> Vec<String> {
         let files = files
             .iter()
             .map(|(key, value)| (format!("/s/{key}"), (*value).to_owned()));
-        let gone = tracker.update(Change {
+        let gone = tracker.update(DirectorySnapshot {
             files: files.collect(),
             expired: expired.iter().map(|key| format!("/s/{key}")).collect(),
         });
@@ -180,18 +186,18 @@ mod tests {
         let mut tracker = LostInstanceTracker::new("/s", Vec::new());
         let none: [&str; 0] = [];
         let two = [("web/80-tcp", "a:80"), ("web/80-tcp.1", "b:80"), ("db/1-tcp", "c:1")];
-        assert_eq!(observe(&mut tracker, &two, &[]), none);
+        assert_eq!(lost_instances_after_update(&mut tracker, &two, &[]), none);
         // The second instance takes over the first one's key.
         let one = [("web/80-tcp", "b:80"), ("db/1-tcp", "c:1")];
         assert_eq!(
-            observe(&mut tracker, &one, &[]),
+            lost_instances_after_update(&mut tracker, &one, &[]),
             [r#"{"web": 1} a:80 its host has taken it out"#]
         );
         // The instance restarts at another address.
         let moved = [("web/80-tcp", "d:80"), ("db/1-tcp", "c:1")];
-        assert_eq!(observe(&mut tracker, &moved, &[]), none);
+        assert_eq!(lost_instances_after_update(&mut tracker, &moved, &[]), none);
         assert_eq!(
-            observe(&mut tracker, &[], &["web/80-tcp"]),
+            lost_instances_after_update(&mut tracker, &[], &["web/80-tcp"]),
             [
                 r#"{"db": 0} c:1 its host has taken it out"#,
                 r#"{"web": 0} d:80 its host is gone"#
@@ -210,11 +216,11 @@ mod tests {
             ("_instances/web/2", two.as_str()),
         ];
         let mut tracker = LostInstanceTracker::new("/s", Vec::new());
-        assert!(observe(&mut tracker, &both, &[]).is_empty());
+        assert!(lost_instances_after_update(&mut tracker, &both, &[]).is_empty());
         let left = [("web/80-tcp", "a:80"), ("_instances/web/2", two.as_str())];
-        let gone = observe(&mut tracker, &left, &[]);
+        let gone = lost_instances_after_update(&mut tracker, &left, &[]);
         assert_eq!(gone, [r#"{"web": 1} a:80 its host has taken it out"#]);
-        assert!(observe(&mut tracker, &left, &[]).is_empty());
+        assert!(lost_instances_after_update(&mut tracker, &left, &[]).is_empty());
     }
 
     #[test]
@@ -233,16 +239,16 @@ mod tests {
         ];
         let expected = r#"{"web": 0, "web1": 0} web1a:80+a:81 unhealthy"#;
         let mut tracker = LostInstanceTracker::new("/s", Vec::new());
-        assert!(observe(&mut tracker, &all, &[]).is_empty());
+        assert!(lost_instances_after_update(&mut tracker, &all, &[]).is_empty());
         assert_eq!(
-            observe(&mut tracker, &[("_instances/web/7", &unhealthy)], &[]),
+            lost_instances_after_update(&mut tracker, &[("_instances/web/7", &unhealthy)], &[]),
             [expected]
         );
         let mut tracker = LostInstanceTracker::new("/s", vec!["web".to_owned()]);
-        assert!(observe(&mut tracker, &all, &[]).is_empty());
+        assert!(lost_instances_after_update(&mut tracker, &all, &[]).is_empty());
         let last = r#"[{"id":"7","state":"gone","reason":"exit code 1"},{"id":"7","state":"healthy"}]"#;
         assert_eq!(
-            observe(&mut tracker, &[("_changes/web", last)], &[]),
+            lost_instances_after_update(&mut tracker, &[("_changes/web", last)], &[]),
             [r#"{"web": 0} web1a:80+a:81 gone"#]
         );
     }

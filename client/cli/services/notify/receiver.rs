@@ -6,10 +6,10 @@ use berth_sdk::{Call, Method, Transport};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::NoticeBatch;
+use super::NotificationBatch;
 use crate::args::{HookUrl, NotifyArgs};
 use crate::shell;
-use crate::terminal::report;
+use crate::terminal::print_diagnostic;
 
 /// Maximum delivery attempts per payload.
 const MAX_ATTEMPTS: u32 = 5;
@@ -21,31 +21,31 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A destination for notifications.
-enum Receiver {
+enum NotificationTarget {
     Command(String),
     Url(HookUrl),
 }
 
 /// Delivers batches in order until the channel closes. After a failure, a receiver's next payload includes
 /// the number of missed notices.
-pub(super) async fn deliver(args: NotifyArgs, mut queue: mpsc::Receiver<NoticeBatch>) {
-    let command = args.command.map(Receiver::Command);
-    let receivers = command.into_iter().chain(args.url.map(Receiver::Url));
-    let mut receivers: Vec<(Receiver, usize)> = receivers.map(|receiver| (receiver, 0)).collect();
+pub(super) async fn deliver(args: NotifyArgs, mut queue: mpsc::Receiver<NotificationBatch>) {
+    let command = args.command.map(NotificationTarget::Command);
+    let receivers = command.into_iter().chain(args.url.map(NotificationTarget::Url));
+    let mut receivers: Vec<(NotificationTarget, usize)> = receivers.map(|receiver| (receiver, 0)).collect();
     while let Some(batch) = queue.recv().await {
         for (receiver, lost) in &mut receivers {
             match receiver.send_with_retries(&batch.to_json_payload(*lost)).await {
                 Ok(()) => *lost = 0,
                 Err(why) => {
                     *lost += batch.count();
-                    report(&format!("notification dropped after {MAX_ATTEMPTS} attempts: {why}"));
+                    print_diagnostic(&format!("notification dropped after {MAX_ATTEMPTS} attempts: {why}"));
                 }
             }
         }
     }
 }
 
-impl Receiver {
+impl NotificationTarget {
     /// Delivers with retries, and returns the last error if all attempts fail.
     async fn send_with_retries(&self, document: &str) -> Result<(), String> {
         let mut backoff = INITIAL_BACKOFF;

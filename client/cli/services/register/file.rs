@@ -13,7 +13,7 @@ const INVALID_STRUCTURE_MESSAGE: &str = "expected service names, each with a map
 
 /// A service entry whose settings are not yet validated.
 #[derive(Debug)]
-struct Entry {
+struct RawServiceEntry {
     name: String,
     line: usize,
     settings: Vec<Setting>,
@@ -30,7 +30,7 @@ struct Setting {
 pub(super) fn load(file: &Path) -> Result<Vec<ServiceFlags>, String> {
     let text = config_file::read(file)?;
     let is_toml = file.extension().is_some_and(|end| end.eq_ignore_ascii_case("toml"));
-    let found = read(file, &text, is_toml)?;
+    let found = parse_services(file, &text, is_toml)?;
     // Reject an empty file: an editor may have truncated it while saving.
     if found.is_empty() {
         return Err(format!("{}: there are no services in it", file.display()));
@@ -38,7 +38,7 @@ pub(super) fn load(file: &Path) -> Result<Vec<ServiceFlags>, String> {
     Ok(found)
 }
 
-fn read(file: &Path, text: &str, is_toml: bool) -> Result<Vec<ServiceFlags>, String> {
+fn parse_services(file: &Path, text: &str, is_toml: bool) -> Result<Vec<ServiceFlags>, String> {
     let command = ServiceFlags::augment_args(Command::new("service").no_binary_name(true));
     let entries = if is_toml {
         from_toml(file, text, &command)?
@@ -83,8 +83,8 @@ fn find_flag<'a>(command: &'a Command, flag: &str) -> Option<&'a Arg> {
     command.get_arguments().find(|arg| arg.get_long() == Some(flag))
 }
 
-fn from_yaml(mut tokens: Tokens<'_>) -> Result<Vec<Entry>, String> {
-    let mut entries: Vec<Entry> = Vec::new();
+fn from_yaml(mut tokens: Tokens<'_>) -> Result<Vec<RawServiceEntry>, String> {
+    let mut entries: Vec<RawServiceEntry> = Vec::new();
     if !tokens.enter_document(INVALID_STRUCTURE_MESSAGE)? {
         return Ok(entries);
     }
@@ -111,7 +111,7 @@ fn from_yaml(mut tokens: Tokens<'_>) -> Result<Vec<Entry>, String> {
             };
             settings.extend(value.map(|value| Setting { flag, value, line }));
         }
-        entries.push(Entry { name, line, settings });
+        entries.push(RawServiceEntry { name, line, settings });
     }
     tokens.expect_end()?;
     Ok(entries)
@@ -128,7 +128,7 @@ fn next_mapping_key(tokens: &mut Tokens<'_>) -> Result<Option<String>, String> {
     }
 }
 
-fn from_toml(file: &Path, text: &str, command: &Command) -> Result<Vec<Entry>, String> {
+fn from_toml(file: &Path, text: &str, command: &Command) -> Result<Vec<RawServiceEntry>, String> {
     let line = |at: usize| text.get(..at).unwrap_or(text).matches('\n').count() + 1;
     let error_at = |at: usize, what: &str| format!("{} line {}: {what}", file.display(), line(at));
     let table = DeTable::parse(text);
@@ -149,13 +149,13 @@ fn from_toml(file: &Path, text: &str, command: &Command) -> Result<Vec<Entry>, S
                 line: line(at),
             })
         });
-        Ok(Entry {
+        Ok(RawServiceEntry {
             name: name.get_ref().to_string(),
             line: line(name.span().start),
             settings: parsed_settings.collect::<Result<_, String>>()?,
         })
     });
-    let mut services: Vec<Entry> = services.collect::<Result<_, String>>()?;
+    let mut services: Vec<RawServiceEntry> = services.collect::<Result<_, String>>()?;
     services.sort_by_key(|entry| entry.line);
     Ok(services)
 }
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     fn parse_summary(text: &str, is_toml: bool) -> String {
-        match read(Path::new("f"), text, is_toml) {
+        match parse_services(Path::new("f"), text, is_toml) {
             Err(error) => error,
             Ok(found) => {
                 let text = |flags: &ServiceFlags| {

@@ -85,17 +85,17 @@ async fn check_once(check: &ServiceCheck, address: &ServiceAddress, limit: Durat
         }
         ServiceCheck::Http(path) => {
             let server = Endpoint::parse(&target, None).map_err(|error| error.to_string())?;
-            timeout(limit, get(server, path)).await.map_err(timed_out)?
+            timeout(limit, run_http_check(server, path)).await.map_err(timed_out)?
         }
         ServiceCheck::Url(server, path) => {
-            let result = timeout(limit, get(server.clone(), path)).await;
+            let result = timeout(limit, run_http_check(server.clone(), path)).await;
             result.map_err(|_| format!("{server} did not respond within {limit:?}"))?
         }
         ServiceCheck::Script(line) => shell::run_captured(line, Vec::new(), limit).await,
     }
 }
 
-async fn get(server: Endpoint, path: &str) -> Result<(), String> {
+async fn run_http_check(server: Endpoint, path: &str) -> Result<(), String> {
     let url = format!("{server}{path}");
     let call = Call::new(Method::GET, path.to_owned());
     let response = Transport::new(server).send(call).await;

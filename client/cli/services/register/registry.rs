@@ -18,12 +18,12 @@ pub(super) type RegistrationsSender = watch::Sender<Registrations>;
 #[derive(Debug)]
 pub(super) struct LocalRegistry {
     /// The registered service instances, keyed by instance ID.
-    instances: BTreeMap<String, Instance>,
+    instances: BTreeMap<String, RegisteredInstance>,
     sender: RegistrationsSender,
 }
 
 #[derive(Debug)]
-struct Instance {
+struct RegisteredInstance {
     flags: ServiceFlags,
     registration: Registration,
     health: watch::Receiver<Health>,
@@ -47,7 +47,7 @@ impl LocalRegistry {
                 let name = flags.name.as_deref().unwrap_or_default();
                 let id = stable_instance_id(name, address);
                 let same = old.remove(&id).filter(|old| old.flags == flags);
-                let instance = same.unwrap_or_else(|| Instance::new(&id, &flags, address));
+                let instance = same.unwrap_or_else(|| RegisteredInstance::new(&id, &flags, address));
                 self.instances.insert(id, instance);
             }
         }
@@ -88,7 +88,7 @@ impl LocalRegistry {
     }
 }
 
-impl Instance {
+impl RegisteredInstance {
     fn new(id: &str, flags: &ServiceFlags, address: &ServiceAddress) -> Self {
         let state = match &flags.check {
             None => InstanceState::Healthy,
@@ -101,7 +101,7 @@ impl Instance {
         }
         Self {
             flags: flags.clone(),
-            registration: registration(id, flags, address),
+            registration: build_registration(id, flags, address),
             health: seen,
             _checks: checks,
         }
@@ -120,7 +120,7 @@ impl Instance {
 }
 
 /// Builds a service's registration in the form the engine uses for containers.
-fn registration(id: &str, flags: &ServiceFlags, address: &ServiceAddress) -> Registration {
+fn build_registration(id: &str, flags: &ServiceFlags, address: &ServiceAddress) -> Registration {
     let tags = flags.tag.iter().map(|tag| tag.replace(',', r"\,"));
     let tags = tags.collect::<Vec<_>>().join(",");
     let mut service_variables = BTreeMap::new();

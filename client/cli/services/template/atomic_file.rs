@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use crate::args::Owner;
 
 /// Default mode of a newly created file.
-const NEW_MODE: u32 = 0o644;
+const DEFAULT_FILE_MODE: u32 = 0o644;
 
 /// Mask for the permission bits of a file mode.
 const MODE_BITS: u32 = 0o7777;
@@ -23,13 +23,13 @@ pub(super) struct Ownership {
 
 /// A temporary file next to its target. Deleted on drop unless committed.
 #[derive(Debug)]
-pub(super) struct StagedFile {
+pub(super) struct TempFile {
     file: File,
     path: PathBuf,
     target: PathBuf,
 }
 
-impl Drop for StagedFile {
+impl Drop for TempFile {
     fn drop(&mut self) {
         // Delete the temporary file unless it has already been renamed over the target.
         if self.owns_path() {
@@ -50,7 +50,7 @@ pub(super) fn is_up_to_date(target: &Path, text: &str, ownership: Ownership) -> 
     mode && owner && old.len() == text.len() as u64 && fs::read(target).is_ok_and(|known| known == text.as_bytes())
 }
 
-impl StagedFile {
+impl TempFile {
     /// Writes a temporary file next to `target`, by default with its mode and owner. A symlink is followed,
     /// not replaced.
     pub(super) fn write(target: &Path, text: &str, ownership: Ownership) -> io::Result<Self> {
@@ -89,7 +89,7 @@ impl StagedFile {
         }
         let mode = ownership.mode.or(old.map(|old| old.mode() & MODE_BITS));
         // Set the mode after `fchown`, which clears the setuid and setgid bits.
-        file.set_permissions(fs::Permissions::from_mode(mode.unwrap_or(NEW_MODE)))?;
+        file.set_permissions(fs::Permissions::from_mode(mode.unwrap_or(DEFAULT_FILE_MODE)))?;
         file.sync_all()?;
         Ok(staged)
     }
@@ -139,7 +139,7 @@ mod tests {
         fs::create_dir_all(&directory).expect("a directory");
         let (target, link) = (directory.join("x.conf"), directory.join("link"));
         let put = |target: &Path, text: &str, ownership| {
-            let staged = StagedFile::write(target, text, ownership).expect("a file");
+            let staged = TempFile::write(target, text, ownership).expect("a file");
             staged.commit().expect("a swap");
         };
         let mode = |mode| Ownership {
@@ -147,7 +147,10 @@ mod tests {
             owner: None,
         };
         put(&target, "one", Ownership::default());
-        assert_eq!(fs::metadata(&target).expect("a file").mode() & MODE_BITS, NEW_MODE);
+        assert_eq!(
+            fs::metadata(&target).expect("a file").mode() & MODE_BITS,
+            DEFAULT_FILE_MODE
+        );
         put(&target, "two", mode(0o4640));
         std::os::unix::fs::symlink("x.conf", &link).expect("a link");
         put(&link, "three", Ownership::default());
@@ -155,9 +158,9 @@ mod tests {
         assert_eq!(fs::metadata(&target).expect("a file").mode() & MODE_BITS, 0o4640);
         assert!(is_up_to_date(&target, "three", mode(0o4640)) && !is_up_to_date(&target, "three", mode(0o600)));
         assert!(!is_up_to_date(&target, "other", Ownership::default()));
-        drop(StagedFile::write(&target, "never", Ownership::default()).expect("a file"));
+        drop(TempFile::write(&target, "never", Ownership::default()).expect("a file"));
         assert_eq!(fs::read(&target).expect("a file"), b"three");
-        let write = |text| StagedFile::write(&target, text, Ownership::default()).expect("a file");
+        let write = |text| TempFile::write(&target, text, Ownership::default()).expect("a file");
         let (late, last) = (write("of one process"), write("four"));
         assert!(late.commit().is_err());
         last.commit().expect("a swap");
@@ -167,7 +170,7 @@ mod tests {
             2,
             "no temporary file is left"
         );
-        assert!(StagedFile::write(&directory, "x", Ownership::default()).is_err());
+        assert!(TempFile::write(&directory, "x", Ownership::default()).is_err());
         fs::remove_dir_all(&directory).expect("cleanup");
     }
 }

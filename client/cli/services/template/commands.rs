@@ -27,7 +27,7 @@ pub(super) fn expand_placeholders(command: &str, src: &Path, dest: &Path) -> Res
                 continue;
             }
         };
-        line.push_str(&quoted(path));
+        line.push_str(&shell_quote_if_needed(path));
         rest = end.map_or("", |(_, after)| after);
     }
     line.push_str(rest);
@@ -35,7 +35,7 @@ pub(super) fn expand_placeholders(command: &str, src: &Path, dest: &Path) -> Res
 }
 
 /// Shell-quotes a path, but only if necessary, because the command may already quote the placeholder.
-fn quoted(path: &Path) -> String {
+fn shell_quote_if_needed(path: &Path) -> String {
     let path = path.display().to_string();
     let is_plain = |letter: char| letter.is_alphanumeric() || "/._-+".contains(letter);
     if path.chars().all(is_plain) {

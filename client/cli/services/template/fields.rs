@@ -13,14 +13,14 @@ use super::services::{ENDPOINT_FIELDS, SERVICE_FIELDS};
 pub(super) const FIELD_FUNCTION: &str = "field of a value";
 
 /// Internal function that checks each value before it is output. Its first argument is the action's source text.
-pub(super) const OUTPUT_FUNCTION: &str = "value that is written";
+pub(super) const OUTPUT_CHECK_FUNCTION: &str = "value that is written";
 
 /// Fields of the records returned by `get` and `gets`.
-pub(super) const PAIR_FIELDS: [&str; 2] = ["Key", "Value"];
+pub(super) const KEY_VALUE_FIELDS: [&str; 2] = ["Key", "Value"];
 
 pub(super) fn register_functions(functions: &mut FuncMap) {
     functions.insert(FIELD_FUNCTION.to_owned(), Arc::new(resolve_field_chain));
-    functions.insert(OUTPUT_FUNCTION.to_owned(), Arc::new(check_output_value));
+    functions.insert(OUTPUT_CHECK_FUNCTION.to_owned(), Arc::new(check_output_value));
 }
 
 fn resolve_field_chain(values: &[Value]) -> gotmpl::Result<Value> {
@@ -49,7 +49,7 @@ fn lookup_field(value: &Value, name: &str) -> Result<Value, String> {
             },
         },
         Value::Nil => Ok(Value::Nil),
-        Value::String(_) if PAIR_FIELDS.contains(&name) => Err(format!(
+        Value::String(_) if KEY_VALUE_FIELDS.contains(&name) => Err(format!(
             ".{name}: this is a string; gets \"/dir/*\" gives keys with their values"
         )),
         Value::List(_) => Err(format!(".{name}: this is a list; {{{{range}}}} iterates over it")),
@@ -63,7 +63,7 @@ fn lookup_field(value: &Value, name: &str) -> Result<Value, String> {
 }
 
 /// Field sets of the records that template functions return. Accessing any other field is an error.
-const RECORD_FIELD_SETS: [&[&str]; 3] = [&PAIR_FIELDS, &ENDPOINT_FIELDS, &SERVICE_FIELDS];
+const RECORD_FIELD_SETS: [&[&str]; 3] = [&KEY_VALUE_FIELDS, &ENDPOINT_FIELDS, &SERVICE_FIELDS];
 
 fn has_exact_fields(fields: &BTreeMap<Arc<str>, Value>, record: &[&str]) -> bool {
     fields.len() == record.len() && record.iter().all(|name| fields.contains_key(*name))

@@ -7,7 +7,7 @@ use gotmpl::parse::{
     ActionNode, BranchNode, CommandNode, DefineNode, Expr, ListNode, Node, Number, PipeNode, Pos, SmolStr,
 };
 
-use super::fields::{FIELD_FUNCTION, OUTPUT_FUNCTION};
+use super::fields::{FIELD_FUNCTION, OUTPUT_CHECK_FUNCTION};
 use super::migration_hints::replacement_hint;
 
 /// Name of the internal template function that records the line being executed. It contains spaces, so user
@@ -15,7 +15,7 @@ use super::migration_hints::replacement_hint;
 pub(super) const LINE_MARKER_FUNCTION: &str = "line of a template";
 
 /// Functions that receive a piped value as their first argument, as in consul-template. Go would pass it last.
-pub(super) const PIPE_FIRST_FUNCTIONS: [&str; 5] = ["split", "join", "contains", "replace", "trimSuffix"];
+pub(super) const PIPED_ARG_FIRST_FUNCTIONS: [&str; 5] = ["split", "join", "contains", "replace", "trimSuffix"];
 
 /// Maximum number of template characters quoted in an error.
 const MAX_EXCERPT_CHARS: usize = 60;
@@ -86,7 +86,7 @@ impl<'a> Instrumenter<'a> {
                 self.visit_pipeline(&mut action.pipe);
                 if action.pipe.decl.is_empty() {
                     let excerpt = Expr::String(action.pos, self.action_excerpt(action.pos).into());
-                    let args = vec![Expr::Identifier(action.pos, OUTPUT_FUNCTION.into()), excerpt];
+                    let args = vec![Expr::Identifier(action.pos, OUTPUT_CHECK_FUNCTION.into()), excerpt];
                     let pos = action.pos;
                     action.pipe.commands.push(CommandNode { pos, args });
                 }
@@ -131,7 +131,7 @@ impl<'a> Instrumenter<'a> {
             }
             if let Some(Expr::Identifier(_, name)) = command.args.first_mut()
                 && at > 0
-                && PIPE_FIRST_FUNCTIONS.contains(&name.as_str())
+                && PIPED_ARG_FIRST_FUNCTIONS.contains(&name.as_str())
             {
                 *name = piped_function_name(name).into();
             }
@@ -172,14 +172,14 @@ impl<'a> Instrumenter<'a> {
                 }
             }
             Expr::Field(pos, fields) => {
-                self.check_dot(*pos, self.has_dot, fields);
+                self.check_dot_has_value(*pos, self.has_dot, fields);
                 *expression = field_lookup_call(*pos, Expr::Dot(*pos), fields);
             }
             Expr::Variable(pos, name, fields) => {
                 self.check_variable_defined(*pos, name);
                 if !fields.is_empty() {
                     if name.as_str() == "$" {
-                        self.check_dot(*pos, self.has_root, fields);
+                        self.check_dot_has_value(*pos, self.has_root, fields);
                     }
                     *expression = field_lookup_call(*pos, Expr::Variable(*pos, name.clone(), Vec::new()), fields);
                 }
@@ -189,7 +189,7 @@ impl<'a> Instrumenter<'a> {
     }
 
     /// Rejects field access where `.` has no value, as at the top level of a template.
-    fn check_dot(&mut self, pos: Pos, has_value: bool, fields: &[SmolStr]) {
+    fn check_dot_has_value(&mut self, pos: Pos, has_value: bool, fields: &[SmolStr]) {
         if !has_value {
             let name = fields.first().map_or("", SmolStr::as_str);
             self.record_error(pos, || {

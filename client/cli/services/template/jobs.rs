@@ -8,17 +8,17 @@ use toml::de::Error;
 
 use super::atomic_file::Ownership;
 use super::commands::expand_placeholders;
-use super::scope::Scope;
+use super::scope::KeyScope;
 use crate::args::{Owner, TemplateAndTarget, TemplateArgs};
 use crate::config_file;
 
 /// One file to render from a template.
 #[derive(Debug, Clone)]
-pub(super) struct Job {
+pub(super) struct RenderJob {
     pub(super) file: PathBuf,
     /// The output file; `None` prints the rendered template to stdout.
     pub(super) target: Option<PathBuf>,
-    pub(super) scope: Scope,
+    pub(super) scope: KeyScope,
     pub(super) ownership: Ownership,
     pub(super) check: Option<String>,
     pub(super) reload: Option<String>,
@@ -28,12 +28,12 @@ pub(super) struct Job {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ResourceFile {
-    template: Resource,
+    template: ConfdResource,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Resource {
+struct ConfdResource {
     src: PathBuf,
     dest: PathBuf,
     #[serde(default)]
@@ -55,20 +55,20 @@ struct ConfdSettings {
 }
 
 /// Collects all jobs from the command line. Fails on an invalid resource or command.
-pub(super) fn jobs(args: &TemplateArgs) -> Result<Vec<Job>, String> {
+pub(super) fn collect_render_jobs(args: &TemplateArgs) -> Result<Vec<RenderJob>, String> {
     let mut jobs = Vec::new();
     for TemplateAndTarget { file, target } in &args.templates {
         if target.is_none() && file.is_dir() {
-            for resource in resources_in(file)? {
+            for resource in list_confd_resources(file)? {
                 jobs.push(job_from_resource(&resource, args)?);
             }
-        } else if target.is_none() && is_resource(file) {
+        } else if target.is_none() && is_confd_resource(file) {
             jobs.push(job_from_resource(file, args)?);
         } else {
-            jobs.push(Job {
+            jobs.push(RenderJob {
                 file: file.clone(),
                 target: target.clone(),
-                scope: Scope::default(),
+                scope: KeyScope::default(),
                 ownership: Ownership {
                     mode: args.mode,
                     owner: args.owner,
@@ -91,7 +91,7 @@ pub(super) fn jobs(args: &TemplateArgs) -> Result<Vec<Job>, String> {
 }
 
 /// Lists the resource files in a directory, or in its `conf.d` subdirectory if it has one.
-fn resources_in(directory: &Path) -> Result<Vec<PathBuf>, String> {
+fn list_confd_resources(directory: &Path) -> Result<Vec<PathBuf>, String> {
     let below = directory.join("conf.d");
     let directory = if below.is_dir() { below.as_path() } else { directory };
     let path_error = |error: std::io::Error| format!("{}: {error}", directory.display());
@@ -113,21 +113,21 @@ fn resources_in(directory: &Path) -> Result<Vec<PathBuf>, String> {
 }
 
 /// Whether a file is a confd resource rather than a template that produces TOML.
-fn is_resource(file: &Path) -> bool {
+fn is_confd_resource(file: &Path) -> bool {
     let is_toml = file.extension().is_some_and(|end| end == "toml");
     let text = is_toml.then(|| fs::read_to_string(file).unwrap_or_default());
     text.is_some_and(|text| text.lines().any(|line| line.trim_start().starts_with("[template]")))
 }
 
-fn job_from_resource(file: &Path, args: &TemplateArgs) -> Result<Job, String> {
-    let ResourceFile { template } = read(file)?;
+fn job_from_resource(file: &Path, args: &TemplateArgs) -> Result<RenderJob, String> {
+    let ResourceFile { template } = read_toml_file(file)?;
     let path_error = |what: &str| format!("{}: {what}", file.display());
     // In confd's layout, `conf.d` and `templates` are sibling directories.
     let beside = file.parent().filter(|beside| beside.file_name().is_some());
     let directory = beside.map_or(Path::new(".."), |beside| beside.parent().unwrap_or(Path::new("")));
     let settings = directory.join("confd.toml");
     let settings: ConfdSettings = if settings.is_file() {
-        read(&settings)?
+        read_toml_file(&settings)?
     } else {
         ConfdSettings::default()
     };
@@ -149,10 +149,10 @@ fn job_from_resource(file: &Path, args: &TemplateArgs) -> Result<Job, String> {
         let own = own.filter(|command| !command.trim().is_empty());
         own.or_else(|| flag.clone())
     };
-    Ok(Job {
+    Ok(RenderJob {
         file: directory.join("templates").join(&template.src),
         target: Some(template.dest),
-        scope: Scope::new(&prefix.unwrap_or(template.prefix), &template.keys),
+        scope: KeyScope::new(&prefix.unwrap_or(template.prefix), &template.keys),
         ownership: Ownership {
             mode: mode.or(args.mode),
             owner: Some(owner).filter(|owner| *owner != Owner::default()).or(args.owner),
@@ -162,7 +162,7 @@ fn job_from_resource(file: &Path, args: &TemplateArgs) -> Result<Job, String> {
     })
 }
 
-fn read<T: for<'de> Deserialize<'de>>(file: &Path) -> Result<T, String> {
+fn read_toml_file<T: for<'de> Deserialize<'de>>(file: &Path) -> Result<T, String> {
     let text = config_file::read(file)?;
     toml::from_str(&text).map_err(|error: Error| {
         let at = error.span().unwrap_or_default().start;

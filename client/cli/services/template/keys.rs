@@ -7,18 +7,18 @@ use gotmpl::{FuncMap, Value};
 
 use super::pattern::matches;
 use super::reader::{StoreReader, normalize_key};
-use super::scope::{KeyValuePairs, Scope};
-use super::values::{Arguments, base, register, string_value};
+use super::scope::{KeyScope, KeyValuePairs};
+use super::values::{Arguments, path_basename, register_function, string_value};
 
 /// Registers the key functions, restricted to the keys in `scope`.
-pub(super) fn register_functions(functions: &mut FuncMap, reader: &Arc<StoreReader>, scope: &Scope) {
+pub(super) fn register_functions(functions: &mut FuncMap, reader: &Arc<StoreReader>, scope: &KeyScope) {
     let scoped_reader = |reader: &Arc<StoreReader>| {
         let (reader, scope) = (Arc::clone(reader), scope.clone());
         move |args: Arguments<'_>, key: &str| scope.read_visible_keys(&reader, args, key)
     };
     for name in ["getv", "key", "keyOrDefault"] {
         let (files, scope) = (scoped_reader(reader), scope.clone());
-        register(functions, name, move |args| {
+        register_function(functions, name, move |args| {
             let key = normalize_key(&args.string_at(0)?);
             match find_value(files(args, &key)?, &key) {
                 Some(value) => Ok(string_value(value)),
@@ -28,7 +28,7 @@ pub(super) fn register_functions(functions: &mut FuncMap, reader: &Arc<StoreRead
         });
     }
     let (files, scope) = (scoped_reader(reader), scope.clone());
-    register(functions, "get", move |args| {
+    register_function(functions, "get", move |args| {
         let key = normalize_key(&args.string_at(0)?);
         let found = find_value(files(args, &key)?, &key);
         let found = found.ok_or_else(|| args.error(&format!("there is no key {}", scope.full_key(&key))))?;
@@ -36,19 +36,19 @@ pub(super) fn register_functions(functions: &mut FuncMap, reader: &Arc<StoreRead
     });
     for name in ["exists", "keyExists"] {
         let files = scoped_reader(reader);
-        register(functions, name, move |args| {
+        register_function(functions, name, move |args| {
             let key = normalize_key(&args.string_at(0)?);
             Ok(Value::Bool(find_value(files(args, &key)?, &key).is_some()))
         });
     }
     let files = scoped_reader(reader);
-    register(functions, "gets", move |args| {
+    register_function(functions, "gets", move |args| {
         let found = matching_keys(args, &files)?;
         let pairs = found.iter().map(|(key, value)| key_value_record(key, value));
         Ok(pairs.collect::<Vec<_>>().into())
     });
     let files = scoped_reader(reader);
-    register(functions, "getvs", move |args| {
+    register_function(functions, "getvs", move |args| {
         let found = matching_keys(args, &files)?;
         let mut values: Vec<String> = found.into_iter().map(|(_, value)| value).collect();
         values.sort();
@@ -56,7 +56,7 @@ pub(super) fn register_functions(functions: &mut FuncMap, reader: &Arc<StoreRead
     });
     for (name, only_directories) in [("ls", false), ("lsdir", true)] {
         let files = scoped_reader(reader);
-        register(functions, name, move |args| {
+        register_function(functions, name, move |args| {
             let key = normalize_key(&args.string_at(0)?);
             let names = child_names(&files(args, &key)?, &key, only_directories);
             Ok(names.iter().map(string_value).collect::<Vec<_>>().into())
@@ -96,7 +96,7 @@ fn matching_keys(
 fn child_names(files: &[(String, String)], directory: &str, only_directories: bool) -> BTreeSet<String> {
     let names = files.iter().filter_map(|(key, _)| {
         if key == directory {
-            return (!only_directories).then(|| base(key).to_owned());
+            return (!only_directories).then(|| path_basename(key).to_owned());
         }
         let below = key.strip_prefix(directory.trim_end_matches('/'))?.strip_prefix('/')?;
         match below.split_once('/') {

@@ -10,14 +10,14 @@ pub(super) type KeyValuePairs = Vec<(String, String)>;
 
 /// A prefix implicitly prepended to a template's keys, and the subtrees visible under it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Scope {
+pub(super) struct KeyScope {
     /// Prefix prepended to the template's keys, with a leading but no trailing slash; empty for the whole store.
     prefix: String,
     /// The key subtrees that the template may read; empty means all.
     keys: Vec<String>,
 }
 
-impl Scope {
+impl KeyScope {
     pub(super) fn new(prefix: &str, keys: &[String]) -> Self {
         Self {
             prefix: normalize_key(prefix).trim_end_matches('/').to_owned(),
@@ -57,17 +57,17 @@ impl Scope {
 
 #[cfg(test)]
 mod tests {
-    use super::Scope;
+    use super::KeyScope;
 
     #[test]
     fn scope_prefixes_and_filters_keys() {
-        let whole = |prefix: &str, key: &str| Scope::new(prefix, &[]).full_key(key);
+        let whole = |prefix: &str, key: &str| KeyScope::new(prefix, &[]).full_key(key);
         assert_eq!(whole("/prod", "/db/url"), "/prod/db/url");
         assert_eq!(whole("prod/", "/"), "/prod");
         assert_eq!((whole("", "/a"), whole("/", "/")), ("/a".to_owned(), "/".to_owned()));
-        let scope = Scope::new("", &["/web".to_owned(), "db/".to_owned()]);
+        let scope = KeyScope::new("", &["/web".to_owned(), "db/".to_owned()]);
         let seen = ["/web", "/web/a", "/webs", "/db/url", "/x"].map(|name| scope.is_visible(name));
         assert_eq!(seen, [true, true, false, true, false]);
-        assert!(Scope::new("", &["/".to_owned()]).is_visible("/x"));
+        assert!(KeyScope::new("", &["/".to_owned()]).is_visible("/x"));
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use gotmpl::{FuncMap, TemplateError, Value};
 
 use super::reader::StoreReader;
-use super::values::{Arguments, register, string_value};
+use super::values::{Arguments, register_function, string_value};
 use crate::args::parse_port_filter;
 use berth_discovery::announce::key_segment_error;
 use berth_discovery::endpoints::{self, EndpointOwners, INSTANCES_DIR, Instance, ServiceEndpoint};
@@ -23,20 +23,21 @@ pub(super) const SERVICE_FIELDS: [&str; 5] = ["name", "tags", "instances", "Name
 /// Registers the service functions. `directory` is the key prefix of all services.
 pub(super) fn register_functions(functions: &mut FuncMap, reader: &Arc<StoreReader>, directory: &str) {
     let (store, prefix) = (Arc::clone(reader), directory.to_owned());
-    register(functions, "service", move |args| {
+    register_function(functions, "service", move |args| {
         let query = args.string_at(0)?;
-        let is_plain = !query.contains(['|', '@']) || !endpoints(&store, args, &prefix, &query)?.is_empty();
+        let is_plain =
+            !query.contains(['|', '@']) || !lookup_service_endpoints(&store, args, &prefix, &query)?.is_empty();
         let name = if is_plain {
             query.as_str()
         } else {
             strip_health_filter(args, &query)?
         };
-        let found = endpoints(&store, args, &prefix, name)?;
+        let found = lookup_service_endpoints(&store, args, &prefix, name)?;
         // Consul's syntax is `tag.name`, but Berth names may contain dots, so try that only as a fallback.
         let (Some((tag, name)), true) = (name.rsplit_once('.'), found.is_empty()) else {
             return Ok(found.into());
         };
-        let mut found = endpoints(&store, args, &prefix, name)?;
+        let mut found = lookup_service_endpoints(&store, args, &prefix, name)?;
         let has_tag = |endpoint: &Value| {
             let tags = endpoint.field("tags").map(list_to_strings).unwrap_or_default();
             tags.iter().any(|found| found == tag)
@@ -45,7 +46,7 @@ pub(super) fn register_functions(functions: &mut FuncMap, reader: &Arc<StoreRead
         Ok(found.into())
     });
     let (store, prefix) = (Arc::clone(reader), directory.to_owned());
-    register(functions, "services", move |args| {
+    register_function(functions, "services", move |args| {
         let documents = read_instances(&store, args, &format!("{prefix}/{INSTANCES_DIR}"))?;
         let known = read_endpoints(&store, args, (&prefix, &prefix), &documents)?;
         let services = known.iter().map(|(name, endpoints)| {
@@ -81,7 +82,12 @@ fn strip_health_filter<'a>(args: Arguments<'_>, query: &'a str) -> Result<&'a st
 }
 
 /// A service's endpoints, filtered by port if one was given.
-fn endpoints(store: &StoreReader, args: Arguments<'_>, prefix: &str, name: &str) -> Result<Vec<Value>, TemplateError> {
+fn lookup_service_endpoints(
+    store: &StoreReader,
+    args: Arguments<'_>,
+    prefix: &str,
+    name: &str,
+) -> Result<Vec<Value>, TemplateError> {
     if let Some(reason) = key_segment_error(name) {
         return Err(args.error(&format!("{name:?} is not a valid service name: {reason}")));
     }
@@ -90,7 +96,7 @@ fn endpoints(store: &StoreReader, args: Arguments<'_>, prefix: &str, name: &str)
     let mut known = read_endpoints(store, args, (prefix, &key), &instances)?;
     if known
         .values()
-        .any(|endpoints| EndpointOwners::new(&instances).needs_more_documents(endpoints))
+        .any(|endpoints| EndpointOwners::new(&instances).needs_instance_metadata(endpoints))
     {
         instances = read_instances(store, args, &format!("{prefix}/{INSTANCES_DIR}"))?;
         known = read_endpoints(store, args, (prefix, &key), &instances)?;

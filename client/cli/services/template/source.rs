@@ -9,7 +9,7 @@ use gotmpl::parse::Parser;
 use gotmpl::{FuncMap, Template, TemplateError, Value};
 
 use super::fields;
-use super::instrument::{Instrumenter, LINE_MARKER_FUNCTION, PIPE_FIRST_FUNCTIONS, piped_function_name};
+use super::instrument::{Instrumenter, LINE_MARKER_FUNCTION, PIPED_ARG_FIRST_FUNCTIONS, piped_function_name};
 use crate::format::blocks;
 
 /// Go's built-in template functions.
@@ -31,7 +31,7 @@ impl ParsedTemplate {
     pub(super) fn parse(file: &Path, text: &str, mut functions: FuncMap) -> Result<Self, String> {
         let file = file.display().to_string();
         let error_at = |(line, why): (usize, String)| format!("{file} line {line}: {why}");
-        blocks::check(text).map_err(error_at)?;
+        blocks::check_balanced(text).map_err(error_at)?;
         let parsed = Parser::new(text, "{{", "}}").and_then(Parser::parse);
         let (mut body, mut defined) = parsed.map_err(|error| format_error(&file, None, &error))?;
         let mut names: BTreeSet<&str> = functions.keys().map(String::as_str).collect();
@@ -42,7 +42,7 @@ impl ParsedTemplate {
             marker.instrument_template(&mut part.body, true).map_err(error_at)?;
         }
         fields::register_functions(&mut functions);
-        for name in PIPE_FIRST_FUNCTIONS {
+        for name in PIPED_ARG_FIRST_FUNCTIONS {
             if let Some(function) = functions.get(name).cloned() {
                 let rotated = move |values: &[Value]| {
                     let mut values = values.to_vec();

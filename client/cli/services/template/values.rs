@@ -22,7 +22,7 @@ pub(super) fn register_functions(functions: &mut FuncMap) {
 }
 
 /// Registers one template function.
-pub(super) fn register(
+pub(super) fn register_function(
     functions: &mut FuncMap,
     name: &'static str,
     function: impl Fn(Arguments<'_>) -> FunctionResult + Send + Sync + 'static,
@@ -82,7 +82,7 @@ pub(super) fn string_value(text: impl AsRef<str>) -> Value {
 }
 
 /// The last path element, like Go's `path.Base`.
-pub(super) fn base(path: &str) -> &str {
+pub(super) fn path_basename(path: &str) -> &str {
     let trimmed = path.trim_end_matches('/');
     match trimmed.rsplit('/').next() {
         Some("") if path.is_empty() => ".",
@@ -92,7 +92,7 @@ pub(super) fn base(path: &str) -> &str {
 }
 
 /// All but the last path element, like Go's `path.Dir`.
-fn dir(path: &str) -> &str {
+fn path_dirname(path: &str) -> &str {
     match path.rsplit_once('/') {
         None => ".",
         Some((directory, _)) => match directory.trim_end_matches('/') {
@@ -103,15 +103,19 @@ fn dir(path: &str) -> &str {
 }
 
 fn add_string_functions(functions: &mut FuncMap) {
-    register(functions, "base", |args| Ok(string_value(base(&args.string_at(0)?))));
-    register(functions, "dir", |args| Ok(string_value(dir(&args.string_at(0)?))));
-    register(functions, "toUpper", |args| {
+    register_function(functions, "base", |args| {
+        Ok(string_value(path_basename(&args.string_at(0)?)))
+    });
+    register_function(functions, "dir", |args| {
+        Ok(string_value(path_dirname(&args.string_at(0)?)))
+    });
+    register_function(functions, "toUpper", |args| {
         Ok(string_value(args.string_at(0)?.to_uppercase()))
     });
-    register(functions, "toLower", |args| {
+    register_function(functions, "toLower", |args| {
         Ok(string_value(args.string_at(0)?.to_lowercase()))
     });
-    register(functions, "contains", |args| {
+    register_function(functions, "contains", |args| {
         let (whole, part) = (args.value(0)?, args.value(1)?);
         // `contains` also accepts a list, such as service tags, as either argument, for consul-template compatibility.
         Ok(Value::Bool(match (whole, part) {
@@ -119,42 +123,42 @@ fn add_string_functions(functions: &mut FuncMap) {
             _ => whole.to_string().contains(&part.to_string()),
         }))
     });
-    register(functions, "in", |args| {
+    register_function(functions, "in", |args| {
         Ok(Value::Bool(list_contains(&args.list(0)?, args.value(1)?)))
     });
-    register(functions, "trimSpace", |args| {
+    register_function(functions, "trimSpace", |args| {
         Ok(string_value(args.string_at(0)?.trim()))
     });
-    register(functions, "replaceAll", |args| {
+    register_function(functions, "replaceAll", |args| {
         let (old, new, whole) = (args.string_at(0)?, args.string_at(1)?, args.string_at(2)?);
         Ok(string_value(whole.replace(&old, &new)))
     });
-    register(functions, "trimSuffix", |args| {
+    register_function(functions, "trimSuffix", |args| {
         let (whole, end) = (args.string_at(0)?, args.string_at(1)?);
         Ok(string_value(whole.strip_suffix(&end).unwrap_or(&whole)))
     });
-    register(functions, "replace", |args| {
+    register_function(functions, "replace", |args| {
         let (whole, old, new) = (args.string_at(0)?, args.string_at(1)?, args.string_at(2)?);
         let times = if args.values.len() > 3 { args.number(3)? } else { -1 };
         // A negative count replaces all occurrences.
         let times = usize::try_from(times).unwrap_or(usize::MAX);
         Ok(string_value(whole.replacen(&old, &new, times)))
     });
-    register(functions, "base64Encode", |args| {
+    register_function(functions, "base64Encode", |args| {
         Ok(string_value(STANDARD.encode(args.string_at(0)?)))
     });
-    register(functions, "base64Decode", |args| {
+    register_function(functions, "base64Decode", |args| {
         let bytes = STANDARD.decode(args.string_at(0)?.trim());
         let bytes = bytes.map_err(|error| args.error(&error.to_string()))?;
         let decoded = String::from_utf8(bytes).map_err(|_| args.error("the decoded data is not UTF-8"))?;
         Ok(string_value(decoded))
     });
-    register(functions, "json", json);
-    register(functions, "jsonArray", json);
+    register_function(functions, "json", parse_or_encode_json);
+    register_function(functions, "jsonArray", parse_or_encode_json);
 }
 
 /// Parses a string as JSON, like confd. Encodes any other value as JSON, like docker-gen.
-fn json(args: Arguments<'_>) -> FunctionResult {
+fn parse_or_encode_json(args: Arguments<'_>) -> FunctionResult {
     let wrong = |error: &dyn std::fmt::Display| args.error(&error.to_string());
     if let Value::String(document) = args.value(0)? {
         let value: serde_json::Value = serde_json::from_str(document).map_err(|error| wrong(&error))?;
@@ -173,7 +177,7 @@ fn list_contains(list: &[Value], wanted: &Value) -> bool {
 
 fn add_list_functions(functions: &mut FuncMap) {
     let mut compare = |name: &'static str, predicate: fn(&[Value], &[Value]) -> bool| {
-        register(functions, name, move |args| {
+        register_function(functions, name, move |args| {
             Ok(Value::Bool(predicate(&args.list(0)?, &args.list(1)?)))
         });
     };
@@ -190,7 +194,7 @@ fn add_list_functions(functions: &mut FuncMap) {
         !wanted.iter().all(|value| list_contains(list, value))
     });
 
-    register(functions, "split", |args| {
+    register_function(functions, "split", |args| {
         let (whole, separator) = (args.string_at(0)?, args.string_at(1)?);
         if separator.is_empty() {
             return Ok(whole
@@ -201,27 +205,27 @@ fn add_list_functions(functions: &mut FuncMap) {
         }
         Ok(whole.split(&separator).map(string_value).collect::<Vec<_>>().into())
     });
-    register(functions, "join", |args| {
+    register_function(functions, "join", |args| {
         let parts: Vec<String> = args.list(0)?.iter().map(ToString::to_string).collect();
         Ok(string_value(parts.join(&args.string_at(1)?)))
     });
-    register(functions, "reverse", |args| {
+    register_function(functions, "reverse", |args| {
         let mut list = args.list(0)?;
         list.reverse();
         Ok(list.into())
     });
-    register(functions, "sortByLength", |args| {
+    register_function(functions, "sortByLength", |args| {
         let mut list = args.list(0)?;
         list.sort_by_key(|value| value.to_string().len());
         Ok(list.into())
     });
-    register(functions, "sortKVByLength", |args| {
+    register_function(functions, "sortKVByLength", |args| {
         let mut list = args.list(0)?;
         let key = |pair: &Value| pair.field("Key").map_or(0, |key| key.to_string().len());
         list.sort_by_key(key);
         Ok(list.into())
     });
-    register(functions, "map", |args| {
+    register_function(functions, "map", |args| {
         let pairs = args.values.chunks(2).map(|pair| match pair {
             [name, value] => Ok((name.to_string(), value.clone())),
             _ => Err(args.error("expected name and value pairs")),
@@ -233,7 +237,7 @@ fn add_list_functions(functions: &mut FuncMap) {
 
 fn add_number_functions(functions: &mut FuncMap) {
     let mut calculate = |name: &'static str, with: fn(i64, i64) -> Option<i64>| {
-        register(functions, name, move |args| {
+        register_function(functions, name, move |args| {
             let number = with(args.number(0)?, args.number(1)?);
             number
                 .map(Value::Int)
@@ -245,15 +249,15 @@ fn add_number_functions(functions: &mut FuncMap) {
     calculate("mul", i64::checked_mul);
     calculate("div", i64::checked_div);
     calculate("mod", i64::checked_rem);
-    register(functions, "atoi", |args| args.number(0).map(Value::Int));
-    register(functions, "seq", |args| {
+    register_function(functions, "atoi", |args| args.number(0).map(Value::Int));
+    register_function(functions, "seq", |args| {
         let (first, last) = (args.number(0)?, args.number(1)?);
         if last.saturating_sub(first) >= MAX_SEQUENCE_LEN {
             return Err(args.error("the sequence is too long"));
         }
         Ok((first..=last).map(Value::Int).collect::<Vec<_>>().into())
     });
-    register(functions, "parseBool", |args| match args.string_at(0)?.as_str() {
+    register_function(functions, "parseBool", |args| match args.string_at(0)?.as_str() {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Value::Bool(true)),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Value::Bool(false)),
         other => Err(args.error(&format!("{other:?} is neither true nor false"))),
@@ -262,7 +266,7 @@ fn add_number_functions(functions: &mut FuncMap) {
 
 fn add_environment_functions(functions: &mut FuncMap) {
     for name in ["getenv", "env"] {
-        register(functions, name, |args| {
+        register_function(functions, name, |args| {
             let found = std::env::var(args.string_at(0)?).ok().filter(|value| !value.is_empty());
             match found {
                 Some(value) => Ok(string_value(value)),
@@ -271,14 +275,14 @@ fn add_environment_functions(functions: &mut FuncMap) {
             }
         });
     }
-    register(functions, "fileExists", |args| {
+    register_function(functions, "fileExists", |args| {
         Ok(Value::Bool(Path::new(&args.string_at(0)?).exists()))
     });
-    register(functions, "lookupIP", |args| lookup_ip_addresses(args, |_| true));
-    register(functions, "lookupIPV4", |args| {
+    register_function(functions, "lookupIP", |args| lookup_ip_addresses(args, |_| true));
+    register_function(functions, "lookupIPV4", |args| {
         lookup_ip_addresses(args, IpAddr::is_ipv4)
     });
-    register(functions, "lookupIPV6", |args| {
+    register_function(functions, "lookupIPV6", |args| {
         lookup_ip_addresses(args, IpAddr::is_ipv6)
     });
 }

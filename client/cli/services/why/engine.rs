@@ -38,7 +38,7 @@ pub(super) enum ContainerLookup {
 /// Looks up a container by name. Prefers the local engine's container, unless the cluster scheduler has
 /// placed one with this name.
 pub(super) async fn find_container(global: &GlobalFlags, name: &str, is_placed: bool) -> ContainerLookup {
-    let (Ok(own), false) = (containers::client(global), name.is_empty() || name.contains('/')) else {
+    let (Ok(own), false) = (containers::engine_client(global), name.is_empty() || name.contains('/')) else {
         return ContainerLookup::Missing;
     };
     let cluster = if let Endpoint::Unix(socket) = own.endpoint() {
@@ -50,7 +50,7 @@ pub(super) async fn find_container(global: &GlobalFlags, name: &str, is_placed: 
     for client in own.into_iter().chain(cluster) {
         match timeout(ENGINE_TIMEOUT, client.inspect(name)).await {
             // A short name such as `db` may also be a prefix of an unrelated container's ID.
-            Ok(Ok(container)) if is_short_id(&container, name) => {}
+            Ok(Ok(container)) if is_accidental_id_match(&container, name) => {}
             Ok(Ok(container)) => return ContainerLookup::Found(diagnose(&container)),
             Ok(Err(error)) if error.engine_status().is_none_or(|status| status < 500) => {}
             Ok(Err(_)) | Err(_) => return ContainerLookup::Incomplete,
@@ -61,13 +61,13 @@ pub(super) async fn find_container(global: &GlobalFlags, name: &str, is_placed: 
 
 /// The names of the cluster's hosts that do not respond.
 pub(super) async fn unresponsive_hosts(global: &GlobalFlags) -> Vec<String> {
-    let hosts = async { containers::client(global).ok()?.hosts().await.ok() };
+    let hosts = async { containers::engine_client(global).ok()?.hosts().await.ok() };
     let hosts = timeout(ENGINE_TIMEOUT, hosts).await.ok().flatten().unwrap_or_default();
     let silent = hosts.into_iter().filter(|row| row.silent.is_some());
     silent.map(|row| row.host.name).collect()
 }
 
-fn is_short_id(container: &ContainerInspect, name: &str) -> bool {
+fn is_accidental_id_match(container: &ContainerInspect, name: &str) -> bool {
     name.len() < MIN_ID_PREFIX_LEN && container.id.starts_with(name) && container.name.trim_start_matches('/') != name
 }
 

@@ -6,12 +6,12 @@ use serde::Serialize;
 
 use super::engine::ContainerLookup;
 use berth_discovery::announce::{
-    Change, HEALTHY, InstanceDocument, key_segment_error, parse_endpoint_key, why_unreachable,
+    ChangeLogEntry, InstanceDocument, STATE_HEALTHY, key_segment_error, parse_endpoint_key, why_unreachable,
 };
 use berth_discovery::reachability::{Reachability, unreachable_message};
 
 /// Maximum number of recent changes shown.
-const SHOWN_CHANGES: usize = 10;
+const MAX_SHOWN_CHANGES: usize = 10;
 
 /// Minimum length of a container ID prefix. Shorter strings are more likely names.
 pub(super) const MIN_ID_PREFIX_LEN: usize = 4;
@@ -29,7 +29,7 @@ pub(super) struct DiscoveryEvidence {
     /// The store keys and values of the queried service, and of any service that a matching instance belongs to.
     pub(super) keys: BTreeMap<String, String>,
     /// Recent state changes, newest first.
-    pub(super) changes: Vec<Change>,
+    pub(super) changes: Vec<ChangeLogEntry>,
     /// The result of looking up the queried name as a container.
     pub(super) container: ContainerLookup,
     /// The names of the cluster's hosts that do not respond.
@@ -45,7 +45,7 @@ pub(super) struct Explanation {
     /// Whether any instance is discoverable under the name.
     pub(super) found: bool,
     instances: Vec<InstanceDiagnosis>,
-    changes: Vec<Change>,
+    changes: Vec<ChangeLogEntry>,
 }
 
 /// Why one instance is or is not discoverable.
@@ -106,7 +106,7 @@ pub(super) fn explain(evidence: &DiscoveryEvidence) -> Explanation {
         name: evidence.name.clone(),
         found: instances.iter().any(|verdict| verdict.found),
         instances,
-        changes: evidence.changes.iter().take(SHOWN_CHANGES).cloned().collect(),
+        changes: evidence.changes.iter().take(MAX_SHOWN_CHANGES).cloned().collect(),
     }
 }
 
@@ -120,7 +120,7 @@ fn diagnose_instance(evidence: &DiscoveryEvidence, instance: &InstanceDocument) 
         reason: instance.reason.clone(),
         ..InstanceDiagnosis::default()
     };
-    if instance.state != HEALTHY {
+    if instance.state != STATE_HEALTHY {
         return verdict;
     }
     let mut missing = None;
@@ -215,13 +215,13 @@ impl Explanation {
     pub(super) fn render_text(&self, now: &str) -> String {
         let mut text = String::new();
         for verdict in &self.instances {
-            text.push_str(&escaped_line(&verdict.render_line(&self.name, now)));
+            text.push_str(&escape_as_single_line(&verdict.render_line(&self.name, now)));
         }
         if !self.changes.is_empty() {
             text.push_str("last changes (UTC):\n");
         }
         for change in &self.changes {
-            let Change {
+            let ChangeLogEntry {
                 name,
                 host,
                 state,
@@ -230,7 +230,7 @@ impl Explanation {
             } = change;
             let between = if reason.is_empty() { "" } else { ": " };
             let time = format_time(&change.time, now);
-            text.push_str(&escaped_line(&format!(
+            text.push_str(&escape_as_single_line(&format!(
                 "  {time} {name} on {host}: {state}{between}{reason}"
             )));
         }
@@ -256,7 +256,7 @@ impl InstanceDiagnosis {
         if self.found {
             return format!("{subject}: found at {}{between}{reason}", self.addresses.join(", "));
         }
-        if state.is_empty() || state == HEALTHY {
+        if state.is_empty() || state == STATE_HEALTHY {
             return format!("{subject}: not found: {reason}");
         }
         format!(
@@ -267,7 +267,7 @@ impl InstanceDiagnosis {
 }
 
 /// Escapes control characters, so that user-supplied names and reasons cannot inject newlines or terminal escapes.
-pub(super) fn escaped_line(text: &str) -> String {
+pub(super) fn escape_as_single_line(text: &str) -> String {
     let shown = text.chars().flat_map(|letter| {
         let escaped = letter.is_control().then(|| letter.escape_default());
         let plain = escaped.is_none().then_some(letter);

@@ -4,16 +4,16 @@ use berth_wire::cluster::PlacementRow;
 use tokio::time::timeout;
 
 use super::engine::ENGINE_TIMEOUT;
-use super::explain::escaped_line;
+use super::explain::escape_as_single_line;
 use crate::args::GlobalFlags;
 use crate::docker::containers;
 
 /// Fetches a container's placement; `None` if no engine responds or the cluster has no such container.
-pub(super) async fn fetch(global: &GlobalFlags, name: &str) -> Option<PlacementRow> {
+pub(super) async fn fetch_placement(global: &GlobalFlags, name: &str) -> Option<PlacementRow> {
     if name.is_empty() || name.contains('/') {
         return None;
     }
-    let client = containers::client(global).ok()?;
+    let client = containers::engine_client(global).ok()?;
     timeout(ENGINE_TIMEOUT, client.placements(Some(name)))
         .await
         .ok()?
@@ -25,7 +25,7 @@ pub(super) async fn fetch(global: &GlobalFlags, name: &str) -> Option<PlacementR
 pub(super) fn format_placement(row: &PlacementRow) -> String {
     let name = &row.name;
     if !row.refusal.is_empty() {
-        return escaped_line(&format!("{name} was refused: {}", row.refusal));
+        return escape_as_single_line(&format!("{name} was refused: {}", row.refusal));
     }
     let placement = if row.host.is_empty() {
         "has no host yet".to_owned()
@@ -44,5 +44,5 @@ pub(super) fn format_placement(row: &PlacementRow) -> String {
             .filter(|(_, detail)| !detail.is_empty())
             .map(|(prefix, detail)| format!("  {prefix}{detail}")),
     );
-    lines.iter().map(|text| escaped_line(text)).collect()
+    lines.iter().map(|text| escape_as_single_line(text)).collect()
 }

@@ -20,12 +20,15 @@ impl Loader<'_> {
         let mut all = Map::new();
         for (name, node) in services {
             let mut links = vec![(None, name.clone())];
-            all.insert(name.clone(), self.extend(node, services, file_vars, &mut links)?);
+            all.insert(
+                name.clone(),
+                self.resolve_service_extends(node, services, file_vars, &mut links)?,
+            );
         }
         Ok(all)
     }
 
-    fn extend(
+    fn resolve_service_extends(
         &mut self,
         service: &Node,
         services: &Map,
@@ -60,7 +63,7 @@ impl Loader<'_> {
             return Err(extends.error(format!("{path}: there is no service {target:?} in that file")));
         };
         links.push(link);
-        let mut base = self.extend(found, services, file_vars, links)?;
+        let mut base = self.resolve_service_extends(found, services, file_vars, links)?;
         links.pop();
         let mut own = service.clone();
         if let Some(own) = own.as_map_mut() {

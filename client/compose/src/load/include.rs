@@ -15,7 +15,7 @@ const MAX_INCLUDE_DEPTH: usize = 16;
 const INCLUDED_SECTIONS: [&str; 5] = ["services", "networks", "volumes", "configs", "secrets"];
 
 impl Loader<'_> {
-    pub(super) fn include(
+    pub(super) fn resolve_includes(
         &mut self,
         node: Node,
         top: &mut Map,
@@ -35,12 +35,12 @@ impl Loader<'_> {
             home: self.environment.variable("HOME"),
         };
         for item in items {
-            self.include_one(item, top, &base, file_vars, include_stack)?;
+            self.include_project(item, top, &base, file_vars, include_stack)?;
         }
         Ok(())
     }
 
-    fn include_one(
+    fn include_project(
         &mut self,
         mut item: Node,
         top: &mut Map,
@@ -58,7 +58,7 @@ impl Loader<'_> {
         let files = resolve_paths(fields.take_strings("path")?);
         let env_files = resolve_paths(fields.take_strings("env_file")?);
         let directory = fields.take_string("project_directory")?.map(|text| base.resolve(&text));
-        fields.finish();
+        fields.warn_unknown_keys();
         let Some(first) = files.first().cloned() else {
             return Err(location.error("include: expected a file path"));
         };
@@ -74,7 +74,7 @@ impl Loader<'_> {
         let directory = directory
             .or_else(|| first.parent().map(Path::to_owned))
             .unwrap_or_default();
-        let file_vars = self.variables(&directory, &env_files, file_vars)?;
+        let file_vars = self.load_env_file_variables(&directory, &env_files, file_vars)?;
         let mut trees = Vec::new();
         for file in &files {
             if !self.exists(file) {

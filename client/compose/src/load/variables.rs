@@ -26,7 +26,7 @@ impl FileVariables {
 
 impl Loader<'_> {
     /// Loads the given env files, or the directory's optional `.env`. Variables in `inherited` take precedence.
-    pub(super) fn variables(
+    pub(super) fn load_env_file_variables(
         &self,
         directory: &Path,
         files: &[PathBuf],

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use berth_wire::docker::{ContainerSummary, CreateRequest};
 
-use super::Call;
+use super::EngineCall;
 use super::engine_state::{
     SHORT_ID_LEN, container_name_of, has_unknown_state, is_running, parse_temporary_name, replica_number,
 };
-use super::up::{Recreate, UpPlanner};
+use super::up::{RecreatePolicy, UpPlanner};
 use crate::names::HOST_LABEL;
 use crate::service::{ContainerRef, Service};
 
@@ -25,9 +25,9 @@ impl UpPlanner<'_> {
         let existing = &existing[..kept];
         let hash = self.project.config_hash(service);
         let forced = self.is_recreate_forced(service)
-            || (self.shares_with_recreated(service) && self.options.recreate != Recreate::Never);
+            || (self.shares_with_recreated(service) && self.options.recreate != RecreatePolicy::Never);
         let is_old = |container: &&&ContainerSummary| {
-            self.options.recreate != Recreate::Never
+            self.options.recreate != RecreatePolicy::Never
                 && (forced
                     || self.existing.find_replacement(container).is_some()
                     || self.uses_replaced_namespace(service, container)
@@ -71,7 +71,7 @@ impl UpPlanner<'_> {
             }
         }
         for number in free {
-            self.create(service, number, &dependencies);
+            self.plan_new_container(service, number, &dependencies);
         }
     }
 
@@ -103,7 +103,7 @@ impl UpPlanner<'_> {
     /// copied in, and it shares the old container's volumes.
     fn remove_leftover_replacement(&mut self, container: &ContainerSummary) -> Option<usize> {
         let successor = self.existing.find_replacement(container)?;
-        let call = Call::Remove {
+        let call = EngineCall::Remove {
             container: successor.id.clone(),
             // If the replacement container never started, also remove its unused anonymous volumes. Those
             // inherited from the old container are mounted by name, so they survive.
@@ -134,7 +134,7 @@ impl UpPlanner<'_> {
         let subject = format!("Container {name}");
         let mut after = dependencies.to_vec();
         if name != container_name_of(container) {
-            let call = Call::Rename {
+            let call = EngineCall::Rename {
                 from: container.id.clone(),
                 to: name.clone(),
             };
@@ -152,9 +152,9 @@ impl UpPlanner<'_> {
         let call = if self.options.no_start {
             return;
         } else if !is_running(container) {
-            Call::Start(name)
+            EngineCall::Start(name)
         } else if service.depends_on.iter().any(restarts) {
-            Call::Restart(name)
+            EngineCall::Restart(name)
         } else {
             return;
         };
@@ -162,11 +162,11 @@ impl UpPlanner<'_> {
         self.started.entry(service.name.clone()).or_default().push(step);
     }
 
-    fn create(&mut self, service: &Service, number: u32, dependencies: &[usize]) {
+    fn plan_new_container(&mut self, service: &Service, number: u32, dependencies: &[usize]) {
         let name = self.project.container_name(service, number);
-        let request = self.request(service, number);
+        let request = self.build_create_request(service, number);
         let step = self.add_create_steps(service, &name, &name, request);
-        self.start(service, &name, step, dependencies);
+        self.add_start_step(service, &name, step, dependencies);
     }
 
     /// Recreates a container. The old one is removed only after the new one has been created.
@@ -175,7 +175,7 @@ impl UpPlanner<'_> {
         let name = self.project.container_name(service, number);
         let short = old.id.get(..SHORT_ID_LEN).unwrap_or(&old.id);
         let interim = format!("{short}_{name}");
-        let mut request = self.request(service, number);
+        let mut request = self.build_create_request(service, number);
         if !self.options.new_volumes {
             reuse_anonymous_volumes(&mut request, old, &self.inherited_volumes(service));
             if has_unknown_state(old) {
@@ -187,13 +187,13 @@ impl UpPlanner<'_> {
         let created = self.add_create_steps(service, &name, &interim, request);
         self.plan.steps[create].after.extend(discarded);
         let removed = self.remove(old, self.options.new_volumes, vec![created]);
-        let call = Call::Rename {
+        let call = EngineCall::Rename {
             from: interim,
             to: name.clone(),
         };
         let renamed = self.plan.add(format!("Container {name}"), call, vec![removed]);
         self.created.entry(service.name.clone()).or_default().push(renamed);
-        self.start(service, &name, renamed, dependencies);
+        self.add_start_step(service, &name, renamed, dependencies);
     }
 
     /// The volumes inherited through `volumes_from`. The new container inherits them the same way, with their modes.
@@ -212,10 +212,10 @@ impl UpPlanner<'_> {
         names
     }
 
-    fn request(&self, service: &Service, number: u32) -> CreateRequest {
+    fn build_create_request(&self, service: &Service, number: u32) -> CreateRequest {
         let image = self.existing.images.get(&service.image).map(String::as_str);
         self.project
-            .request(service, number, image, &|other| match self.names.get(other) {
+            .build_create_request(service, number, image, &|other| match self.names.get(other) {
                 Some(names) => names.clone(),
                 None => {
                     let existing = self.existing.service_containers(other);
@@ -254,13 +254,13 @@ impl UpPlanner<'_> {
                 after.extend(self.created.get(other).into_iter().flatten());
             }
         }
-        let call = Call::CreateContainer {
+        let call = EngineCall::CreateContainer {
             name: interim.to_owned(),
             request: Box::new(request),
         };
         let mut step = self.plan.add(subject.as_str(), call, after);
         for file in &service.uploads {
-            let call = Call::Upload {
+            let call = EngineCall::Upload {
                 container: interim.to_owned(),
                 file: Box::new(file.clone()),
             };
@@ -270,14 +270,14 @@ impl UpPlanner<'_> {
         step
     }
 
-    fn start(&mut self, service: &Service, name: &str, created: usize, dependencies: &[usize]) {
+    fn add_start_step(&mut self, service: &Service, name: &str, created: usize, dependencies: &[usize]) {
         if self.options.no_start {
             return;
         }
         let after = std::iter::once(created).chain(dependencies.iter().copied()).collect();
         let step = self
             .plan
-            .add(format!("Container {name}"), Call::Start(name.to_owned()), after);
+            .add(format!("Container {name}"), EngineCall::Start(name.to_owned()), after);
         self.started.entry(service.name.clone()).or_default().push(step);
     }
 }
@@ -292,10 +292,9 @@ fn may_be_missing_uploads(service: &Service, container: &ContainerSummary) -> bo
 fn reuse_anonymous_volumes(request: &mut CreateRequest, old: &ContainerSummary, inherited: &BTreeSet<&str>) {
     for mount in request.host_config.mounts.iter_mut().flatten() {
         let target = mount.target.trim_end_matches('/');
-        let before = old
-            .mounts
-            .iter()
-            .find(|before| before.destination.trim_end_matches('/') == target && is_anonymous(&before.name));
+        let before = old.mounts.iter().find(|before| {
+            before.destination.trim_end_matches('/') == target && is_anonymous_volume_name(&before.name)
+        });
         if let Some(before) = before.filter(|_| mount.kind == "volume" && mount.source.is_empty()) {
             mount.source.clone_from(&before.name);
         }
@@ -312,7 +311,7 @@ fn reuse_anonymous_volumes(request: &mut CreateRequest, old: &ContainerSummary, 
     for mount in old
         .mounts
         .iter()
-        .filter(|mount| mount.kind == "volume" && is_anonymous(&mount.name))
+        .filter(|mount| mount.kind == "volume" && is_anonymous_volume_name(&mount.name))
     {
         if !mounted.contains(mount.destination.trim_end_matches('/')) && !inherited.contains(mount.name.as_str()) {
             binds.push(format!("{}:{}", mount.name, mount.destination));
@@ -325,6 +324,6 @@ fn reuse_anonymous_volumes(request: &mut CreateRequest, old: &ContainerSummary, 
 }
 
 /// The engine names anonymous volumes with 64 hex digits.
-fn is_anonymous(name: &str) -> bool {
+fn is_anonymous_volume_name(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -113,7 +113,7 @@ impl ExistingResources {
         all
     }
 
-    pub(crate) fn label<'a>(container: &'a ContainerSummary, name: &str) -> &'a str {
+    pub(crate) fn container_label<'a>(container: &'a ContainerSummary, name: &str) -> &'a str {
         container.labels.get(name).map_or("", String::as_str)
     }
 }

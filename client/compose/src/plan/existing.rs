@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::docker::ContainerSummary;
 
 use super::engine_state::{container_name_of, has_unknown_state, is_one_off, is_running, service_name_of};
-use super::{Call, ExistingResources, Plan};
+use super::{EngineCall, ExistingResources, Plan};
 use crate::names;
 use crate::project::Project;
 
@@ -53,10 +53,13 @@ pub struct DownOptions {
 }
 
 /// The service dependency graph, from container labels and the Compose files.
-pub(super) fn dependencies(state: &ExistingResources, project: Option<&Project>) -> BTreeMap<String, BTreeSet<String>> {
+pub(super) fn service_dependency_graph(
+    state: &ExistingResources,
+    project: Option<&Project>,
+) -> BTreeMap<String, BTreeSet<String>> {
     let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for container in &state.containers {
-        let label = ExistingResources::label(container, names::DEPENDS_ON_LABEL);
+        let label = ExistingResources::container_label(container, names::DEPENDS_ON_LABEL);
         let needed = label.split(',').filter_map(|part| part.split(':').next());
         let needed = needed.filter(|name| !name.is_empty()).map(ToOwned::to_owned);
         all.entry(service_name_of(container).to_owned())
@@ -101,7 +104,7 @@ impl Plan {
         services: &[String],
         action: ContainerAction,
     ) -> Self {
-        let dependencies = dependencies(state, project);
+        let dependencies = service_dependency_graph(state, project);
         let is_selected = |container: &&ContainerSummary| {
             let named = services.is_empty() || services.iter().any(|name| name == service_name_of(container));
             let starts = matches!(action, ContainerAction::Start | ContainerAction::Restart);
@@ -173,14 +176,14 @@ impl Plan {
         let may_run = running || has_unknown_state(container);
         let id = container.id.clone();
         let step = match action {
-            ContainerAction::Start if !running => self.add(subject, Call::Start(id), before),
-            ContainerAction::Stop if may_run => self.add(subject, Call::Stop(id), before),
-            ContainerAction::Kill if may_run => self.add(subject, Call::Kill(id), Vec::new()),
-            ContainerAction::Restart => self.add(subject, Call::Restart(id), before),
+            ContainerAction::Start if !running => self.add(subject, EngineCall::Start(id), before),
+            ContainerAction::Stop if may_run => self.add(subject, EngineCall::Stop(id), before),
+            ContainerAction::Kill if may_run => self.add(subject, EngineCall::Kill(id), Vec::new()),
+            ContainerAction::Restart => self.add(subject, EngineCall::Restart(id), before),
             ContainerAction::Remove { volumes, stop } if stop || !may_run => {
-                let stopped = running.then(|| self.add(subject.as_str(), Call::Stop(id.clone()), before.clone()));
+                let stopped = running.then(|| self.add(subject.as_str(), EngineCall::Stop(id.clone()), before.clone()));
                 let after = stopped.map_or(before, |step| vec![step]);
-                let call = Call::Remove { container: id, volumes };
+                let call = EngineCall::Remove { container: id, volumes };
                 let removed = self.add(subject, call, after);
                 return (Some(stopped.unwrap_or(removed)), Some(removed));
             }
@@ -193,8 +196,13 @@ impl Plan {
 
     /// Plans `compose down`: removes containers, then networks, and optionally volumes and images.
     #[must_use]
-    pub fn down(state: &ExistingResources, name: &str, project: Option<&Project>, options: &DownOptions) -> Self {
-        let dependencies = dependencies(state, project);
+    pub fn for_compose_down(
+        state: &ExistingResources,
+        name: &str,
+        project: Option<&Project>,
+        options: &DownOptions,
+    ) -> Self {
+        let dependencies = service_dependency_graph(state, project);
         let is_known = |service: &str| {
             project.is_none_or(|project| {
                 project.services.contains_key(service) || project.disabled_services.contains(service)
@@ -238,7 +246,7 @@ impl Plan {
         let networks = state.networks.iter();
         for network in networks.filter(|network| network.labels.get(names::PROJECT_LABEL).is_some_and(|of| of == name))
         {
-            let call = Call::RemoveNetwork(network.id.clone());
+            let call = EngineCall::RemoveNetwork(network.id.clone());
             self.add(format!("Network {}", network.name), call, removed.to_vec());
         }
         let volumes = state.volumes.iter().filter(|_| options.volumes);
@@ -248,7 +256,7 @@ impl Plan {
                 .and_then(|labels| labels.get(names::PROJECT_LABEL))
                 .is_some_and(|of| of == name)
             {
-                let call = Call::RemoveVolume(volume.name.clone());
+                let call = EngineCall::RemoveVolume(volume.name.clone());
                 self.add(format!("Volume {}", volume.name), call, removed.to_vec());
             }
         }
@@ -278,7 +286,11 @@ impl Plan {
             }
         };
         for image in images {
-            let step = self.add(format!("Image {image}"), Call::RemoveImage(image), removed.to_vec());
+            let step = self.add(
+                format!("Image {image}"),
+                EngineCall::RemoveImage(image),
+                removed.to_vec(),
+            );
             // Failing to remove the image is not fatal, since other containers may still use it.
             if let Some(step) = self.steps.get_mut(step) {
                 step.optional = true;

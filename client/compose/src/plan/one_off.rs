@@ -57,13 +57,17 @@ impl Project {
     ///
     /// # Errors
     /// Fails on an unknown service or an invalid port.
-    pub fn one_off(&self, state: &ExistingResources, options: OneOffOptions) -> Result<(String, CreateRequest)> {
+    pub fn build_one_off_request(
+        &self,
+        state: &ExistingResources,
+        options: OneOffOptions,
+    ) -> Result<(String, CreateRequest)> {
         self.check_names(std::slice::from_ref(&options.service))?;
         let Some(service) = self.services.get(&options.service) else {
             return Err(ComposeError::Usage(format!("no such service: {}", options.service)));
         };
         let image = state.images.get(&service.image).map(String::as_str);
-        let mut request = self.request(service, 1, image, &|other| {
+        let mut request = self.build_create_request(service, 1, image, &|other| {
             let existing = state.service_containers(other);
             let names: Vec<String> = existing
                 .into_iter()
@@ -96,7 +100,9 @@ fn apply_config_overrides(request: &mut CreateRequest, options: &OneOffOptions) 
     let config = &mut request.config;
     config.labels.extend(options.labels.clone());
     config.labels.insert(names::ONE_OFF_LABEL.to_owned(), "True".to_owned());
-    config.labels.insert(names::SLUG_LABEL.to_owned(), options.slug.clone());
+    config
+        .labels
+        .insert(names::ONE_OFF_ID_LABEL.to_owned(), options.slug.clone());
     if !options.command.is_empty() {
         config.cmd = Some(Words(options.command.clone()));
     }

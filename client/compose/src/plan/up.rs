@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_wire::docker::ContainerSummary;
 
 use super::engine_state::{container_name_of, is_one_off, is_running, service_name_of};
-use super::existing::dependencies;
-use super::{Call, ContainerAction, ExistingResources, Plan};
+use super::existing::service_dependency_graph;
+use super::{ContainerAction, EngineCall, ExistingResources, Plan};
 use crate::error::{ComposeError, Result};
 use crate::names;
 use crate::project::Project;
@@ -14,7 +14,7 @@ use crate::service::{Condition, Service};
 
 /// Which containers `up` recreates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Recreate {
+pub enum RecreatePolicy {
     /// Recreate only containers whose service configuration or image has changed.
     #[default]
     Changed,
@@ -32,7 +32,7 @@ pub struct UpOptions {
     /// Skip dependencies.
     pub no_deps: bool,
     /// Which containers to recreate.
-    pub recreate: Recreate,
+    pub recreate: RecreatePolicy,
     /// Apply `recreate` to dependencies too.
     pub recreate_dependencies: bool,
     /// Give recreated containers new anonymous volumes.
@@ -75,7 +75,7 @@ impl Project {
     ///
     /// # Errors
     /// Fails on an unknown service, or a missing external network or volume.
-    pub fn up(&self, existing: &ExistingResources, options: &UpOptions) -> Result<Plan> {
+    pub fn plan_up(&self, existing: &ExistingResources, options: &UpOptions) -> Result<Plan> {
         if let Some([one, other]) = existing.hosts_with_duplicate_replica() {
             return Err(ComposeError::Usage(format!(
                 "{one} and {other} each have a project {}: use the socket of the host that you mean, or remove the surplus containers",
@@ -110,7 +110,7 @@ impl Project {
     /// Plans only a service's networks and volumes, for `compose run`.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Self::up`], such as a missing external network or volume.
+    /// Fails in the same cases as [`Self::plan_up`], such as a missing external network or volume.
     pub fn plan_networks_and_volumes(&self, existing: &ExistingResources, service: &str) -> Result<Plan> {
         let options = UpOptions::default();
         let mut planner = UpPlanner::new(self, existing, &options);
@@ -175,7 +175,7 @@ impl UpPlanner<'_> {
                     "the network {name:?} is external and does not exist: create it with berth network create {name}"
                 )));
             }
-            let call = Call::CreateNetwork(Box::new(network.create.clone()));
+            let call = EngineCall::CreateNetwork(Box::new(network.create.clone()));
             let step = self.plan.add(format!("Network {name}"), call, Vec::new());
             self.resource_steps.insert(("network", key.clone()), step);
         }
@@ -203,7 +203,7 @@ impl UpPlanner<'_> {
                     "the volume {name:?} is external and does not exist: create it with berth volume create {name}"
                 )));
             }
-            let call = Call::CreateVolume(Box::new(volume.create.clone()));
+            let call = EngineCall::CreateVolume(Box::new(volume.create.clone()));
             let step = self.plan.add(format!("Volume {name}"), call, Vec::new());
             self.resource_steps.insert(("volume", key.clone()), step);
         }
@@ -224,7 +224,7 @@ impl UpPlanner<'_> {
                 stop: true,
             };
             self.plan
-                .add_ordered_steps(&orphans, &dependencies(self.existing, None), action);
+                .add_ordered_steps(&orphans, &service_dependency_graph(self.existing, None), action);
         } else if !orphans.is_empty() {
             let names: Vec<&str> = orphans.into_iter().map(container_name_of).collect();
             self.plan.warnings.push(format!(
@@ -239,9 +239,12 @@ impl UpPlanner<'_> {
         let subject = format!("Container {}", container_name_of(container));
         let mut after = after;
         if is_running(container) {
-            after = vec![self.plan.add(subject.as_str(), Call::Stop(container.id.clone()), after)];
+            after = vec![
+                self.plan
+                    .add(subject.as_str(), EngineCall::Stop(container.id.clone()), after),
+            ];
         }
-        let call = Call::Remove {
+        let call = EngineCall::Remove {
             container: container.id.clone(),
             volumes,
         };
@@ -252,7 +255,7 @@ impl UpPlanner<'_> {
     pub(super) fn is_recreate_forced(&self, service: &Service) -> bool {
         let named = &self.options.services;
         let is_selected = self.options.recreate_dependencies || named.is_empty() || named.contains(&service.name);
-        self.options.recreate == Recreate::Always && is_selected
+        self.options.recreate == RecreatePolicy::Always && is_selected
     }
 
     /// The steps that must complete before a service may start.
@@ -289,9 +292,9 @@ impl UpPlanner<'_> {
         let step = |container: String| {
             let subject = format!("Container {container}");
             let call = match condition {
-                Condition::Started => Call::AwaitRunning(container),
-                Condition::Healthy => Call::AwaitHealthy(container),
-                Condition::Completed => Call::AwaitCompleted(container),
+                Condition::Started => EngineCall::AwaitRunning(container),
+                Condition::Healthy => EngineCall::AwaitHealthy(container),
+                Condition::Completed => EngineCall::AwaitCompleted(container),
             };
             self.plan.add(subject, call, after.clone())
         };
@@ -302,7 +305,7 @@ impl UpPlanner<'_> {
 
     /// Whether a container's config hash or image differs from its service's current one.
     pub(super) fn has_changed(&self, service: &Service, container: &ContainerSummary, hash: &str) -> bool {
-        let label = |name| ExistingResources::label(container, name);
+        let label = |name| ExistingResources::container_label(container, name);
         let image = self.existing.images.get(&service.image);
         let image_changed =
             image.is_some_and(|image| *image != container.image_id && *image != label(names::IMAGE_LABEL));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::context::Context;
+use crate::context::ServiceParseContext;
 use crate::definitions::ConfigOrSecretSource;
 use crate::error::Result;
 use crate::fields::Fields;
@@ -10,7 +10,7 @@ use crate::tree::Node;
 
 /// How an image is built.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
-pub struct Build {
+pub struct BuildConfig {
     /// The absolute path of the build context.
     pub context: String,
     /// The Dockerfile's path relative to the context; defaults to `Dockerfile`.
@@ -73,8 +73,8 @@ const UNSUPPORTED_KEYS: [(&str, &str); 7] = [
     ("sbom", "SBOM attestations (sbom)"),
 ];
 
-impl Build {
-    pub(super) fn read(service: &mut Fields<'_>, context: &Context<'_>) -> Result<Option<Self>> {
+impl BuildConfig {
+    pub(super) fn read(service: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<Option<Self>> {
         let Some(mut fields) = service.take_mapping("build")? else {
             return Ok(None);
         };
@@ -110,7 +110,7 @@ impl Build {
             no_cache: fields.take_bool_or_false("no_cache")?,
             pull: fields.take_bool_or_false("pull")?,
             platform: platforms.into_iter().next(),
-            secrets: secrets(&mut fields, context)?,
+            secrets: parse_build_secrets(&mut fields, context)?,
             contexts: fields.take_string_map("additional_contexts")?,
         };
         let of_services = build
@@ -123,12 +123,12 @@ impl Build {
                 return Err(fields.location.error(message));
             }
         }
-        fields.finish();
+        fields.warn_unknown_keys();
         Ok(Some(build))
     }
 }
 
-fn secrets(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<BuildSecret>> {
+fn parse_build_secrets(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<Vec<BuildSecret>> {
     let path = format!("{}.secrets", fields.path);
     let secret = |item: Node| {
         let source = item

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::docker::HostConfig;
 
-use crate::context::Context;
+use crate::context::ServiceParseContext;
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
 
@@ -57,7 +57,7 @@ impl Dependency {
     };
 }
 
-pub(super) fn read(fields: &mut Fields<'_>) -> Result<BTreeMap<String, Dependency>> {
+pub(super) fn parse_depends_on(fields: &mut Fields<'_>) -> Result<BTreeMap<String, Dependency>> {
     let dependency = |(name, mut fields): (String, Fields<'_>)| {
         let dependency = Dependency {
             condition: fields
@@ -66,7 +66,7 @@ pub(super) fn read(fields: &mut Fields<'_>) -> Result<BTreeMap<String, Dependenc
             restart: fields.take_bool_or_false("restart")?,
             required: fields.take_bool("required")?.unwrap_or(true),
         };
-        fields.finish();
+        fields.warn_unknown_keys();
         Ok((name, dependency))
     };
     fields
@@ -99,7 +99,7 @@ impl SharedResources {
         fields: &mut Fields<'_>,
         host: &mut HostConfig,
         depends_on: &mut BTreeMap<String, Dependency>,
-        context: &Context<'_>,
+        context: &ServiceParseContext<'_>,
     ) -> Result<Self> {
         let mut shares = Self::default();
         let modes = [
@@ -145,7 +145,7 @@ impl SharedResources {
     }
 
     /// Parses `volumes_from`: `SERVICE[:ro]` or `container:NAME[:ro]`.
-    fn parse_volumes_from(&mut self, fields: &mut Fields<'_>, context: &Context<'_>) -> Result<()> {
+    fn parse_volumes_from(&mut self, fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<()> {
         let path = format!("{}.volumes_from", fields.path);
         for (text, location) in fields.take_located_strings("volumes_from")? {
             let (other, rest) = match text.strip_prefix("container:") {
@@ -164,7 +164,7 @@ impl SharedResources {
     }
 
     /// Parses `links` (`SERVICE[:ALIAS]`) and `external_links`.
-    fn parse_links(&mut self, fields: &mut Fields<'_>, context: &Context<'_>) -> Result<()> {
+    fn parse_links(&mut self, fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<()> {
         let path = format!("{}.links", fields.path);
         for (text, location) in fields.take_located_strings("links")? {
             let (name, alias) = text.split_once(':').unwrap_or((&text, &text));
@@ -184,7 +184,7 @@ fn resolve_service_ref(
     name: &str,
     path: &str,
     location: &SourceLocation,
-    context: &Context<'_>,
+    context: &ServiceParseContext<'_>,
 ) -> Result<ContainerRef> {
     if context.services.contains(name) {
         Ok(ContainerRef::Service(name.to_owned()))

@@ -6,12 +6,12 @@ use std::path::Path;
 use berth_wire::docker::{DeviceMapping, HostConfig, LogConfig, Words};
 use berth_wire::ports::Ports;
 
-use crate::context::Context;
+use crate::context::ServiceParseContext;
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
 use crate::tree::{Node, Value};
 
-pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<HostConfig> {
+pub(super) fn parse_host_config(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<HostConfig> {
     let some = |list: Vec<String>| (!list.is_empty()).then_some(list);
     let isolation = fields.take_string("isolation")?.unwrap_or_default();
     let logging = match fields.take_mapping("logging")? {
@@ -21,7 +21,7 @@ pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Hos
                 driver: logging.take_string("driver")?.unwrap_or_default(),
                 config: logging.take_string_map("options")?,
             };
-            logging.finish();
+            logging.warn_unknown_keys();
             log
         }
     };
@@ -32,7 +32,7 @@ pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Hos
         cap_drop: some(fields.take_strings("cap_drop")?).map(Words),
         cgroup_parent: fields.take_string("cgroup_parent")?.unwrap_or_default(),
         cgroupns_mode: fields.take_string("cgroup")?.unwrap_or_default(),
-        devices: devices(fields)?,
+        devices: parse_devices(fields)?,
         device_cgroup_rules: some(fields.take_strings("device_cgroup_rules")?),
         dns: some(fields.take_strings("dns")?),
         dns_options: some(fields.take_strings("dns_opt")?),
@@ -46,7 +46,7 @@ pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Hos
         security_opt: some(parse_security_options(fields, context)?),
         sysctls: fields.take_string_map("sysctls")?,
         annotations: fields.take_string_map("annotations")?,
-        tmpfs: tmpfs(fields)?,
+        tmpfs: parse_tmpfs(fields)?,
         userns_mode: fields.take_string("userns_mode")?.unwrap_or_default(),
         uts_mode: fields.take_string("uts")?.unwrap_or_default(),
         volume_driver: fields.take_string("volume_driver")?.unwrap_or_default(),
@@ -54,7 +54,7 @@ pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Hos
     })
 }
 
-fn tmpfs(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
+fn parse_tmpfs(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
     let pair = |text: String| match text.split_once(':') {
         Some((path, options)) => (path.to_owned(), options.to_owned()),
         None => (text, String::new()),
@@ -63,7 +63,7 @@ fn tmpfs(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
 }
 
 /// Parses `devices`: `HOST[:CONTAINER[:PERMISSIONS]]` or the long syntax.
-fn devices(fields: &mut Fields<'_>) -> Result<Option<Vec<DeviceMapping>>> {
+fn parse_devices(fields: &mut Fields<'_>) -> Result<Option<Vec<DeviceMapping>>> {
     let path = format!("{}.devices", fields.path);
     let mut all = Vec::new();
     for item in fields.take_list("devices")? {
@@ -85,7 +85,7 @@ fn devices(fields: &mut Fields<'_>) -> Result<Option<Vec<DeviceMapping>>> {
                     path_on_host: host,
                     cgroup_permissions: device.take_string("permissions")?.unwrap_or_else(|| "rwm".to_owned()),
                 };
-                device.finish();
+                device.warn_unknown_keys();
                 mapping
             }
         };
@@ -95,7 +95,7 @@ fn devices(fields: &mut Fields<'_>) -> Result<Option<Vec<DeviceMapping>>> {
 }
 
 /// Parses `security_opt`. A seccomp profile is sent inline, because the engine may not see the client's files.
-fn parse_security_options(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String>> {
+fn parse_security_options(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<Vec<String>> {
     let path = format!("{}.security_opt", fields.path);
     let option = |(text, location): (String, SourceLocation)| {
         let (name, value) = match text.split_once('=').or_else(|| text.split_once(':')) {
@@ -120,7 +120,7 @@ fn parse_security_options(fields: &mut Fields<'_>, context: &Context<'_>) -> Res
 }
 
 /// Parses `ports` and `expose`.
-pub(super) fn ports(fields: &mut Fields<'_>) -> Result<Ports> {
+pub(super) fn parse_ports(fields: &mut Fields<'_>) -> Result<Ports> {
     let mut ports = Ports::default();
     let path = format!("{}.ports", fields.path);
     for item in fields.take_list("ports")? {
@@ -165,7 +165,7 @@ fn long_port_to_short_syntax(fields: &Fields<'_>, item: Node, path: &str) -> Res
     for known in ["mode", "name", "app_protocol"] {
         port.take(known);
     }
-    port.finish();
+    port.warn_unknown_keys();
     let address = if address.contains(':') {
         format!("[{address}]")
     } else {

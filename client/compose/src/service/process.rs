@@ -5,17 +5,20 @@ use std::path::Path;
 
 use berth_wire::docker::{ContainerConfig, HealthConfig, Words};
 
-use crate::context::Context;
+use crate::context::ServiceParseContext;
 use crate::dotenv::{self, Variable};
 use crate::error::{Result, SourceLocation};
 use crate::fields::Fields;
-use crate::interpolate::Variables;
+use crate::interpolate::VariableLookup;
 use crate::tree::{Node, Value};
 
 /// Nanoseconds in a second.
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
-pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<ContainerConfig> {
+pub(super) fn parse_container_config(
+    fields: &mut Fields<'_>,
+    context: &ServiceParseContext<'_>,
+) -> Result<ContainerConfig> {
     let grace = fields.take_duration_nanos("stop_grace_period")?;
     Ok(ContainerConfig {
         hostname: fields.take_string("hostname")?.unwrap_or_default(),
@@ -25,10 +28,10 @@ pub(super) fn read(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Con
         mac_address: fields.take_string("mac_address")?.unwrap_or_default(),
         tty: fields.take_bool_or_false("tty")?,
         open_stdin: fields.take_bool_or_false("stdin_open")?,
-        cmd: command_args(fields, "command")?,
-        entrypoint: command_args(fields, "entrypoint")?,
-        env: environment(fields, context)?,
-        labels: labels(fields, context)?,
+        cmd: parse_command_args(fields, "command")?,
+        entrypoint: parse_command_args(fields, "entrypoint")?,
+        env: parse_environment(fields, context)?,
+        labels: parse_labels(fields, context)?,
         healthcheck: parse_healthcheck(fields)?,
         stop_signal: fields.take_string("stop_signal")?.unwrap_or_default(),
         // Round the grace period up to whole seconds.
@@ -44,7 +47,7 @@ pub fn shell_split(text: &str) -> Option<Vec<String>> {
 }
 
 /// Parses a command given as a list of arguments, or as a string to split like a shell.
-fn command_args(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
+fn parse_command_args(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
     let Some(node) = fields.take(key) else {
         return Ok(None);
     };
@@ -60,9 +63,9 @@ fn command_args(fields: &mut Fields<'_>, key: &str) -> Result<Option<Words>> {
     }
 }
 
-/// Merges `env_file` and `environment`; the latter wins. A bare name takes its value from the caller's
+/// Merges `load_env_file` and `environment`; the latter wins. A bare name takes its value from the caller's
 /// environment, or else unsets the image's variable.
-fn environment(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<String>> {
+fn parse_environment(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<Vec<String>> {
     let files = fields.take_list("env_file")?;
     let project_variable = |name: &str| context.file_vars.get(context.environment, name);
     let own = fields.take_nullable_string_map("environment")?.into_iter();
@@ -78,7 +81,7 @@ fn environment(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<Str
         .collect();
     let lookup = |name: &str| project_variable(name).or_else(|| own.get(name)?.clone());
     for item in files {
-        env_file(fields, item, context, &lookup, &mut found)?;
+        load_env_file(fields, item, context, &lookup, &mut found)?;
     }
     let mut all: BTreeMap<String, Option<String>> =
         found.into_iter().map(|(name, value)| (name, Some(value))).collect();
@@ -90,11 +93,11 @@ fn environment(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<Vec<Str
     Ok(all.into_iter().map(line).collect())
 }
 
-fn env_file(
+fn load_env_file(
     fields: &Fields<'_>,
     item: Node,
-    context: &Context<'_>,
-    variables: Variables<'_>,
+    context: &ServiceParseContext<'_>,
+    variables: VariableLookup<'_>,
     found: &mut BTreeMap<String, String>,
 ) -> Result<()> {
     let location = item.location.clone();
@@ -107,7 +110,7 @@ fn env_file(
         Some("raw") => true,
         Some(other) => return Err(location.error(format!("{path}: not supported: the format {other:?}"))),
     };
-    file.finish();
+    file.warn_unknown_keys();
     match context.environment.read(Path::new(&name)) {
         Ok(text) if raw => {
             let value = |(name, value): Variable| Some((value.or_else(|| variables(&name))?, name));
@@ -121,7 +124,7 @@ fn env_file(
     }
 }
 
-fn labels(fields: &mut Fields<'_>, context: &Context<'_>) -> Result<BTreeMap<String, String>> {
+fn parse_labels(fields: &mut Fields<'_>, context: &ServiceParseContext<'_>) -> Result<BTreeMap<String, String>> {
     let path = format!("{}.label_file", fields.path);
     let mut all = BTreeMap::new();
     for (name, location) in fields.take_located_strings("label_file")? {
@@ -170,6 +173,6 @@ fn parse_healthcheck(fields: &mut Fields<'_>) -> Result<Option<HealthConfig>> {
         start_interval: fields.take_duration_nanos("start_interval")?.unwrap_or_default(),
         retries: fields.take_number("retries")?.unwrap_or_default(),
     };
-    fields.finish();
+    fields.warn_unknown_keys();
     Ok(Some(health))
 }

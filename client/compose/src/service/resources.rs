@@ -13,7 +13,7 @@ pub(super) struct DeploySettings {
     pub(super) replicas: Option<u32>,
 }
 
-pub(super) fn read(fields: &mut Fields<'_>, host: &mut HostConfig) -> Result<DeploySettings> {
+pub(super) fn parse_resource_limits(fields: &mut Fields<'_>, host: &mut HostConfig) -> Result<DeploySettings> {
     host.cpu_shares = fields.take_number("cpu_shares")?.unwrap_or_default();
     host.cpu_period = fields.take_duration_micros("cpu_period")?.unwrap_or_default();
     host.cpu_quota = fields.take_duration_micros("cpu_quota")?.unwrap_or_default();
@@ -27,7 +27,7 @@ pub(super) fn read(fields: &mut Fields<'_>, host: &mut HostConfig) -> Result<Dep
     host.oom_score_adj = fields.take_number("oom_score_adj")?.unwrap_or_default();
     host.pids_limit = fields.take_number("pids_limit")?;
     host.shm_size = fields.take_byte_size("shm_size")?.unwrap_or_default();
-    host.ulimits = Some(ulimits(fields)?).filter(|limits| !limits.is_empty());
+    host.ulimits = Some(parse_ulimits(fields)?).filter(|limits| !limits.is_empty());
     if let Some(mut blkio) = fields.take_mapping("blkio_config")? {
         host.blkio_weight = blkio.take_number("weight")?.unwrap_or_default();
         blkio.reject_unsupported(&[
@@ -37,7 +37,7 @@ pub(super) fn read(fields: &mut Fields<'_>, host: &mut HostConfig) -> Result<Dep
             ("device_write_iops", "block device rate limits (device_write_iops)"),
             ("weight_device", "block device weights (weight_device)"),
         ])?;
-        blkio.finish();
+        blkio.warn_unknown_keys();
     }
     host.restart_policy = fields.take_parsed("restart", parse_restart_policy)?.unwrap_or_default();
     match fields.take_mapping("deploy")? {
@@ -58,7 +58,7 @@ fn parse_deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeployS
             host.nano_cpus = limits.take_parsed("cpus", size::nano_cpus)?.unwrap_or(host.nano_cpus);
             host.memory = limits.take_byte_size("memory")?.unwrap_or(host.memory);
             host.pids_limit = limits.take_number("pids")?.or(host.pids_limit);
-            limits.finish();
+            limits.warn_unknown_keys();
         }
         if let Some(mut reservations) = resources.take_mapping("reservations")? {
             host.memory_reservation = reservations
@@ -69,9 +69,9 @@ fn parse_deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeployS
                 ("generic_resources", "Swarm resources (generic_resources)"),
             ])?;
             reservations.warn_no_effect(&["cpus"]);
-            reservations.finish();
+            reservations.warn_unknown_keys();
         }
-        resources.finish();
+        resources.warn_unknown_keys();
     }
     if let Some(mut policy) = fields.take_mapping("restart_policy")? {
         let condition = policy.take_string("condition")?;
@@ -93,12 +93,12 @@ fn parse_deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeployS
             maximum_retry_count: if name == "on-failure" { max_attempts } else { 0 },
         };
         policy.warn_no_effect(&["delay", "window"]);
-        policy.finish();
+        policy.warn_unknown_keys();
     }
     // `deploy.labels` apply only to Swarm services.
     fields.take("labels");
     fields.warn_no_effect(&["placement", "update_config", "rollback_config", "endpoint_mode"]);
-    fields.finish();
+    fields.warn_unknown_keys();
     Ok(DeploySettings { replicas })
 }
 
@@ -120,7 +120,7 @@ fn parse_restart_policy(text: &str) -> std::result::Result<RestartPolicy, &'stat
 }
 
 /// Parses `ulimits`: `NAME: LIMIT` or `NAME: {soft: LIMIT, hard: LIMIT}`.
-fn ulimits(fields: &mut Fields<'_>) -> Result<Vec<Ulimit>> {
+fn parse_ulimits(fields: &mut Fields<'_>) -> Result<Vec<Ulimit>> {
     let Some(node) = fields.take("ulimits") else {
         return Ok(Vec::new());
     };
@@ -140,7 +140,7 @@ fn ulimits(fields: &mut Fields<'_>) -> Result<Vec<Ulimit>> {
         }
         let mut pair = fields.nested(node, &format!("{path}.{name}"))?;
         let (soft, hard) = (pair.take_number("soft")?, pair.take_number("hard")?);
-        pair.finish();
+        pair.warn_unknown_keys();
         let soft = soft.or(hard).unwrap_or(-1);
         Ok(Ulimit {
             name,

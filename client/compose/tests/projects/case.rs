@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use berth_compose::{Call, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project, UpOptions};
+use berth_compose::{EngineCall, ExistingResources, LoadEnvironment, LoadOptions, Plan, Project, UpOptions};
 use serde_json::Value;
 
 /// The project directory of every case.
@@ -80,7 +80,7 @@ impl Case {
         }
     }
 
-    pub(crate) fn project(&self) -> Result<Project, String> {
+    pub(crate) fn load_project(&self) -> Result<Project, String> {
         Project::load(&self.options, self).map_err(|error| error.to_string())
     }
 
@@ -90,14 +90,14 @@ impl Case {
             services: self.options.services.clone(),
             ..UpOptions::default()
         };
-        let plan = project.up(&ExistingResources::default(), &options);
+        let plan = project.plan_up(&ExistingResources::default(), &options);
         let plan = plan.map_err(|error| error.to_string())?;
         let built = project.services.values().filter_map(|service| {
             let mut build = service.build.clone()?;
             // Drop the default Dockerfile name, which other Compose implementations print explicitly, so that
             // the outputs compare equal.
             build.dockerfile = build.dockerfile.filter(|name| name != "Dockerfile");
-            Some(format!("build {} {}", service.image, json(&build)))
+            Some(format!("build {} {}", service.image, json_without_defaults(&build)))
         });
         Ok(built.chain(format_calls(&plan)).collect())
     }
@@ -149,7 +149,7 @@ fn without_defaults(value: &Value) -> Option<Value> {
     }
 }
 
-fn json(document: &impl serde::Serialize) -> String {
+fn json_without_defaults(document: &impl serde::Serialize) -> String {
     let value = serde_json::to_value(document).expect("a document");
     without_defaults(&value).unwrap_or_default().to_string()
 }
@@ -158,11 +158,11 @@ fn format_calls(plan: &Plan) -> Vec<String> {
     let mut lines = Vec::new();
     for step in &plan.steps {
         lines.push(match &step.call {
-            Call::CreateNetwork(network) => format!("network {}", json(network)),
-            Call::CreateVolume(volume) => format!("volume {}", json(volume)),
-            Call::CreateContainer { name, request } => format!("{name} {}", json(request)),
-            Call::Upload { container, file } => format!("{container} gets {}", json(file)),
-            Call::Start(container) => {
+            EngineCall::CreateNetwork(network) => format!("network {}", json_without_defaults(network)),
+            EngineCall::CreateVolume(volume) => format!("volume {}", json_without_defaults(volume)),
+            EngineCall::CreateContainer { name, request } => format!("{name} {}", json_without_defaults(request)),
+            EngineCall::Upload { container, file } => format!("{container} gets {}", json_without_defaults(file)),
+            EngineCall::Start(container) => {
                 let after = step.after.iter().map(|at| &plan.steps[*at]);
                 let others = after.filter(|other| other.subject != step.subject);
                 let others: Vec<String> = others
@@ -176,16 +176,16 @@ fn format_calls(plan: &Plan) -> Vec<String> {
                 }
                 format!("{container} starts after {}", others.join(", "))
             }
-            Call::AwaitHealthy(_) | Call::AwaitCompleted(_) => continue,
-            Call::Stop(_)
-            | Call::Restart(_)
-            | Call::Kill(_)
-            | Call::Rename { .. }
-            | Call::Remove { .. }
-            | Call::AwaitRunning(_)
-            | Call::RemoveNetwork(_)
-            | Call::RemoveVolume(_)
-            | Call::RemoveImage(_) => panic!("nothing is there yet: {:?}", step.call),
+            EngineCall::AwaitHealthy(_) | EngineCall::AwaitCompleted(_) => continue,
+            EngineCall::Stop(_)
+            | EngineCall::Restart(_)
+            | EngineCall::Kill(_)
+            | EngineCall::Rename { .. }
+            | EngineCall::Remove { .. }
+            | EngineCall::AwaitRunning(_)
+            | EngineCall::RemoveNetwork(_)
+            | EngineCall::RemoveVolume(_)
+            | EngineCall::RemoveImage(_) => panic!("nothing is there yet: {:?}", step.call),
         });
     }
     lines

@@ -9,14 +9,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::services::{Endpoint, Host, SharedServices};
+use crate::services::{Endpoint, Host, SharedServiceCache};
 
 /// How long an instance is deprioritized after a failed connection attempt.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 
 /// The service and port to proxy to.
 #[derive(Debug, Clone)]
-pub struct Target {
+pub struct TargetService {
     /// The service's name in the store.
     pub service: String,
     /// Which of the service's ports to use.
@@ -44,8 +44,8 @@ pub(super) struct BackendAddress {
 /// Tracks a target's instances and their open connections.
 #[derive(Debug)]
 pub(super) struct Balancer {
-    target: Target,
-    services: SharedServices,
+    target: TargetService,
+    services: SharedServiceCache,
     state: Mutex<BalancerState>,
 }
 
@@ -79,7 +79,7 @@ struct Instance {
 #[derive(Debug)]
 pub struct ConnectionGuard(Arc<Instance>);
 
-impl Target {
+impl TargetService {
     fn addresses<'a>(&self, endpoints: impl Iterator<Item = &'a Endpoint> + Clone) -> BTreeSet<BackendAddress> {
         let endpoints = endpoints.filter(|endpoint| endpoint.protocol == self.protocol);
         let port = match self.port {
@@ -110,7 +110,7 @@ impl fmt::Display for BackendAddress {
 }
 
 impl Balancer {
-    pub(super) fn new(services: SharedServices, target: Target) -> Self {
+    pub(super) fn new(services: SharedServiceCache, target: TargetService) -> Self {
         Self {
             target,
             services,
@@ -131,7 +131,7 @@ impl Balancer {
     /// The registered instances that are reachable from this host.
     fn registered_backends(&self) -> BTreeSet<BackendAddress> {
         let home = self.services.local_containers();
-        self.services.inspect(|services| {
+        self.services.with_cached_services(|services| {
             let service = services.and_then(|services| services.find(self.target.service.as_bytes()));
             service.map_or_else(BTreeSet::new, |service| {
                 let reached = service.endpoints().filter(|endpoint| endpoint.is_reachable(home));
@@ -143,7 +143,7 @@ impl Balancer {
     /// If any registered instance is unreachable from this host, returns the reason.
     pub(super) fn unreachable_reason(&self) -> Option<String> {
         let home = self.services.local_containers();
-        self.services.inspect(|services| {
+        self.services.with_cached_services(|services| {
             let service = services?.find(self.target.service.as_bytes())?;
             let out_of_reach = service.endpoints().find(|endpoint| !endpoint.is_reachable(home));
             out_of_reach?.unreachable_reason().map(|(why, _)| why)
@@ -288,7 +288,7 @@ impl ConnectionGuard {
     }
 
     /// Waits until the deregistered instance's drain timeout expires.
-    pub(super) async fn drain_expired(&self) {
+    pub(super) async fn wait_for_drain_timeout(&self) {
         let mut cut = self.0.cut.subscribe();
         if cut.wait_for(|cut| *cut).await.is_err() {
             std::future::pending::<()>().await;

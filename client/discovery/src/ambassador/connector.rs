@@ -49,7 +49,7 @@ impl<'a> BackendConnector<'a> {
                 match dial(lease.address()).await {
                     Ok(stream) => {
                         self.route.balancer.record_result(lease.address(), true);
-                        self.route.record_served();
+                        self.route.record_backend_connected();
                         self.route.stats.connect.add(self.started.elapsed());
                         return Some((stream, lease));
                     }
@@ -61,7 +61,7 @@ impl<'a> BackendConnector<'a> {
             }
             // The instances are not routable from this host, so waiting would not help.
             if self.tried.is_empty() && self.route.balancer.unreachable_reason().is_some() {
-                self.route.record_unserved();
+                self.route.record_no_backend();
                 return None;
             }
             let change = async {
@@ -72,7 +72,7 @@ impl<'a> BackendConnector<'a> {
             };
             let deadline = self.started + self.route.timeouts.connect;
             if timeout_at(deadline, change).await.is_err() {
-                self.route.record_unserved();
+                self.route.record_no_backend();
                 return None;
             }
             self.tried.clear();

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use berth_dns::UdpResponder;
-use berth_relay::{DatagramService, connect_datagrams, relay_datagrams};
+use berth_relay::{DatagramService, connect_upstream_udp, relay_datagrams};
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -28,15 +28,15 @@ pub(super) async fn serve(socket: UdpResponder, route: Arc<Route>, mut stopped: 
 }
 
 impl DatagramService for Route {
-    type Lease = ConnectionGuard;
+    type SessionState = ConnectionGuard;
 
     async fn connect(&self) -> Option<(UdpSocket, ConnectionGuard)> {
         increment(&self.stats.connections);
         let mut tried = BTreeSet::new();
         while let Some(lease) = self.balancer.pick(&tried) {
-            match dial(lease.address()).await {
+            match connect_to_backend(lease.address()).await {
                 Ok(socket) => {
-                    self.record_served();
+                    self.record_backend_connected();
                     return Some((socket, lease));
                 }
                 Err(error) => {
@@ -46,7 +46,7 @@ impl DatagramService for Route {
                 }
             }
         }
-        self.record_unserved();
+        self.record_no_backend();
         None
     }
 
@@ -76,7 +76,7 @@ impl DatagramService for Route {
     }
 }
 
-async fn dial(backend: &BackendAddress) -> io::Result<UdpSocket> {
+async fn connect_to_backend(backend: &BackendAddress) -> io::Result<UdpSocket> {
     let address = match &backend.host {
         Host::Address(address) => SocketAddr::new(*address, backend.port),
         Host::Name(name) => {
@@ -84,5 +84,5 @@ async fn dial(backend: &BackendAddress) -> io::Result<UdpSocket> {
             found.next().ok_or(io::ErrorKind::NotFound)?
         }
     };
-    connect_datagrams(address).await
+    connect_upstream_udp(address).await
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use berth_relay::SlotPool;
 
-use super::balancer::{Balancer, Target};
+use super::balancer::{Balancer, TargetService};
 use super::stats::{RouteStats, increment};
-use crate::services::SharedServices;
+use crate::services::SharedServiceCache;
 
 /// A route's timeouts.
 #[derive(Debug, Clone, Copy)]
@@ -38,8 +38,8 @@ impl Route {
     /// `listen` is the address shown in logs and metrics.
     #[must_use]
     pub fn new(
-        services: SharedServices,
-        target: Target,
+        services: SharedServiceCache,
+        target: TargetService,
         listen: String,
         timeouts: RouteTimeouts,
         slots: SlotPool,
@@ -56,14 +56,14 @@ impl Route {
     }
 
     /// Records that an instance accepted a connection.
-    pub(super) fn record_served(&self) {
+    pub(super) fn record_backend_connected(&self) {
         if self.is_down.load(Ordering::Relaxed) && self.is_down.swap(false, Ordering::Relaxed) {
             tracing::info!(service = self.service, "the service is back");
         }
     }
 
     /// Records that no instance accepted a connection in time. Logs once per outage.
-    pub(super) fn record_unserved(&self) {
+    pub(super) fn record_no_backend(&self) {
         increment(&self.stats.unserved);
         if !self.is_down.swap(true, Ordering::Relaxed) {
             tracing::warn!(

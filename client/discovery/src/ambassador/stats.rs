@@ -43,7 +43,7 @@ pub(super) fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-fn read(counter: &AtomicU64) -> u64 {
+fn read_counter(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
@@ -56,7 +56,7 @@ impl LatencyHistogram {
     }
 
     fn counts(&self) -> Vec<u64> {
-        self.counts.iter().map(read).collect()
+        self.counts.iter().map(read_counter).collect()
     }
 
     /// Formats a percentile as the upper bound of its bucket, in seconds.
@@ -125,7 +125,7 @@ pub(super) fn render_prometheus<'a>(routes: impl Iterator<Item = &'a Route> + Cl
     for (name, help, counter) in COUNTERS {
         page.head("counter", name, help);
         for route in routes.clone() {
-            page.sample(name, &route.labels(), read(counter(&route.stats)));
+            page.sample(name, &route.labels(), read_counter(counter(&route.stats)));
         }
     }
     let full = "berth_ambassador_full_places_total";
@@ -149,7 +149,11 @@ pub(super) fn render_prometheus<'a>(routes: impl Iterator<Item = &'a Route> + Cl
             ..
         } = &route.stats;
         for (to, counter) in [("service", bytes_to_service), ("client", bytes_to_clients)] {
-            page.sample(bytes, &[&route.labels()[..], &[("to", to)]].concat(), read(counter));
+            page.sample(
+                bytes,
+                &[&route.labels()[..], &[("to", to)]].concat(),
+                read_counter(counter),
+            );
         }
     }
     let open = "berth_ambassador_open_connections";
@@ -164,7 +168,7 @@ pub(super) fn render_prometheus<'a>(routes: impl Iterator<Item = &'a Route> + Cl
         page.head("histogram", name, help);
         for route in routes.clone() {
             let times = times(&route.stats);
-            let micros = read(&times.micros);
+            let micros = read_counter(&times.micros);
             page.times(name, &route.labels(), FIRST_BUCKET_MICROS, micros, &times.counts());
         }
     }
@@ -172,22 +176,22 @@ pub(super) fn render_prometheus<'a>(routes: impl Iterator<Item = &'a Route> + Cl
 }
 
 /// Logs one line of statistics per route.
-pub(super) fn log<'a>(routes: impl Iterator<Item = &'a Route>) {
+pub(super) fn log_route_stats<'a>(routes: impl Iterator<Item = &'a Route>) {
     for route in routes {
         let stats = &route.stats;
         let open: usize = route.balancer.open_connections().iter().map(|(_, open)| open).sum();
         tracing::info!(
             service = %route.service,
             listen = %route.listen,
-            connections = read(&stats.connections),
+            connections = read_counter(&stats.connections),
             open,
-            failed_connects = read(&stats.failures),
-            unserved = read(&stats.unserved),
-            cut = read(&stats.cut),
+            failed_connects = read_counter(&stats.failures),
+            unserved = read_counter(&stats.unserved),
+            cut = read_counter(&stats.cut),
             full = route.slots.exhausted_count(),
             dropped = route.slots.dropped(),
-            bytes_to_service = read(&stats.bytes_to_service),
-            bytes_to_clients = read(&stats.bytes_to_clients),
+            bytes_to_service = read_counter(&stats.bytes_to_service),
+            bytes_to_clients = read_counter(&stats.bytes_to_clients),
             half_connected_in = %stats.connect.percentile(50),
             most_connected_in = %stats.connect.percentile(99),
             half_answered_in = %stats.first_byte.percentile(50),

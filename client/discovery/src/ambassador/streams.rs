@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use berth_relay::{accept_streams, prepare_stream, relay_bidirectional};
+use berth_relay::{accept_streams, relay_bidirectional, set_nodelay_and_keepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -42,13 +42,13 @@ enum FirstEvent {
 async fn handle_client(mut client: TcpStream, route: &Route) -> io::Result<()> {
     let (started, stats) = (Instant::now(), &route.stats);
     increment(&stats.connections);
-    prepare_stream(&client)?;
+    set_nodelay_and_keepalive(&client)?;
     let mut connector = BackendConnector::new(route);
     let (mut service, lease) = loop {
         let Some((service, lease)) = connector.next().await else {
             return Ok(());
         };
-        prepare_stream(&service)?;
+        set_nodelay_and_keepalive(&service)?;
         match wait_for_first_event(&client, &service, &lease).await {
             FirstEvent::Data => break (service, lease),
             FirstEvent::HungUp => connector.record_hangup(&lease),
@@ -69,7 +69,7 @@ async fn handle_client(mut client: TcpStream, route: &Route) -> io::Result<()> {
     };
     tokio::select! {
         passed = relay_bidirectional(&mut client, &mut service, on_client_bytes, on_service_bytes) => passed,
-        () = lease.drain_expired() => {
+        () = lease.wait_for_drain_timeout() => {
             increment(&stats.cut);
             Ok(())
         }
@@ -89,7 +89,7 @@ async fn wait_for_first_event(client: &TcpStream, service: &TcpStream, lease: &C
         // Treat a client EOF or error like data and start relaying: EOF must be forwarded, and an error will
         // recur on the next read.
         _ = client.peek(&mut from_client) => FirstEvent::Data,
-        () = lease.drain_expired() => FirstEvent::Deregistered,
+        () = lease.wait_for_drain_timeout() => FirstEvent::Deregistered,
     }
 }
 

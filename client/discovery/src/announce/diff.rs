@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::instances::{Instance, choose_primary, is_primary_key, primary_key_of};
 use super::key_cache::ContainerKeys;
-use super::known_keys::{KnownKeys, Write, WrittenKey};
+use super::known_keys::{KeyWrite, KnownKeys, WrittenKey};
 use super::layouts::SingleWriterKey;
 
 /// The keys that should exist.
@@ -20,10 +20,10 @@ pub(super) struct DesiredKeys {
 
 /// The writes for one container, which are applied together.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Batch {
+pub(super) struct ContainerWrites {
     /// The short container ID.
     pub(super) container: String,
-    pub(super) writes: Vec<Write>,
+    pub(super) writes: Vec<KeyWrite>,
 }
 
 /// Collects writes, grouped by container.
@@ -31,7 +31,7 @@ struct WritePlanner<'a> {
     known: &'a KnownKeys,
     /// The short IDs of the containers that should be registered.
     desired: HashSet<&'a str>,
-    batches: BTreeMap<&'a str, Vec<Write>>,
+    batches: BTreeMap<&'a str, Vec<KeyWrite>>,
 }
 
 impl DesiredKeys {
@@ -84,7 +84,7 @@ pub(super) fn released_primary_keys<'a>(desired: &DesiredKeys, known: &'a KnownK
 }
 
 /// Computes the write batches. Deregistrations come first, so that clients stop being sent to those containers.
-pub(super) fn plan_writes(desired: &DesiredKeys, known: &KnownKeys) -> Vec<Batch> {
+pub(super) fn plan_writes(desired: &DesiredKeys, known: &KnownKeys) -> Vec<ContainerWrites> {
     let mut planner = WritePlanner {
         known,
         desired: desired.containers().collect(),
@@ -108,9 +108,9 @@ pub(super) fn plan_writes(desired: &DesiredKeys, known: &KnownKeys) -> Vec<Batch
         planner.release(key, ours);
     }
     let WritePlanner { desired, batches, .. } = planner;
-    let mut batches: Vec<Batch> = batches
+    let mut batches: Vec<ContainerWrites> = batches
         .into_iter()
-        .map(|(container, writes)| Batch {
+        .map(|(container, writes)| ContainerWrites {
             container: container.to_owned(),
             writes,
         })
@@ -120,7 +120,7 @@ pub(super) fn plan_writes(desired: &DesiredKeys, known: &KnownKeys) -> Vec<Batch
 }
 
 impl<'a> WritePlanner<'a> {
-    fn write(&mut self, batch: &'a str, write: Write) {
+    fn write(&mut self, batch: &'a str, write: KeyWrite) {
         self.batches.entry(batch).or_default().push(write);
     }
 
@@ -165,7 +165,7 @@ impl<'a> WritePlanner<'a> {
         }
         self.write(
             batch,
-            Write {
+            KeyWrite {
                 key: key.to_owned(),
                 from: current.map(|ours| ours.value.clone()),
                 to: Some(value.to_owned()),
@@ -177,7 +177,7 @@ impl<'a> WritePlanner<'a> {
     fn remove(&mut self, batch: &'a str, key: &str) {
         let known = self.known;
         if let Some(ours) = known.ours.get(key).filter(|_| !known.refused.contains(key)) {
-            let write = delete_write(key, &ours.value);
+            let write = build_delete(key, &ours.value);
             self.write(batch, write);
         }
     }
@@ -192,20 +192,20 @@ impl<'a> WritePlanner<'a> {
             .find(|(other, _)| primary_key_of(other) == Some(key));
         match next.filter(|_| is_primary_key(key)) {
             Some((other, found)) => {
-                let handover = Write {
+                let handover = KeyWrite {
                     to: Some(found.value.clone()),
-                    ..delete_write(key, &ours.value)
+                    ..build_delete(key, &ours.value)
                 };
                 self.write(batch, handover);
-                self.write(batch, delete_write(other, &found.value));
+                self.write(batch, build_delete(other, &found.value));
             }
             None => self.remove(batch, key),
         }
     }
 }
 
-fn delete_write(key: &str, value: &str) -> Write {
-    Write {
+fn build_delete(key: &str, value: &str) -> KeyWrite {
+    KeyWrite {
         key: key.to_owned(),
         from: Some(value.to_owned()),
         to: None,

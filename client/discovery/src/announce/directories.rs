@@ -22,7 +22,7 @@ impl Announcer {
                     && let Some(directory) = waiting.next()
                 {
                     if self.is_service_directory(&directory) && !self.known.has_own_key_in(&directory) {
-                        removals.spawn(remove_empty(self.store.clone(), directory));
+                        removals.spawn(remove_directory_if_empty(self.store.clone(), directory));
                     } else {
                         self.emptied.remove(&directory);
                     }
@@ -67,7 +67,7 @@ impl Announcer {
 }
 
 /// Deletes a directory if it is empty, and returns whether it was deleted.
-async fn remove_empty(store: EtcdClient, directory: String) -> (String, bool) {
+async fn remove_directory_if_empty(store: EtcdClient, directory: String) -> (String, bool) {
     let empty = DeleteOptions {
         dir: true,
         ..DeleteOptions::default()

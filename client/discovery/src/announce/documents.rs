@@ -7,32 +7,32 @@ use berth_wire::registration::{RegisteredPort, Registration};
 use serde::{Deserialize, Serialize};
 
 use super::instances::{SHORT_ID_LEN, address_to_register};
-use super::known_keys::Write;
+use super::known_keys::KeyWrite;
 use super::layouts::{HostSettings, SingleWriterKey};
 use super::metadata::InstanceMetadata;
 use super::service_settings::ServiceSettings;
 
 /// Subdirectory of the services prefix that holds instance documents.
-pub const INSTANCES: &str = "_instances";
+pub const INSTANCES_SUBDIR: &str = "_instances";
 
 /// Subdirectory of the services prefix that holds each service's change log.
-pub const CHANGES: &str = "_changes";
+pub const CHANGE_LOG_SUBDIR: &str = "_changes";
 
 /// Maximum number of entries in a change log; older ones are dropped.
-const MAX_CHANGES: usize = 20;
+const MAX_CHANGE_LOG_ENTRIES: usize = 20;
 
 /// Maximum number of ports in a document (about 70 bytes each). Media servers publish thousands; ports beyond
 /// the limit get only their keys.
 const MAX_PORTS: usize = 1000;
 
 /// The state of an instance that is serving traffic.
-pub const HEALTHY: &str = "healthy";
+pub const STATE_HEALTHY: &str = "healthy";
 
 /// The state of an instance excluded by `SERVICE_IGNORE`. Its tags and attributes are not published.
-const IGNORED: &str = "ignored";
+const STATE_IGNORED: &str = "ignored";
 
 /// The state of an instance that no longer runs. Appears only in change logs.
-const STOPPED: &str = "stopped";
+const STATE_STOPPED: &str = "stopped";
 
 /// The document at `PREFIX/_instances/SERVICE/ID`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,7 +90,7 @@ pub struct PortDocument {
 /// A change log entry: an instance's state transition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Change {
+pub struct ChangeLogEntry {
     /// When the change happened, in RFC 3339 format.
     pub time: String,
     /// The container name.
@@ -153,7 +153,7 @@ fn build_instance_document(
     let id = container.container_id.get(..SHORT_ID_LEN)?;
     let texts = InstanceMetadata::from_settings(&ServiceSettings::new(container, endpoints.first()?.port));
     let (state, mut reason) = state_and_reason(container, endpoints, host_settings);
-    if state == HEALTHY {
+    if state == STATE_HEALTHY {
         let notes = texts.omitted.iter().cloned().chain(port_limit_warning(endpoints));
         let notes = Some(reason)
             .filter(|reason| !reason.is_empty())
@@ -185,12 +185,12 @@ fn build_instance_document(
         reason,
         since: container.since.clone(),
     };
-    if document.state == IGNORED {
+    if document.state == STATE_IGNORED {
         document.tags.clear();
         document.attributes.clear();
     }
     Some(SingleWriterKey {
-        key: format!("{}/{INSTANCES}/{service}/{id}", host_settings.prefix),
+        key: format!("{}/{INSTANCES_SUBDIR}/{service}/{id}", host_settings.prefix),
         value: serde_json::to_string(&document).ok()?,
         container: id.to_owned(),
     })
@@ -201,7 +201,7 @@ fn build_port_document(
     endpoint: &RegisteredPort,
     host_settings: HostSettings<'_>,
 ) -> PortDocument {
-    let address = known_address(container, endpoint, host_settings).unwrap_or_default();
+    let address = registered_address(container, endpoint, host_settings).unwrap_or_default();
     let direct = endpoint
         .address
         .clone()
@@ -217,7 +217,7 @@ fn build_port_document(
 }
 
 /// A port's registered address; `None` if the container currently has none.
-fn known_address(
+fn registered_address(
     container: &Registration,
     endpoint: &RegisteredPort,
     host_settings: HostSettings<'_>,
@@ -239,7 +239,7 @@ fn state_and_reason(
         .filter(|endpoint| !settings(endpoint).is_ignored())
         .peekable();
     if offered.peek().is_none() {
-        return (IGNORED.to_owned(), "SERVICE_IGNORE is set".to_owned());
+        return (STATE_IGNORED.to_owned(), "SERVICE_IGNORE is set".to_owned());
     }
     if !container.is_found() {
         return (container.state.as_str().to_owned(), container.reason.clone());
@@ -253,7 +253,7 @@ fn state_and_reason(
                     let (name, reason) = (refused.name, refused.reason);
                     format!("found under its own name only: {name:?} cannot be a service, for {reason}")
                 });
-                return (HEALTHY.to_owned(), warning.unwrap_or_default());
+                return (STATE_HEALTHY.to_owned(), warning.unwrap_or_default());
             }
             Err(reason) => problem = problem.or(Some(reason)),
         }
@@ -262,9 +262,13 @@ fn state_and_reason(
 }
 
 /// Derives change log entries from writes to instance documents, grouped by change log key.
-pub(super) fn change_log_entries(prefix: &str, writes: &[&Write], now: &str) -> BTreeMap<String, Vec<Change>> {
-    let mut changes: BTreeMap<String, Vec<Change>> = BTreeMap::new();
-    let directory = format!("{prefix}/{INSTANCES}/");
+pub(super) fn change_log_entries(
+    prefix: &str,
+    writes: &[&KeyWrite],
+    now: &str,
+) -> BTreeMap<String, Vec<ChangeLogEntry>> {
+    let mut changes: BTreeMap<String, Vec<ChangeLogEntry>> = BTreeMap::new();
+    let directory = format!("{prefix}/{INSTANCES_SUBDIR}/");
     for write in writes {
         let Some((service, _)) = write.key.strip_prefix(&directory).and_then(|key| key.split_once('/')) else {
             continue;
@@ -278,7 +282,7 @@ pub(super) fn change_log_entries(prefix: &str, writes: &[&Write], now: &str) -> 
         }
         let Some(instance) = after.or_else(|| {
             before.map(|gone| InstanceDocument {
-                state: STOPPED.to_owned(),
+                state: STATE_STOPPED.to_owned(),
                 reason: writes
                     .iter()
                     .filter(|other| other.key.starts_with(&directory))
@@ -293,8 +297,10 @@ pub(super) fn change_log_entries(prefix: &str, writes: &[&Write], now: &str) -> 
         }) else {
             continue;
         };
-        let list = changes.entry(format!("{prefix}/{CHANGES}/{service}")).or_default();
-        list.push(Change {
+        let list = changes
+            .entry(format!("{prefix}/{CHANGE_LOG_SUBDIR}/{service}"))
+            .or_default();
+        list.push(ChangeLogEntry {
             time: now.to_owned(),
             name: instance.name,
             id: instance.id,
@@ -307,10 +313,10 @@ pub(super) fn change_log_entries(prefix: &str, writes: &[&Write], now: &str) -> 
 }
 
 /// Prepends changes to a change log, newest first. An unparsable log is replaced.
-pub(super) fn prepend_changes(list: Option<&str>, changes: &[Change]) -> String {
-    let old: Vec<Change> = list
+pub(super) fn prepend_changes(list: Option<&str>, changes: &[ChangeLogEntry]) -> String {
+    let old: Vec<ChangeLogEntry> = list
         .and_then(|list| serde_json::from_str(list).ok())
         .unwrap_or_default();
-    let all: Vec<&Change> = changes.iter().rev().chain(&old).take(MAX_CHANGES).collect();
+    let all: Vec<&ChangeLogEntry> = changes.iter().rev().chain(&old).take(MAX_CHANGE_LOG_ENTRIES).collect();
     serde_json::to_string(&all).unwrap_or_default()
 }

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 /// Maps a container ID to the precondition for writing its keys, or `None` if another host now owns it.
 /// Unlisted containers are local to this host.
-pub type Fences = BTreeMap<String, Option<Condition>>;
+pub type FencingConditions = BTreeMap<String, Option<Condition>>;
 
 /// Fencing state shared between the cluster and a host's announcer.
 #[derive(Debug, Clone)]
@@ -18,7 +18,7 @@ pub struct Fencing {
     /// The key that records this host's registration lease, so that another host can revoke it.
     pub lease_pointer_key: String,
     /// Receives the current precondition for writing each movable container's keys.
-    pub fences: watch::Receiver<Arc<Fences>>,
+    pub fences: watch::Receiver<Arc<FencingConditions>>,
     /// After each sync, publishes the short IDs of the containers that this host may still have registered
     /// (`None` before the first sync). A moved container starts on its new host only after this host has
     /// deregistered it.
@@ -35,7 +35,7 @@ impl Fencing {
 
     /// The precondition for writing a container's keys. If it has moved to another host, the condition is
     /// always false: the transaction fails, and the next sync skips the container.
-    pub(super) fn condition(&self, short_id: &str) -> Option<Condition> {
+    pub(super) fn write_precondition(&self, short_id: &str) -> Option<Condition> {
         let never = || Condition {
             key: self.lease_pointer_key.clone(),
             prev_value: Some("-".to_owned()),
@@ -48,7 +48,7 @@ impl Fencing {
     }
 
     /// A write that records the lease's name, in a key attached to that lease.
-    pub(super) fn lease_pointer_write(&self, lease: String) -> Write {
+    pub(super) fn build_lease_name_write(&self, lease: String) -> Write {
         Write::Set(SetWrite {
             key: self.lease_pointer_key.clone(),
             value: lease.clone(),

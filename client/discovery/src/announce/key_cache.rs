@@ -119,7 +119,7 @@ impl DesiredKeyCache {
     }
 
     /// The desired keys that the next diff must cover.
-    pub(super) fn desired(&self) -> DesiredKeys {
+    pub(super) fn keys_to_sync(&self) -> DesiredKeys {
         let Some(changed) = &self.changed else {
             return DesiredKeys::new(self.keys.clone(), None);
         };
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     /// A test container whose only key is `name`. The name `host` gives it no address of its own.
-    fn container(id: u32, name: &str) -> Arc<Registration> {
+    fn test_container(id: u32, name: &str) -> Arc<Registration> {
         Arc::new(Registration {
             container_id: format!("{id:04}"),
             name: name.to_owned(),
@@ -200,7 +200,7 @@ mod tests {
         let all = cache.all().iter().map(|keys| &keys.own[0].container);
         assert!(all.eq(running.iter().map(|container| &container.container_id)));
         assert_eq!(cache.by_key.len(), running.len());
-        let desired = cache.desired();
+        let desired = cache.keys_to_sync();
         let mut changed: Vec<&str> = desired.scope.iter().flatten().map(String::as_str).collect();
         changed.sort_unstable();
         let affected: Vec<&str> = desired.containers().collect();
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn change_affects_only_containers_that_share_its_keys() {
-        let mut running: Vec<_> = (0..1000).map(|id| container(2 * id, &format!("k{id}"))).collect();
+        let mut running: Vec<_> = (0..1000).map(|id| test_container(2 * id, &format!("k{id}"))).collect();
         let mut cache = DesiredKeyCache::default();
         assert_eq!(update_cache(&mut cache, &running).0, 1000);
         let mut expect = |running: &[_], count: u32, changed: &str, affected: &str| {
@@ -218,12 +218,12 @@ mod tests {
             assert_eq!(update_cache(&mut cache, running), expected);
         };
         expect(&running, 0, "", "");
-        running.insert(1, container(1, "k500"));
+        running.insert(1, test_container(1, "k500"));
         expect(&running, 1, "k500", "0001 1000");
-        running[1] = container(1, "other");
+        running[1] = test_container(1, "other");
         running.pop();
         expect(&running, 1, "k500 k999 other", "0001 1000");
-        running[0] = container(0, "host");
+        running[0] = test_container(0, "host");
         expect(&running, 1, "host k0", "0000");
         expect(&running, 1, "host", "0000");
         running.remove(0);

@@ -48,7 +48,7 @@ pub(super) struct KnownKeys {
 
 /// A change to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Write {
+pub(super) struct KeyWrite {
     pub(super) key: String,
     /// The expected current value; `None` if the key must not exist.
     pub(super) from: Option<String>,
@@ -82,7 +82,7 @@ fn subtree<'a, T>(keys: &'a BTreeMap<String, T>, key: &'a str) -> impl Iterator<
 }
 
 /// A key's path relative to a directory; `None` if it is outside it or hidden from its listing.
-fn relative_listed_path<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
+fn visible_relative_path<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
     let below = key.strip_prefix(directory)?.strip_prefix('/')?;
     (!below.starts_with('_') && !below.contains("/_")).then_some(below)
 }
@@ -94,7 +94,7 @@ impl KnownKeys {
     }
 
     /// Records a successful write at the given store index.
-    pub(super) fn confirm(&mut self, write: &Write, index: u64) {
+    pub(super) fn confirm(&mut self, write: &KeyWrite, index: u64) {
         self.others.remove(&write.key);
         match (&write.to, &write.container) {
             (Some(value), Some(container)) => {
@@ -119,7 +119,7 @@ impl KnownKeys {
     }
 
     /// Marks a write as sent but unacknowledged. Returns the previous state, for rollback.
-    pub(super) fn mark_unconfirmed(&mut self, write: &Write) -> WriteRollback {
+    pub(super) fn mark_unconfirmed(&mut self, write: &KeyWrite) -> WriteRollback {
         let undo = WriteRollback(write.key.clone(), self.ours.get(&write.key).cloned());
         let written = write.to.as_ref().zip(write.container.as_ref());
         let Some((value, container)) = written else {
@@ -185,7 +185,7 @@ impl KnownKeys {
             .chain([directory.to_owned()])
             .collect();
         self.ours.retain(|key, ours| {
-            if relative_listed_path(directory, key).is_none() {
+            if visible_relative_path(directory, key).is_none() {
                 return true;
             }
             let before = ours.unconfirmed.take().and_then(|doubt| doubt.before);
@@ -203,7 +203,7 @@ impl KnownKeys {
             }
         });
         self.others
-            .retain(|key, _| relative_listed_path(directory, key).is_none());
+            .retain(|key, _| visible_relative_path(directory, key).is_none());
         for (key, found) in found {
             if !self.ours.contains_key(key) && tracked_directories.contains(directory_of(key)) {
                 self.others.insert(key.clone(), found.clone());
@@ -215,18 +215,18 @@ impl KnownKeys {
     /// Detects secondary keys of ours that another host has promoted to the primary key.
     fn detect_promotions(&mut self, directory: &str, found: &BTreeMap<String, StoredKey>) {
         let promoted = |(key, ours): (&String, &WrittenKey)| {
-            let primary = primary_key_of(key).filter(|_| relative_listed_path(directory, key).is_some())?;
+            let primary = primary_key_of(key).filter(|_| visible_relative_path(directory, key).is_some())?;
             let moved = !found.contains_key(key) && found.get(primary)?.value == ours.value;
             moved.then(|| key.clone())
         };
         let moved: Vec<String> = self.ours.iter().filter_map(promoted).collect();
         for secondary_key in moved {
-            self.promote(&secondary_key);
+            self.promote_to_primary_key(&secondary_key);
         }
     }
 
     /// Records that one of our secondary keys has become the primary key.
-    fn promote(&mut self, secondary_key: &str) {
+    fn promote_to_primary_key(&mut self, secondary_key: &str) {
         let Some(primary) = primary_key_of(secondary_key).filter(|primary| !self.ours.contains_key(*primary)) else {
             return;
         };
@@ -271,7 +271,7 @@ impl KnownKeys {
         let is_promoted =
             |ours: &WrittenKey| index > ours.index && primary.is_some_and(|primary| primary.value == ours.value);
         if self.ours.get(key).is_some_and(is_promoted) {
-            self.promote(key);
+            self.promote_to_primary_key(key);
             return true;
         }
         let ours = subtree(&self.ours, key).filter(|(_, ours)| ours.index < index);

@@ -40,7 +40,7 @@ pub(super) struct SingleWriterKey {
 
 /// A value in the `json` layout.
 #[derive(Debug, Serialize)]
-struct Document<'a> {
+struct JsonLayoutValue<'a> {
     service: &'a str,
     name: &'a str,
     container: &'a str,
@@ -140,11 +140,11 @@ impl<'a> ReachablePort<'a> {
     }
 
     /// A unique name for this container port that is a valid DNS label.
-    pub(super) fn label(&self) -> String {
+    pub(super) fn unique_dns_label(&self) -> String {
         format!("{}-{}-{}", self.id, self.endpoint.port, self.endpoint.protocol)
     }
 
-    pub(super) fn key(&self, key: String, value: String) -> SingleWriterKey {
+    pub(super) fn build_key_value(&self, key: String, value: String) -> SingleWriterKey {
         SingleWriterKey {
             key,
             value,
@@ -156,7 +156,7 @@ impl<'a> ReachablePort<'a> {
     /// container only once.
     fn json_layout_key(&self, prefix: &str) -> Option<SingleWriterKey> {
         let texts = InstanceMetadata::from_settings(&self.settings);
-        let document = Document {
+        let document = JsonLayoutValue {
             service: self.service(),
             name: &self.container.name,
             container: self.id,
@@ -166,8 +166,8 @@ impl<'a> ReachablePort<'a> {
             tags: texts.tags,
             attributes: texts.attributes,
         };
-        let key = format!("{prefix}/_json/{}/{}", self.service(), self.label());
-        Some(self.key(key, serde_json::to_string(&document).ok()?))
+        let key = format!("{prefix}/_json/{}/{}", self.service(), self.unique_dns_label());
+        Some(self.build_key_value(key, serde_json::to_string(&document).ok()?))
     }
 
     /// `/skydns/local/skydns/SERVICE/ID-PORT-PROTOCOL`, which SkyDNS and CoreDNS serve as `SERVICE.skydns.local`.
@@ -177,8 +177,12 @@ impl<'a> ReachablePort<'a> {
             host: host.trim_start_matches('[').trim_end_matches(']'),
             port: port.parse().ok()?,
         };
-        let key = format!("{SKYDNS_PREFIX}/{}/{}", dns_label(self.service()), self.label());
-        Some(self.key(key, serde_json::to_string(&record).ok()?))
+        let key = format!(
+            "{SKYDNS_PREFIX}/{}/{}",
+            dns_label(self.service()),
+            self.unique_dns_label()
+        );
+        Some(self.build_key_value(key, serde_json::to_string(&record).ok()?))
     }
 
     /// Builds the key in registrator's layout: `PREFIX/SERVICE/HOST:ID:PORT`, with a `:udp` suffix for UDP.
@@ -192,7 +196,7 @@ impl<'a> ReachablePort<'a> {
         let HostSettings { prefix, hostname, .. } = host_settings;
         let service = self.settings.registrator_name();
         let key = format!("{prefix}/{service}/{hostname}:{}:{port}{protocol}", self.id);
-        self.key(key, self.address.clone())
+        self.build_key_value(key, self.address.clone())
     }
 }
 
@@ -218,7 +222,7 @@ mod tests {
         network: "",
     };
 
-    fn container(ports: &[(u16, &str)], variables: &[(&str, &str)]) -> Registration {
+    fn test_container(ports: &[(u16, &str)], variables: &[(&str, &str)]) -> Registration {
         let endpoint = |(port, protocol): &(u16, &str)| RegisteredPort {
             port: *port,
             protocol: (*protocol).to_owned(),
@@ -239,12 +243,12 @@ mod tests {
         }
     }
 
-    fn keys(container: Registration, layout: RegistryLayout) -> Vec<(String, String)> {
+    fn keys_for_layout(container: Registration, layout: RegistryLayout) -> Vec<(String, String)> {
         let keys = single_writer_keys(&[container], &[layout], HOST_SETTINGS);
         keys.into_iter().map(|found| (found.key, found.value)).collect()
     }
 
-    fn pair(key: &str, value: &str) -> (String, String) {
+    fn key_value_pair(key: &str, value: &str) -> (String, String) {
         (key.to_owned(), value.to_owned())
     }
 
@@ -262,28 +266,33 @@ mod tests {
             r#""address":"10.0.0.2:80","tags":["a","b,c"],"attributes":{"region":"eu"}}"#
         );
         assert_eq!(
-            keys(container(&[(80, "tcp")], &variables), RegistryLayout::Json),
-            [pair("/services/_json/api/0123456789ab-80-tcp", value)]
+            keys_for_layout(test_container(&[(80, "tcp")], &variables), RegistryLayout::Json),
+            [key_value_pair("/services/_json/api/0123456789ab-80-tcp", value)]
         );
     }
 
     #[test]
     fn skydns_layout_uses_valid_dns_labels() {
         for (name, label) in [("Api", "api"), ("a.b c", "a-b-c"), ("../x", "one"), ("größe", "gr--e")] {
-            let container = container(&[(53, "udp")], &[("SERVICE_NAME", name)]);
+            let container = test_container(&[(53, "udp")], &[("SERVICE_NAME", name)]);
             let key = format!("/skydns/local/skydns/{label}/0123456789ab-53-udp");
             let value = r#"{"host":"10.0.0.2","port":53}"#;
-            assert_eq!(keys(container, RegistryLayout::Skydns), [pair(&key, value)]);
+            assert_eq!(
+                keys_for_layout(container, RegistryLayout::Skydns),
+                [key_value_pair(&key, value)]
+            );
         }
-        let mut container = container(&[(80, "tcp")], &[]);
+        let mut container = test_container(&[(80, "tcp")], &[]);
         container.endpoints[0].address = Some("[fd00::1]:80".to_owned());
-        let [(_, value)] = keys(container, RegistryLayout::Skydns).try_into().expect("one key");
+        let [(_, value)] = keys_for_layout(container, RegistryLayout::Skydns)
+            .try_into()
+            .expect("one key");
         assert_eq!(value, r#"{"host":"fd00::1","port":80}"#);
     }
 
     #[test]
     fn traefik_v3_keys_include_router_only_for_new_rule_syntax() {
-        let server = pair(
+        let server = key_value_pair(
             "traefik/http/services/one/loadbalancer/servers/0123456789ab-80-tcp/url",
             "http://10.0.0.2:80",
         );
@@ -298,13 +307,13 @@ mod tests {
             (&long, false),
             ("", false),
         ] {
-            let container = container(&[(80, "tcp")], &[("SERVICE_TRAEFIK_RULE", rule)]);
+            let container = test_container(&[(80, "tcp")], &[("SERVICE_TRAEFIK_RULE", rule)]);
             let found = v3_keys(&[container], &[RegistryLayout::Traefik], None);
             let found: Vec<_> = found.into_iter().map(|own| (own.key, own.value)).collect();
             let mut expected = vec![server.clone()];
             if is_routed {
-                expected.push(pair(&format!("{router}/service"), "one"));
-                expected.push(pair(&format!("{router}/rule"), rule));
+                expected.push(key_value_pair(&format!("{router}/service"), "one"));
+                expected.push(key_value_pair(&format!("{router}/rule"), rule));
             }
             assert_eq!(found, expected, "{rule}");
         }
@@ -327,7 +336,7 @@ mod tests {
             ),
             (&both[..1], &[("SERVICE_NAME", "a/b")], &["Web/host1:0123456789ab:80"]),
         ] {
-            let found = keys(container(ports, variables), RegistryLayout::Registrator);
+            let found = keys_for_layout(test_container(ports, variables), RegistryLayout::Registrator);
             let found: Vec<_> = found.into_iter().map(|(key, _)| key).collect();
             let expected: Vec<_> = expected.iter().map(|key| format!("/services/{key}")).collect();
             assert_eq!(found, expected);

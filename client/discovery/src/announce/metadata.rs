@@ -29,7 +29,7 @@ impl<'a> InstanceMetadata<'a> {
         let (tags, attributes) = (settings.tags(), settings.attributes());
         let lengths = tags.iter().map(String::len);
         let lengths = lengths.chain(attributes.iter().map(|(key, value)| key.len() + value.len()));
-        let mut kept = within_limits(&lengths.collect::<Vec<_>>()).into_iter();
+        let mut kept = select_entries_that_fit(&lengths.collect::<Vec<_>>()).into_iter();
         let mut metadata = Self::default();
         let mut leave_out = |name: String| metadata.omitted.push(format!("{name} is too long and is left out"));
         for tag in tags {
@@ -53,7 +53,7 @@ impl<'a> InstanceMetadata<'a> {
 }
 
 /// Returns for each entry length whether it fits the limits. Shorter entries take priority.
-fn within_limits(lengths: &[usize]) -> Vec<bool> {
+fn select_entries_that_fit(lengths: &[usize]) -> Vec<bool> {
     let mut shortest_first: Vec<usize> = (0..lengths.len()).collect();
     shortest_first.sort_by_key(|at| lengths[*at]);
     let (mut kept, mut sum) = (vec![false; lengths.len()], 0);

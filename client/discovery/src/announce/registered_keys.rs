@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::known_keys::{KnownKeys, UnconfirmedWrite, WrittenKey};
 
 /// The file format version. Older engines read only `version` and `keys`.
-const VERSION: u32 = 1;
+const STATE_FILE_VERSION: u32 = 1;
 
 /// Key prefix of the engines' leases.
 pub(super) const LEASE_KEY_PREFIX: &str = "/_berth/leases";
@@ -38,7 +38,7 @@ struct StateFile {
     #[serde(default)]
     lease: Lease,
     #[serde(default)]
-    details: BTreeMap<String, KeyDetails>,
+    details: BTreeMap<String, SavedKeyMetadata>,
 }
 
 /// A borrowed form of the state file, for serialization.
@@ -48,13 +48,13 @@ struct StateFileRef<'a> {
     saves: u64,
     keys: BTreeMap<&'a str, &'a str>,
     lease: &'a Lease,
-    details: BTreeMap<&'a str, KeyDetails>,
+    details: BTreeMap<&'a str, SavedKeyMetadata>,
 }
 
 /// Per-key metadata that only newer engines store.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct KeyDetails {
+struct SavedKeyMetadata {
     container: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     leased: bool,
@@ -73,7 +73,7 @@ struct JournalEntry {
     /// `None` if the key was removed.
     value: Option<String>,
     #[serde(flatten)]
-    details: KeyDetails,
+    details: SavedKeyMetadata,
 }
 
 /// The persisted list of registered keys, and their lease.
@@ -132,7 +132,7 @@ fn random_hex_id() -> io::Result<String> {
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-impl KeyDetails {
+impl SavedKeyMetadata {
     fn from_written_key(ours: &WrittenKey) -> Self {
         Self {
             container: ours.container.clone(),
@@ -158,7 +158,7 @@ fn journal_path(path: &Path) -> PathBuf {
     path.with_extension("journal")
 }
 
-fn append(path: &Path, lines: impl Iterator<Item = JournalEntry>) -> io::Result<()> {
+fn append_journal_entries(path: &Path, lines: impl Iterator<Item = JournalEntry>) -> io::Result<()> {
     let mut text = Vec::new();
     for line in lines {
         serde_json::to_writer(&mut text, &line)?;
@@ -198,7 +198,7 @@ impl RegisteredKeys {
                 return Ok(registered);
             }
         };
-        if document.version != VERSION {
+        if document.version != STATE_FILE_VERSION {
             bail!(
                 "{}: this list of registered keys has version {} and was written by a newer berth: start that one",
                 path.display(),
@@ -231,7 +231,7 @@ impl RegisteredKeys {
     }
 
     /// Takes the keys that the previous engine process wrote.
-    pub(super) fn take(&mut self) -> BTreeMap<String, WrittenKey> {
+    pub(super) fn take_loaded_keys(&mut self) -> BTreeMap<String, WrittenKey> {
         std::mem::take(&mut self.keys)
     }
 
@@ -252,10 +252,10 @@ impl RegisteredKeys {
                 saves: self.saves,
                 key: key.to_owned(),
                 value: ours.map(|ours| ours.value.clone()),
-                details: ours.map(KeyDetails::from_written_key).unwrap_or_default(),
+                details: ours.map(SavedKeyMetadata::from_written_key).unwrap_or_default(),
             }
         });
-        if let Err(error) = append(&journal_path(path), lines) {
+        if let Err(error) = append_journal_entries(&journal_path(path), lines) {
             tracing::warn!(path = %path.display(), %error, "the list of registered keys was not saved");
         }
     }
@@ -264,10 +264,10 @@ impl RegisteredKeys {
         let keys = known.ours.iter();
         let details = keys
             .clone()
-            .map(|(key, ours)| (key.as_str(), KeyDetails::from_written_key(ours)));
+            .map(|(key, ours)| (key.as_str(), SavedKeyMetadata::from_written_key(ours)));
         let saves = self.saves + 1;
         let document = StateFileRef {
-            version: VERSION,
+            version: STATE_FILE_VERSION,
             saves,
             keys: keys.map(|(key, ours)| (key.as_str(), ours.value.as_str())).collect(),
             lease: &self.lease,
@@ -308,7 +308,7 @@ mod tests {
         known.ours.remove("/b");
         known.ours.insert("/c".to_owned(), ours("3"));
         registered.append_to_journal(&known, ["/a", "/b", "/c"].into_iter());
-        let open = || RegisteredKeys::open(&path).expect("a list").take();
+        let open = || RegisteredKeys::open(&path).expect("a list").take_loaded_keys();
         assert_eq!(open(), known.ours);
         // A line torn by a power failure, then journal entries from an earlier generation.
         let lines = fs::read(journal_path(&path)).expect("lines");

@@ -213,14 +213,14 @@ mod tests {
     use super::*;
 
     /// The service name of port 80, given variables and labels as `NAME=VALUE` strings.
-    fn name_of(variables: &[&str], labels: &[&str]) -> Result<Option<String>, &'static str> {
-        let container = container(variables, labels);
+    fn derive_service_name(variables: &[&str], labels: &[&str]) -> Result<Option<String>, &'static str> {
+        let container = test_container(variables, labels);
         let name = ServiceSettings::new(&container, 80).name();
         name.map(|name| name.map(str::to_owned))
             .map_err(|refused| refused.reason)
     }
 
-    fn container(variables: &[&str], labels: &[&str]) -> Registration {
+    fn test_container(variables: &[&str], labels: &[&str]) -> Registration {
         let map = |pairs: &[&str]| -> BTreeMap<String, String> {
             let pairs = pairs.iter().filter_map(|pair| pair.split_once('='));
             pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
@@ -252,13 +252,13 @@ mod tests {
             (&[], &labels[..2], "label"),
             (&[], &labels[..1], "compose"),
         ] {
-            assert_eq!(name_of(variables, labels), Ok(Some(expected.to_owned())));
+            assert_eq!(derive_service_name(variables, labels), Ok(Some(expected.to_owned())));
         }
-        assert_eq!(name_of(&["SERVICE_TAGS=a"], &["other=b"]), Ok(None));
+        assert_eq!(derive_service_name(&["SERVICE_TAGS=a"], &["other=b"]), Ok(None));
         let one_off = ["com.docker.compose.service=web", "com.docker.compose.oneoff=True"];
-        assert_eq!(name_of(&[], &one_off), Ok(None));
+        assert_eq!(derive_service_name(&[], &one_off), Ok(None));
         let inherited = ["com.docker.compose.service=web", "com.docker.compose.version=2.26.1"];
-        assert_eq!(name_of(&[], &inherited), Ok(None));
+        assert_eq!(derive_service_name(&[], &inherited), Ok(None));
     }
 
     #[test]
@@ -266,7 +266,7 @@ mod tests {
         let long = "x".repeat(256);
         for name in ["", ".", "..", "a/b", "/", "../x", "_x", "a\nb", "a\0", "\u{85}", &long] {
             assert!(key_segment_error(name).is_some(), "{name:?}");
-            assert!(name_of(&[&format!("SERVICE_NAME={name}")], &["berth.service=other"]).is_err());
+            assert!(derive_service_name(&[&format!("SERVICE_NAME={name}")], &["berth.service=other"]).is_err());
         }
         for name in ["web", "a.b", "...", "a_b", "Größe 1%2F", &long[1..]] {
             assert_eq!(key_segment_error(name), None, "{name:?}");
@@ -282,7 +282,7 @@ mod tests {
             (&["SERVICE_TAGS=shop,a"], &[project], "shop a"),
             (&[], &["com.docker.compose.project="], ""),
         ] {
-            let container = container(variables, labels);
+            let container = test_container(variables, labels);
             assert_eq!(ServiceSettings::new(&container, 80).tags().join(" "), expected);
         }
     }
@@ -297,7 +297,7 @@ mod tests {
             (&[], false),
         ] {
             for (variables, labels) in [(variables, &[][..]), (&[][..], variables)] {
-                let container = container(variables, labels);
+                let container = test_container(variables, labels);
                 assert_eq!(
                     ServiceSettings::new(&container, 80).is_ignored(),
                     expected,

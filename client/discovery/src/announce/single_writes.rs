@@ -2,15 +2,18 @@
 
 use berth_sdk::{DeleteOptions, SetOptions};
 
-use super::diff::Batch;
+use super::diff::ContainerWrites;
 use super::instances::has_multiple_writers;
-use super::known_keys::Write;
+use super::known_keys::KeyWrite;
 use super::transactions::is_conflict;
 use super::{Announcer, StoreUnavailable};
 
 impl Announcer {
     /// Applies the batches. After a conflict, that container's remaining writes are left to the next diff.
-    pub(super) async fn write_singly(&mut self, batches: Vec<Batch>) -> Result<(), StoreUnavailable> {
+    pub(super) async fn write_without_transactions(
+        &mut self,
+        batches: Vec<ContainerWrites>,
+    ) -> Result<(), StoreUnavailable> {
         for batch in batches {
             for write in &batch.writes {
                 if !self.write_one(write).await? {
@@ -22,11 +25,11 @@ impl Announcer {
     }
 
     /// Resets the TTL of all keys, and forgets those that were deleted or taken over.
-    pub(super) async fn renew_singly(&mut self) -> Result<(), StoreUnavailable> {
+    pub(super) async fn renew_keys_individually(&mut self) -> Result<(), StoreUnavailable> {
         // Other writers may have released their keys since.
         self.known.others.clear();
         let keys = self.known.ours.iter();
-        let renewals = keys.map(|(key, ours)| Write {
+        let renewals = keys.map(|(key, ours)| KeyWrite {
             key: key.clone(),
             from: Some(ours.value.clone()),
             to: Some(ours.value.clone()),
@@ -39,7 +42,7 @@ impl Announcer {
     }
 
     /// Applies one write. Returns false on a conflict with the store's actual state.
-    async fn write_one(&mut self, write: &Write) -> Result<bool, StoreUnavailable> {
+    async fn write_one(&mut self, write: &KeyWrite) -> Result<bool, StoreUnavailable> {
         // Compare only shared keys: `prevValue` goes in the URL, and a document may exceed the URL length limit.
         let compared = write.from.clone().filter(|_| has_multiple_writers(&write.key));
         let is_renewal = write.from == write.to;

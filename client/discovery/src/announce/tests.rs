@@ -135,7 +135,7 @@ fn handle_request(line: &str, body: &str, state: &mut FakeStoreState) -> (u16, S
     };
     let old = state.keys.get(&key).cloned();
     if method == "GET" {
-        return list(&key, old, state).map_or_else(|| refuse(404, 100), |document| (200, document));
+        return build_get_response(&key, old, state).map_or_else(|| refuse(404, 100), |document| (200, document));
     }
     if field("dir").is_some() {
         return refuse(403, 108);
@@ -158,7 +158,7 @@ fn handle_request(line: &str, body: &str, state: &mut FakeStoreState) -> (u16, S
 }
 
 /// Builds the GET response for a key or a directory.
-fn list(key: &str, value: Option<String>, state: &FakeStoreState) -> Option<String> {
+fn build_get_response(key: &str, value: Option<String>, state: &FakeStoreState) -> Option<String> {
     let node = |key: &str, value: &str| serde_json::json!({"key": key, "value": value});
     let below: Vec<_> = state
         .keys
@@ -174,7 +174,7 @@ fn list(key: &str, value: Option<String>, state: &FakeStoreState) -> Option<Stri
     Some(serde_json::json!({"action": "get", "node": found}).to_string())
 }
 
-fn container(name: &str, address: &str) -> Registration {
+fn test_container(name: &str, address: &str) -> Registration {
     Registration {
         // Derive a unique container ID from the address.
         container_id: format!("{:0<64}", address.replace('.', "")),
@@ -248,9 +248,9 @@ impl AnnouncerHarness {
 }
 
 /// Path of a temporary registered-keys file, removed on drop.
-struct KeysPath(PathBuf);
+struct TempStateFile(PathBuf);
 
-impl KeysPath {
+impl TempStateFile {
     fn new(name: &str) -> Self {
         let path = std::env::temp_dir().join(format!("berth-book-{}-{name}.json", std::process::id()));
         drop(std::fs::remove_file(&path));
@@ -258,106 +258,124 @@ impl KeysPath {
     }
 }
 
-impl Drop for KeysPath {
+impl Drop for TempStateFile {
     fn drop(&mut self) {
         drop(std::fs::remove_file(&self.0));
     }
 }
 
-const WEB: &str = "/services/web/80-tcp";
+const WEB_SERVICE_KEY: &str = "/services/web/80-tcp";
 
 #[tokio::test]
 async fn keys_follow_the_containers_and_are_refreshed() {
     let store = FakeStore::start("127.0.0.1:0", Arc::default()).await;
-    let keys_path = KeysPath::new("follow");
+    let keys_path = TempStateFile::new("follow");
     let harness = AnnouncerHarness::start(store.address, &keys_path.0);
-    harness.set_containers(&[container("web", "10.0.0.2")]);
-    wait_until("key", || store.value(WEB).as_deref() == Some("10.0.0.2:80")).await;
+    harness.set_containers(&[test_container("web", "10.0.0.2")]);
+    wait_until("key", || store.value(WEB_SERVICE_KEY).as_deref() == Some("10.0.0.2:80")).await;
     wait_until("refresh", || store.count_requests_containing("refresh=true") > 1).await;
-    harness.set_containers(&[container("web", "10.0.0.3")]);
-    wait_until("new address", || store.value(WEB).as_deref() == Some("10.0.0.3:80")).await;
+    harness.set_containers(&[test_container("web", "10.0.0.3")]);
+    wait_until("new address", || {
+        store.value(WEB_SERVICE_KEY).as_deref() == Some("10.0.0.3:80")
+    })
+    .await;
     harness.set_containers(&[]);
-    wait_until("removal", || store.value(WEB).is_none()).await;
-    harness.set_containers(&[container("web", "10.0.0.4")]);
-    wait_until("key", || store.value(WEB).is_some()).await;
+    wait_until("removal", || store.value(WEB_SERVICE_KEY).is_none()).await;
+    harness.set_containers(&[test_container("web", "10.0.0.4")]);
+    wait_until("key", || store.value(WEB_SERVICE_KEY).is_some()).await;
     harness.stop().await;
-    assert_eq!(store.value(WEB), None, "a clean shutdown deletes the keys");
+    assert_eq!(store.value(WEB_SERVICE_KEY), None, "a clean shutdown deletes the keys");
 }
 
 #[tokio::test]
 async fn foreign_key_is_neither_refreshed_nor_removed() {
     let store = FakeStore::start("127.0.0.1:0", Arc::default()).await;
-    let keys_path = KeysPath::new("foreign");
+    let keys_path = TempStateFile::new("foreign");
     let harness = AnnouncerHarness::start(store.address, &keys_path.0);
-    harness.set_containers(&[container("web", "10.0.0.2")]);
-    wait_until("key", || store.value(WEB).is_some()).await;
-    store.put(WEB, Some("other"));
+    harness.set_containers(&[test_container("web", "10.0.0.2")]);
+    wait_until("key", || store.value(WEB_SERVICE_KEY).is_some()).await;
+    store.put(WEB_SERVICE_KEY, Some("other"));
     let before = store.count_requests_containing("refresh=true");
     wait_until("refresh", || {
         store.count_requests_containing("refresh=true") > before + 1
     })
     .await;
-    assert_eq!(store.value(WEB).as_deref(), Some("other"));
-    store.put(WEB, None);
-    wait_until("key again", || store.value(WEB).as_deref() == Some("10.0.0.2:80")).await;
-    store.put(WEB, Some("other"));
+    assert_eq!(store.value(WEB_SERVICE_KEY).as_deref(), Some("other"));
+    store.put(WEB_SERVICE_KEY, None);
+    wait_until("key again", || {
+        store.value(WEB_SERVICE_KEY).as_deref() == Some("10.0.0.2:80")
+    })
+    .await;
+    store.put(WEB_SERVICE_KEY, Some("other"));
     harness.stop().await;
-    assert_eq!(store.value(WEB).as_deref(), Some("other"));
+    assert_eq!(store.value(WEB_SERVICE_KEY).as_deref(), Some("other"));
 }
 
 #[tokio::test]
 async fn two_hosts_can_register_the_same_name() {
     let store = FakeStore::start("127.0.0.1:0", Arc::default()).await;
-    let (keys_path, other_keys_path) = (KeysPath::new("one"), KeysPath::new("two"));
+    let (keys_path, other_keys_path) = (TempStateFile::new("one"), TempStateFile::new("two"));
     let one = AnnouncerHarness::start(store.address, &keys_path.0);
-    one.set_containers(&[container("web", "10.0.0.2")]);
-    wait_until("first key", || store.value(WEB).is_some()).await;
+    one.set_containers(&[test_container("web", "10.0.0.2")]);
+    wait_until("first key", || store.value(WEB_SERVICE_KEY).is_some()).await;
     let two = AnnouncerHarness::start(store.address, &other_keys_path.0);
-    two.set_containers(&[container("web", "10.0.1.2")]);
-    let secondary_key = format!("{WEB}.100120000000");
+    two.set_containers(&[test_container("web", "10.0.1.2")]);
+    let secondary_key = format!("{WEB_SERVICE_KEY}.100120000000");
     wait_until("second key", || {
         store.value(&secondary_key).as_deref() == Some("10.0.1.2:80")
     })
     .await;
-    assert_eq!(store.value(WEB).as_deref(), Some("10.0.0.2:80"));
+    assert_eq!(store.value(WEB_SERVICE_KEY).as_deref(), Some("10.0.0.2:80"));
     one.set_containers(&[]);
-    wait_until("move", || store.value(WEB).as_deref() == Some("10.0.1.2:80")).await;
+    wait_until("move", || {
+        store.value(WEB_SERVICE_KEY).as_deref() == Some("10.0.1.2:80")
+    })
+    .await;
     wait_until("one key", || store.value(&secondary_key).is_none()).await;
     // The new address overwrites the old one without deleting the key.
-    two.set_containers(&[container("web", "10.0.1.3")]);
-    wait_until("change", || store.value(WEB).as_deref() == Some("10.0.1.3:80")).await;
-    let deleted = store.count_requests_containing(&format!("DELETE /v2/keys{WEB}?"));
+    two.set_containers(&[test_container("web", "10.0.1.3")]);
+    wait_until("change", || {
+        store.value(WEB_SERVICE_KEY).as_deref() == Some("10.0.1.3:80")
+    })
+    .await;
+    let deleted = store.count_requests_containing(&format!("DELETE /v2/keys{WEB_SERVICE_KEY}?"));
     assert_eq!(
         deleted,
         0,
         "{:#?}",
         store.state.lock().expect("the state lock").requests
     );
-    one.set_containers(&[container("web", "10.0.0.3")]);
-    wait_until("second key", || store.value(&format!("{WEB}.100030000000")).is_some()).await;
+    one.set_containers(&[test_container("web", "10.0.0.3")]);
+    wait_until("second key", || {
+        store.value(&format!("{WEB_SERVICE_KEY}.100030000000")).is_some()
+    })
+    .await;
     two.stop().await;
-    wait_until("move back", || store.value(WEB).as_deref() == Some("10.0.0.3:80")).await;
+    wait_until("move back", || {
+        store.value(WEB_SERVICE_KEY).as_deref() == Some("10.0.0.3:80")
+    })
+    .await;
     one.stop().await;
-    assert_eq!(store.value(WEB), None);
+    assert_eq!(store.value(WEB_SERVICE_KEY), None);
 }
 
 #[tokio::test]
 async fn restarted_engine_removes_stale_keys() {
     let store = FakeStore::start("127.0.0.1:0", Arc::default()).await;
-    let keys_path = KeysPath::new("stale");
+    let keys_path = TempStateFile::new("stale");
     let harness = AnnouncerHarness::start(store.address, &keys_path.0);
-    harness.set_containers(&[container("web", "10.0.0.2"), container("old", "10.0.0.3")]);
+    harness.set_containers(&[test_container("web", "10.0.0.2"), test_container("old", "10.0.0.3")]);
     wait_until("keys", || {
-        store.value(WEB).is_some() && store.value("/services/old/80-tcp").is_some()
+        store.value(WEB_SERVICE_KEY).is_some() && store.value("/services/old/80-tcp").is_some()
     })
     .await;
     // Simulate SIGKILL.
     harness.announcer.abort();
     store.put("/services/other/80-tcp", Some("10.0.0.9:80"));
     let harness = AnnouncerHarness::start(store.address, &keys_path.0);
-    harness.set_containers(&[container("web", "10.0.0.2")]);
+    harness.set_containers(&[test_container("web", "10.0.0.2")]);
     wait_until("removal", || store.value("/services/old/80-tcp").is_none()).await;
-    wait_until("key", || store.value(WEB).is_some()).await;
+    wait_until("key", || store.value(WEB_SERVICE_KEY).is_some()).await;
     assert!(store.value("/services/other/80-tcp").is_some());
     harness.stop().await;
 }
@@ -369,17 +387,17 @@ async fn retries_until_store_is_available() {
     let address = store.address;
     store.server.abort();
     drop(store.server.await);
-    let keys_path = KeysPath::new("away");
+    let keys_path = TempStateFile::new("away");
     let harness = AnnouncerHarness::start(address, &keys_path.0);
-    harness.set_containers(&[container("web", "10.0.0.2")]);
+    harness.set_containers(&[test_container("web", "10.0.0.2")]);
     let store = FakeStore::start(&address.to_string(), state).await;
-    wait_until("key", || store.value(WEB).is_some()).await;
+    wait_until("key", || store.value(WEB_SERVICE_KEY).is_some()).await;
     harness.stop().await;
 }
 
 #[test]
 fn unknown_keys_file_version_is_rejected() {
-    let keys_path = KeysPath::new("version");
+    let keys_path = TempStateFile::new("version");
     std::fs::write(&keys_path.0, r#"{"version":99,"keys":{}}"#).expect("a file");
     let error = RegisteredKeys::open(&keys_path.0).expect_err("an error").to_string();
     assert!(
@@ -393,7 +411,7 @@ fn unknown_keys_file_version_is_rejected() {
 
 #[test]
 fn one_key_for_each_port() {
-    let mut web = container("web", "10.0.0.2");
+    let mut web = test_container("web", "10.0.0.2");
     web.endpoints.push(RegisteredPort {
         port: 53,
         protocol: "udp".to_owned(),
@@ -405,7 +423,13 @@ fn one_key_for_each_port() {
         .iter()
         .map(|found| (found.key.as_str(), found.value.as_str()))
         .collect();
-    assert_eq!(keys, [(WEB, "10.0.0.2:80"), ("/services/web/53-udp", "10.0.0.2:53")]);
+    assert_eq!(
+        keys,
+        [
+            (WEB_SERVICE_KEY, "10.0.0.2:80"),
+            ("/services/web/53-udp", "10.0.0.2:53")
+        ]
+    );
 }
 
 #[test]

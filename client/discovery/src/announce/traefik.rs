@@ -24,17 +24,17 @@ impl ReachablePort<'_> {
             return Vec::new();
         }
         let backend = self.backend_name();
-        let label = self.label();
+        let label = self.unique_dns_label();
         let server = format!("{BACKENDS_PREFIX}/{backend}/servers/{label}");
         let mut keys = vec![
-            self.key(format!("{server}/url"), format!("http://{}", self.address)),
+            self.build_key_value(format!("{server}/url"), format!("http://{}", self.address)),
             // Older traefik versions treat a missing weight as zero.
-            self.key(format!("{server}/weight"), "1".to_owned()),
+            self.build_key_value(format!("{server}/weight"), "1".to_owned()),
         ];
         if let Some(rule) = self.settings.traefik_rule().filter(|rule| is_safe_rule(rule)) {
             let frontend = format!("{FRONTENDS_PREFIX}/{label}");
-            keys.push(self.key(format!("{frontend}/backend"), backend));
-            keys.push(self.key(format!("{frontend}/routes/berth/rule"), rule.to_owned()));
+            keys.push(self.build_key_value(format!("{frontend}/backend"), backend));
+            keys.push(self.build_key_value(format!("{frontend}/routes/berth/rule"), rule.to_owned()));
         }
         keys
     }
@@ -45,12 +45,12 @@ impl ReachablePort<'_> {
         if self.endpoint.protocol != "tcp" {
             return Vec::new();
         }
-        let (service, label) = (self.backend_name(), self.label());
+        let (service, label) = (self.backend_name(), self.unique_dns_label());
         let server = format!("{HTTP_CONFIG_PREFIX}/services/{service}/loadbalancer/servers/{label}/url");
-        let mut keys = vec![self.key(server, format!("http://{}", self.address))];
-        if let Some(rule) = self.settings.traefik_rule().filter(|rule| is_router_rule(rule)) {
-            keys.push(self.key(format!("{HTTP_CONFIG_PREFIX}/routers/{label}/service"), service));
-            keys.push(self.key(format!("{HTTP_CONFIG_PREFIX}/routers/{label}/rule"), rule.to_owned()));
+        let mut keys = vec![self.build_key_value(server, format!("http://{}", self.address))];
+        if let Some(rule) = self.settings.traefik_rule().filter(|rule| is_traefik_2_rule(rule)) {
+            keys.push(self.build_key_value(format!("{HTTP_CONFIG_PREFIX}/routers/{label}/service"), service));
+            keys.push(self.build_key_value(format!("{HTTP_CONFIG_PREFIX}/routers/{label}/rule"), rule.to_owned()));
         }
         keys
     }
@@ -65,7 +65,7 @@ impl ReachablePort<'_> {
 }
 
 /// Whether a rule uses traefik 2 and 3 syntax, which has parentheses where traefik 1 has a colon.
-pub(super) fn is_router_rule(rule: &str) -> bool {
+pub(super) fn is_traefik_2_rule(rule: &str) -> bool {
     let first = rule.chars().find(|c| matches!(c, '(' | ':'));
     first == Some('(') && rule.len() <= MAX_RULE_BYTES && !rule.contains(char::is_control)
 }

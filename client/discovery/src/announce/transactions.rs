@@ -7,9 +7,9 @@ use berth_sdk::{DeleteOptions, GetOptions, SdkError, SetOptions};
 use berth_wire::clock;
 use berth_wire::transaction::{Condition, DeleteWrite, SetWrite, Transaction, TransactionAnswer, Write as WireWrite};
 
-use super::diff::Batch;
-use super::documents::{Change, change_log_entries, prepend_changes};
-use super::known_keys::{Write, WriteRollback};
+use super::diff::ContainerWrites;
+use super::documents::{ChangeLogEntry, change_log_entries, prepend_changes};
+use super::known_keys::{KeyWrite, WriteRollback};
 use super::registered_keys::LEASE_KEY_PREFIX;
 use super::{Announcer, MAX_ATTEMPTS, StoreUnavailable, WriteMode};
 use crate::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
@@ -26,7 +26,7 @@ const MAX_FENCED_TXN_WRITES: usize = 32;
 const MAX_TXN_BYTES: usize = 256 << 10;
 
 /// TTL of a service's change log, in seconds.
-const CHANGES_TTL: u64 = 24 * 60 * 60;
+const CHANGE_LOG_TTL_SECS: u64 = 24 * 60 * 60;
 
 /// Maximum number of cached change logs. Above it, the cache is cleared.
 const MAX_CACHED_CHANGE_LOGS: usize = 1000;
@@ -43,10 +43,10 @@ pub(super) fn is_conflict(error: &SdkError) -> bool {
 }
 
 /// Packs batches into groups that fit in one transaction, splitting oversized batches.
-fn pack_into_transactions(batches: Vec<Batch>, max_writes: usize) -> Vec<Vec<Batch>> {
-    let mut groups: Vec<Vec<Batch>> = Vec::new();
+fn pack_into_transactions(batches: Vec<ContainerWrites>, max_writes: usize) -> Vec<Vec<ContainerWrites>> {
+    let mut groups: Vec<Vec<ContainerWrites>> = Vec::new();
     let (mut writes, mut bytes) = (max_writes, 0);
-    for Batch {
+    for ContainerWrites {
         container,
         writes: mut rest,
     } in batches
@@ -66,7 +66,7 @@ fn pack_into_transactions(batches: Vec<Batch>, max_writes: usize) -> Vec<Vec<Bat
             }
             writes += chunk.len();
             bytes += length;
-            let batch = Batch {
+            let batch = ContainerWrites {
                 container: container.clone(),
                 writes: chunk,
             };
@@ -78,7 +78,7 @@ fn pack_into_transactions(batches: Vec<Batch>, max_writes: usize) -> Vec<Vec<Bat
     groups
 }
 
-fn write_size_bytes(write: &Write) -> usize {
+fn write_size_bytes(write: &KeyWrite) -> usize {
     let length = |text: &Option<String>| text.as_ref().map_or(0, String::len);
     write.key.len() + length(&write.from) + length(&write.to)
 }
@@ -123,7 +123,7 @@ impl Announcer {
             let note = self
                 .fencing
                 .as_ref()
-                .map(|fencing| fencing.lease_pointer_write(write.key.clone()));
+                .map(|fencing| fencing.build_lease_name_write(write.key.clone()));
             let transaction = Transaction {
                 conditions: Vec::new(),
                 writes: [WireWrite::Set(write)].into_iter().chain(note).collect(),
@@ -182,7 +182,10 @@ impl Announcer {
 
     /// Applies all batches, packing as many as fit into each transaction. A rejection updates the cached view
     /// of the store.
-    pub(super) async fn transact(&mut self, batches: Vec<Batch>) -> Result<(), StoreUnavailable> {
+    pub(super) async fn write_in_transactions(
+        &mut self,
+        batches: Vec<ContainerWrites>,
+    ) -> Result<(), StoreUnavailable> {
         let max_writes = if self.fencing.is_some() {
             MAX_FENCED_TXN_WRITES
         } else {
@@ -206,16 +209,16 @@ impl Announcer {
     }
 
     /// Sends one transaction. Returns the error if the store rejects it.
-    async fn commit(&mut self, batches: &[Batch]) -> Result<Option<SdkError>, StoreUnavailable> {
-        if self.write_mode == WriteMode::Transactions && self.until_renewal().is_zero() {
+    async fn commit(&mut self, batches: &[ContainerWrites]) -> Result<Option<SdkError>, StoreUnavailable> {
+        if self.write_mode == WriteMode::Transactions && self.time_until_renewal().is_zero() {
             // Renew the lease now: a series of many or slow transactions can outlast its TTL.
             self.renew().await?;
         }
         if self.write_mode != WriteMode::Transactions {
             return Ok(None);
         }
-        let writes: Vec<&Write> = batches.iter().flat_map(|batch| &batch.writes).collect();
-        let change_logs = change_log_entries(&self.prefix, &writes, &now());
+        let writes: Vec<&KeyWrite> = batches.iter().flat_map(|batch| &batch.writes).collect();
+        let change_logs = change_log_entries(&self.prefix, &writes, &now_rfc3339());
         let change_logs: Vec<(String, String)> = self.updated_change_logs(change_logs).await?;
         let lease = self.registered.lease.key();
         let held = Condition {
@@ -228,7 +231,11 @@ impl Announcer {
             writes: writes
                 .iter()
                 .map(|write| self.to_wire_write(write, &lease))
-                .chain(change_logs.iter().map(|(key, list)| self.change_log_write(key, list)))
+                .chain(
+                    change_logs
+                        .iter()
+                        .map(|(key, list)| self.build_change_log_write(key, list)),
+                )
                 .collect(),
         };
         // Record the keys before sending: after a crash an extra record is harmless, but an unrecorded key would leak.
@@ -267,16 +274,19 @@ impl Announcer {
     }
 
     /// Fencing conditions for the containers whose keys are created or updated. A host may always delete its own keys.
-    fn fencing_conditions(&self, writes: &[&Write]) -> Vec<Condition> {
+    fn fencing_conditions(&self, writes: &[&KeyWrite]) -> Vec<Condition> {
         let Some(fencing) = &self.fencing else {
             return Vec::new();
         };
         let puts = writes.iter().filter(|write| write.to.is_some());
         let containers: BTreeSet<&str> = puts.filter_map(|write| write.container.as_deref()).collect();
-        containers.into_iter().filter_map(|id| fencing.condition(id)).collect()
+        containers
+            .into_iter()
+            .filter_map(|id| fencing.write_precondition(id))
+            .collect()
     }
 
-    fn to_wire_write(&self, write: &Write, lease: &str) -> WireWrite {
+    fn to_wire_write(&self, write: &KeyWrite, lease: &str) -> WireWrite {
         let Some(value) = &write.to else {
             return WireWrite::Delete(DeleteWrite {
                 key: write.key.clone(),
@@ -302,7 +312,7 @@ impl Announcer {
     /// Returns the change logs with these changes appended, skipping those the store has rejected.
     async fn updated_change_logs(
         &mut self,
-        new_changes: BTreeMap<String, Vec<Change>>,
+        new_changes: BTreeMap<String, Vec<ChangeLogEntry>>,
     ) -> Result<Vec<(String, String)>, StoreUnavailable> {
         if self.lists.len() > MAX_CACHED_CHANGE_LOGS {
             self.lists.clear();
@@ -323,12 +333,12 @@ impl Announcer {
         Ok(lists)
     }
 
-    fn change_log_write(&self, key: &str, list: &str) -> WireWrite {
+    fn build_change_log_write(&self, key: &str, list: &str) -> WireWrite {
         let known = self.lists.get(key).and_then(Option::as_ref);
         WireWrite::Set(SetWrite {
             key: key.to_owned(),
             value: list.to_owned(),
-            ttl: Some(CHANGES_TTL),
+            ttl: Some(CHANGE_LOG_TTL_SECS),
             prev_exist: known.is_none().then_some(false),
             prev_index: known.map(|(_, index)| *index),
             ..SetWrite::default()
@@ -337,7 +347,7 @@ impl Announcer {
 
     /// Determines why a transaction was rejected and updates the cached state so that the next attempt avoids
     /// the cause.
-    async fn handle_rejection(&mut self, batches: &[Batch], error: SdkError) -> Result<(), StoreUnavailable> {
+    async fn handle_rejection(&mut self, batches: &[ContainerWrites], error: SdkError) -> Result<(), StoreUnavailable> {
         if error.knows_no_transactions() {
             self.write_mode = WriteMode::Unknown;
             return Ok(());
@@ -357,7 +367,7 @@ impl Announcer {
             // The container has moved to another host. This host retries until it is notified, which happens shortly.
             return Ok(());
         }
-        let writes: Vec<&Write> = batches.iter().flat_map(|batch| &batch.writes).collect();
+        let writes: Vec<&KeyWrite> = batches.iter().flat_map(|batch| &batch.writes).collect();
         let lists = change_log_entries(&self.prefix, &writes, "").into_keys();
         if let Some(list) = lists.into_iter().find(|list| mentions(list)) {
             if !is_conflict(&error) {
@@ -380,10 +390,10 @@ impl Announcer {
     }
 
     /// Retries key by key when the store's error names no key, so that only the offending key is skipped.
-    async fn commit_individually(&mut self, batches: &[Batch]) -> Result<(), StoreUnavailable> {
+    async fn commit_individually(&mut self, batches: &[ContainerWrites]) -> Result<(), StoreUnavailable> {
         for batch in batches {
             for write in &batch.writes {
-                let alone = Batch {
+                let alone = ContainerWrites {
                     container: batch.container.clone(),
                     writes: vec![write.clone()],
                 };
@@ -410,7 +420,7 @@ impl Announcer {
 }
 
 /// The current time in RFC 3339 format.
-fn now() -> String {
+fn now_rfc3339() -> String {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     clock::render(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
 }

@@ -9,7 +9,7 @@ use super::documents::omitted_data_warnings;
 use super::instances::invalid_service_names;
 use super::key_cache::differing_ranges;
 use super::service_settings::{InvalidServiceName, ServiceSettings};
-use super::traefik::{is_router_rule, is_safe_rule};
+use super::traefik::{is_safe_rule, is_traefik_2_rule};
 use crate::layout::RegistryLayout;
 
 /// How many stopped containers are remembered, so that a restart does not repeat their warnings.
@@ -60,7 +60,7 @@ fn log_warnings(container: &Registration, layouts: &[RegistryLayout]) {
     }
     let rules = container.endpoints.iter().filter_map(|endpoint| {
         let rule = ServiceSettings::new(container, endpoint.port).traefik_rule();
-        rule.filter(|rule| !is_safe_rule(rule) && !is_router_rule(rule))
+        rule.filter(|rule| !is_safe_rule(rule) && !is_traefik_2_rule(rule))
     });
     if layouts.contains(&RegistryLayout::Traefik) && rules.count() > 0 {
         tracing::warn!(

@@ -12,7 +12,7 @@ use super::zone::Zone;
 use crate::services::{LocalContainers, Services};
 
 /// TTL in seconds for both positive and negative responses. Zero, so that clients see changes immediately.
-pub(super) const TTL: u32 = 0;
+pub(super) const RECORD_TTL_SECS: u32 = 0;
 
 /// Minimum size of a DNS record: name pointer, type, class, TTL and length. Used to cap the number of records
 /// in a response.
@@ -26,8 +26,8 @@ const QR_FLAG: u8 = 0x80;
 pub(super) const TC_FLAG: u8 = 0x02;
 
 /// The EDNS option code for Extended DNS Errors (RFC 8914), and its "Other" info code.
-const EXTENDED_ERROR: u16 = 15;
-const OTHER_ERROR: u16 = 0;
+const EDNS_EXTENDED_ERROR_OPTION: u16 = 15;
+const EXTENDED_ERROR_CODE_OTHER: u16 = 0;
 
 /// Per-query settings and client information used to build a response.
 #[derive(Clone, Copy)]
@@ -108,7 +108,7 @@ fn fill_response(
         LookupResult::Forward | LookupResult::ResolveHosts(_) => ResponseCode::Refused,
         LookupResult::NxDomain if services.is_none() => ResponseCode::ServFail,
         LookupResult::NxDomain => {
-            message.add_authority(start_of_authority(context.zone));
+            message.add_authority(soa_record(context.zone));
             ResponseCode::NXDomain
         }
         LookupResult::Records {
@@ -117,12 +117,13 @@ fn fill_response(
             extended_error: remark,
         } => {
             if let Some((remark, edns)) = remark.zip(message.edns.as_mut()) {
-                let text = [&OTHER_ERROR.to_be_bytes(), remark.as_bytes()].concat();
-                edns.options_mut().insert(EdnsOption::Unknown(EXTENDED_ERROR, text));
+                let text = [&EXTENDED_ERROR_CODE_OTHER.to_be_bytes(), remark.as_bytes()].concat();
+                edns.options_mut()
+                    .insert(EdnsOption::Unknown(EDNS_EXTENDED_ERROR_OPTION, text));
             }
             // Reverse lookup names are outside this zone, so they get no SOA record.
             if answers.is_empty() && context.zone.strip_zone_suffix(&query.name).is_some() {
-                message.add_authority(start_of_authority(context.zone));
+                message.add_authority(soa_record(context.zone));
             }
             answers.truncate(max_size / MIN_RECORD_BYTES);
             message.add_answers(answers).add_additionals(additionals);
@@ -134,7 +135,7 @@ fn fill_response(
 }
 
 /// The zone's SOA record, which sets the negative caching TTL.
-pub(super) fn start_of_authority(zone: &Zone) -> Record {
+pub(super) fn soa_record(zone: &Zone) -> Record {
     /// SOA refresh, retry and expire interval in seconds. Arbitrary, since there are no secondary servers.
     const SOA_INTERVAL_SECS: i32 = 3600;
     let mailbox = zone.qualified_name(&[b"hostmaster"]).unwrap_or_default();
@@ -145,9 +146,9 @@ pub(super) fn start_of_authority(zone: &Zone) -> Record {
         SOA_INTERVAL_SECS,
         SOA_INTERVAL_SECS,
         SOA_INTERVAL_SECS,
-        TTL,
+        RECORD_TTL_SECS,
     );
-    Record::from_rdata(zone.name().clone(), TTL, RData::SOA(data))
+    Record::from_rdata(zone.name().clone(), RECORD_TTL_SECS, RData::SOA(data))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use berth_dns::HostServers;
+use berth_dns::HostNameServers;
 use tokio::sync::watch;
 
 use super::answer::HEADER_LEN;
@@ -18,7 +18,7 @@ type PendingResponse = watch::Receiver<Option<Option<Vec<u8>>>>;
 
 #[derive(Debug)]
 pub(super) struct Forwarder {
-    servers: HostServers,
+    servers: HostNameServers,
     /// The addresses on which this process listens on port 53.
     listen_addresses: Vec<IpAddr>,
     /// In-flight queries. If an upstream server forwards a query back here, the duplicate waits for the
@@ -31,7 +31,7 @@ impl Forwarder {
     pub(super) fn new(listen_addresses: &[SocketAddr]) -> Self {
         let listen_addresses = listen_addresses.iter().filter(|address| address.port() == DNS_PORT);
         Self {
-            servers: HostServers::bypass_stub(),
+            servers: HostNameServers::bypass_stub(),
             listen_addresses: listen_addresses.map(SocketAddr::ip).collect(),
             in_flight: Mutex::default(),
         }

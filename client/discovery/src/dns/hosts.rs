@@ -53,7 +53,7 @@ impl HostnameCache {
     }
 
     /// After a failed lookup, keeps the hostname's previously cached addresses for another TTL.
-    fn keep_previous(&self, name: Name) {
+    fn extend_cached_entry(&self, name: Name) {
         let old = self.entries().get(&name).map(|(_, addresses)| Arc::clone(addresses));
         self.put(name, &old.unwrap_or_default());
     }
@@ -66,7 +66,7 @@ impl HostnameCache {
             lookups.spawn(async move {
                 if timeout(LOOKUP_TIMEOUT, hosts.resolve(&name)).await.is_err() {
                     tracing::debug!(%name, "hostname lookup timed out");
-                    hosts.keep_previous(name);
+                    hosts.extend_cached_entry(name);
                 }
             });
         }
@@ -93,7 +93,7 @@ impl HostnameCache {
             }
             Err(error) => {
                 tracing::debug!(%name, %error, "hostname lookup failed");
-                self.keep_previous(name.clone());
+                self.extend_cached_entry(name.clone());
             }
         }
     }

@@ -9,7 +9,7 @@ use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::rdata::{A, AAAA, CNAME, PTR, SRV};
 use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
-use super::answer::{QueryContext, TTL, start_of_authority};
+use super::answer::{QueryContext, RECORD_TTL_SECS, soa_record};
 use super::txt;
 use crate::services::{Endpoint, Host, Instance, RoundRobinCounters, Service, Services};
 
@@ -54,11 +54,11 @@ pub(super) fn find_records(services: Option<&Services>, query: &Query, context: 
     match names.as_slice() {
         [] => {
             let is_requested = matches!(query.query_type, RecordType::SOA | RecordType::ANY);
-            let records = is_requested.then(|| start_of_authority(context.zone));
-            with_answers(records.into_iter().collect())
+            let records = is_requested.then(|| soa_record(context.zone));
+            result_from_records(records.into_iter().collect())
         }
         [name] if name.eq_ignore_ascii_case(txt::STATUS_LABEL) => {
-            with_answers(txt::cache_status_records(query, services))
+            result_from_records(txt::cache_status_records(query, services))
         }
         [prefix @ .., name] => {
             let Some(services) = services else {
@@ -87,7 +87,7 @@ fn find_in_service(
                 .endpoints()
                 .any(|endpoint| matches_protocol_label(endpoint, protocol)) =>
         {
-            with_answers(Vec::new())
+            result_from_records(Vec::new())
         }
         [label] => match label_to_address(label) {
             Some(address) => {
@@ -112,7 +112,7 @@ fn find_in_service(
                 let endpoints = service.endpoints().filter(fits);
                 build_records(endpoints, instances(), query, context)
             } else {
-                with_answers(Vec::new())
+                result_from_records(Vec::new())
             }
         }
         _ => LookupResult::NxDomain,
@@ -144,16 +144,16 @@ fn build_records<'a>(
     context: &QueryContext<'_>,
 ) -> LookupResult {
     if query.query_type == RecordType::TXT {
-        return with_answers(txt::instance_records(query, instances));
+        return result_from_records(txt::instance_records(query, instances));
     }
-    let unknown = unknown_hosts(endpoints.clone(), query, context);
+    let unknown = uncached_hostnames(endpoints.clone(), query, context);
     if !unknown.is_empty() {
         return LookupResult::ResolveHosts(unknown);
     }
     let found = if query.query_type == RecordType::SRV {
         srv_records(query, endpoints.clone(), context)
     } else {
-        with_answers(address_records(
+        result_from_records(address_records(
             query,
             &prefer_container_ips(reachable_endpoints(endpoints.clone(), context), context),
             context,
@@ -163,14 +163,14 @@ fn build_records<'a>(
 }
 
 /// Hostnames that the response needs but that are not cached.
-fn unknown_hosts<'a>(
+fn uncached_hostnames<'a>(
     endpoints: impl Iterator<Item = &'a Endpoint>,
     query: &Query,
     context: &QueryContext<'_>,
 ) -> Vec<Name> {
     let has_addresses = [RecordType::A, RecordType::AAAA, RecordType::SRV, RecordType::ANY];
     let names = endpoints.filter_map(|endpoint| match &endpoint.host {
-        Host::Name(name) if addresses_of(name, context).is_none() => Some(name.clone()),
+        Host::Name(name) if cached_host_addresses(name, context).is_none() => Some(name.clone()),
         Host::Name(_) | Host::Address(_) => None,
     });
     let names: BTreeSet<Name> = names.filter(|_| has_addresses.contains(&query.query_type)).collect();
@@ -178,7 +178,7 @@ fn unknown_hosts<'a>(
 }
 
 /// A hostname's cached addresses; `None` if it needs a lookup.
-fn addresses_of(name: &Name, context: &QueryContext<'_>) -> Option<Arc<[IpAddr]>> {
+fn cached_host_addresses(name: &Name, context: &QueryContext<'_>) -> Option<Arc<[IpAddr]>> {
     if context.zone.strip_zone_suffix(name).is_some() {
         // Resolving a name in our own zone would loop back to this server.
         return Some(Arc::default());
@@ -213,7 +213,7 @@ fn explain_unreachable<'a>(
     found
 }
 
-fn with_answers(answers: Vec<Record>) -> LookupResult {
+fn result_from_records(answers: Vec<Record>) -> LookupResult {
     LookupResult::Records {
         answers,
         additionals: Vec::new(),
@@ -275,7 +275,7 @@ fn matches_protocol_label(endpoint: &Endpoint, label: &[u8]) -> bool {
 }
 
 /// Whether the query type covers this address family.
-fn is_requested(query: &Query, address: IpAddr) -> bool {
+fn query_wants_address_family(query: &Query, address: IpAddr) -> bool {
     let family = if address.is_ipv4() {
         RecordType::A
     } else {
@@ -289,7 +289,7 @@ fn address_record(name: Name, address: IpAddr) -> Record {
         IpAddr::V4(address) => RData::A(A(address)),
         IpAddr::V6(address) => RData::AAAA(AAAA(address)),
     };
-    Record::from_rdata(name, TTL, data)
+    Record::from_rdata(name, RECORD_TTL_SECS, data)
 }
 
 /// A and AAAA records for a service. If all endpoints are hostnames, returns one CNAME and its addresses,
@@ -312,20 +312,26 @@ fn address_records(query: &Query, reachable: &[ReachableEndpoint<'_>], context: 
                 name_counters.get_or_insert(&endpoint.round_robin);
                 continue;
             }
-            Host::Name(name) => addresses_of(name, context).unwrap_or_default(),
+            Host::Name(name) => cached_host_addresses(name, context).unwrap_or_default(),
         };
-        for address in found.iter().filter(|address| is_requested(query, **address)) {
+        for address in found
+            .iter()
+            .filter(|address| query_wants_address_family(query, **address))
+        {
             addresses.insert(*address);
             address_counters.get_or_insert(&endpoint.round_robin);
         }
     }
     if is_alias {
         let rotation = next_rotation(name_counters, |turns| &turns.address_queries, context.rotation);
-        return cname_records(query, &rotated(names, rotation), context);
+        return cname_records(query, &rotate_for_round_robin(names, rotation), context);
     }
     let rotation = next_rotation(address_counters, |turns| &turns.address_queries, context.rotation);
     let record = |address| address_record(query.name.clone(), address);
-    rotated(addresses, rotation).into_iter().map(record).collect()
+    rotate_for_round_robin(addresses, rotation)
+        .into_iter()
+        .map(record)
+        .collect()
 }
 
 /// A CNAME to the first hostname that resolves. If none does, uses the first hostname, which the client may
@@ -337,7 +343,7 @@ fn cname_records(query: &Query, names: &[&Name], context: &QueryContext<'_>) -> 
     }
     let with_addresses = names
         .iter()
-        .map(|name| (*name, addresses_of(name, context).unwrap_or_default()));
+        .map(|name| (*name, cached_host_addresses(name, context).unwrap_or_default()));
     let with_addresses: Vec<_> = with_addresses.collect();
     let has_one = |(_, addresses): &&(&Name, Arc<[IpAddr]>)| !addresses.is_empty();
     let chosen = with_addresses.iter().find(has_one).or(with_addresses.first());
@@ -345,8 +351,10 @@ fn cname_records(query: &Query, names: &[&Name], context: &QueryContext<'_>) -> 
         return Vec::new();
     };
     let data = RData::CNAME(CNAME((*name).clone()));
-    let mut records = vec![Record::from_rdata(query.name.clone(), TTL, data)];
-    let requested = addresses.iter().filter(|address| is_requested(query, **address));
+    let mut records = vec![Record::from_rdata(query.name.clone(), RECORD_TTL_SECS, data)];
+    let requested = addresses
+        .iter()
+        .filter(|address| query_wants_address_family(query, **address));
     records.extend(requested.map(|address| address_record((*name).clone(), *address)));
     records
 }
@@ -361,7 +369,7 @@ fn next_rotation(
     given.unwrap_or_else(next)
 }
 
-fn rotated<T>(list: BTreeSet<T>, rotation: usize) -> Vec<T> {
+fn rotate_for_round_robin<T>(list: BTreeSet<T>, rotation: usize) -> Vec<T> {
     let mut list: Vec<T> = list.into_iter().collect();
     let first = rotation.checked_rem(list.len()).unwrap_or_default();
     list.rotate_left(first);
@@ -382,8 +390,8 @@ fn resolve_srv_target<'a>(
     {
         return LookupResult::NxDomain;
     }
-    let record = is_requested(query, address).then(|| address_record(query.name.clone(), address));
-    with_answers(record.into_iter().collect())
+    let record = query_wants_address_family(query, address).then(|| address_record(query.name.clone(), address));
+    result_from_records(record.into_iter().collect())
 }
 
 /// SRV records for the endpoints, with the targets' addresses as additional records.
@@ -403,11 +411,11 @@ fn srv_records<'a>(
     let (mut answers, mut additionals) = (Vec::new(), Vec::new());
     let (mut targets, mut named) = (BTreeSet::new(), BTreeSet::new());
     let rotation = next_rotation(counters, |turns| &turns.srv_queries, context.rotation);
-    for (host, port) in rotated(host_ports, rotation) {
+    for (host, port) in rotate_for_round_robin(host_ports, rotation) {
         let target = match host {
             Host::Name(name) => {
                 if named.insert(name) {
-                    let found = addresses_of(name, context).unwrap_or_default();
+                    let found = cached_host_addresses(name, context).unwrap_or_default();
                     additionals.extend(found.iter().map(|address| address_record(name.clone(), *address)));
                 }
                 name.clone()
@@ -425,7 +433,7 @@ fn srv_records<'a>(
         };
         // Equal priority and weight, so that clients balance evenly.
         let data = RData::SRV(SRV::new(0, 1, port, target));
-        answers.push(Record::from_rdata(query.name.clone(), TTL, data));
+        answers.push(Record::from_rdata(query.name.clone(), RECORD_TTL_SECS, data));
     }
     LookupResult::Records {
         answers,
@@ -458,12 +466,12 @@ fn ptr_records(services: &Services, query: &Query, context: &QueryContext<'_>) -
         let full_name = own.and_then(|own| context.zone.qualified_name(&[own, service]));
         full_name.or_else(|| context.zone.qualified_name(&[service]))
     });
-    let record = |name| Record::from_rdata(query.name.clone(), TTL, RData::PTR(PTR(name)));
+    let record = |name| Record::from_rdata(query.name.clone(), RECORD_TTL_SECS, RData::PTR(PTR(name)));
     let answers: Vec<Record> = names.map(record).collect();
     if answers.is_empty() {
         return LookupResult::Forward;
     }
-    with_answers(answers)
+    result_from_records(answers)
 }
 
 /// Encodes an IP address as a DNS label, with dashes as separators.

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use berth_dns::{error_response, local_ptr_nxdomain};
+use berth_dns::{error_response, nxdomain_for_local_ptr_query};
 use berth_sdk::EtcdClient;
 use hickory_resolver::proto::op::ResponseCode;
 use tokio::runtime::Handle;
@@ -19,7 +19,7 @@ use super::answer::{QueryContext, QueryOutcome, answer_query};
 use super::forwarder::Forwarder;
 use super::hosts::HostnameCache;
 use super::zone::Zone;
-use crate::services::{SharedServices, read_once, sync_service_cache};
+use crate::services::{SharedServiceCache, load_services_once, sync_service_cache};
 
 /// Maximum query size in bytes. A larger datagram is truncated and fails to parse; a larger TCP query closes
 /// the connection.
@@ -37,7 +37,7 @@ pub type NetworkMatcher = Box<dyn Fn(IpAddr) -> bool + Send + Sync>;
 /// Provides the container networks of the local engine.
 pub trait ContainerNetworks: Debug + Send + Sync {
     /// Returns a matcher for the current networks.
-    fn current(&self) -> Pin<Box<dyn Future<Output = NetworkMatcher> + Send + '_>>;
+    fn current_matcher(&self) -> Pin<Box<dyn Future<Output = NetworkMatcher> + Send + '_>>;
 }
 
 /// Starts syncing the service cache on the first query, so that an unused DNS server puts no load on the store.
@@ -68,11 +68,11 @@ impl LazyCacheSync {
         }
     }
 
-    async fn start(&self, services: &SharedServices) {
+    async fn start(&self, services: &SharedServiceCache) {
         let begin = async || {
             let Some(store) = &self.store else { return };
             // Ignore errors: the sync task started below logs an unreachable store.
-            let _ = timeout(INITIAL_LOAD_TIMEOUT, read_once(store, services)).await;
+            let _ = timeout(INITIAL_LOAD_TIMEOUT, load_services_once(store, services)).await;
             let mut task = self.task.lock().unwrap_or_else(PoisonError::into_inner);
             task.spawn(sync_service_cache(store.clone(), services.clone()));
         };
@@ -83,7 +83,7 @@ impl LazyCacheSync {
 #[derive(Debug)]
 pub(super) struct Server {
     pub(super) cache_sync: LazyCacheSync,
-    pub(super) services: SharedServices,
+    pub(super) services: SharedServiceCache,
     pub(super) zone: Arc<Zone>,
     pub(super) forwarder: Forwarder,
     pub(super) hosts: Arc<HostnameCache>,
@@ -94,12 +94,12 @@ pub(super) struct Server {
 
 impl Server {
     /// Version of the service cache. Cached responses are valid until it changes.
-    pub(super) fn version(&self) -> u64 {
+    pub(super) fn service_cache_version(&self) -> u64 {
         self.services.version()
     }
 
     /// Whether a query sent to `local_ip` comes from this host or one of its containers.
-    pub(super) fn is_local(&self, from: IpAddr, local_ip: IpAddr) -> bool {
+    pub(super) fn is_local_client(&self, from: IpAddr, local_ip: IpAddr) -> bool {
         let from = from.to_canonical();
         let is_local_container = || {
             self.services
@@ -126,12 +126,12 @@ impl Server {
             hosts,
         };
         self.services
-            .inspect(|services| answer_query(services, query, &context))
+            .with_cached_services(|services| answer_query(services, query, &context))
     }
 
     /// Builds a UDP response from the cache alone. Returns `None` if a lookup or forwarding is needed, or the
     /// message is not a query.
-    pub(super) fn local_response(&self, query: &[u8], is_local: bool, rotation: Option<usize>) -> Option<Vec<u8>> {
+    pub(super) fn response_from_cache(&self, query: &[u8], is_local: bool, rotation: Option<usize>) -> Option<Vec<u8>> {
         match self.reply(query, (false, is_local), rotation, None) {
             QueryOutcome::Answer(answer) => Some(answer),
             QueryOutcome::Forward | QueryOutcome::ResolveHosts(_) | QueryOutcome::Ignore => None,
@@ -154,7 +154,7 @@ impl Server {
     ) -> Option<Vec<u8>> {
         self.cache_sync.start(&self.services).await;
         match self
-            .reply_with_hosts(query, (is_tcp, self.is_local(from, local_ip)))
+            .resolve_hostnames_and_reply(query, (is_tcp, self.is_local_client(from, local_ip)))
             .await
         {
             QueryOutcome::Answer(answer) => return Some(answer),
@@ -162,12 +162,12 @@ impl Server {
             QueryOutcome::ResolveHosts(_) => return error_response(query, ResponseCode::ServFail),
             QueryOutcome::Forward => {}
         }
-        let is_inside = self.networks().await;
+        let is_inside = self.container_network_matcher().await;
         let from = from.to_canonical();
         if !from.is_loopback() && !is_inside(from) {
             return error_response(query, ResponseCode::Refused);
         }
-        if let Some(answer) = local_ptr_nxdomain(query, &is_inside) {
+        if let Some(answer) = nxdomain_for_local_ptr_query(query, &is_inside) {
             return Some(answer);
         }
         let answer = self.forwarder.forward(query, is_tcp).await;
@@ -175,7 +175,7 @@ impl Server {
     }
 
     /// Like `reply`, but first resolves any hostnames that the response needs.
-    async fn reply_with_hosts(&self, query: &[u8], context: (bool, bool)) -> QueryOutcome {
+    async fn resolve_hostnames_and_reply(&self, query: &[u8], context: (bool, bool)) -> QueryOutcome {
         let mut reply = self.reply(query, context, None, Some(&self.hosts));
         for _ in 0..MAX_LOOKUP_ROUNDS {
             let QueryOutcome::ResolveHosts(names) = reply else {
@@ -188,9 +188,9 @@ impl Server {
     }
 
     /// Returns a matcher for addresses in the local container networks.
-    async fn networks(&self) -> NetworkMatcher {
+    async fn container_network_matcher(&self) -> NetworkMatcher {
         match self.containers.get() {
-            Some(networks) => networks.current().await,
+            Some(networks) => networks.current_matcher().await,
             None => Box::new(|_| false),
         }
     }

@@ -7,7 +7,7 @@ use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::rdata::TXT;
 use hickory_resolver::proto::rr::{RData, Record, RecordType};
 
-use super::answer::TTL;
+use super::answer::RECORD_TTL_SECS;
 use crate::services::{Instance, Services};
 
 /// Label of the cache status record. Service names cannot start with an underscore.
@@ -64,5 +64,5 @@ pub(super) fn cache_status_records(query: &Query, services: Option<&Services>) -
 }
 
 fn txt_record(query: &Query, texts: Vec<String>) -> Record {
-    Record::from_rdata(query.name.clone(), TTL, RData::TXT(TXT::new(texts)))
+    Record::from_rdata(query.name.clone(), RECORD_TTL_SECS, RData::TXT(TXT::new(texts)))
 }

@@ -32,7 +32,7 @@ const MAX_FORWARDED_QUERIES: usize = 1024;
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Message headers for `recvmmsg` and `sendmmsg`, which hold the client addresses.
-type Headers = MultiHeaders<SockaddrStorage>;
+type MmsgHeaders = MultiHeaders<SockaddrStorage>;
 
 /// A query's length, its source address, and its destination IP if the socket is bound to the wildcard address.
 type ReceivedQuery = (usize, SockaddrStorage, Option<IpAddr>);
@@ -123,14 +123,14 @@ impl UdpServerState {
     /// Blocks until a query arrives, then receives a batch of pending queries.
     fn receive(&self, queries: &mut [[u8; MAX_QUERY_BYTES]]) -> nix::Result<Vec<ReceivedQuery>> {
         // Allocate fresh headers each time: the kernel shrinks their buffer lengths to the size the last call used.
-        let mut headers = Headers::preallocate(BATCH_SIZE, Some(recv_cmsg_buffer()));
+        let mut headers = MmsgHeaders::preallocate(BATCH_SIZE, Some(recv_cmsg_buffer()));
         let slices = queries.iter_mut().map(|query| [IoSliceMut::new(query)]);
         let mut slices: Vec<[IoSliceMut<'_>; 1]> = slices.collect();
         let socket = self.socket.as_raw_fd();
         let received = recvmmsg(socket, &mut headers, slices.iter_mut(), MsgFlags::MSG_WAITFORONE, None)?;
         Ok(received
             .filter_map(|message| {
-                QueryDropReason::BufferFull.count(self.drops.dropped_since_last_call(&message));
+                QueryDropReason::BufferFull.record_drops(self.drops.dropped_since_last_call(&message));
                 let local_ip = self
                     .wildcard
                     .map(|all| PacketInfo::destination_of(&message).unwrap_or(all));
@@ -144,7 +144,7 @@ impl UdpServerState {
         self: &Arc<Self>,
         queries: &[[u8; MAX_QUERY_BYTES]],
         received: &[ReceivedQuery],
-        headers: &mut Headers,
+        headers: &mut MmsgHeaders,
         responses: &mut [Vec<u8>],
     ) {
         let (mut clients, mut local_ips) = (Vec::with_capacity(received.len()), Vec::with_capacity(received.len()));
@@ -154,12 +154,12 @@ impl UdpServerState {
                 break;
             };
             let is_local = socket_address(from)
-                .is_some_and(|from| self.server.is_local(from.ip(), local_ip.unwrap_or(self.bind_ip)));
+                .is_some_and(|from| self.server.is_local_client(from.ip(), local_ip.unwrap_or(self.bind_ip)));
             if self.answer(query, is_local, response) {
                 clients.push(Some(*from));
                 local_ips.push(*local_ip);
             } else if let Some(from) = socket_address(from) {
-                self.answer_later(query, from, *local_ip);
+                self.spawn_async_response(query, from, *local_ip);
             }
         }
         let mut done = 0;
@@ -172,14 +172,14 @@ impl UdpServerState {
 
     fn answer(&self, query: &[u8], is_local: bool, answer: &mut Vec<u8>) -> bool {
         let server = &self.server;
-        let build = |rotation| server.local_response(query, is_local, rotation);
+        let build = |rotation| server.response_from_cache(query, is_local, rotation);
         let cache = &self.caches[usize::from(is_local)];
-        server.is_ready() && cache.answer(server.version(), query, answer, build)
+        server.is_ready() && cache.answer(server.service_cache_version(), query, answer, build)
     }
 
-    fn answer_later(self: &Arc<Self>, query: &[u8], from: SocketAddr, local_ip: Option<IpAddr>) {
+    fn spawn_async_response(self: &Arc<Self>, query: &[u8], from: SocketAddr, local_ip: Option<IpAddr>) {
         let Ok(permit) = Arc::clone(&self.forwarded).try_acquire_owned() else {
-            QueryDropReason::TooManyForwarded.count(1);
+            QueryDropReason::TooManyForwarded.record_drops(1);
             return;
         };
         let (port, query) = (Arc::clone(self), query.to_vec());
@@ -197,13 +197,13 @@ impl UdpServerState {
     /// Sends a batch of responses from one local address. A failed send does not block the rest.
     fn send(
         &self,
-        headers: &mut Headers,
+        headers: &mut MmsgHeaders,
         responses: &[Vec<u8>],
         clients: &[Option<SockaddrStorage>],
         local_ip: Option<IpAddr>,
     ) {
         let source = local_ip.map(PacketInfo::new);
-        let source: Option<ControlMessage<'_>> = source.as_ref().map(PacketInfo::message);
+        let source: Option<ControlMessage<'_>> = source.as_ref().map(PacketInfo::control_message);
         let mut done = 0;
         while done < responses.len() {
             let slices = responses[done..].iter().map(|answer| [IoSlice::new(answer)]);

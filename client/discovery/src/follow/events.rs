@@ -188,7 +188,7 @@ impl ResumableWatch {
 async fn read_store_index(store: &EtcdClient, key: &str) -> Result<u64, Failures> {
     match store.send(&KeysCall::get(key, false, false, true)).await {
         Ok(response) => Ok(response.index),
-        Err(failures) => not_found_index(&failures).ok_or(failures),
+        Err(failures) => index_from_not_found_error(&failures).ok_or(failures),
     }
 }
 
@@ -198,7 +198,7 @@ pub fn store_error_code(failures: &Failures) -> Option<u16> {
 }
 
 /// The store index from a "key not found" error; `None` for other errors.
-pub fn not_found_index(failures: &Failures) -> Option<u64> {
+pub fn index_from_not_found_error(failures: &Failures) -> Option<u64> {
     if let SdkError::Store {
         code: KEY_NOT_FOUND,
         index,

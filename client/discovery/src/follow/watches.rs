@@ -127,20 +127,20 @@ mod tests {
 
     use berth_sdk::parse_endpoints;
 
-    use super::super::Follower;
+    use super::super::DirectoryWatcher;
     use super::*;
 
     #[tokio::test]
     async fn change_survives_cancellation_during_debounce() {
-        const LONG: Duration = Duration::from_secs(3600);
+        const LONG_DEBOUNCE: Duration = Duration::from_secs(3600);
         let endpoints = parse_endpoints("http://127.0.0.1:1", None).expect("an endpoint");
         let store = EtcdClient::new(endpoints).expect("a client");
         let debounce = Debounce {
-            quiet: LONG,
-            max_delay: LONG,
+            quiet: LONG_DEBOUNCE,
+            max_delay: LONG_DEBOUNCE,
         };
         // With no directories, the follower sends no requests.
-        let mut follower = Follower::new(&store, Vec::new(), debounce);
+        let mut follower = DirectoryWatcher::new(&store, Vec::new(), debounce);
         drop(follower.next().await.expect("a list"));
         let watches = follower.watches.as_ref().expect("watches");
         watches.state.changed.notify_one();

@@ -12,12 +12,12 @@ use hickory_resolver::proto::rr::Name;
 use tokio::sync::watch;
 
 use super::claims::{AddressClaim, LocalContainers, container_id_in_key};
-use super::instances::{Instance, Instances, ReachabilityMap, parse_documents};
-use crate::announce::{INSTANCES, parse_endpoint_key};
+use super::instances::{Instance, Instances, ReachabilityMap, parse_healthy_instances};
+use crate::announce::{INSTANCES_SUBDIR, parse_endpoint_key};
 
 /// Shared handle to the service cache, which one task keeps up to date.
 #[derive(Debug, Clone)]
-pub struct SharedServices {
+pub struct SharedServiceCache {
     directory: Arc<str>,
     services: Arc<RwLock<Services>>,
     changed: watch::Sender<()>,
@@ -81,7 +81,7 @@ pub enum Host {
     Name(Name),
 }
 
-impl SharedServices {
+impl SharedServiceCache {
     /// Creates an empty cache for `directory`, which must not end with a slash.
     pub fn new(directory: &str) -> Self {
         Self {
@@ -101,7 +101,7 @@ impl SharedServices {
         if self.local_containers.set(local_containers).is_ok() {
             tokio::spawn(async move {
                 while container_changes.changed().await.is_ok() {
-                    drop(services.begin_change());
+                    drop(services.lock_for_update());
                 }
             });
         }
@@ -123,7 +123,7 @@ impl SharedServices {
     }
 
     /// Runs a closure on the cached services, passing `None` until the cache is first loaded.
-    pub fn inspect<T>(&self, look: impl FnOnce(Option<&Services>) -> T) -> T {
+    pub fn with_cached_services<T>(&self, look: impl FnOnce(Option<&Services>) -> T) -> T {
         // Lock poisoning is harmless: every update replaces whole entries.
         let services = self.services.read().unwrap_or_else(PoisonError::into_inner);
         look(Some(&*services).filter(|services| services.is_loaded))
@@ -134,7 +134,7 @@ impl SharedServices {
         self.changes.load(Ordering::Acquire)
     }
 
-    fn begin_change(&self) -> RwLockWriteGuard<'_, Services> {
+    fn lock_for_update(&self) -> RwLockWriteGuard<'_, Services> {
         let services = self.services.write().unwrap_or_else(PoisonError::into_inner);
         // Bump the version under the write lock, so that readers who see it also see the change.
         self.changes.fetch_add(1, Ordering::Release);
@@ -147,22 +147,22 @@ impl SharedServices {
         let changed = services.stale_since.is_some() != since.is_some();
         drop(services);
         if changed {
-            self.begin_change().stale_since = since;
+            self.lock_for_update().stale_since = since;
         }
         changed
     }
 
     /// The store directory of instance documents.
     pub(super) fn instances_directory(&self) -> String {
-        format!("{}/{INSTANCES}", self.directory)
+        format!("{}/{INSTANCES_SUBDIR}", self.directory)
     }
 
     /// Replaces all instance documents with a directory listing; `None` clears them.
     pub fn replace_instances(&self, directory: Option<&Node>) {
         let nodes = directory.iter().flat_map(|directory| &directory.nodes);
         let nodes = nodes.flat_map(|service| &service.nodes);
-        let documents = parse_documents(&self.instances_directory(), nodes);
-        let mut services = self.begin_change();
+        let documents = parse_healthy_instances(&self.instances_directory(), nodes);
+        let mut services = self.lock_for_update();
         services.instances.replace(documents);
         services.resolve_all_owners();
     }
@@ -171,8 +171,8 @@ impl SharedServices {
     pub(super) fn apply_instance_event(&self, response: &KeyAnswer) {
         let directory = self.instances_directory();
         let node = &response.event.node;
-        let document = parse_documents(&directory, Some(node).filter(|_| !is_deletion(response)).into_iter());
-        let mut services = self.begin_change();
+        let document = parse_healthy_instances(&directory, Some(node).filter(|_| !is_deletion(response)).into_iter());
+        let mut services = self.lock_for_update();
         let mut names = services.instances.remove(&directory, &node.key);
         for document in document {
             names.extend(services.instances.put(document));
@@ -190,7 +190,7 @@ impl SharedServices {
 
     /// Records which bridge addresses are reachable from this host.
     pub(super) fn update_reachability(&self, routes: &ReachabilityMap) {
-        let mut services = self.begin_change();
+        let mut services = self.lock_for_update();
         if services.instances.update_reachability(routes) {
             services.resolve_all_owners();
             self.changed.send_replace(());
@@ -198,14 +198,14 @@ impl SharedServices {
     }
 
     /// Replaces all services with a directory listing; `None` clears them.
-    pub fn replace(&self, directory: Option<&Node>) {
+    pub fn replace_from_listing(&self, directory: Option<&Node>) {
         let mut nodes = Vec::new();
         let listed = directory.iter().flat_map(|directory| &directory.nodes);
         for node in listed {
             nodes.extend(&node.nodes);
         }
         let keys: BTreeSet<&str> = nodes.iter().map(|node| node.key.as_str()).collect();
-        let mut services = self.begin_change();
+        let mut services = self.lock_for_update();
         services.is_loaded = true;
         services.retain(|key| keys.contains(key));
         for node in nodes {
@@ -218,7 +218,7 @@ impl SharedServices {
     /// Applies a watch event for a service key.
     pub fn apply_event(&self, response: &KeyAnswer) {
         let node = &response.event.node;
-        let mut services = self.begin_change();
+        let mut services = self.lock_for_update();
         services.is_loaded = true;
         if is_deletion(response) {
             let below = format!("{}/", node.key.trim_end_matches('/'));
@@ -269,7 +269,11 @@ impl Services {
             endpoint.expires = node.ttl.is_some();
             let service = self.by_name.entry(name.clone()).or_default();
             // An unchanged endpoint keeps its round-robin counters.
-            if service.0.get(key).is_none_or(|known| !known.is_same(&endpoint)) {
+            if service
+                .0
+                .get(key)
+                .is_none_or(|known| !known.has_same_registration(&endpoint))
+            {
                 service.0.insert(key.to_owned(), endpoint);
             }
         } else if let Some(service) = self.by_name.get_mut(&name) {
@@ -296,7 +300,11 @@ impl Services {
         let name = String::from_utf8_lossy(name);
         let mut claims_by_address: BTreeMap<(&Host, u16), Vec<&AddressClaim>> = BTreeMap::new();
         let mut direct = BTreeMap::new();
-        for endpoint in self.instances.named(&name).flat_map(|instance| &instance.endpoints) {
+        for endpoint in self
+            .instances
+            .matching_name(&name)
+            .flat_map(|instance| &instance.endpoints)
+        {
             let claims = claims_by_address
                 .entry((&endpoint.host, endpoint.host_port))
                 .or_default();
@@ -313,7 +321,7 @@ impl Services {
             let id = key.rsplit('/').next().and_then(container_id_in_key);
             let claims = claims.map_or(&[][..], Vec::as_slice);
             let claim = AddressClaim::merge(claims, id, endpoint.expires.then_some(&name));
-            if !claim.is_same(&endpoint.claim) {
+            if !claim.has_same_owner_and_route(&endpoint.claim) {
                 endpoint.claim = claim;
             }
         }
@@ -344,7 +352,7 @@ impl Endpoint {
         }
     }
 
-    fn is_same(&self, other: &Self) -> bool {
+    fn has_same_registration(&self, other: &Self) -> bool {
         let parts = |endpoint: &Self| (endpoint.port, endpoint.host_port, endpoint.expires);
         parts(self) == parts(other) && self.protocol == other.protocol && self.host == other.host
     }
@@ -401,11 +409,11 @@ mod tests {
 
     use super::*;
 
-    fn node(document: serde_json::Value) -> Node {
+    fn node_from_json(document: serde_json::Value) -> Node {
         serde_json::from_value(document).expect("a node")
     }
 
-    fn apply_test_event(services: &SharedServices, action: &str, changed: serde_json::Value) {
+    fn apply_test_event(services: &SharedServiceCache, action: &str, changed: serde_json::Value) {
         let event = json!({"action": action, "node": changed});
         services.apply_event(&KeyAnswer {
             event: serde_json::from_value(event).expect("an event"),
@@ -415,8 +423,8 @@ mod tests {
     }
 
     /// Formats the cache contents as one line.
-    fn dump(services: &SharedServices) -> String {
-        services.inspect(|services| {
+    fn format_cache(services: &SharedServiceCache) -> String {
+        services.with_cached_services(|services| {
             let services = services.expect("a loaded cache");
             let all = services.by_name.iter().flat_map(|(name, service)| {
                 let name = String::from_utf8_lossy(name);
@@ -434,34 +442,39 @@ mod tests {
 
     #[test]
     fn cache_applies_watch_events() {
-        let services = SharedServices::new("/a/services");
-        assert!(services.inspect(|services| services.is_none()));
-        services.replace(None);
-        assert_eq!(dump(&services), "");
+        let services = SharedServiceCache::new("/a/services");
+        assert!(services.with_cached_services(|services| services.is_none()));
+        services.replace_from_listing(None);
+        assert_eq!(format_cache(&services), "");
         let file = |key: &str, value: &str| json!({"key": format!("/a/services/{key}"), "value": value});
         apply_test_event(&services, "set", file("Web/80-tcp", "10.0.0.2:80"));
         apply_test_event(&services, "create", file("web/80-tcp.0123", "10.0.0.3:80"));
         apply_test_event(&services, "set", file("db/1-tcp", "[fd00::1]:2"));
-        assert_eq!(dump(&services), "db:1=fd00::1:2 web:80=10.0.0.2:80 web:80=10.0.0.3:80");
+        assert_eq!(
+            format_cache(&services),
+            "db:1=fd00::1:2 web:80=10.0.0.2:80 web:80=10.0.0.3:80"
+        );
         apply_test_event(&services, "compareAndSwap", file("db/1-tcp", "secret"));
         apply_test_event(&services, "update", json!({"key": "/a/services/web", "dir": true}));
         apply_test_event(&services, "expire", json!({"key": "/a/services/Web/80-tcp"}));
-        assert_eq!(dump(&services), "web:80=10.0.0.3:80");
-        services.replace(Some(&node(json!({"key": "/a/services", "dir": true, "nodes": [
-            {"key": "/a/services/api", "dir": true, "nodes": [file("api/80-tcp", "10.0.0.4:80")]},
-            file("note", "10.0.0.5:80"),
-        ]}))));
-        assert_eq!(dump(&services), "api:80=10.0.0.4:80");
+        assert_eq!(format_cache(&services), "web:80=10.0.0.3:80");
+        services.replace_from_listing(Some(&node_from_json(
+            json!({"key": "/a/services", "dir": true, "nodes": [
+                {"key": "/a/services/api", "dir": true, "nodes": [file("api/80-tcp", "10.0.0.4:80")]},
+                file("note", "10.0.0.5:80"),
+            ]}),
+        )));
+        assert_eq!(format_cache(&services), "api:80=10.0.0.4:80");
         apply_test_event(&services, "set", file("apis/80-tcp", "10.0.0.6:80"));
         apply_test_event(&services, "delete", json!({"key": "/a/services/api", "dir": true}));
-        assert_eq!(dump(&services), "apis:80=10.0.0.6:80");
+        assert_eq!(format_cache(&services), "apis:80=10.0.0.6:80");
         apply_test_event(&services, "delete", json!({"key": "/a", "dir": true}));
-        assert_eq!(dump(&services), "");
+        assert_eq!(format_cache(&services), "");
     }
 
     #[test]
     fn invalid_endpoints_are_ignored() {
-        let services = SharedServices::new("");
+        let services = SharedServiceCache::new("");
         let long = "a".repeat(64);
         for (key, value) in [
             ("/web/80-tcp", "10.0.0.2"),
@@ -480,14 +493,14 @@ mod tests {
             (&format!("/{long}/80-tcp"), "10.0.0.2:80"),
         ] {
             apply_test_event(&services, "set", json!({"key": key, "value": value}));
-            assert_eq!(dump(&services), "", "{key} {value}");
+            assert_eq!(format_cache(&services), "", "{key} {value}");
         }
         for (value, wanted) in [
             ("a.example:8000", "web:80=a.example.:8000"),
             ("[::ffff:10.0.0.2]:80", "web:80=10.0.0.2:80"),
         ] {
             apply_test_event(&services, "set", json!({"key": "/web/80-tcp", "value": value}));
-            assert_eq!(dump(&services), wanted);
+            assert_eq!(format_cache(&services), wanted);
         }
     }
 }

@@ -92,14 +92,15 @@ impl AddressClaim {
         Self::new(AddressOwner::Containers(ids), best.reachability, &best.host)
     }
 
-    pub(super) fn is_same(&self, other: &Self) -> bool {
+    pub(super) fn has_same_owner_and_route(&self, other: &Self) -> bool {
         (&self.owner, self.reachability, &self.host) == (&other.owner, other.reachability, &other.host)
     }
 
     /// Whether the address reaches its registered owner from this host.
     pub(super) fn reaches_owner(&self, address: IpAddr, local_containers: Option<&LocalContainers>) -> bool {
         self.reachability == Reachability::Reachable
-            && local_containers.is_none_or(|local_containers| local_containers.is_consistent_with(address, &self.owner))
+            && local_containers
+                .is_none_or(|local_containers| local_containers.is_unused_or_owned_by(address, &self.owner))
     }
 
     /// Returns why the address is unreachable, and whether this is the first report.
@@ -116,7 +117,7 @@ impl LocalContainers {
     }
 
     /// Whether the address is unused locally or belongs to its registered owner.
-    fn is_consistent_with(&self, address: IpAddr, owner: &AddressOwner) -> bool {
+    fn is_unused_or_owned_by(&self, address: IpAddr, owner: &AddressOwner) -> bool {
         let container_id = (self.container_at)(address);
         container_id
             .is_none_or(|container_id| is_registered_owner(&container_id, &self.registrations.borrow(), address, owner))

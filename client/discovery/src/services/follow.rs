@@ -6,11 +6,12 @@ use berth_sdk::{EtcdClient, Failures, GetOptions, KeyAnswer, KeysCall, SdkError}
 use berth_wire::etcd::Node;
 use tokio::time::{sleep, timeout};
 
-use super::cache::SharedServices;
+use super::cache::SharedServiceCache;
 use super::instances::{ReachabilityMap, check_reachability};
 use crate::announce::MAX_REQUEST_TIMEOUT;
 use crate::follow::{
-    EventOrGap, IDLE_CONNECTION_TIMEOUT, RELIST_INTERVAL, ResumableWatch, not_found_index, until_multiple_of,
+    EventOrGap, IDLE_CONNECTION_TIMEOUT, RELIST_INTERVAL, ResumableWatch, index_from_not_found_error,
+    time_until_aligned_tick,
 };
 
 /// Initial retry delay; doubles up to [`MAX_BACKOFF`].
@@ -39,21 +40,21 @@ enum WatchedDirectory {
 }
 
 impl WatchedDirectory {
-    fn directory(self, services: &SharedServices) -> String {
+    fn directory(self, services: &SharedServiceCache) -> String {
         match self {
             Self::Services => services.directory().to_owned(),
             Self::Instances => services.instances_directory(),
         }
     }
 
-    fn replace(self, services: &SharedServices, directory: Option<&Node>) {
+    fn replace(self, services: &SharedServiceCache, directory: Option<&Node>) {
         match self {
-            Self::Services => services.replace(directory),
+            Self::Services => services.replace_from_listing(directory),
             Self::Instances => services.replace_instances(directory),
         }
     }
 
-    fn apply_event(self, services: &SharedServices, response: &KeyAnswer) {
+    fn apply_event(self, services: &SharedServiceCache, response: &KeyAnswer) {
         match self {
             Self::Services => services.apply_event(response),
             Self::Instances => services.apply_instance_event(response),
@@ -63,7 +64,7 @@ impl WatchedDirectory {
 
 /// Syncs the cache forever. While the store is unreachable or has no leader, the cache keeps its contents and
 /// is marked stale.
-pub async fn sync_service_cache(store: EtcdClient, services: SharedServices) {
+pub async fn sync_service_cache(store: EtcdClient, services: SharedServiceCache) {
     let store = store
         .with_limit(MAX_REQUEST_TIMEOUT)
         .keeping_connections_for(IDLE_CONNECTION_TIMEOUT);
@@ -77,14 +78,14 @@ pub async fn sync_service_cache(store: EtcdClient, services: SharedServices) {
 
 /// Loads the services into the cache once, without retries, for callers that cannot wait for the background
 /// task [`sync_service_cache`].
-pub async fn read_once(store: &EtcdClient, services: &SharedServices) {
+pub async fn load_services_once(store: &EtcdClient, services: &SharedServiceCache) {
     if let Err(failures) = list(WatchedDirectory::Services, store, services).await {
         let error = failures.into_error().chain();
         tracing::debug!(error, "services cannot be read yet");
     }
 }
 
-async fn follow_directory(part: WatchedDirectory, store: &EtcdClient, services: &SharedServices) {
+async fn follow_directory(part: WatchedDirectory, store: &EtcdClient, services: &SharedServiceCache) {
     let mut backoff = INITIAL_BACKOFF;
     let mut is_unavailable = false;
     loop {
@@ -114,7 +115,7 @@ async fn follow_directory(part: WatchedDirectory, store: &EtcdClient, services: 
 }
 
 /// Marks the cache as stale while the store has no quorum.
-async fn monitor_quorum(store: &EtcdClient, services: &SharedServices) {
+async fn monitor_quorum(store: &EtcdClient, services: &SharedServiceCache) {
     let key = format!("{}/majority", services.instances_directory());
     let mut last = SystemTime::now();
     loop {
@@ -124,7 +125,7 @@ async fn monitor_quorum(store: &EtcdClient, services: &SharedServices) {
                 if services.set_stale(None) {
                     tracing::info!("the store has a majority again, DNS answers are up to date");
                 }
-                sleep(until_multiple_of(QUORUM_CHECK_INTERVAL)).await;
+                sleep(time_until_aligned_tick(QUORUM_CHECK_INTERVAL)).await;
             }
             Err(error) => {
                 if services.set_stale(Some(last)) {
@@ -140,7 +141,7 @@ async fn monitor_quorum(store: &EtcdClient, services: &SharedServices) {
 }
 
 /// Periodically rechecks the reachability of other hosts' bridge addresses.
-async fn poll_routes(services: &SharedServices) {
+async fn poll_routes(services: &SharedServiceCache) {
     let mut previous = ReachabilityMap::new();
     loop {
         sleep(ROUTE_POLL_INTERVAL).await;
@@ -168,7 +169,7 @@ pub async fn check_quorum(store: &EtcdClient, key: &str) -> Result<(), SdkError>
 }
 
 /// Loads the directory into the cache and returns the store index of the listing.
-async fn list(part: WatchedDirectory, store: &EtcdClient, services: &SharedServices) -> Result<u64, Failures> {
+async fn list(part: WatchedDirectory, store: &EtcdClient, services: &SharedServiceCache) -> Result<u64, Failures> {
     let call = KeysCall::get(&part.directory(services), true, true, false);
     match store.send(&call).await {
         Ok(response) => {
@@ -176,7 +177,7 @@ async fn list(part: WatchedDirectory, store: &EtcdClient, services: &SharedServi
             Ok(response.index)
         }
         Err(failures) => {
-            let index = not_found_index(&failures).ok_or(failures)?;
+            let index = index_from_not_found_error(&failures).ok_or(failures)?;
             part.replace(services, None);
             Ok(index)
         }
@@ -187,7 +188,7 @@ async fn list(part: WatchedDirectory, store: &EtcdClient, services: &SharedServi
 async fn watch(
     part: WatchedDirectory,
     store: &EtcdClient,
-    services: &SharedServices,
+    services: &SharedServiceCache,
     index: u64,
 ) -> Result<(), Failures> {
     let mut events =

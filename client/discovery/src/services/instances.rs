@@ -8,7 +8,7 @@ use berth_wire::etcd::Node;
 
 use super::cache::{Endpoint, Host, parse_endpoint};
 use super::claims::{AddressClaim, AddressOwner};
-use crate::announce::{HEALTHY, InstanceDocument, PortDocument};
+use crate::announce::{InstanceDocument, PortDocument, STATE_HEALTHY};
 use crate::reachability::{Reachability, bridge_reachability, own_network_namespace_id};
 
 /// A healthy, discoverable instance of a service.
@@ -40,7 +40,7 @@ pub(super) struct Instances {
 }
 
 /// Parsed instance documents as (service, key, instance).
-pub(super) type Documents = Vec<(String, String, Instance)>;
+pub(super) type ParsedInstances = Vec<(String, String, Instance)>;
 
 impl Instances {
     /// The instances of a service, given its lowercase name.
@@ -49,7 +49,7 @@ impl Instances {
     }
 
     /// The instances whose own name or service name is `name`.
-    pub(super) fn named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Instance> {
+    pub(super) fn matching_name<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Instance> {
         let services = self.by_name.get(name).into_iter().flatten();
         let others = services.filter(move |service| *service != name);
         let others = others.flat_map(|service| self.of_service(service));
@@ -57,7 +57,7 @@ impl Instances {
             .chain(others.filter(move |instance| instance.name.eq_ignore_ascii_case(name)))
     }
 
-    pub(super) fn replace(&mut self, documents: Documents) {
+    pub(super) fn replace(&mut self, documents: ParsedInstances) {
         *self = Self::default();
         for document in documents {
             self.put(document);
@@ -79,7 +79,7 @@ impl Instances {
         let below = format!("{}/", key.trim_end_matches('/'));
         let is_removed = |stored_key: &str| stored_key == key || stored_key.starts_with(&below);
         let mut names = Vec::new();
-        let only_service = service_of(directory, key).map(str::to_ascii_lowercase);
+        let only_service = service_name_in_key(directory, key).map(str::to_ascii_lowercase);
         let services = match &only_service {
             Some(service) => self.by_service.range_mut(service.clone()..=service.clone()),
             None => self.by_service.range_mut(String::new()..),
@@ -166,10 +166,10 @@ pub(super) fn check_reachability(bridge_addresses: BTreeSet<(String, Ipv4Addr)>)
 }
 
 /// Parses the documents of healthy instances and checks the reachability of their addresses.
-pub(super) fn parse_documents<'a>(directory: &str, nodes: impl Iterator<Item = &'a Node>) -> Documents {
-    let mut documents: Documents = nodes
+pub(super) fn parse_healthy_instances<'a>(directory: &str, nodes: impl Iterator<Item = &'a Node>) -> ParsedInstances {
+    let mut documents: ParsedInstances = nodes
         .filter_map(|node| {
-            let service = service_of(directory, &node.key)?.to_ascii_lowercase();
+            let service = service_name_in_key(directory, &node.key)?.to_ascii_lowercase();
             Some((service, node.key.clone(), parse_instance(node.value.as_deref()?)?))
         })
         .collect();
@@ -184,7 +184,7 @@ pub(super) fn parse_documents<'a>(directory: &str, nodes: impl Iterator<Item = &
 }
 
 /// The service of a key `DIRECTORY/SERVICE/ID`.
-fn service_of<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
+fn service_name_in_key<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
     let (service, id) = key.strip_prefix(directory)?.strip_prefix('/')?.split_once('/')?;
     (!id.contains('/')).then_some(service)
 }
@@ -192,8 +192,8 @@ fn service_of<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
 fn parse_instance(text: &str) -> Option<Instance> {
     let document: InstanceDocument = serde_json::from_str(text).ok()?;
     let ports = document.ports.iter();
-    let endpoints = ports.filter_map(|port| port_endpoint(&document, port)).collect();
-    (document.state == HEALTHY).then_some(Instance {
+    let endpoints = ports.filter_map(|port| endpoint_for_port(&document, port)).collect();
+    (document.state == STATE_HEALTHY).then_some(Instance {
         endpoints,
         name: document.name,
         id: document.id,
@@ -203,7 +203,7 @@ fn parse_instance(text: &str) -> Option<Instance> {
     })
 }
 
-fn port_endpoint(document: &InstanceDocument, port: &PortDocument) -> Option<Endpoint> {
+fn endpoint_for_port(document: &InstanceDocument, port: &PortDocument) -> Option<Endpoint> {
     let place = format!("{}-{}", port.port, port.protocol);
     let mut endpoint = parse_endpoint(&place, Some(port.address.as_str()))?;
     // Non-container processes have no image.

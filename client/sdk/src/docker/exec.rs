@@ -3,7 +3,7 @@
 use berth_wire::docker::{ExecConfig, ExecInspect, ExecStart, IdResponse};
 use http::Method;
 
-use super::{API_PREFIX, EngineClient, check_status, escape, to_json};
+use super::{API_PREFIX, EngineClient, check_status, percent_encode_name, to_json};
 use crate::console::Size;
 use crate::error::SdkError;
 use crate::etcd::Query;
@@ -16,7 +16,7 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 409 if the container is not running or is paused.
     pub async fn create_exec(&self, container: &str, config: &ExecConfig) -> Result<String, SdkError> {
-        let path = format!("{API_PREFIX}/containers/{}/exec", escape(container));
+        let path = format!("{API_PREFIX}/containers/{}/exec", percent_encode_name(container));
         let call = Call::new(Method::POST, path).body("application/json", to_json(config)?);
         let created: IdResponse = self.request_json(call).await?;
         Ok(created.id)
@@ -27,7 +27,10 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn start_exec(&self, id: &str, start: &ExecStart) -> Result<Attached, SdkError> {
-        let call = Call::new(Method::POST, format!("{API_PREFIX}/exec/{}/start", escape(id)));
+        let call = Call::new(
+            Method::POST,
+            format!("{API_PREFIX}/exec/{}/start", percent_encode_name(id)),
+        );
         self.upgrade(call.body("application/json", to_json(start)?)).await
     }
 
@@ -40,7 +43,10 @@ impl EngineClient {
             detach: true,
             ..ExecStart::default()
         };
-        let call = Call::new(Method::POST, format!("{API_PREFIX}/exec/{}/start", escape(id)));
+        let call = Call::new(
+            Method::POST,
+            format!("{API_PREFIX}/exec/{}/start", percent_encode_name(id)),
+        );
         let call = call.body("application/json", to_json(&start)?);
         let reply = self.transport.send(call).await?;
         check_status(&self.transport, &reply)
@@ -51,7 +57,8 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn inspect_exec(&self, id: &str) -> Result<ExecInspect, SdkError> {
-        self.get(&format!("/exec/{}/json", escape(id)), &Query::new()).await
+        self.get(&format!("/exec/{}/json", percent_encode_name(id)), &Query::new())
+            .await
     }
 
     /// Resizes a container's TTY.
@@ -59,7 +66,8 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 409 if the container is not running or has no TTY.
     pub async fn resize(&self, container: &str, size: Size) -> Result<(), SdkError> {
-        self.container_action(container, "/resize", &size_query(size)).await
+        self.post_container_action(container, "/resize", &terminal_size_query(size))
+            .await
     }
 
     /// Resizes an exec instance's TTY.
@@ -67,13 +75,14 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn resize_exec(&self, id: &str, size: Size) -> Result<(), SdkError> {
-        let path = size_query(size).append_to(&format!("{API_PREFIX}/exec/{}/resize", escape(id)));
+        let path =
+            terminal_size_query(size).append_to(&format!("{API_PREFIX}/exec/{}/resize", percent_encode_name(id)));
         let reply = self.transport.send(Call::new(Method::POST, path)).await?;
         check_status(&self.transport, &reply)
     }
 }
 
-fn size_query(size: Size) -> Query {
+fn terminal_size_query(size: Size) -> Query {
     let mut query = Query::new();
     query.add_optional("h", Some(size.rows));
     query.add_optional("w", Some(size.columns));

@@ -6,7 +6,7 @@ use berth_wire::docker::{FileChange, IdResponse, PathStat};
 use http::Method;
 use tokio::io::AsyncRead;
 
-use super::{API_PREFIX, EngineClient, check_status, escape, parse_json};
+use super::{API_PREFIX, EngineClient, check_status, parse_json, percent_encode_name};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::streams::ArchiveStream;
@@ -71,7 +71,7 @@ impl EngineClient {
     /// Connection or API errors; 404 if the path does not exist.
     pub async fn archive(&self, container: &str, path: &str) -> Result<ArchiveStream, SdkError> {
         let call = Call::new(Method::GET, archive_path(container, path, &[]));
-        self.stream(call).await.map(ArchiveStream::new)
+        self.open_response_stream(call).await.map(ArchiveStream::new)
     }
 
     /// Extracts a tar archive into a container directory. Never replaces a directory with a file or vice
@@ -97,8 +97,10 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn export(&self, container: &str) -> Result<ArchiveStream, SdkError> {
-        let path = format!("{API_PREFIX}/containers/{}/export", escape(container));
-        self.stream(Call::new(Method::GET, path)).await.map(ArchiveStream::new)
+        let path = format!("{API_PREFIX}/containers/{}/export", percent_encode_name(container));
+        self.open_response_stream(Call::new(Method::GET, path))
+            .await
+            .map(ArchiveStream::new)
     }
 
     /// Lists a container's filesystem changes relative to its image.
@@ -106,7 +108,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn changes(&self, container: &str) -> Result<Vec<FileChange>, SdkError> {
-        let path = format!("/containers/{}/changes", escape(container));
+        let path = format!("/containers/{}/changes", percent_encode_name(container));
         let changes: Option<Vec<FileChange>> = self.get(&path, &Query::new()).await?;
         Ok(changes.unwrap_or_default())
     }
@@ -142,5 +144,8 @@ fn archive_path(container: &str, path: &str, flags: &[&str]) -> String {
     for flag in flags {
         query.add_flag(flag, true);
     }
-    query.append_to(&format!("{API_PREFIX}/containers/{}/archive", escape(container)))
+    query.append_to(&format!(
+        "{API_PREFIX}/containers/{}/archive",
+        percent_encode_name(container)
+    ))
 }

@@ -5,7 +5,7 @@ use http::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{API_PREFIX, EngineClient, check_status, escape, to_json};
+use super::{API_PREFIX, EngineClient, check_status, percent_encode_name, to_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::transport::Call;
@@ -93,7 +93,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn remove_machine(&self, name: &str) -> Result<(), SdkError> {
-        let path = format!("{API_PREFIX}/berth/machines/{}", escape(name));
+        let path = format!("{API_PREFIX}/berth/machines/{}", percent_encode_name(name));
         let reply = self.transport.send(Call::new(Method::DELETE, path)).await?;
         check_status(&self.transport, &reply)
     }
@@ -103,7 +103,8 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 404 if the host is unknown.
     pub async fn change_host(&self, host: &str, change: &SettingsChange) -> Result<(), SdkError> {
-        self.post_json(&format!("/berth/hosts/{}", escape(host)), change).await
+        self.post_json(&format!("/berth/hosts/{}", percent_encode_name(host)), change)
+            .await
     }
 
     /// Sets the scheduling strategy that chooses among eligible hosts.
@@ -120,7 +121,9 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn placements(&self, name: Option<&str>) -> Result<Vec<PlacementRow>, SdkError> {
-        let name = name.map(|name| format!("/{}", escape(name))).unwrap_or_default();
+        let name = name
+            .map(|name| format!("/{}", percent_encode_name(name)))
+            .unwrap_or_default();
         self.get(&format!("/berth/placements{name}"), &Query::new()).await
     }
 
@@ -176,7 +179,7 @@ impl EngineClient {
     pub async fn remove_host(&self, host: &str, force: bool) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.add_flag("force", force);
-        let path = query.append_to(&format!("{API_PREFIX}/nodes/{}", escape(host)));
+        let path = query.append_to(&format!("{API_PREFIX}/nodes/{}", percent_encode_name(host)));
         let reply = self.transport.send(Call::new(Method::DELETE, path)).await?;
         check_status(&self.transport, &reply)
     }

@@ -6,7 +6,7 @@ use berth_wire::docker::{
 use http::{HeaderName, HeaderValue, Method};
 use tokio::io::AsyncRead;
 
-use super::{API_PREFIX, EngineClient, check_status, encode_filters, escape, to_json};
+use super::{API_PREFIX, EngineClient, check_status, encode_filters, percent_encode_name, to_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::streams::{ArchiveStream, LineStream};
@@ -52,7 +52,7 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 404 if the image does not exist.
     pub async fn inspect_image(&self, image: &str) -> Result<ImageInspect, SdkError> {
-        self.get(&format!("/images/{}/json", escape(image)), &Query::new())
+        self.get(&format!("/images/{}/json", percent_encode_name(image)), &Query::new())
             .await
     }
 
@@ -64,7 +64,7 @@ impl EngineClient {
         let mut query = Query::new();
         query.add_param("repo", repository);
         query.add_param("tag", tag);
-        let path = query.append_to(&format!("{API_PREFIX}/images/{}/tag", escape(image)));
+        let path = query.append_to(&format!("{API_PREFIX}/images/{}/tag", percent_encode_name(image)));
         let reply = self.transport.send(Call::new(Method::POST, path)).await?;
         check_status(&self.transport, &reply)
     }
@@ -76,7 +76,7 @@ impl EngineClient {
     pub async fn remove_image(&self, image: &str, force: bool) -> Result<Vec<ImageDeleteItem>, SdkError> {
         let mut query = Query::new();
         query.add_flag("force", force);
-        let path = query.append_to(&format!("{API_PREFIX}/images/{}", escape(image)));
+        let path = query.append_to(&format!("{API_PREFIX}/images/{}", percent_encode_name(image)));
         self.request_json(Call::new(Method::DELETE, path)).await
     }
 
@@ -93,7 +93,7 @@ impl EngineClient {
         }
         query.add_optional("platform", options.platform.as_deref());
         let call = Call::new(Method::POST, query.append_to(&format!("{API_PREFIX}/images/create")));
-        self.stream(with_credentials(call, options.credentials.as_deref()))
+        self.open_response_stream(with_credentials(call, options.credentials.as_deref()))
             .await
             .map(LineStream::new)
     }
@@ -113,9 +113,9 @@ impl EngineClient {
         if !all_tags {
             query.add_param("tag", version.unwrap_or("latest"));
         }
-        let path = query.append_to(&format!("{API_PREFIX}/images/{}/push", escape(name)));
+        let path = query.append_to(&format!("{API_PREFIX}/images/{}/push", percent_encode_name(name)));
         let call = Call::new(Method::POST, path);
-        self.stream(with_credentials(call, credentials))
+        self.open_response_stream(with_credentials(call, credentials))
             .await
             .map(LineStream::new)
     }
@@ -155,8 +155,11 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 404 if the image does not exist.
     pub async fn history(&self, image: &str) -> Result<Vec<ImageHistoryItem>, SdkError> {
-        self.get(&format!("/images/{}/history", escape(image)), &Query::new())
-            .await
+        self.get(
+            &format!("/images/{}/history", percent_encode_name(image)),
+            &Query::new(),
+        )
+        .await
     }
 
     /// Saves images to a single tar archive.
@@ -168,7 +171,7 @@ impl EngineClient {
         for image in images {
             query.add_param("names", image);
         }
-        self.stream(Call::new(
+        self.open_response_stream(Call::new(
             Method::GET,
             query.append_to(&format!("{API_PREFIX}/images/get")),
         ))
@@ -208,7 +211,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn import_url(&self, url: &str, options: &ImportOptions) -> Result<String, SdkError> {
-        let response = self.stream(import_request(url, options)).await?;
+        let response = self.open_response_stream(import_request(url, options)).await?;
         let reply = self.transport.collect(response).await?;
         parse_import_result(&self.transport, &reply)
     }

@@ -10,7 +10,7 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{API_PREFIX, EngineClient, check_status, encode_filters, escape, to_json};
+use super::{API_PREFIX, EngineClient, check_status, encode_filters, percent_encode_name, to_json};
 use crate::error::SdkError;
 use crate::etcd::Query;
 use crate::transport::Call;
@@ -61,7 +61,7 @@ impl EngineClient {
     pub async fn rename(&self, container: &str, name: &str) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.add_param("name", name);
-        self.container_action(container, "/rename", &query).await
+        self.post_container_action(container, "/rename", &query).await
     }
 
     /// Updates a container's resource limits and restart policy. Zero or empty fields are left unchanged.
@@ -69,7 +69,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn update(&self, container: &str, changes: &HostConfig) -> Result<UpdateResponse, SdkError> {
-        let path = format!("{API_PREFIX}/containers/{}/update", escape(container));
+        let path = format!("{API_PREFIX}/containers/{}/update", percent_encode_name(container));
         let call = Call::new(Method::POST, path);
         self.request_json(call.body("application/json", to_json(changes)?))
             .await
@@ -91,7 +91,8 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 404 if the volume does not exist.
     pub async fn inspect_volume(&self, name: &str) -> Result<VolumeResource, SdkError> {
-        self.get(&format!("/volumes/{}", escape(name)), &Query::new()).await
+        self.get(&format!("/volumes/{}", percent_encode_name(name)), &Query::new())
+            .await
     }
 
     /// Creates a volume, or returns the existing one with that name.
@@ -111,7 +112,7 @@ impl EngineClient {
     pub async fn remove_volume(&self, name: &str, force: bool) -> Result<(), SdkError> {
         let mut query = Query::new();
         query.add_flag("force", force);
-        self.delete(query.append_to(&format!("{API_PREFIX}/volumes/{}", escape(name))))
+        self.delete(query.append_to(&format!("{API_PREFIX}/volumes/{}", percent_encode_name(name))))
             .await
     }
 
@@ -130,7 +131,8 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 404 if the network does not exist.
     pub async fn inspect_network(&self, name: &str) -> Result<Value, SdkError> {
-        self.get(&format!("/networks/{}", escape(name)), &Query::new()).await
+        self.get(&format!("/networks/{}", percent_encode_name(name)), &Query::new())
+            .await
     }
 
     /// Creates a network and returns its ID.
@@ -174,7 +176,8 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 403 if containers are still connected.
     pub async fn remove_network(&self, name: &str) -> Result<(), SdkError> {
-        self.delete(format!("{API_PREFIX}/networks/{}", escape(name))).await
+        self.delete(format!("{API_PREFIX}/networks/{}", percent_encode_name(name)))
+            .await
     }
 
     /// Connects a container to a network.
@@ -196,8 +199,11 @@ impl EngineClient {
             endpoint.insert("Aliases".to_owned(), options.aliases.clone().into());
         }
         let request = json!({ "Container": container, "EndpointConfig": endpoint });
-        self.post(format!("{API_PREFIX}/networks/{}/connect", escape(network)), &request)
-            .await
+        self.post(
+            format!("{API_PREFIX}/networks/{}/connect", percent_encode_name(network)),
+            &request,
+        )
+        .await
     }
 
     /// Disconnects a container from a network.
@@ -207,7 +213,7 @@ impl EngineClient {
     pub async fn disconnect(&self, network: &str, container: &str, force: bool) -> Result<(), SdkError> {
         let request = json!({ "Container": container, "Force": force });
         self.post(
-            format!("{API_PREFIX}/networks/{}/disconnect", escape(network)),
+            format!("{API_PREFIX}/networks/{}/disconnect", percent_encode_name(network)),
             &request,
         )
         .await

@@ -2,7 +2,7 @@
 
 use berth_wire::docker::{ContainerStats, TopResponse};
 
-use super::{EngineClient, escape};
+use super::{EngineClient, percent_encode_name};
 use crate::error::SdkError;
 use crate::etcd::Query;
 
@@ -12,7 +12,7 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 409 if the container is already paused or not running.
     pub async fn pause(&self, container: &str) -> Result<(), SdkError> {
-        self.container_action(container, "/pause", &Query::new()).await
+        self.post_container_action(container, "/pause", &Query::new()).await
     }
 
     /// Resumes a paused container.
@@ -20,7 +20,7 @@ impl EngineClient {
     /// # Errors
     /// If the connection fails or the engine returns an error.
     pub async fn unpause(&self, container: &str) -> Result<(), SdkError> {
-        self.container_action(container, "/unpause", &Query::new()).await
+        self.post_container_action(container, "/unpause", &Query::new()).await
     }
 
     /// Lists a container's processes using these `ps` arguments; defaults to `-ef`.
@@ -30,7 +30,7 @@ impl EngineClient {
     pub async fn top(&self, container: &str, arguments: &str) -> Result<TopResponse, SdkError> {
         let mut query = Query::new();
         query.add_optional("ps_args", Some(arguments).filter(|text| !text.is_empty()));
-        self.get(&format!("/containers/{}/top", escape(container)), &query)
+        self.get(&format!("/containers/{}/top", percent_encode_name(container)), &query)
             .await
     }
 
@@ -42,7 +42,7 @@ impl EngineClient {
         let mut query = Query::new();
         query.add_optional("stream", Some("0"));
         query.add_flag("one-shot", true);
-        self.get(&format!("/containers/{}/stats", escape(container)), &query)
+        self.get(&format!("/containers/{}/stats", percent_encode_name(container)), &query)
             .await
     }
 }

@@ -10,14 +10,14 @@ use crate::transport::Answer;
 
 /// A user with full role objects, as the store returns it.
 #[derive(Debug, Deserialize)]
-struct FullUser {
+struct UserWithRoles {
     user: String,
     #[serde(default)]
     roles: Vec<Role>,
 }
 
-impl From<FullUser> for User {
-    fn from(full: FullUser) -> Self {
+impl From<UserWithRoles> for User {
+    fn from(full: UserWithRoles) -> Self {
         let roles = full.roles.into_iter().map(|role| role.role);
         Self {
             user: full.user,
@@ -28,7 +28,7 @@ impl From<FullUser> for User {
 
 #[derive(Debug, Deserialize)]
 struct UsersBody {
-    users: Option<Vec<FullUser>>,
+    users: Option<Vec<UserWithRoles>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -85,7 +85,7 @@ impl EtcdClient {
         let reply = self
             .auth_request(&Method::GET, &auth_resource_path("users", name), None)
             .await?;
-        self.decode::<FullUser>(&reply).map(User::from)
+        self.decode::<UserWithRoles>(&reply).map(User::from)
     }
 
     /// Creates or updates a user.
@@ -194,7 +194,7 @@ impl EtcdClient {
     }
 
     fn unexpected_auth_response(&self, reply: &Answer) -> MembersError {
-        let member = self.member(self.preferred.load(std::sync::atomic::Ordering::Relaxed));
+        let member = self.member_transport(self.preferred.load(std::sync::atomic::Ordering::Relaxed));
         MembersError::Unanswered(Failures::from(member.unexpected_response_error(reply)))
     }
 }

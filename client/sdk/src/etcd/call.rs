@@ -240,7 +240,7 @@ impl EtcdClient {
             // An empty response means that the server closed the long poll without an event, so retry.
             if !(waits && reply.status.is_success() && reply.body.is_empty()) {
                 let parsed = self.parse_key_response(&reply).map_err(Failures::from);
-                self.rotate_if_unavailable(&reply);
+                self.switch_member_if_unavailable(&reply);
                 return parsed;
             }
         }
@@ -257,12 +257,12 @@ impl EtcdClient {
             body: None,
         };
         let reply = self.send_with_failover(&outgoing).await?;
-        self.rotate_if_unavailable(&reply);
+        self.switch_member_if_unavailable(&reply);
         Ok(reply)
     }
 
     /// If the member cannot serve, starts the next request with another one, which may have a leader.
-    pub(super) fn rotate_if_unavailable(&self, reply: &Answer) {
+    pub(super) fn switch_member_if_unavailable(&self, reply: &Answer) {
         if is_unavailable_status(reply.status) {
             self.preferred.fetch_add(1, Ordering::Relaxed);
         }

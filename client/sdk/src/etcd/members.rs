@@ -200,7 +200,7 @@ impl EtcdClient {
     }
 
     fn unexpected_members_response(&self, reply: &Answer) -> MembersError {
-        let member = self.member(self.preferred.load(Ordering::Relaxed));
+        let member = self.member_transport(self.preferred.load(Ordering::Relaxed));
         MembersError::Unanswered(Failures::from(member.unexpected_response_error(reply)))
     }
 }

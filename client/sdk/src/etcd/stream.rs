@@ -47,7 +47,7 @@ impl EtcdClient {
             path: &watch.query("stream", true).path(),
             body: None,
         };
-        let member = self.member(self.preferred.load(Ordering::Relaxed));
+        let member = self.member_transport(self.preferred.load(Ordering::Relaxed));
         let response = member.open(self.build_call(member, &outgoing)).await?;
         if response.status() != StatusCode::OK {
             return Err(self.parse_error(&member.collect(response).await?));

@@ -7,7 +7,7 @@ use super::{EtcdClient, Failures, JSON_TYPE, OutgoingRequest};
 use crate::error::SdkError;
 
 /// Error code returned while the cluster has a member too old to support transactions.
-const UNSUPPORTED_BY_MEMBER: u16 = 302;
+const MEMBER_TOO_OLD_CODE: u16 = 302;
 
 impl EtcdClient {
     /// Applies all writes atomically and in order.
@@ -51,7 +51,7 @@ impl SdkError {
         ];
         match self {
             Self::Unexpected { status, .. } => unknown.iter().any(|known| known.as_u16() == *status),
-            Self::Store { code, .. } => *code == UNSUPPORTED_BY_MEMBER,
+            Self::Store { code, .. } => *code == MEMBER_TOO_OLD_CODE,
             Self::Endpoint(_)
             | Self::Connect { .. }
             | Self::Tls { .. }

@@ -108,10 +108,10 @@ impl EtcdClient {
     /// If the store returns an error or no member responds. After a transient error ([`V3Error::may_pass`]),
     /// a write may have been applied.
     pub async fn v3<A: Json>(&self, path: &str, request: &impl Json) -> Result<A, V3Error> {
-        let (path, text) = path_and_body(path, request);
+        let (path, text) = encode_path_and_body(path, request);
         let reply = self.send_with_failover(&post(&path, &text)).await;
         let reply = reply.map_err(Failures::into_error)?;
-        self.rotate_if_unavailable(&reply);
+        self.switch_member_if_unavailable(&reply);
         let document: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
         if let Some(failure) = parse_api_error(&document) {
             return Err(failure);
@@ -126,8 +126,8 @@ impl EtcdClient {
     /// # Errors
     /// If the store returns an error or does not respond.
     pub async fn v3_stream(&self, path: &str, request: &impl Json) -> Result<V3Stream, V3Error> {
-        let (path, text) = path_and_body(path, request);
-        let member = self.member(self.preferred.load(std::sync::atomic::Ordering::Relaxed));
+        let (path, text) = encode_path_and_body(path, request);
+        let member = self.member_transport(self.preferred.load(std::sync::atomic::Ordering::Relaxed));
         let response = member.open(self.build_call(member, &post(&path, &text))).await?;
         if response.status() != StatusCode::OK {
             let reply = member.collect(response).await?;
@@ -141,7 +141,7 @@ impl EtcdClient {
     }
 }
 
-fn path_and_body(path: &str, request: &impl Json) -> (String, String) {
+fn encode_path_and_body(path: &str, request: &impl Json) -> (String, String) {
     (format!("/v3/{path}"), json::to_string(request))
 }
 

@@ -15,17 +15,23 @@ use berth_grpc::{Code, Status};
 const BLOCK_SIZE: u64 = 512;
 
 /// Bits of Go's `FileMode`.
-const DIRECTORY: u32 = 1 << 31;
-const SYMLINK: u32 = 1 << 27;
-const DEVICE: u32 = 1 << 26;
-const PIPE: u32 = 1 << 25;
-const SOCKET: u32 = 1 << 24;
-const SETUID: u32 = 1 << 23;
-const SETGID: u32 = 1 << 22;
-const CHAR_DEVICE: u32 = 1 << 21;
-const STICKY: u32 = 1 << 20;
-const IRREGULAR: u32 = 1 << 19;
-const TYPE_MASK: u32 = DIRECTORY | SYMLINK | DEVICE | PIPE | SOCKET | CHAR_DEVICE | IRREGULAR;
+const GO_MODE_DIR: u32 = 1 << 31;
+const GO_MODE_SYMLINK: u32 = 1 << 27;
+const GO_MODE_DEVICE: u32 = 1 << 26;
+const GO_MODE_NAMED_PIPE: u32 = 1 << 25;
+const GO_MODE_SOCKET: u32 = 1 << 24;
+const GO_MODE_SETUID: u32 = 1 << 23;
+const GO_MODE_SETGID: u32 = 1 << 22;
+const GO_MODE_CHAR_DEVICE: u32 = 1 << 21;
+const GO_MODE_STICKY: u32 = 1 << 20;
+const GO_MODE_IRREGULAR: u32 = 1 << 19;
+const GO_MODE_TYPE_MASK: u32 = GO_MODE_DIR
+    | GO_MODE_SYMLINK
+    | GO_MODE_DEVICE
+    | GO_MODE_NAMED_PIPE
+    | GO_MODE_SOCKET
+    | GO_MODE_CHAR_DEVICE
+    | GO_MODE_IRREGULAR;
 
 /// The extended attribute for file capabilities, the only one that is kept in images.
 const CAPABILITY_XATTR: &str = "security.capability";
@@ -35,11 +41,11 @@ const NANOS_PER_SECOND: i64 = 1_000_000_000;
 impl Stat {
     /// Whether this is a regular file with its own contents, as opposed to a hard link.
     pub(crate) fn is_file(&self) -> bool {
-        self.mode & TYPE_MASK == 0 && self.link.is_empty()
+        self.mode & GO_MODE_TYPE_MASK == 0 && self.link.is_empty()
     }
 
     pub(super) fn is_link(&self) -> bool {
-        self.mode & SYMLINK != 0
+        self.mode & GO_MODE_SYMLINK != 0
     }
 
     pub(super) fn length(&self) -> u64 {
@@ -57,27 +63,31 @@ impl Stat {
             [directory.as_bytes(), b"/", path].concat()
         };
         self.path = prefixed(&self.path);
-        if self.mode & TYPE_MASK == 0 && !self.link.is_empty() {
+        if self.mode & GO_MODE_TYPE_MASK == 0 && !self.link.is_empty() {
             self.link = prefixed(&self.link);
         }
         self
     }
 
     fn permissions(&self) -> u32 {
-        let special = [(SETUID, 0o4000), (SETGID, 0o2000), (STICKY, 0o1000)];
+        let special = [
+            (GO_MODE_SETUID, 0o4000),
+            (GO_MODE_SETGID, 0o2000),
+            (GO_MODE_STICKY, 0o1000),
+        ];
         let special = special.iter().filter(|(bit, _)| self.mode & bit != 0);
         special.fold(self.mode & 0o777, |mode, (_, unix_bit)| mode | unix_bit)
     }
 
     fn kind(&self) -> Option<EntryType> {
-        Some(match self.mode & TYPE_MASK {
+        Some(match self.mode & GO_MODE_TYPE_MASK {
             0 if self.link.is_empty() => EntryType::Regular,
             0 => EntryType::Link,
-            DIRECTORY => EntryType::Directory,
-            SYMLINK => EntryType::Symlink,
-            PIPE => EntryType::Fifo,
-            DEVICE => EntryType::Block,
-            kind if kind & CHAR_DEVICE != 0 => EntryType::Char,
+            GO_MODE_DIR => EntryType::Directory,
+            GO_MODE_SYMLINK => EntryType::Symlink,
+            GO_MODE_NAMED_PIPE => EntryType::Fifo,
+            GO_MODE_DEVICE => EntryType::Block,
+            kind if kind & GO_MODE_CHAR_DEVICE != 0 => EntryType::Char,
             _ => return None,
         })
     }
@@ -86,17 +96,21 @@ impl Stat {
 /// Converts a tar entry's type and permissions to Go's `FileMode`.
 pub(crate) fn to_go_file_mode(kind: EntryType, mode: u32) -> u32 {
     let kinds = [
-        (kind.is_dir(), DIRECTORY),
-        (kind.is_symlink(), SYMLINK),
-        (kind.is_fifo(), PIPE),
-        (kind.is_block_special(), DEVICE),
-        (kind.is_character_special(), DEVICE | CHAR_DEVICE),
+        (kind.is_dir(), GO_MODE_DIR),
+        (kind.is_symlink(), GO_MODE_SYMLINK),
+        (kind.is_fifo(), GO_MODE_NAMED_PIPE),
+        (kind.is_block_special(), GO_MODE_DEVICE),
+        (kind.is_character_special(), GO_MODE_DEVICE | GO_MODE_CHAR_DEVICE),
     ];
     let kind = kinds
         .iter()
         .find(|(is_match, _)| *is_match)
         .map_or(0, |(_, bits)| *bits);
-    let special = [(SETUID, 0o4000), (SETGID, 0o2000), (STICKY, 0o1000)];
+    let special = [
+        (GO_MODE_SETUID, 0o4000),
+        (GO_MODE_SETGID, 0o2000),
+        (GO_MODE_STICKY, 0o1000),
+    ];
     let special = special.iter().filter(|(_, unix_bit)| mode & unix_bit != 0);
     special.fold(kind | (mode & 0o777), |mode, (bit, _)| mode | bit)
 }
@@ -124,7 +138,7 @@ impl Default for Archive {
 
 impl Archive {
     /// Returns the previous entry's padding followed by this entry's header.
-    pub(super) fn entry(&mut self, stat: &Stat) -> Result<Option<Bytes>, Status> {
+    pub(super) fn begin_entry(&mut self, stat: &Stat) -> Result<Option<Bytes>, Status> {
         self.end_file()?;
         let path = Path::new(OsStr::from_bytes(&stat.path));
         self.name = path.display().to_string();
@@ -166,7 +180,7 @@ impl Archive {
     }
 
     /// A chunk of the current file. Data beyond the announced size is discarded.
-    pub(super) fn data(&mut self, mut data: Bytes) -> Option<Bytes> {
+    pub(super) fn accept_file_chunk(&mut self, mut data: Bytes) -> Option<Bytes> {
         data.truncate(usize::try_from(self.remaining).unwrap_or(usize::MAX));
         self.remaining -= data.len() as u64;
         Some(data).filter(|data| !data.is_empty())
@@ -203,7 +217,7 @@ mod tests {
 
     use super::*;
 
-    fn stat(path: &str, mode: u32, size: i64, link: &str) -> Stat {
+    fn test_stat(path: &str, mode: u32, size: i64, link: &str) -> Stat {
         Stat {
             path: path.as_bytes().to_vec(),
             mode,
@@ -220,14 +234,22 @@ mod tests {
         let mut archive = Archive::default();
         let mut bytes = Vec::new();
         let mut put = |chunk: Option<Bytes>| bytes.extend(chunk.into_iter().flatten());
-        put(archive.entry(&stat("d", DIRECTORY | STICKY | 0o777, 0, "")).unwrap());
-        put(archive.entry(&stat(&long, SETUID | 0o755, 5, "")).unwrap());
-        put(archive.data(Bytes::from_static(b"abc")));
-        put(archive.data(Bytes::from_static(b"defg")));
-        put(archive.entry(&stat("e", 0o600, 0, "")).unwrap());
-        put(archive.entry(&stat("l", SYMLINK | 0o777, 0, "d")).unwrap());
-        put(archive.entry(&stat("s", SOCKET | 0o777, 0, "")).unwrap());
-        put(archive.entry(&stat("same", 0o755, 0, &long)).unwrap());
+        put(archive
+            .begin_entry(&test_stat("d", GO_MODE_DIR | GO_MODE_STICKY | 0o777, 0, ""))
+            .unwrap());
+        put(archive
+            .begin_entry(&test_stat(&long, GO_MODE_SETUID | 0o755, 5, ""))
+            .unwrap());
+        put(archive.accept_file_chunk(Bytes::from_static(b"abc")));
+        put(archive.accept_file_chunk(Bytes::from_static(b"defg")));
+        put(archive.begin_entry(&test_stat("e", 0o600, 0, "")).unwrap());
+        put(archive
+            .begin_entry(&test_stat("l", GO_MODE_SYMLINK | 0o777, 0, "d"))
+            .unwrap());
+        put(archive
+            .begin_entry(&test_stat("s", GO_MODE_SOCKET | 0o777, 0, ""))
+            .unwrap());
+        put(archive.begin_entry(&test_stat("same", 0o755, 0, &long)).unwrap());
         put(Some(archive.finish().unwrap()));
         let mut read = tar::Archive::new(bytes.as_slice());
         let entries = read.entries().unwrap().map(|entry| {
@@ -251,22 +273,26 @@ mod tests {
 
     #[test]
     fn prefix_applies_to_paths_and_hard_links() {
-        for (mode, link, wanted) in [(0o644, "", ""), (0o644, "b", "d/0/b"), (SYMLINK | 0o777, "b", "b")] {
-            let prefixed = stat("a", mode, 0, link).with_prefix("d/0");
+        for (mode, link, wanted) in [
+            (0o644, "", ""),
+            (0o644, "b", "d/0/b"),
+            (GO_MODE_SYMLINK | 0o777, "b", "b"),
+        ] {
+            let prefixed = test_stat("a", mode, 0, link).with_prefix("d/0");
             assert_eq!(
                 (prefixed.path.as_slice(), prefixed.link.as_slice()),
                 (&b"d/0/a"[..], wanted.as_bytes())
             );
         }
-        assert_eq!(stat("a", 0o644, 0, "").with_prefix("").path, b"a");
+        assert_eq!(test_stat("a", 0o644, 0, "").with_prefix("").path, b"a");
     }
 
     #[test]
     fn a_file_that_shrinks_fails() {
         let mut archive = Archive::default();
-        archive.entry(&stat("a", 0o644, 5, "")).unwrap();
-        archive.data(Bytes::from_static(b"abc"));
-        let error = archive.entry(&stat("b", 0o644, 0, "")).unwrap_err();
+        archive.begin_entry(&test_stat("a", 0o644, 5, "")).unwrap();
+        archive.accept_file_chunk(Bytes::from_static(b"abc"));
+        let error = archive.begin_entry(&test_stat("b", 0o644, 0, "")).unwrap_err();
         assert_eq!(error.message(), "a: file shrank during transfer");
     }
 }

@@ -6,7 +6,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::caller::StreamingCall;
-use crate::proto::session::{DATA, ERROR, FINISH, Packet, REQUEST, STAT, Stat};
+use crate::proto::session::{
+    FileTransferPacket, PACKET_DATA, PACKET_ERROR, PACKET_FINISH, PACKET_REQUEST, PACKET_STAT, Stat,
+};
 use berth_grpc::{Code, Status};
 
 /// Maximum bytes to prefetch. A larger file is requested on its own.
@@ -73,7 +75,7 @@ impl FileReceiver {
                 return self.finish().await.map(|()| None);
             }
             self.prefetch().await?;
-            let packet = self.call.receive::<Packet>().await?;
+            let packet = self.call.receive::<FileTransferPacket>().await?;
             self.receive(packet.ok_or_else(|| protocol_error("ended too early"))?)?;
         }
     }
@@ -112,10 +114,10 @@ impl FileReceiver {
                 let id = self.first_id + u32::try_from(self.prefetch_cursor).unwrap_or(u32::MAX);
                 self.bytes_ahead += length;
                 self.files_ahead += 1;
-                let request = Packet {
-                    kind: REQUEST,
+                let request = FileTransferPacket {
+                    kind: PACKET_REQUEST,
                     id,
-                    ..Packet::default()
+                    ..FileTransferPacket::default()
                 };
                 self.call.send(&request).await?;
             }
@@ -124,10 +126,10 @@ impl FileReceiver {
         Ok(())
     }
 
-    fn receive(&mut self, packet: Packet) -> Result<(), Status> {
+    fn receive(&mut self, packet: FileTransferPacket) -> Result<(), Status> {
         match (packet.kind, packet.stat) {
-            (STAT, None) => self.is_complete = true,
-            (STAT, Some(stat)) => {
+            (PACKET_STAT, None) => self.is_complete = true,
+            (PACKET_STAT, Some(stat)) => {
                 if self.first_id as usize + self.waiting.len() >= MAX_ENTRIES as usize {
                     let reason = format!("more than {MAX_ENTRIES} files: exclude some with .dockerignore");
                     return Err(Status::new(Code::ResourceExhausted, reason));
@@ -139,7 +141,7 @@ impl FileReceiver {
                     is_fully_received: false,
                 });
             }
-            (DATA, _) => {
+            (PACKET_DATA, _) => {
                 let index = packet.id.checked_sub(self.first_id).map(|index| index as usize);
                 let entry = index
                     .filter(|index| *index < self.prefetch_cursor)
@@ -152,7 +154,7 @@ impl FileReceiver {
                     entry.chunks.push_back(packet.data);
                 }
             }
-            (ERROR, _) => {
+            (PACKET_ERROR, _) => {
                 let reason = String::from_utf8_lossy(&packet.data).into_owned();
                 return Err(Status::new(Code::Unknown, format!("error from sender: {reason}")));
             }
@@ -163,13 +165,13 @@ impl FileReceiver {
 
     /// Tells the client that the transfer is complete and waits for it to close the call.
     async fn finish(&mut self) -> Result<(), Status> {
-        let end = Packet {
-            kind: FINISH,
-            ..Packet::default()
+        let end = FileTransferPacket {
+            kind: PACKET_FINISH,
+            ..FileTransferPacket::default()
         };
         self.call.send(&end).await?;
         self.call.close_send();
-        while self.call.receive::<Packet>().await?.is_some() {}
+        while self.call.receive::<FileTransferPacket>().await?.is_some() {}
         Ok(())
     }
 }

@@ -47,13 +47,13 @@ pub(crate) struct SolveResponse {
 /// The result of a build.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct BuildResult {
-    #[prost(oneof = "Made", tags = "1, 3")]
-    pub(crate) made: Option<Made>,
+    #[prost(oneof = "BuildResultRef", tags = "1, 3")]
+    pub(crate) made: Option<BuildResultRef>,
 }
 
 /// The two encodings of a single-platform build result.
 #[derive(Clone, PartialEq, Oneof)]
-pub(crate) enum Made {
+pub(crate) enum BuildResultRef {
     #[prost(string, tag = "1")]
     Name(String),
     #[prost(message, tag = "3")]

@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 /// Packet types of BuildKit's file transfer protocol (`fsutil.types.Packet.PacketType`).
-pub(crate) const STAT: i32 = 0;
-pub(crate) const REQUEST: i32 = 1;
-pub(crate) const DATA: i32 = 2;
-pub(crate) const FINISH: i32 = 3;
-pub(crate) const ERROR: i32 = 4;
+pub(crate) const PACKET_STAT: i32 = 0;
+pub(crate) const PACKET_REQUEST: i32 = 1;
+pub(crate) const PACKET_DATA: i32 = 2;
+pub(crate) const PACKET_FINISH: i32 = 3;
+pub(crate) const PACKET_ERROR: i32 = 4;
 
 /// A message of BuildKit's file transfer protocol (`fsutil.types.Packet`).
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Packet {
+pub(crate) struct FileTransferPacket {
     #[prost(int32, tag = "1")]
     pub(crate) kind: i32,
     #[prost(message, optional, tag = "2")]
@@ -54,7 +54,7 @@ pub(crate) struct Stat {
 
 /// A chunk of raw bytes: the `BytesMessage` type that several BuildKit services use.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Piece {
+pub(crate) struct BytesChunk {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) data: bytes::Bytes,
 }

@@ -22,7 +22,7 @@ pub(crate) fn is_user_network(name: &str) -> bool {
 }
 
 /// Names and ids of a container's user-defined networks.
-pub(crate) fn networks_of(container: &ContainerInspect) -> impl Iterator<Item = (&str, &str)> {
+pub(crate) fn user_defined_networks(container: &ContainerInspect) -> impl Iterator<Item = (&str, &str)> {
     let networks = container.network_settings.networks.iter();
     let user_defined = networks.filter(|(name, _)| is_user_network(name));
     user_defined.map(|(name, endpoint)| (name.as_str(), endpoint.network_id.as_str()))
@@ -92,12 +92,13 @@ pub(crate) fn network_create_body(inspected: &Value) -> Value {
 }
 
 /// Whether the name looks like that of an anonymous volume (64 hex digits).
-pub(crate) fn is_anonymous(volume: &str) -> bool {
+pub(crate) fn is_anonymous_volume(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|letter| letter.is_ascii_hexdigit())
 }
 
 /// Whether the host's stored status lists the volume, or never will because it is anonymous or the list is full.
 pub(crate) fn is_volume_reported(state: &berth_scheduler::State, host: &str, name: &str) -> bool {
     let volumes = state.status.get(host).map(|status| &status.inventory.volumes);
-    is_anonymous(name) || volumes.is_some_and(|volumes| volumes.contains(name) || volumes.len() >= MAX_INVENTORY_ITEMS)
+    is_anonymous_volume(name)
+        || volumes.is_some_and(|volumes| volumes.contains(name) || volumes.len() >= MAX_INVENTORY_ITEMS)
 }

@@ -40,12 +40,12 @@ pub(crate) struct EngineEvents {
 }
 
 impl EngineEvents {
-    fn changed(&self) -> MutexGuard<'_, PendingChanges> {
+    fn lock_pending_changes(&self) -> MutexGuard<'_, PendingChanges> {
         self.changed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn record_change(&self, change: impl FnOnce(&mut PendingChanges)) {
-        change(&mut self.changed());
+        change(&mut self.lock_pending_changes());
         self.for_agent.notify_one();
         self.for_status.notify_one();
     }
@@ -55,7 +55,7 @@ impl EngineEvents {
     }
 
     pub(super) fn take(&self) -> PendingChanges {
-        std::mem::take(&mut self.changed())
+        std::mem::take(&mut self.lock_pending_changes())
     }
 
     pub(super) async fn wait_for_change(&self) {
@@ -76,7 +76,7 @@ impl EngineEvents {
 }
 
 /// Follows the engine's events.
-pub(crate) async fn listen(agent: Arc<AgentState>) {
+pub(crate) async fn watch_engine_events(agent: Arc<AgentState>) {
     let engine = EngineClient::unix(&agent.engines.socket);
     loop {
         if let Ok(mut events) = engine.events_of(&EventsOptions::default()).await {

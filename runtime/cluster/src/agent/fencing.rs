@@ -14,24 +14,24 @@ use super::AgentState;
 
 /// How long to wait for the cached cluster state to show this host's new lease. On timeout, the next lease
 /// renewal sets the fencing deadlines instead.
-const VIEW_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+const CLUSTER_STATE_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Fencing deadlines by container ID, as time since boot.
-pub(crate) type Deadlines = BTreeMap<String, Duration>;
+pub(crate) type KillDeadlines = BTreeMap<String, Duration>;
 
 #[derive(Debug)]
 pub(crate) struct Fencing {
     lease_clock: Mutex<LeaseClock>,
-    deadlines: watch::Sender<Deadlines>,
+    deadlines: watch::Sender<KillDeadlines>,
 }
 
 /// Reads `CLOCK_BOOTTIME`, the clock against which the keeper (container shim) checks fencing deadlines.
-fn since_boot() -> Duration {
+fn time_since_boot() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }
 
 impl Fencing {
-    pub(crate) fn new(deadlines: watch::Sender<Deadlines>) -> Self {
+    pub(crate) fn new(deadlines: watch::Sender<KillDeadlines>) -> Self {
         let lease_clock = Mutex::default();
         Self { lease_clock, deadlines }
     }
@@ -43,11 +43,11 @@ impl Fencing {
     /// Whether this host's lease guarantees that no container assigned to it in the cached cluster state
     /// `view` has failed over to another host.
     pub(crate) fn rules_out_failover(&self, view: &State) -> bool {
-        self.lease_clock().is_guaranteed_valid(view, since_boot())
+        self.lease_clock().is_guaranteed_valid(view, time_since_boot())
     }
 
     pub(super) fn release(&self, id: &str) {
-        self.lease_clock().release(id);
+        self.lease_clock().forget_container(id);
     }
 
     /// Records that the host's lease is gone from the store.
@@ -61,22 +61,26 @@ impl AgentState {
     /// sending the write.
     pub(crate) fn begin_lease_write(&self) -> LeaseWrite {
         let view = self.store.snapshot();
-        self.fencing.lease_clock().start_write(&view, since_boot())
+        self.fencing.lease_clock().start_write(&view, time_since_boot())
     }
 
     /// Extends the fencing deadlines after the store applied a lease write at `index` with a TTL of `seconds`.
     pub(crate) async fn confirm_lease_write(&self, write: LeaseWrite, seconds: u64, index: u64) {
         let lease = Duration::from_secs(seconds);
-        self.fencing.lease_clock().confirm(write, lease, index, since_boot());
+        self.fencing
+            .lease_clock()
+            .confirm_write(write, lease, index, time_since_boot());
         let ids = self.records.at_most_once_ids();
         if write.is_visible && !ids.is_empty() {
             self.store
-                .wait_for_view(VIEW_SYNC_TIMEOUT, |view| (view.index >= index).then_some(()))
+                .wait_for_cached_state(CLUSTER_STATE_SYNC_TIMEOUT, |view| (view.index >= index).then_some(()))
                 .await;
         }
         self.fencing.lease_clock().retain(|id| ids.contains(id));
-        let all = ids.iter().filter_map(|id| Some((id.clone(), self.deadline(id)?)));
-        let all: Deadlines = all.collect();
+        let all = ids
+            .iter()
+            .filter_map(|id| Some((id.clone(), self.container_kill_deadline(id)?)));
+        let all: KillDeadlines = all.collect();
         self.fencing.deadlines.send_if_modified(|known| {
             let is_new = *known != all;
             *known = all;
@@ -86,20 +90,26 @@ impl AgentState {
 
     /// When the container must be killed unless this host renews its lease. `None` unless the container must
     /// never run on two hosts at once.
-    pub(crate) fn deadline(&self, id: &str) -> Option<Duration> {
-        let record = self.records.get(id).filter(|record| record.request.is_single())?;
+    pub(crate) fn container_kill_deadline(&self, id: &str) -> Option<Duration> {
+        let record = self
+            .records
+            .get(id)
+            .filter(|record| record.request.is_single_instance())?;
         let view = self.store.snapshot();
         Some(
             self.fencing
                 .lease_clock()
-                .deadline(&view, self.identity.as_agent(), id, record.generation),
+                .kill_deadline(&view, self.identity.as_agent(), id, record.generation),
         )
     }
 
     /// Waits until the container's fencing deadline, if it has one, is in the future.
     pub(crate) async fn wait_until_unfenced(&self, id: &str) {
         let mut renewals = self.fencing.deadlines.subscribe();
-        while self.deadline(id).is_some_and(|deadline| deadline <= since_boot()) {
+        while self
+            .container_kill_deadline(id)
+            .is_some_and(|deadline| deadline <= time_since_boot())
+        {
             // Waiting for new deadlines cannot fail, because `self` owns the channel's sender.
             drop(renewals.changed().await);
         }

@@ -89,7 +89,7 @@ fn hosts_with_image(agent: &AgentState, image: &Image, container: &Container) ->
             .chain(origin_host)
             .map(String::as_str),
     ) {
-        if source != agent.identity.id && view.is_ready(source) && !sources.iter().any(|known| known == source) {
+        if source != agent.identity.id && view.is_host_ready(source) && !sources.iter().any(|known| known == source) {
             sources.push(source.to_owned());
         }
     }
@@ -99,7 +99,11 @@ fn hosts_with_image(agent: &AgentState, image: &Image, container: &Container) ->
 /// Tags a fetched image with the name that the client used. The newest tag wins cluster-wide, so this is
 /// skipped if the name already exists here, or if the tag was removed before the container moved to this
 /// host.
-pub(super) async fn tag(agent: &AgentState, image: &Image, container: &Container) -> Result<(), ClusterError> {
+pub(super) async fn tag_fetched_image(
+    agent: &AgentState,
+    image: &Image,
+    container: &Container,
+) -> Result<(), ClusterError> {
     let name = familiar_name(&image.name);
     let is_in_use = agent.store.view.borrow().status.values().any(|status| {
         status
@@ -110,7 +114,10 @@ pub(super) async fn tag(agent: &AgentState, image: &Image, container: &Container
     });
     // Only treat a missing tag as deliberately removed if the container's previous host still has a status
     // record; the tags of a host removed from the cluster are unknown.
-    let from = container.plan.as_ref().filter(|_| container.observed().is_some());
+    let from = container
+        .plan
+        .as_ref()
+        .filter(|_| container.reported_status().is_some());
     let has_moved = from.is_some_and(|plan| agent.store.snapshot().status.contains_key(&plan.from));
     if name.contains('@') || has_moved && !is_in_use || exists_locally(agent, &name).await? {
         return Ok(());

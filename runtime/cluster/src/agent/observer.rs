@@ -9,11 +9,13 @@ use berth_wire::docker::ContainerInspect;
 use serde_json::Value;
 
 use super::AgentState;
-use super::documents::{fixed_host_ports, network_create_body, networks_of, referenced_containers, reserved_resources};
+use super::documents::{
+    fixed_host_ports, network_create_body, referenced_containers, reserved_resources, user_defined_networks,
+};
 use super::events::PendingChanges;
 use super::references;
 use super::status::build_container_status;
-use super::{StepOutcome, Warnings};
+use super::{StepOutcome, WarningsByContainer};
 use crate::error::ClusterError;
 
 /// The parts of a local (non-cluster) container that affect cluster containers.
@@ -29,13 +31,13 @@ struct LocalContainer {
 }
 
 /// A container's volumes. They reveal `--volumes-from` sharing even after the source container is renamed.
-fn volumes_of(inspected: &ContainerInspect) -> impl Iterator<Item = LocalResource> {
+fn mounted_volumes(inspected: &ContainerInspect) -> impl Iterator<Item = LocalResource> {
     let volumes = inspected.mounts.iter().filter(|mount| !mount.name.is_empty());
     volumes.map(|mount| LocalResource::Volume(mount.name.clone()))
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Observer {
+pub(super) struct EngineObserver {
     pub(super) local: LocalState,
     has_observed: bool,
     /// Inspect results of the cluster containers on this host, by container ID.
@@ -43,10 +45,10 @@ pub(super) struct Observer {
     local_containers: BTreeMap<String, LocalContainer>,
     /// The request body that would recreate each network, by network ID.
     networks: BTreeMap<String, Value>,
-    warnings: Warnings,
+    warnings: WarningsByContainer,
 }
 
-impl Observer {
+impl EngineObserver {
     /// Records the outcome of a container's step.
     pub(super) fn record_outcome(&mut self, agent: &AgentState, id: &str, outcome: StepOutcome) {
         if outcome.is_touched {
@@ -121,19 +123,19 @@ impl Observer {
         if local_containers_changed {
             self.resolve_references();
             changed.containers.extend(self.placed.keys().cloned());
-            agent.set_reserved(self.total_reserved_resources());
+            agent.set_reserved_resources(self.total_reserved_resources());
         }
         let dependents = self.local.instances.iter().filter(|(_, instance)| {
             references::resolved_references(&instance.request).any(|(_, target)| changed.containers.contains(target))
         });
         let dependents: Vec<String> = dependents.map(|(id, _)| id.clone()).collect();
         for id in changed.containers.iter().chain(&dependents) {
-            self.update_instance(agent, id);
+            self.refresh_container_entry(agent, id);
         }
         let used: BTreeSet<&str> = self
             .placed
             .values()
-            .flat_map(|inspected| networks_of(inspected))
+            .flat_map(|inspected| user_defined_networks(inspected))
             .map(|(_, id)| id)
             .collect();
         self.networks.retain(|id, _| used.contains(id.as_str()));
@@ -150,10 +152,10 @@ impl Observer {
         };
         if agent.records.get(id).is_none() {
             self.local_containers
-                .insert(id.to_owned(), Self::local_container(&inspected));
+                .insert(id.to_owned(), Self::summarize_local_container(&inspected));
             return Ok(true);
         }
-        for (_, network) in networks_of(&inspected) {
+        for (_, network) in user_defined_networks(&inspected) {
             if !self.networks.contains_key(network)
                 && let Some(document) = agent.engines.local().network(network).await?
             {
@@ -180,8 +182,8 @@ impl Observer {
         }
     }
 
-    fn local_container(inspected: &ContainerInspect) -> LocalContainer {
-        let networks = networks_of(inspected).map(|(_, id)| LocalResource::Network(id.to_owned()));
+    fn summarize_local_container(inspected: &ContainerInspect) -> LocalContainer {
+        let networks = user_defined_networks(inspected).map(|(_, id)| LocalResource::Network(id.to_owned()));
         let reserved = Reserved {
             ports: fixed_host_ports(&inspected.network_settings.ports)
                 .map(|(_, port)| port)
@@ -196,7 +198,7 @@ impl Observer {
                 Reserved::default()
             },
             ties: networks
-                .chain(volumes_of(inspected))
+                .chain(mounted_volumes(inspected))
                 .chain([LocalResource::Container(inspected.id.clone())])
                 .collect(),
             references: referenced_containers(&inspected.host_config)
@@ -244,7 +246,7 @@ impl Observer {
     }
 
     /// Refreshes the reconciler's entry for a container.
-    fn update_instance(&mut self, agent: &AgentState, id: &str) {
+    fn refresh_container_entry(&mut self, agent: &AgentState, id: &str) {
         let Some(record) = agent.records.get(id) else {
             self.local.instances.remove(id);
             self.warnings.remove(id);
@@ -260,7 +262,7 @@ impl Observer {
             let shares = |entry: &&LocalContainer| {
                 entry.ties.contains(&itself)
                     || !entry.ties.is_disjoint(&observed.requirements.ties)
-                    || volumes_of(inspected).any(|volume| entry.ties.contains(&volume))
+                    || mounted_volumes(inspected).any(|volume| entry.ties.contains(&volume))
             };
             let neighbour = self.local_containers.values().find(shares);
             let neighbour = neighbour.map(|entry| format!("container {} of its own socket", entry.name));

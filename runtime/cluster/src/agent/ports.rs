@@ -10,7 +10,7 @@ use berth_wire::docker::PortMap;
 use super::AgentState;
 
 /// Maximum number of ports to test by binding them. The rest of a large port range is not checked.
-const MAX_PROBES: usize = 100;
+const MAX_PROBED_PORTS: usize = 100;
 
 /// The ports of a request that cannot be bound now, with their protocols.
 fn ports_in_use(bindings: &PortMap) -> Vec<(u16, &str)> {
@@ -34,7 +34,7 @@ fn ports_in_use(bindings: &PortMap) -> Vec<(u16, &str)> {
         error.is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
     };
     wanted
-        .take(MAX_PROBES)
+        .take(MAX_PROBED_PORTS)
         .filter(is_bound)
         .map(|(_, port, protocol)| (port, protocol))
         .collect()
@@ -44,7 +44,7 @@ fn ports_in_use(bindings: &PortMap) -> Vec<(u16, &str)> {
 /// retrying a new container on this host.
 pub(super) async fn find_port_conflict(agent: &AgentState, container: &Container) -> Option<String> {
     let is_first_attempt = !container.plan.as_ref()?.failed.contains_key(&agent.identity.id);
-    if !(container.is_handing_over() || container.observed().is_none() && is_first_attempt) {
+    if !(container.is_handing_over() || container.reported_status().is_none() && is_first_attempt) {
         return None;
     }
     let bindings = container.request.as_ref()?.create["HostConfig"]["PortBindings"].clone();

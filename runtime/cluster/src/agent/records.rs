@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use berth_discovery::announce::Fences;
+use berth_discovery::announce::FencingConditions;
 use berth_scheduler::{
-    Container, Placement, Request, State, Upload, dependencies_on, fence, is_superseded, pinned_containers_on,
+    Container, Placement, Request, State, UploadedArchive, failover_dependencies_on, is_superseded,
+    pinned_containers_on, placement_precondition,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -22,7 +23,7 @@ const RECORDS_DIR: &str = "containers";
 
 /// On-disk record of one cluster container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct ContainerRecord {
     format: u32,
     /// Generation number of the host assignment (placement) under which the container was created here.
     pub(crate) generation: u64,
@@ -35,7 +36,7 @@ pub(crate) struct Record {
     pub(crate) request: Arc<Request>,
     /// Files that Compose copied into the container, also written back after a restore.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) uploads: Arc<Vec<Upload>>,
+    pub(crate) uploads: Arc<Vec<UploadedArchive>>,
     /// Set if the container was created here for a planned move from another host that has not taken effect
     /// yet: the store index of that move's placement.
     #[serde(default)]
@@ -47,20 +48,20 @@ pub(crate) struct Record {
 }
 
 #[derive(Debug)]
-pub(crate) struct Records {
+pub(crate) struct ContainerRecords {
     host: String,
     dir: ClusterDir,
-    all: Mutex<BTreeMap<String, Record>>,
+    all: Mutex<BTreeMap<String, ContainerRecord>>,
     /// Containers waiting to be restarted after engine startup.
     starting: Mutex<BTreeSet<String>>,
-    fences: watch::Sender<Arc<Fences>>,
+    fences: watch::Sender<Arc<FencingConditions>>,
 }
 
 fn file_name(id: &str) -> String {
     format!("{id}.json")
 }
 
-impl Records {
+impl ContainerRecords {
     pub(crate) fn open(cluster: &ClusterDir, host: &str) -> Result<Self, ClusterError> {
         let dir = cluster.subdir(RECORDS_DIR);
         let mut all = BTreeMap::new();
@@ -68,7 +69,7 @@ impl Records {
             let Some(id) = name.strip_suffix(".json") else {
                 continue;
             };
-            match serde_json::from_str::<Record>(&dir.read(&name)?) {
+            match serde_json::from_str::<ContainerRecord>(&dir.read(&name)?) {
                 Ok(record) if record.format <= FORMAT_VERSION => drop(all.insert(id.to_owned(), record)),
                 Ok(_) | Err(_) => {
                     return Err(ClusterError::bad_request(format!(
@@ -86,33 +87,33 @@ impl Records {
             starting: Mutex::default(),
             fences: watch::Sender::default(),
         };
-        records.publish_fences(&State::default());
+        records.publish_fencing_conditions(&State::default());
         Ok(records)
     }
 
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Record>> {
+    fn lock_all(&self) -> MutexGuard<'_, BTreeMap<String, ContainerRecord>> {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn ids(&self) -> Vec<String> {
-        self.all().keys().cloned().collect()
+        self.lock_all().keys().cloned().collect()
     }
 
     /// IDs of the containers that must never run on two hosts at once.
     pub(crate) fn at_most_once_ids(&self) -> BTreeSet<String> {
-        let all = self.all();
-        let singles = all.iter().filter(|(_, record)| record.request.is_single());
+        let all = self.lock_all();
+        let singles = all.iter().filter(|(_, record)| record.request.is_single_instance());
         singles.map(|(id, _)| id.clone()).collect()
     }
 
-    pub(crate) fn get(&self, id: &str) -> Option<Record> {
-        self.all().get(id).cloned()
+    pub(crate) fn get(&self, id: &str) -> Option<ContainerRecord> {
+        self.lock_all().get(id).cloned()
     }
 
     /// Records a container that is about to be created.
     pub(super) async fn add(&self, id: &str, container: &Container, request: Arc<Request>) -> Result<(), ClusterError> {
         let placement = container.placement.as_ref();
-        let record = Record {
+        let record = ContainerRecord {
             format: FORMAT_VERSION,
             generation: placement.map_or(0, |placement| placement.generation),
             is_bound: request.requirements.bound.is_some(),
@@ -135,13 +136,13 @@ impl Records {
     /// move has taken effect.
     pub(super) async fn mark_move_completed(&self, id: &str) -> Result<(), ClusterError> {
         let Some(record) = self.get(id) else { return Ok(()) };
-        self.save(id, Record { staged: None, ..record }).await
+        self.save(id, ContainerRecord { staged: None, ..record }).await
     }
 
     /// Records that a planned move is about to stop a container. Write errors are only logged, so that a host
     /// with a full disk can be drained.
-    pub(super) async fn mark_stopped(&self, id: &str, placement: u64) {
-        let record = self.all().get_mut(id).map(|record| {
+    pub(super) async fn mark_stopped_for_move(&self, id: &str, placement: u64) {
+        let record = self.lock_all().get_mut(id).map(|record| {
             record.stopped_for = Some(placement);
             record.clone()
         });
@@ -152,17 +153,17 @@ impl Records {
         }
     }
 
-    async fn save(&self, id: &str, record: Record) -> Result<(), ClusterError> {
+    async fn save(&self, id: &str, record: ContainerRecord) -> Result<(), ClusterError> {
         let (name, text) = (file_name(id), serde_json::to_string(&record).unwrap_or_default());
         self.run_disk_io(move |dir| dir.write(&name, &text)).await?;
-        self.all().insert(id.to_owned(), record);
+        self.lock_all().insert(id.to_owned(), record);
         Ok(())
     }
 
     pub(super) async fn remove(&self, id: &str) -> Result<(), ClusterError> {
         let name = file_name(id);
         self.run_disk_io(move |dir| dir.remove_file(&name)).await?;
-        self.all().remove(id);
+        self.lock_all().remove(id);
         Ok(())
     }
 
@@ -179,12 +180,13 @@ impl Records {
     pub(super) fn update(&self, state: &State) -> Vec<String> {
         let (bound, dependencies) = (
             pinned_containers_on(state, &self.host),
-            dependencies_on(state, &self.host),
+            failover_dependencies_on(state, &self.host),
         );
         let mut changed = Vec::new();
-        for (id, record) in self.all().iter_mut() {
+        for (id, record) in self.lock_all().iter_mut() {
             let container = state.containers.get(id);
-            let Some(container) = container.filter(|entry| entry.is_settled() && entry.host() == Some(&self.host))
+            let Some(container) =
+                container.filter(|entry| entry.is_created_on_assigned_host() && entry.host() == Some(&self.host))
             else {
                 continue;
             };
@@ -219,7 +221,7 @@ impl Records {
         })
     }
 
-    fn placement(&self, record: &Record) -> Placement {
+    fn placement(&self, record: &ContainerRecord) -> Placement {
         Placement {
             host: self.host.clone(),
             generation: record.generation,
@@ -227,15 +229,15 @@ impl Records {
     }
 
     /// Publishes, for each container, the store condition under which this host may register it for service discovery.
-    pub(super) fn publish_fences(&self, state: &State) {
-        let of = |(id, record): (&String, &Record)| {
+    pub(super) fn publish_fencing_conditions(&self, state: &State) {
+        let of = |(id, record): (&String, &ContainerRecord)| {
             let placement = self.placement(record);
             (
                 id.clone(),
-                (!is_superseded(state, id, &placement)).then(|| fence(id, &placement)),
+                (!is_superseded(state, id, &placement)).then(|| placement_precondition(id, &placement)),
             )
         };
-        let fences: Fences = self.all().iter().map(of).collect();
+        let fences: FencingConditions = self.lock_all().iter().map(of).collect();
         self.fences.send_if_modified(|known| {
             let is_new = **known != fences;
             *known = Arc::new(fences);
@@ -243,15 +245,15 @@ impl Records {
         });
     }
 
-    pub(crate) fn fences(&self) -> watch::Receiver<Arc<Fences>> {
+    pub(crate) fn watch_fencing_conditions(&self) -> watch::Receiver<Arc<FencingConditions>> {
         self.fences.subscribe()
     }
 
-    pub(crate) fn starting(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    pub(crate) fn lock_starting_ids(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.starting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn is_starting(&self, id: &str) -> bool {
-        self.starting().contains(id)
+        self.lock_starting_ids().contains(id)
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// Network create requests by network ID.
-type Networks = BTreeMap<String, Value>;
+type NetworkCreateRequests = BTreeMap<String, Value>;
 
 /// Container settings that may have changed since the create request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub(super) struct ContainerChanges {
     /// Endpoint settings by network name.
     pub(super) endpoints: BTreeMap<String, Value>,
     /// Create requests for the networks in `endpoints`.
-    pub(super) networks: Networks,
+    pub(super) networks: NetworkCreateRequests,
     /// Engine-assigned host port for each container port, e.g. `32768/tcp`.
     pub(super) ports: BTreeMap<String, String>,
     /// Aliases of the container's `--link`s on the default network, minus those removed with
@@ -39,7 +39,7 @@ pub(super) fn link_alias(link: &str) -> &str {
 
 impl ContainerChanges {
     /// Applies the changes to a create request body. `requested` holds the networks of the original request.
-    pub(super) fn apply(&self, body: &mut Value, requested: &Networks, keeps_ports: bool) {
+    pub(super) fn apply(&self, body: &mut Value, requested: &NetworkCreateRequests, keeps_ports: bool) {
         for (name, value) in self.host_config.as_object().into_iter().flatten() {
             body["HostConfig"][name] = value.clone();
         }
@@ -78,7 +78,7 @@ impl ContainerChanges {
         self.endpoints.is_empty() && body["HostConfig"]["NetworkMode"] == "bridge"
     }
 
-    fn apply_networks(&self, body: &mut Value, requested: &Networks) {
+    fn apply_networks(&self, body: &mut Value, requested: &NetworkCreateRequests) {
         let mode = body["HostConfig"]["NetworkMode"].as_str().unwrap_or_default();
         if matches!(mode, "host" | "none") || mode.starts_with("container:") {
             return;

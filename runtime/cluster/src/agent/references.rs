@@ -13,15 +13,15 @@ use serde_json::{Value, json};
 const NAMESPACE_MODES: [(&str, &str); 3] = [("NetworkMode", "none"), ("PidMode", ""), ("IpcMode", "private")];
 /// Prefix in the description of a pin (a dependency on a host-local resource) that refers to another
 /// container. The name or ID given by the client follows it.
-pub(crate) const PIN_PREFIX: &str = "container ";
+pub(crate) const CONTAINER_DEPENDENCY_PREFIX: &str = "container ";
 
 /// Maps each outdated reference to its original container ID, or to `None` if that container was removed.
-pub(super) type Replacements<'a> = BTreeMap<&'a str, Option<&'a str>>;
+pub(super) type ReferenceReplacements<'a> = BTreeMap<&'a str, Option<&'a str>>;
 
 /// A request's container references, each with the ID that it resolved to at creation.
 pub(super) fn resolved_references(request: &Request) -> impl Iterator<Item = (&str, &str)> {
     request.pins.iter().filter_map(|pin| match &pin.tie {
-        LocalResource::Container(id) => Some((pin.description.strip_prefix(PIN_PREFIX)?, id.as_str())),
+        LocalResource::Container(id) => Some((pin.description.strip_prefix(CONTAINER_DEPENDENCY_PREFIX)?, id.as_str())),
         LocalResource::Network(_) | LocalResource::Volume(_) | LocalResource::Host => None,
     })
 }
@@ -34,7 +34,11 @@ pub(super) fn split_name_and_suffix(entry: &str) -> (&str, Option<&str>) {
 
 /// Rewrites outdated container references in a create request body. Anonymous volumes inherited from a
 /// removed container become this container's own volumes.
-pub(super) fn replace_references(body: &mut Value, replacements: &Replacements<'_>, anonymous_volumes: &[String]) {
+pub(super) fn replace_references(
+    body: &mut Value,
+    replacements: &ReferenceReplacements<'_>,
+    anonymous_volumes: &[String],
+) {
     if replacements.is_empty() {
         return;
     }
@@ -63,7 +67,7 @@ pub(super) fn replace_references(body: &mut Value, replacements: &Replacements<'
     }
 }
 
-fn replace_links(list: Option<&mut Value>, replacements: &Replacements<'_>) {
+fn replace_links(list: Option<&mut Value>, replacements: &ReferenceReplacements<'_>) {
     replace_entries(list, replacements, |id, name, alias| {
         format!("{id}:{}", alias.unwrap_or(name))
     });
@@ -72,7 +76,7 @@ fn replace_links(list: Option<&mut Value>, replacements: &Replacements<'_>) {
 /// Rewrites list entries with `entry(id, old_name, suffix)`. Returns whether any entry was dropped.
 fn replace_entries(
     list: Option<&mut Value>,
-    replacements: &Replacements<'_>,
+    replacements: &ReferenceReplacements<'_>,
     entry: fn(&str, &str, Option<&str>) -> String,
 ) -> bool {
     let Some(list) = list.and_then(Value::as_array_mut) else {

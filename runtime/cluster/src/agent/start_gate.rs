@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use berth_scheduler::{ReschedulePolicy, may_run};
+use berth_scheduler::{ReschedulePolicy, may_run_on_host};
 
 use super::AgentState;
-use super::records::Record;
+use super::records::ContainerRecord;
 use crate::identity::local_host::ClusterDir;
 
 /// File listing the IDs of containers stopped by an outage and not restarted since, one per line.
-const INTERRUPTED_FILE: &str = "interrupted";
+const INTERRUPTED_CONTAINERS_FILE: &str = "interrupted";
 
 /// Containers stopped by an outage. Persisted to survive a second outage while waiting for the cluster.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(super) struct InterruptedContainers {
 
 impl InterruptedContainers {
     pub(super) fn open(dir: &ClusterDir, is_placed: impl Fn(&str) -> bool) -> Self {
-        let text = dir.read(INTERRUPTED_FILE).unwrap_or_default();
+        let text = dir.read(INTERRUPTED_CONTAINERS_FILE).unwrap_or_default();
         let ids = text.lines().filter(|id| is_placed(id)).map(str::to_owned).collect();
         Self {
             dir: dir.clone(),
@@ -39,7 +39,7 @@ impl InterruptedContainers {
         let mut ids = self.ids();
         ids.extend(more);
         if let Err(error) = self.dir.write(
-            INTERRUPTED_FILE,
+            INTERRUPTED_CONTAINERS_FILE,
             &ids.iter().map(|id| format!("{id}\n")).collect::<String>(),
         ) {
             tracing::warn!(reason = %error, "cannot save interrupted containers; only restart policies will apply");
@@ -67,13 +67,17 @@ impl AgentState {
     /// Whether to restart a container on this host. That applies if it was due to fail over but this host
     /// came back first, or if it was killed because the host could not renew its lease in time (fencing).
     pub(crate) fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
-        let Some(Record {
+        let Some(ContainerRecord {
             request, is_dependency, ..
         }) = self.records.get(id)
         else {
             return false;
         };
-        if !(has_policy || is_dependency || request.reschedule == ReschedulePolicy::Always || request.is_single()) {
+        if !(has_policy
+            || is_dependency
+            || request.reschedule == ReschedulePolicy::Always
+            || request.is_single_instance())
+        {
             self.interrupted.remove(id);
         } else if was_interrupted {
             self.interrupted.save([id.to_owned()]);
@@ -86,17 +90,17 @@ impl AgentState {
     pub(crate) fn delay_start(self: &Arc<Self>, id: &str) -> Option<impl Future<Output = bool> + Send + use<>> {
         let agent = Arc::clone(self);
         let record = agent.records.get(id)?;
-        agent.records.starting().insert(id.to_owned());
+        agent.records.lock_starting_ids().insert(id.to_owned());
         let id = id.to_owned();
-        (!record.is_bound || record.request.is_single()).then_some(async move {
+        (!record.is_bound || record.request.is_single_instance()).then_some(async move {
             tracing::info!(
                 container = id,
                 "delaying container start until the cluster confirms that it has not moved"
             );
-            let mut fences = agent.records.fences();
+            let mut fences = agent.records.watch_fencing_conditions();
             let allowed = async {
-                let placed = agent.store.wait_for_view(Duration::MAX, |view| {
-                    may_run(view, agent.identity.as_agent(), &id, record.generation).then_some(())
+                let placed = agent.store.wait_for_cached_state(Duration::MAX, |view| {
+                    may_run_on_host(view, agent.identity.as_agent(), &id, record.generation).then_some(())
                 });
                 // A host that has left its cluster keeps its containers.
                 if placed.await.is_some() {
@@ -106,7 +110,7 @@ impl AgentState {
             tokio::select! {
                 // If this machine was cloned from another host's disk, do not start the container: it belongs
                 // to the original host.
-                () = allowed => !agent.identity.is_duplicate(),
+                () = allowed => !agent.identity.is_cloned_host(),
                 _ = fences.wait_for(|fences| !fences.contains_key(&id)) => false,
             }
         })
@@ -116,7 +120,7 @@ impl AgentState {
     pub(crate) fn is_moving_or_starting(&self, id: &str) -> bool {
         let view = self.store.snapshot();
         let placed = view.containers.get(id);
-        let is_underway = placed.is_some_and(|entry| entry.is_moving() || entry.failed().is_some());
+        let is_underway = placed.is_some_and(|entry| entry.is_moving() || entry.current_failure().is_some());
         self.records.get(id).is_some() && (is_underway || !view.is_synced || self.records.is_starting(id))
     }
 
@@ -132,7 +136,7 @@ impl AgentState {
     /// Called once the engine has started a delayed container or decided not to.
     pub(crate) fn finish_delayed_start(&self, id: &str) {
         self.interrupted.remove(id);
-        if self.records.starting().remove(id) {
+        if self.records.lock_starting_ids().remove(id) {
             self.events.mark_container_changed(id);
         }
     }

@@ -7,7 +7,7 @@ use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
 use serde_json::{Value, json};
 
-use super::documents::{fixed_host_ports, is_anonymous, networks_of, pick_fields, reserved_resources};
+use super::documents::{fixed_host_ports, is_anonymous_volume, pick_fields, reserved_resources, user_defined_networks};
 use super::recreate::{ContainerChanges, link_alias};
 
 /// `HostConfig` fields that `docker update` can change.
@@ -51,10 +51,10 @@ pub(super) fn build_container_status(
             .clone()
             .or_else(|| first_persistent_mount(inspected)),
         ties: containers
-            .chain(networks_of(inspected).map(|(_, id)| LocalResource::Network(id.to_owned())))
+            .chain(user_defined_networks(inspected).map(|(_, id)| LocalResource::Network(id.to_owned())))
             .collect(),
     };
-    let known = networks_of(inspected).filter_map(|(_, id)| Some((id.to_owned(), networks.get(id)?.clone())));
+    let known = user_defined_networks(inspected).filter_map(|(_, id)| Some((id.to_owned(), networks.get(id)?.clone())));
     let changes = ContainerChanges {
         host_config: pick_fields(&json!(inspected.host_config), &UPDATABLE_FIELDS),
         blkio_weight: Some(inspected.host_config.blkio_weight.into()),
@@ -66,7 +66,7 @@ pub(super) fn build_container_status(
     let anonymous = inspected
         .mounts
         .iter()
-        .filter(|mount| mount.kind == "volume" && is_anonymous(&mount.name));
+        .filter(|mount| mount.kind == "volume" && is_anonymous_volume(&mount.name));
     ContainerStatus {
         name: inspected.name.trim_start_matches('/').to_owned(),
         run_state: match inspected.state.status.as_str() {
@@ -80,7 +80,7 @@ pub(super) fn build_container_status(
         chosen_ports: chosen.into_values().collect(),
         warnings: Vec::new(),
         changes: json!(changes),
-        health: health(inspected),
+        health: container_health(inspected),
         exit_code: inspected.state.exit_code,
         anonymous_volumes: anonymous.map(|mount| mount.destination.clone()).collect(),
     }
@@ -97,7 +97,7 @@ fn remaining_link_aliases(inspected: &ContainerInspect, request: &Request) -> Op
         .then(|| remaining.map(|link| link_alias(link).to_owned()).collect())
 }
 
-fn health(inspected: &ContainerInspect) -> Health {
+fn container_health(inspected: &ContainerInspect) -> Health {
     let check = inspected.state.health.as_ref().filter(|_| inspected.state.running);
     match check.map(|health| health.status.as_str()) {
         _ if inspected.state.restarting => Health::Unhealthy,
@@ -134,7 +134,7 @@ pub(crate) fn are_changes_reported(inspected: &ContainerInspect, observed: &Cont
 /// been removed.
 fn first_persistent_mount(inspected: &ContainerInspect) -> Option<String> {
     inspected.mounts.iter().find_map(|mount| match mount.kind.as_str() {
-        "volume" if !is_anonymous(&mount.name) => Some(format!("volume {}", mount.name)),
+        "volume" if !is_anonymous_volume(&mount.name) => Some(format!("volume {}", mount.name)),
         "bind" => Some(format!("path {}", mount.source)),
         _ => None,
     })

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_scheduler::{Container, Request, State, needs_subnet};
+use berth_scheduler::{Container, Request, State, must_keep_subnet};
 use serde_json::Value;
 
-use super::documents::{COMPOSE_PROJECT_LABEL, networks_of};
+use super::documents::{COMPOSE_PROJECT_LABEL, user_defined_networks};
 use super::recreate::ContainerChanges;
-use super::references::{self, Replacements};
+use super::references::{self, ReferenceReplacements};
 use super::{AgentState, images};
 use crate::error::ClusterError;
 use crate::transport::engine_api::CreateOptions;
@@ -26,7 +26,11 @@ pub(super) async fn fetch_image(agent: &AgentState, container: &Container) -> Re
 }
 
 /// Creates the container along with its image, networks and volumes. Returns the engine's warnings.
-pub(super) async fn create(agent: &AgentState, id: &str, container: &Container) -> Result<Vec<String>, ClusterError> {
+pub(super) async fn create_container(
+    agent: &AgentState,
+    id: &str,
+    container: &Container,
+) -> Result<Vec<String>, ClusterError> {
     let request = require_create_request(container)?;
     if agent.records.get(id).is_none() && agent.engines.local().container(id).await?.is_some() {
         // This container is left over from before the host left the cluster, so the agent must not replace it.
@@ -41,7 +45,7 @@ pub(super) async fn create(agent: &AgentState, id: &str, container: &Container) 
         .and_then(|body| body.remove("Berth"))
         .unwrap_or_default();
     let (mut networks, mut is_disconnected) = (request.networks.clone(), false);
-    if let Some(observed) = container.observed() {
+    if let Some(observed) = container.reported_status() {
         let changes: ContainerChanges = from_value(&observed.changes)
             .map_err(|error| ClusterError::internal("reading the container's changes", &error))?;
         changes.apply(
@@ -55,7 +59,7 @@ pub(super) async fn create(agent: &AgentState, id: &str, container: &Container) 
         references::replace_references(&mut body, &replacements, &observed.anonymous_volumes);
     }
     images::fetch(agent, &request.image, container).await?;
-    images::tag(agent, &request.image, container).await?;
+    images::tag_fetched_image(agent, &request.image, container).await?;
     let options = CreateOptions {
         id,
         name: container.name(),
@@ -68,7 +72,7 @@ pub(super) async fn create(agent: &AgentState, id: &str, container: &Container) 
             if agent.engines.local().network(id).await?.is_none() {
                 new_networks.push(id);
                 let name = network["Name"].as_str().unwrap_or_default();
-                let keeps_subnet = needs_subnet(&agent.store.snapshot(), id, name);
+                let keeps_subnet = must_keep_subnet(&agent.store.snapshot(), id, name);
                 ensure_network(agent, &agent.identity.id, id, network, keeps_subnet).await?;
             }
         }
@@ -79,12 +83,12 @@ pub(super) async fn create(agent: &AgentState, id: &str, container: &Container) 
             agent.engines.local().create_volume(volume).await?;
         }
         agent.records.add(id, container, Arc::clone(request)).await?;
-        agent.records.publish_fences(&agent.store.snapshot());
+        agent.records.publish_fencing_conditions(&agent.store.snapshot());
         let warnings = agent.engines.local().create_container(&options, &body).await?;
         if is_disconnected {
             agent.engines.local().disconnect("bridge", id).await?;
         }
-        copy_uploads(agent, id, container).await?;
+        copy_uploaded_files(agent, id, container).await?;
         Ok(warnings)
     };
     let created = created.await;
@@ -101,10 +105,10 @@ async fn undo_create(
     volumes: &[&String],
 ) -> Result<(), ClusterError> {
     if agent.records.get(id).is_some() {
-        remove(agent, id).await?;
+        remove_container(agent, id).await?;
     }
     for network in networks {
-        remove_if_unused(agent, network).await;
+        remove_network_if_unused(agent, network).await;
     }
     let view = agent.store.snapshot();
     let is_awaited = |volume: &str| {
@@ -128,7 +132,7 @@ async fn undo_create(
     Ok(())
 }
 
-async fn copy_uploads(agent: &AgentState, id: &str, container: &Container) -> Result<(), ClusterError> {
+async fn copy_uploaded_files(agent: &AgentState, id: &str, container: &Container) -> Result<(), ClusterError> {
     for upload in container.uploads.iter().flat_map(|uploads| uploads.iter()) {
         let archive = STANDARD
             .decode(&upload.archive)
@@ -140,8 +144,11 @@ async fn copy_uploads(agent: &AgentState, id: &str, container: &Container) -> Re
 
 /// For a container moved to this host, finds its references to other containers (such as links) that no
 /// longer resolve to the same container IDs.
-async fn outdated_references<'a>(agent: &AgentState, request: &'a Request) -> Result<Replacements<'a>, ClusterError> {
-    let mut replacements = Replacements::new();
+async fn outdated_references<'a>(
+    agent: &AgentState,
+    request: &'a Request,
+) -> Result<ReferenceReplacements<'a>, ClusterError> {
+    let mut replacements = ReferenceReplacements::new();
     for (reference, id) in references::resolved_references(request) {
         let target = agent.engines.local().container(id).await?;
         let exists = target.is_some() || agent.store.snapshot().containers.contains_key(id);
@@ -189,7 +196,7 @@ pub(crate) async fn ensure_network(
         .map_err(|error| ClusterError::unavailable(error.to_string()))
 }
 
-pub(super) async fn start(agent: &AgentState, id: &str, container: &Container) -> Result<(), ClusterError> {
+pub(super) async fn start_container(agent: &AgentState, id: &str, container: &Container) -> Result<(), ClusterError> {
     agent.engines.local().start(id).await?;
     tracing::info!(
         container = container.name(),
@@ -200,16 +207,16 @@ pub(super) async fn start(agent: &AgentState, id: &str, container: &Container) -
 
 /// Stops the local instance of a container that is moving to another host, even if it is still waiting to
 /// restart after a reboot.
-pub(super) async fn stop(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
+pub(super) async fn stop_container(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     agent.engines.local().stop(id).await?;
     agent.fencing.release(id);
-    agent.records.starting().remove(id);
+    agent.records.lock_starting_ids().remove(id);
     Ok(())
 }
 
 /// Stops and removes a container and the networks that it leaves empty. Keeps anonymous volumes unless the
 /// client asked to remove them, or they belong to an aborted move and cannot have been written to.
-pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
+pub(crate) async fn remove_container(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     let engine = agent.engines.local();
     if let Some(inspected) = engine.container(id).await? {
         // Ignore a failed stop: removing the container kills it anyway.
@@ -227,10 +234,10 @@ pub(crate) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterEr
         let has_moved = is_aborted || eviction.has_moved || is_elsewhere(Container::host);
         let is_unused = is_aborted && inspected.state.status == "created" && !shares_volumes(&view, id);
         engine.remove_container(id, is_unused || eviction.with_volumes).await?;
-        for (_, network) in networks_of(&inspected) {
+        for (_, network) in user_defined_networks(&inspected) {
             let is_of_project = |network: Value| network["Labels"][COMPOSE_PROJECT_LABEL].is_string();
             if has_moved || is_down && engine.network(network).await.ok().flatten().is_some_and(is_of_project) {
-                remove_if_unused(agent, network).await;
+                remove_network_if_unused(agent, network).await;
             }
         }
         let name = inspected.name.trim_start_matches('/');
@@ -252,7 +259,7 @@ fn shares_volumes(state: &State, id: &str) -> bool {
 }
 
 /// Removes a network that moved to another host, unless a local container refers to it.
-pub(crate) async fn remove_if_unused(agent: &AgentState, network: &str) {
+pub(crate) async fn remove_network_if_unused(agent: &AgentState, network: &str) {
     let (_lock, engine) = (agent.network_lock.lock().await, agent.engines.local());
     if engine.is_unused("network", network).await == Ok(true) {
         // The engine refuses if a container has joined the network in the meantime.

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::cluster::JoinedHost;
 use crate::error::ClusterError;
 use crate::state::view::{View, host_port};
-use crate::transport::tls::{PeerService, is_host};
+use crate::transport::tls::{PeerService, peer_has_host_id};
 
 /// Age at which the cached cluster state counts as stale: two missed renewals of this host's lease.
 const STALE_AFTER: Duration = Duration::from_secs(2 * LEASE_HEARTBEAT_INTERVAL.as_secs() + 1);
@@ -26,7 +26,7 @@ impl JoinedHost {
     /// Finds a host by ID, ID prefix, name or `self`.
     pub(super) fn host_row(&self, reference: &str) -> Result<HostRow, ClusterError> {
         self.store.require_synced()?;
-        let rows = self.store.snapshot().rows(&self.identity.id);
+        let rows = self.store.snapshot().host_table_rows(&self.identity.id);
         let is_exact = |row: &&HostRow| {
             row.host.id == reference || row.host.name == reference || reference == "self" && row.is_own
         };
@@ -68,10 +68,10 @@ impl JoinedHost {
     /// Lists all hosts by name. Without a quorum leases do not expire, so other hosts are probed directly,
     /// and this host is shown as down because it cannot renew its lease.
     pub(super) async fn host_rows(&self) -> Vec<HostRow> {
-        self.store.until_synced().await;
+        self.store.wait_for_initial_sync().await;
         let (view, age) = (self.store.snapshot(), self.heartbeat.renewed.borrow().elapsed());
-        let mut rows = view.rows(&self.identity.id);
-        if view.is_synced && age < STALE_AFTER && !self.identity.is_duplicate() {
+        let mut rows = view.host_table_rows(&self.identity.id);
+        if view.is_synced && age < STALE_AFTER && !self.identity.is_cloned_host() {
             return rows;
         }
         if !view.is_synced {
@@ -81,7 +81,7 @@ impl JoinedHost {
                 .state
                 .hosts
                 .insert(self.identity.id.clone(), Arc::new(self.identity.host_record()));
-            rows = local.rows(&self.identity.id);
+            rows = local.host_table_rows(&self.identity.id);
         }
         let mut calls = JoinSet::new();
         for mut row in rows {
@@ -92,7 +92,7 @@ impl JoinedHost {
                     && transport
                         .dial(&address, PeerService::Joining)
                         .await
-                        .is_ok_and(|stream| is_host(&stream, &row.host.id));
+                        .is_ok_and(|stream| peer_has_host_id(&stream, &row.host.id));
                 row.silent = (!is_reachable).then(|| row.silent.unwrap_or(0).max(age.as_secs()));
                 row
             });

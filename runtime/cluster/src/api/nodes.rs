@@ -8,7 +8,7 @@ use berth_wire::cluster::{Availability, HostRow, HostSettings, SettingsChange};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::placement::{LEGACY_NODE_VERSION, settings_version};
+use super::placement::{LEGACY_NODE_VERSION, host_settings_version};
 use super::{ApiResult, ForceQuery, InCluster, json_response, node_filters, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
@@ -131,7 +131,7 @@ fn to_docker_node(row: &HostRow, view: &View) -> Value {
     let architecture = architecture.replace("amd64", "x86_64").replace("arm64", "aarch64");
     let state = if row.silent.is_none() { "ready" } else { "down" };
     json!({
-        "ID": host.id, "Version": { "Index": settings_version(view, &host.id) },
+        "ID": host.id, "Version": { "Index": host_settings_version(view, &host.id) },
         "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
         "Spec": { "Labels": settings.labels, "Role": "manager", "Availability": settings.availability },
         "Description": {

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use berth_scheduler::{Settings, explain, explain_rejection, keys, move_order, rebalance};
+use berth_scheduler::{
+    StoredHostSettings, explain_placements, explain_rejection, keys, propose_rebalance, submit_move_order,
+};
 use berth_sdk::{GetOptions, SetOptions};
 use berth_wire::cluster::{Availability, HostRow, HostSettings, MoveRow, Strategy};
 use berth_wire::transaction::{SetWrite, Transaction, Write};
@@ -51,7 +53,7 @@ pub fn check_label(name: &str) -> Result<(), ClusterError> {
 pub(super) const LEGACY_NODE_VERSION: u64 = 1;
 
 /// `Version.Index` of a node in Docker's API.
-pub(super) fn settings_version(view: &View, host: &str) -> u64 {
+pub(super) fn host_settings_version(view: &View, host: &str) -> u64 {
     LEGACY_NODE_VERSION + view.settings.get(host).map_or(1, |settings| settings.index)
 }
 
@@ -70,7 +72,7 @@ impl ClusterStore {
         .await
         {
             let index = read.event.node.modified_index;
-            self.wait_for_view(CATCH_UP_TIMEOUT, |view| (view.index >= index).then_some(()))
+            self.wait_for_cached_state(CATCH_UP_TIMEOUT, |view| (view.index >= index).then_some(()))
                 .await;
         }
     }
@@ -85,12 +87,12 @@ impl ClusterStore {
     ) -> Result<(), ClusterError> {
         for _ in 0..MAX_UPDATE_ATTEMPTS {
             let view = self.snapshot();
-            if version.is_some_and(|version| version != settings_version(&view, host)) {
+            if version.is_some_and(|version| version != host_settings_version(&view, host)) {
                 // Docker's clients look for this text.
                 return Err(ClusterError::Conflict("update out of sequence".to_owned()));
             }
             let known = view.settings.get(host);
-            let mut settings: Settings = known.map(|known| (**known).clone()).unwrap_or_default();
+            let mut settings: StoredHostSettings = known.map(|known| (**known).clone()).unwrap_or_default();
             let sets_availability = change(&mut settings.host);
             if sets_availability
                 && settings.host.availability == Availability::Drain
@@ -131,8 +133,8 @@ impl ClusterStore {
     }
 
     /// Returns the cluster view once it has been loaded with a quorum read.
-    async fn wait_for_synced_view(&self) -> Result<Arc<View>, ClusterError> {
-        self.until_synced().await;
+    async fn wait_for_synced_state(&self) -> Result<Arc<View>, ClusterError> {
+        self.wait_for_initial_sync().await;
         self.require_synced()?;
         Ok(self.snapshot())
     }
@@ -143,19 +145,19 @@ pub(super) async fn set_strategy(InCluster(joined): InCluster, body: Bytes) -> A
     let written = joined
         .store
         .client
-        .set(&keys::strategy(), &value, &SetOptions::default())
+        .set(&keys::placement_strategy(), &value, &SetOptions::default())
         .await;
     json_response(&written.map(drop).map_err(|error| write_error(&error))?)
 }
 
 /// Explains why each container, or the one given by name or ID, was placed on its host. If no container has
 /// that name, explains why the scheduler last rejected it.
-pub(super) async fn list(State(cluster): State<Arc<Cluster>>, name: Option<Path<String>>) -> ApiResult {
+pub(super) async fn get_placements(State(cluster): State<Arc<Cluster>>, name: Option<Path<String>>) -> ApiResult {
     let Some(joined) = cluster.joined() else {
         return json_response(&json!([]));
     };
-    let view = joined.store.wait_for_synced_view().await?;
-    let mut rows = explain(&view);
+    let view = joined.store.wait_for_synced_state().await?;
+    let mut rows = explain_placements(&view);
     if let Some(Path(name)) = name {
         rows.retain(|row| row.name == name || name.len() >= 12 && row.id.starts_with(&name));
         if rows.is_empty() {
@@ -183,7 +185,7 @@ fn has_majority_without(hosts: &[HostRow], lost: &str) -> bool {
 /// Plans the container moves of a rebalance, excluding unreachable hosts. Every host is probed, because
 /// hosts' status reports cover only the peers that they have tried to reach.
 pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
-    let mut state = joined.store.wait_for_synced_view().await?.state.clone();
+    let mut state = joined.store.wait_for_synced_state().await?.state.clone();
     let mut probes = JoinSet::new();
     for host in state.leases.keys().cloned() {
         let engines = Arc::clone(&joined.engines);
@@ -195,16 +197,20 @@ pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
     for host in probes.join_all().await.into_iter().flatten() {
         state.leases.remove(&host);
     }
-    json_response(&rebalance(&state))
+    json_response(&propose_rebalance(&state))
 }
 
 /// Asks the scheduler to move a container to a host.
 pub(super) async fn request_move(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
-    let (view, MoveRow { id, to, .. }) = (joined.store.wait_for_synced_view().await?, parse(&body)?);
+    let (view, MoveRow { id, to, .. }) = (joined.store.wait_for_synced_state().await?, parse(&body)?);
     let to = joined.host_row(&to)?.host.id;
     let container = view.containers.get(&id);
     let container = container.ok_or_else(|| ClusterError::NotFound(format!("No such container: {id}")))?;
-    match joined.store.write_for_client(&move_order(&id, container, &to)).await {
+    match joined
+        .store
+        .write_for_client(&submit_move_order(&id, container, &to))
+        .await
+    {
         CommitOutcome::Applied => json_response(&()),
         CommitOutcome::Rejected => Err(change_rejected_error()),
         CommitOutcome::Unknown => Err(unconfirmed_write_error()),

@@ -9,7 +9,7 @@ use http::{Method, Uri};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{ApiResult, Flag, ForceQuery, InCluster, json_response, parse};
+use super::{ApiResult, BoolQueryParam, ForceQuery, InCluster, json_response, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
 
@@ -19,7 +19,9 @@ pub(super) async fn init(State(cluster): State<Arc<Cluster>>, body: Bytes) -> Ap
     if request["AutoLockManagers"] == true {
         return Err(ClusterError::bad_request("--autolock is not supported"));
     }
-    let id = cluster.up(text("ListenAddr"), text("AdvertiseAddr")).await?;
+    let id = cluster
+        .create_cluster(text("ListenAddr"), text("AdvertiseAddr"))
+        .await?;
     set_availability(&cluster, &request).await?;
     json_response(&id)
 }
@@ -47,7 +49,7 @@ pub(super) async fn leave(State(cluster): State<Arc<Cluster>>, Query(query): Que
 }
 
 pub(super) async fn inspect(State(cluster): State<Arc<Cluster>>, _: InCluster) -> ApiResult {
-    let token = cluster.token(false).await?;
+    let token = cluster.issue_join_token(false).await?;
     json_response(&json!({
         "ID": "berth", "Version": { "Index": 1 }, "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
         "Spec": { "Name": "default", "Labels": {}, "Orchestration": {}, "Raft": {}, "Dispatcher": {}, "CAConfig": {},
@@ -60,8 +62,8 @@ pub(super) async fn inspect(State(cluster): State<Arc<Cluster>>, _: InCluster) -
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct UpdateQuery {
-    rotate_worker_token: Flag,
-    rotate_manager_token: Flag,
+    rotate_worker_token: BoolQueryParam,
+    rotate_manager_token: BoolQueryParam,
 }
 
 /// Handles a swarm update. Only join token rotation has an effect.
@@ -71,7 +73,7 @@ pub(super) async fn update(
     Query(query): Query<UpdateQuery>,
 ) -> ApiResult {
     if query.rotate_worker_token.0 || query.rotate_manager_token.0 {
-        cluster.token(true).await?;
+        cluster.issue_join_token(true).await?;
     }
     json_response(&())
 }
@@ -85,7 +87,7 @@ pub(super) async fn get_ca_mismatch_advice(InCluster(joined): InCluster) -> ApiR
 }
 
 /// Handles the unsupported Swarm routes: services, tasks, secrets and configs.
-pub(super) async fn unsupported(_: InCluster, method: Method, uri: Uri) -> ClusterError {
+pub(super) async fn reject_unsupported_route(_: InCluster, method: Method, uri: Uri) -> ClusterError {
     let segments: Vec<_> = uri.path().split('/').skip(1).collect();
     match segments[..] {
         // `docker inspect NAME` tries each object type and aborts on any error other than 404.

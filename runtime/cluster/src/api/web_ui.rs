@@ -11,10 +11,10 @@ use tokio::time::timeout;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::state::view::host_port;
 use crate::transport::http::send;
-use crate::transport::tls::{PeerService, is_host};
+use crate::transport::tls::{PeerService, peer_has_host_id};
 
-const JSON: &str = "application/json";
-const TEXT: &str = "text/plain; charset=utf-8";
+const JSON_CONTENT_TYPE: &str = "application/json";
+const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 
 /// Number of log lines shown.
 const LOG_TAIL_LINES: u32 = 500;
@@ -32,7 +32,7 @@ impl Cluster {
         match parts[..] {
             [] => {
                 let view = joined.store.snapshot();
-                let rows = view.rows(&joined.identity.id).into_iter().map(|row| {
+                let rows = view.host_table_rows(&joined.identity.id).into_iter().map(|row| {
                     let containers = view.containers_remaining_on(&row.host.id);
                     // Omit commands and labels, which may contain secrets.
                     let list = containers.map(|entry| {
@@ -43,7 +43,7 @@ impl Cluster {
                 });
                 let rows: Vec<Value> = rows.collect();
                 Some((
-                    JSON,
+                    JSON_CONTENT_TYPE,
                     serde_json::to_vec(&json!({ "hosts": rows, "logs": may_see_secrets })).ok()?,
                 ))
             }
@@ -52,7 +52,7 @@ impl Cluster {
                 let target =
                     format!("/containers/{container}/logs?stdout=1&stderr=1&timestamps=1&tail={LOG_TAIL_LINES}");
                 let response = joined.engines.get(host, &target, LOGS_TIMEOUT).await.ok()?;
-                (is_id && response.status.is_success()).then(|| (TEXT, demultiplex_log(&response.body)))
+                (is_id && response.status.is_success()).then(|| (TEXT_CONTENT_TYPE, demultiplex_log(&response.body)))
             }
             [name, "health"] => {
                 let health = timeout(HEALTH_TIMEOUT, is_healthy(&joined, name)).await;
@@ -62,7 +62,7 @@ impl Cluster {
                     _ if name == joined.identity.name() || !joined.store.snapshot().is_synced => return None,
                     _ => "unknown".to_owned(),
                 };
-                Some((JSON, json!({ "health": health }).to_string().into_bytes()))
+                Some((JSON_CONTENT_TYPE, json!({ "health": health }).to_string().into_bytes()))
             }
             _ => None,
         }
@@ -76,7 +76,7 @@ async fn is_healthy(joined: &JoinedHost, name: &str) -> Option<bool> {
     let host = view.hosts.values().find(|host| host.name == name)?;
     let address = host_port(&host.address, host.port);
     let stream = joined.transport.dial(&address, PeerService::Store).await.ok()?;
-    if !is_host(&stream, &host.id) {
+    if !peer_has_host_id(&stream, &host.id) {
         return Some(false);
     }
     let request = Request::get("/health")

@@ -12,7 +12,7 @@ use crate::membership::join::{DEFAULT_CLUSTER_PORT, source_address_for};
 /// Name prefixes of loopback and container interfaces, which other hosts cannot reach.
 const INTERNAL_INTERFACE_PREFIXES: [&str; 6] = ["lo", "berth", "docker", "br-", "veth", "virbr"];
 /// A host's listen address, and its advertised address and port.
-pub(super) struct Addresses {
+pub(super) struct HostAddresses {
     pub(super) listen: SocketAddr,
     pub(super) address: String,
     pub(super) port: u16,
@@ -29,7 +29,7 @@ pub(super) fn with_default_port(text: &str, port: u16) -> String {
     }
 }
 
-pub(super) async fn first_address(endpoints: &[String]) -> Option<SocketAddr> {
+pub(super) async fn resolve_first_address(endpoints: &[String]) -> Option<SocketAddr> {
     for endpoint in endpoints {
         if let Ok(mut found) = lookup_host(endpoint).await
             && let Some(found) = found.next()
@@ -47,7 +47,7 @@ pub(super) async fn resolve(
     advertise: &str,
     other: Option<SocketAddr>,
     bridge: &str,
-) -> Result<Addresses, ClusterError> {
+) -> Result<HostAddresses, ClusterError> {
     let interfaces = interfaces();
     let bind_ip: IpAddr = if Path::new("/proc/net/if_inet6").exists() {
         Ipv6Addr::UNSPECIFIED.into()
@@ -78,14 +78,14 @@ pub(super) async fn resolve(
     let (host, port) = split(advertise, port);
     if !host.is_empty() {
         let address = of_interface(&host).map_or(host, |address| address.to_string());
-        return Ok(Addresses { listen, address, port });
+        return Ok(HostAddresses { listen, address, port });
     }
     let address = if listen.ip().is_unspecified() {
         detect_advertise_address(other, bridge)?
     } else {
         listen.ip()
     };
-    Ok(Addresses {
+    Ok(HostAddresses {
         listen,
         address: address.to_string(),
         port,

@@ -17,18 +17,18 @@ use crate::error::ClusterError;
 use crate::identity::ca::generate_ca;
 use crate::identity::random_id;
 use crate::membership::join::ROTATE_PATH;
-use crate::membership::rotation::{Phase, RotationStep};
+use crate::membership::rotation::{RotationPhase, RotationStep};
 use crate::state::commit::is_conflict;
 use crate::state::view::{QuorumView, host_port};
 use crate::transport::http::post_json;
-use crate::transport::tls::{PeerService, is_host, is_unknown_ca};
+use crate::transport::tls::{PeerService, is_unknown_ca, peer_has_host_id};
 
 /// How long a step is retried on one host. Long enough for a leader election or a lease expiry.
 const STEP_TIMEOUT: Duration = Duration::from_secs(12);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often a host without a lease checks whether its peers use a different CA.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CA_MISMATCH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// Rotates the cluster CA. Returns the names of the hosts skipped because they were down.
@@ -48,9 +48,9 @@ impl Cluster {
     }
 
     async fn rotate(&self, joined: &Arc<JoinedHost>) -> Result<Vec<String>, ClusterError> {
-        let (store, key) = (&joined.store.client, keys::next_ca());
+        let (store, key) = (&joined.store.client, keys::ca_rotation());
         let mut step = RotationStep {
-            phase: Phase::Trust,
+            phase: RotationPhase::Trust,
             authority: generate_ca()?,
             hosts_key: random_id()? + &random_id()?,
         };
@@ -60,14 +60,14 @@ impl Cluster {
             .map_err(|error| store_error(&error))?;
         // No host can join once the CA rotation is recorded in the store, so this host list is complete.
         let (mut hosts, mut skipped) = (read_hosts(joined).await?, Vec::new());
-        for phase in [Phase::Trust, Phase::Switch, Phase::Revoke] {
-            if phase != Phase::Trust && !skipped.is_empty() {
+        for phase in [RotationPhase::Trust, RotationPhase::Switch, RotationPhase::Revoke] {
+            if phase != RotationPhase::Trust && !skipped.is_empty() {
                 check_majority(joined, &hosts).await?;
             }
             step.phase = phase;
             let calls: JoinSet<_> = hosts
                 .drain(..)
-                .map(|host| apply_step_on(Arc::clone(joined), host, step.clone()))
+                .map(|host| apply_step_on_host(Arc::clone(joined), host, step.clone()))
                 .collect();
             for result in calls.join_all().await {
                 match result? {
@@ -79,7 +79,7 @@ impl Cluster {
         // Rotate the join token last, because the old credentials could read it. Closing connections may have
         // triggered an election, so wait for a quorum read first.
         read_hosts(joined).await?;
-        self.token(true).await?;
+        self.issue_join_token(true).await?;
         let own = DeleteOptions {
             prev_value: Some(step.authority.certificate),
             ..DeleteOptions::default()
@@ -126,7 +126,7 @@ async fn check_majority(joined: &JoinedHost, hosts: &[Arc<HostDocument>]) -> Res
 
 /// Applies a rotation step on one host. Returns false if it was down from the start. An error response aborts
 /// the rotation, since that host may be needed for quorum.
-async fn apply_step_on(
+async fn apply_step_on_host(
     joined: Arc<JoinedHost>,
     host: Arc<HostDocument>,
     step: RotationStep,
@@ -140,8 +140,8 @@ async fn apply_step_on(
             None => {
                 let view = joined.store.snapshot();
                 // A host that shut down gracefully may only be restarting.
-                let is_off = view.is_lost(&host.id) || is_last && !view.is_ready(&host.id);
-                if step.phase == Phase::Trust && view.is_synced && is_off {
+                let is_off = view.is_host_lost(&host.id) || is_last && !view.is_host_ready(&host.id);
+                if step.phase == RotationPhase::Trust && view.is_synced && is_off {
                     return Ok((host, false));
                 }
                 ClusterError::unavailable(format!("it does not respond at port {}", host.port))
@@ -163,7 +163,7 @@ async fn send_step(joined: &JoinedHost, host: &HostDocument, step: &RotationStep
         .transport
         .dial(&host_port(&host.address, host.port), PeerService::Joining)
         .await;
-    let stream = stream.ok().filter(|stream| is_host(stream, &host.id))?;
+    let stream = stream.ok().filter(|stream| peer_has_host_id(stream, &host.id))?;
     Some(post_json(stream, ROTATE_PATH, step, STEP_TIMEOUT).await)
 }
 
@@ -195,8 +195,8 @@ impl JoinedHost {
 pub(super) async fn watch_ca_mismatch(joined: Arc<JoinedHost>) {
     let mut logged = None;
     loop {
-        sleep(CHECK_INTERVAL).await;
-        let has_lease = joined.heartbeat.renewed.borrow().elapsed() < CHECK_INTERVAL;
+        sleep(CA_MISMATCH_CHECK_INTERVAL).await;
+        let has_lease = joined.heartbeat.renewed.borrow().elapsed() < CA_MISMATCH_CHECK_INTERVAL;
         let problem = if has_lease {
             None
         } else {

@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use super::addresses::is_local_address;
-use super::maintenance::request_members;
+use super::maintenance::send_to_any_member;
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::DUPLICATE_HOST_MESSAGE;
@@ -32,7 +32,7 @@ const DUPLICATE_MARKER_FILE: &str = "duplicate";
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether another machine is running with this host's identity. Call before starting the store member.
-pub async fn is_duplicate(data_dir: &Path, own: &LocalHostConfig) -> bool {
+pub async fn is_cloned_host(data_dir: &Path, own: &LocalHostConfig) -> bool {
     let dir = ClusterDir::in_data_dir(data_dir);
     if let Ok(original) = dir.read(DUPLICATE_MARKER_FILE) {
         tracing::error!(original, "{DUPLICATE_HOST_MESSAGE}");
@@ -43,7 +43,7 @@ pub async fn is_duplicate(data_dir: &Path, own: &LocalHostConfig) -> bool {
     };
     // A clone may have taken over the identity at another address while this machine was off.
     let target = format!("/v2/keys{}", berth_scheduler::keys::document_key("hosts", &own.id));
-    let lookup = request_members(&transport, &own.key, &own.peers, (Method::GET, &target), String::new());
+    let lookup = send_to_any_member(&transport, &own.key, &own.peers, (Method::GET, &target), String::new());
     let recorded = timeout(LOOKUP_TIMEOUT, lookup).await.ok().and_then(|response| {
         let event: Event = response.ok()?.json().ok()?;
         serde_json::from_str::<HostDocument>(&event.node.value?).ok()
@@ -77,10 +77,17 @@ async fn is_identity_in_use_at(transport: &PeerTransport, (id, lease): (&str, &s
     let Ok(stream) = transport.dial(&host_port(address, port), PeerService::Joining).await else {
         return false;
     };
-    if !crate::transport::tls::is_host(&stream, id) {
+    if !crate::transport::tls::peer_has_host_id(&stream, id) {
         return false;
     }
-    match post_json::<bool>(stream, crate::membership::join::DUPLICATE_PATH, &lease, CONNECT_TIMEOUT).await {
+    match post_json::<bool>(
+        stream,
+        crate::membership::join::CLONE_CHECK_PATH,
+        &lease,
+        CONNECT_TIMEOUT,
+    )
+    .await
+    {
         Ok(is_other) => is_other,
         // A host running an older Berth version rejects this identity check with 403, which still shows that
         // it is another process.
@@ -94,22 +101,22 @@ pub(super) async fn start_private_relay(
     own: &LocalHostConfig,
     upstreams: &Arc<Upstreams>,
 ) -> Result<(Option<Relay>, EtcdClient), ClusterError> {
-    const ACTION: &str = "connecting to the cluster's store";
+    const ERROR_CONTEXT: &str = "connecting to the cluster's store";
     if own.is_member {
         let original = host_port(&own.address, own.port);
         upstreams.members.send_modify(|members| members.push(original));
     }
     let listener = TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await;
     let bound = listener.and_then(|listener| Ok((listener.local_addr()?, listener)));
-    let (address, listener) = bound.map_err(|error| ClusterError::internal(ACTION, &error))?;
+    let (address, listener) = bound.map_err(|error| ClusterError::internal(ERROR_CONTEXT, &error))?;
     let client = EtcdClient::from_list(&format!("http://{address}"));
-    let client = client.map_err(|error| ClusterError::internal(ACTION, &error))?;
+    let client = client.map_err(|error| ClusterError::internal(ERROR_CONTEXT, &error))?;
     Ok((Some(Relay::serve(vec![listener], upstreams)), client))
 }
 
 impl JoinedHost {
     /// Checks whether another machine has this host's identity at `address`, and if so marks this one as a duplicate.
-    pub(super) async fn has_original_at(&self, address: &str) -> bool {
+    pub(super) async fn detect_identity_conflict(&self, address: &str) -> bool {
         let is_found = is_identity_in_use_at(
             &self.transport,
             (&self.identity.id, &self.identity.lease),
@@ -118,7 +125,7 @@ impl JoinedHost {
         )
         .await;
         if is_found {
-            self.identity.mark_duplicate();
+            self.identity.mark_as_cloned_host();
             write_duplicate_marker(&self.identity.dir, address);
         }
         is_found
@@ -128,13 +135,13 @@ impl JoinedHost {
 impl Cluster {
     /// Marks this running host as a clone of another machine. Used when the original machine was unreachable
     /// at startup but is found later.
-    pub(super) async fn become_duplicate(self: Arc<Self>, own: LocalHostConfig) {
+    pub(super) async fn restart_as_cloned_host(self: Arc<Self>, own: LocalHostConfig) {
         let _guard = self.change_lock.lock().await;
         if self.host_id().as_ref() != Some(&own.id) {
             return;
         }
         self.stop_relay().await;
-        *self.running() = None;
+        *self.lock_tasks() = None;
         let restarted = async {
             self.store_control.set_role(StoreRole::Stopped).await?;
             self.start(own, None).await

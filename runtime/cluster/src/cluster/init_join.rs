@@ -11,22 +11,22 @@ use http::{HeaderName, Method};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use super::addresses::{first_address, is_local_address, resolve, with_default_port};
+use super::addresses::{is_local_address, resolve, resolve_first_address, with_default_port};
 use super::local_keys::LocalKeys;
-use super::maintenance::request_members;
-use super::{Cluster, listen};
+use super::maintenance::send_to_any_member;
+use super::{Cluster, bind_cluster_port};
 use crate::error::ClusterError;
 use crate::identity::ca::{generate_ca, generate_key_pair};
-use crate::identity::local_host::{CA_CERT_FILE, CA_KEY_FILE, FORMAT, HOST_PEM_FILE, LocalHostConfig};
+use crate::identity::local_host::{CA_CERT_FILE, CA_KEY_FILE, HOST_CONFIG_VERSION, HOST_PEM_FILE, LocalHostConfig};
 use crate::identity::machine::build_host_record;
 use crate::identity::machine::now;
 use crate::identity::random_id;
 use crate::identity::token::{JoinToken, MAX_ADDRESSES};
 use crate::membership::join::{
-    Admission, AdmissionRequest, DEFAULT_CLUSTER_PORT, send_join_request, serve_challenge, source_address_for,
+    AdmissionRequest, AdmissionResponse, DEFAULT_CLUSTER_PORT, send_join_request, serve_challenge, source_address_for,
 };
 use crate::membership::roles::StoreRole;
-use crate::membership::rotation::key_header;
+use crate::membership::rotation::encode_secret_header;
 use crate::state::commit::{write_error, write_host};
 use crate::transport::tls::{PeerService, PeerTransport, fingerprint};
 use berth_scheduler::keys::document_key as key;
@@ -47,7 +47,7 @@ fn already_joined_error() -> ClusterError {
 
 /// Extends the join token's secret by a day from now. The write is conditional, so that it cannot restore a
 /// revoked secret.
-async fn renew_secret(store: &berth_sdk::EtcdClient, is_new: bool) -> Result<String, ClusterError> {
+async fn renew_join_secret(store: &berth_sdk::EtcdClient, is_new: bool) -> Result<String, ClusterError> {
     let key = key("tokens", "join");
     let quorum = GetOptions {
         quorum: true,
@@ -88,7 +88,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the host is already in a cluster or has no address to advertise.
-    pub async fn up(&self, listen_addr: &str, advertise_addr: &str) -> Result<String, ClusterError> {
+    pub async fn create_cluster(&self, listen_addr: &str, advertise_addr: &str) -> Result<String, ClusterError> {
         let _guard = self.change_lock.lock().await;
         if self.joined().is_some() {
             return Err(already_joined_error());
@@ -97,7 +97,7 @@ impl Cluster {
         let addresses = resolve(listen_addr, advertise_addr, None, &self.settings.bridge).await?;
         let id = random_id()?;
         let own = LocalHostConfig {
-            format: FORMAT,
+            format: HOST_CONFIG_VERSION,
             name: build_host_record(String::new(), &self.settings.host_name, "", String::new(), 0).name,
             address: addresses.address,
             port: addresses.port,
@@ -111,7 +111,7 @@ impl Cluster {
             is_fixed: !advertise_addr.is_empty(),
             id,
         };
-        let listener = listen(&own).await?;
+        let listener = bind_cluster_port(&own).await?;
         let authority = generate_ca()?;
         let (secret, public) = generate_key_pair()?;
         self.dir.write(CA_CERT_FILE, &authority.certificate)?;
@@ -128,23 +128,25 @@ impl Cluster {
     async fn bootstrap(&self, own: &LocalHostConfig, listener: TcpListener) -> Result<(), ClusterError> {
         let role = StoreRole::Member(self.member_settings(own, None));
         self.store_control.set_role(role).await?;
-        self.clear_directory(own).await?;
+        self.clear_cluster_keys(own).await?;
         self.store_control.archive_saved_store()?;
         self.dir.write_host_config(own)?;
         self.start(own.clone(), Some(listener)).await?;
         self.announce_host().await?;
         self.wait_until_ready(own).await;
-        self.store_control.advertise(self.registration_settings()).await
+        self.store_control
+            .set_registration_mode(self.registration_settings())
+            .await
     }
 
     /// Deletes any existing cluster keys. Until now any client could have planted a join token or container
     /// there, or set a TTL on the parent directory.
-    async fn clear_directory(&self, own: &LocalHostConfig) -> Result<(), ClusterError> {
-        self.store_control.accept_hosts_keys(own.accepted_keys(), false);
+    async fn clear_cluster_keys(&self, own: &LocalHostConfig) -> Result<(), ClusterError> {
+        self.store_control.set_accepted_secrets(own.accepted_keys(), false);
         let store = self
             .store
             .clone()
-            .with_header(HeaderName::from_static(HOSTS_KEY), key_header(&own.key)?);
+            .with_header(HeaderName::from_static(HOSTS_KEY), encode_secret_header(&own.key)?);
         let cleared = async {
             let parent = DIRECTORY.rsplit_once('/').map_or(DIRECTORY, |(parent, _)| parent);
             let node = store.get(parent, GetOptions::default()).await?.event.node;
@@ -171,7 +173,7 @@ impl Cluster {
     async fn wait_until_ready(&self, own: &LocalHostConfig) -> bool {
         let Some(joined) = self.joined() else { return false };
         let mut view = joined.store.view.clone();
-        let ready = view.wait_for(|view| view.is_ready(&own.id));
+        let ready = view.wait_for(|view| view.is_host_ready(&own.id));
         let ready = tokio::time::timeout(STORE_START_TIMEOUT, ready).await;
         ready.is_ok_and(|ready| ready.is_ok())
     }
@@ -198,13 +200,13 @@ impl Cluster {
     /// Reverts to a standalone host from any partial state. Tries every step, logs all failures and returns the first.
     pub(super) async fn revert_to_standalone(&self, role: StoreRole) -> Result<(), ClusterError> {
         self.stop_relay().await;
-        *self.running() = None;
+        *self.lock_tasks() = None;
         self.deadlines.send_modify(BTreeMap::clear);
         let steps = [
             self.store_control.pause_registration(false).await,
             self.dir.remove(),
             self.store_control.set_role(role).await,
-            self.store_control.advertise(None).await,
+            self.store_control.set_registration_mode(None).await,
         ];
         for error in steps.iter().filter_map(|step| step.as_ref().err()) {
             tracing::error!(%error, "cannot revert to a standalone host");
@@ -220,9 +222,9 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails outside a cluster, or if the store does not respond.
-    pub async fn token(&self, is_new: bool) -> Result<String, ClusterError> {
+    pub async fn issue_join_token(&self, is_new: bool) -> Result<String, ClusterError> {
         let joined = self.joined().ok_or_else(not_joined_error)?;
-        let secret = renew_secret(&joined.store.client, is_new).await?;
+        let secret = renew_join_secret(&joined.store.client, is_new).await?;
         let own = joined.identity.local_config();
         let mut addresses = joined.store.view.borrow().members(&own.id);
         if own.is_member {
@@ -247,11 +249,11 @@ impl Cluster {
             return Err(already_joined_error());
         }
         self.store_control.check_role_change()?;
-        self.store_control.check_gateway()?;
+        self.store_control.check_proxy_supports_flags()?;
         self.dir.check_space()?;
         let token = read_token(request)?;
-        LocalKeys::select(&self.store, &self.settings.services, request).await?;
-        let other = first_address(&token.addresses).await;
+        LocalKeys::read_for_join(&self.store, &self.settings.services, request).await?;
+        let other = resolve_first_address(&token.addresses).await;
         let addresses = resolve(
             &request.listen_addr,
             &request.advertise_addr,
@@ -269,13 +271,13 @@ impl Cluster {
             addresses.port,
         );
         let mut own = LocalHostConfig {
-            format: FORMAT,
+            format: HOST_CONFIG_VERSION,
             listen: addresses.listen,
             peer_port: PEER_PORT,
             is_fixed: !request.advertise_addr.is_empty(),
             ..LocalHostConfig::default()
         };
-        let listener = listen(&own).await?;
+        let listener = bind_cluster_port(&own).await?;
         let applicant = AdmissionRequest {
             secret: token.secret.clone(),
             public_key,
@@ -328,10 +330,10 @@ impl Cluster {
         if !LocalKeys::must_read(request) {
             return Ok(LocalKeys::default());
         }
-        let endpoints = berth_sdk::parse_endpoints(&self.store_control.isolate().await?, None);
+        let endpoints = berth_sdk::parse_endpoints(&self.store_control.isolate_from_clients().await?, None);
         let store = endpoints.and_then(|endpoints| self.store.with_members(endpoints));
         let store = store.map_err(|error| ClusterError::internal("calling this host's own store", &error))?;
-        LocalKeys::select(&store, &self.settings.services, request).await
+        LocalKeys::read_for_join(&store, &self.settings.services, request).await
     }
 
     /// Completes the join. The inner result is from copying the host's keys; if that fails, the host stays joined.
@@ -341,7 +343,7 @@ impl Cluster {
         listener: TcpListener,
         request: &JoinRequest,
     ) -> Result<Result<(), ClusterError>, ClusterError> {
-        check_members(&PeerTransport::open(self.dir.clone())?, &own.peers).await?;
+        check_any_member_reachable(&PeerTransport::open(self.dir.clone())?, &own.peers).await?;
         // Pause service registration: the local client port is about to serve the cluster's store, in which
         // containers must be registered under different addresses.
         self.store_control.pause_registration(true).await?;
@@ -352,7 +354,9 @@ impl Cluster {
         self.start(own.clone(), Some(listener)).await?;
         self.announce_host().await?;
         let copied = kept.copy_to(&self.store).await;
-        self.store_control.advertise(self.registration_settings()).await?;
+        self.store_control
+            .set_registration_mode(self.registration_settings())
+            .await?;
         // The join succeeds even if promotion to member fails. The maintenance loop retries it.
         if self.wait_until_ready(own).await
             && let Some(joined) = self.joined()
@@ -377,7 +381,7 @@ impl Cluster {
         for kind in ["status", "hosts"] {
             let target = format!("/v2/keys{}", key(kind, &own.id));
             let deleted =
-                request_members(&transport, &own.key, members, (Method::DELETE, &target), String::new()).await;
+                send_to_any_member(&transport, &own.key, members, (Method::DELETE, &target), String::new()).await;
             if let (Err(error), "hosts") = (deleted, kind) {
                 tracing::warn!(
                     reason = %error,
@@ -423,7 +427,7 @@ fn read_token(request: &JoinRequest) -> Result<JoinToken, ClusterError> {
 }
 
 /// Checks that a member is reachable at its advertised address, which may differ from the one used for admission.
-async fn check_members(transport: &PeerTransport, members: &[String]) -> Result<(), ClusterError> {
+async fn check_any_member_reachable(transport: &PeerTransport, members: &[String]) -> Result<(), ClusterError> {
     for member in members {
         if transport.dial(member, PeerService::Joining).await.is_ok() {
             return Ok(());
@@ -443,7 +447,7 @@ async fn request_admission(
     applicant: &AdmissionRequest,
     listener: &TcpListener,
     other: Option<SocketAddr>,
-) -> Result<Admission, ClusterError> {
+) -> Result<AdmissionResponse, ClusterError> {
     let bind_ip = listener.local_addr().map(|address| address.ip());
     let bind_ip = bind_ip.map_err(|error| ClusterError::internal("listening", &error))?;
     let mut peers = TcpListener::bind((bind_ip, applicant.peer_port)).await.ok();

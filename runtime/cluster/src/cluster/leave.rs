@@ -26,7 +26,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// take ten seconds.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The store's limit on the conditions and writes of one transaction.
-const MAX_WRITES: usize = 100;
+const MAX_TRANSACTION_WRITES: usize = 100;
 
 impl Cluster {
     /// Removes another host from the cluster. It must join again to return.
@@ -46,7 +46,7 @@ impl Cluster {
                 host.name
             )));
         }
-        if !state.is_lost(&host.id) && !force {
+        if !state.is_host_lost(&host.id) && !force {
             return Err(ClusterError::bad_request(format!(
                 "node {} is not down and can't be removed: run berth leave there, or repeat this with --force",
                 host.name
@@ -77,7 +77,7 @@ impl Cluster {
         let _guard = self.change_lock.lock().await;
         let joined = self.joined().ok_or_else(not_joined_error)?;
         let mut warning = None;
-        let was_last = match self.deregister(&joined, force).await {
+        let was_last = match self.deregister_local_host(&joined, force).await {
             Ok(was_last) => was_last,
             Err(error) if force => {
                 tracing::warn!(
@@ -100,7 +100,7 @@ impl Cluster {
             let lines: Vec<String> = std::iter::once(error.to_string()).chain(notes).collect();
             return Err(ClusterError::unavailable(lines.join("; ")));
         }
-        let containers = if joined.identity.is_duplicate() {
+        let containers = if joined.identity.is_cloned_host() {
             "the placed containers of its original were removed here, and their volumes kept"
         } else {
             "its containers keep running"
@@ -125,7 +125,7 @@ impl Cluster {
 
     /// Removes this host from the store and returns whether it was the last one. With `force`, a container
     /// move in progress only delays this.
-    async fn deregister(&self, joined: &Arc<JoinedHost>, force: bool) -> Result<bool, ClusterError> {
+    async fn deregister_local_host(&self, joined: &Arc<JoinedHost>, force: bool) -> Result<bool, ClusterError> {
         let no_majority = |error: SdkError| {
             ClusterError::unavailable(format!(
                 "the host stays in its cluster, because no majority of the store's members confirms that it leaves: {}. If the \
@@ -133,23 +133,23 @@ impl Cluster {
                 error.chain()
             ))
         };
-        if joined.identity.is_duplicate() {
+        if joined.identity.is_cloned_host() {
             return Ok(false);
         }
         let read = || retry(|| QuorumView::read(&joined.store.client));
         let mut state = read().await.map_err(no_majority)?;
         let own = joined.identity.local_config();
         if let Some(recorded) = state.hosts.get(&own.id)
-            && joined.has_original_at(&recorded.address).await
+            && joined.detect_identity_conflict(&recorded.address).await
         {
             return Ok(false);
         }
         if !force {
-            check_no_move(&state, &own.id)?;
-        } else if check_no_move(&state, &own.id).is_err() {
+            check_no_container_moving(&state, &own.id)?;
+        } else if check_no_container_moving(&state, &own.id).is_err() {
             joined
                 .store
-                .wait_for_view(MOVE_TIMEOUT, |view| check_no_move(view, &own.id).ok())
+                .wait_for_cached_state(MOVE_TIMEOUT, |view| check_no_container_moving(view, &own.id).ok())
                 .await;
         }
         let is_alone = |state: &QuorumView| state.hosts.keys().all(|id| *id == own.id);
@@ -164,7 +164,7 @@ impl Cluster {
                 let stays = || ClusterError::unavailable(format!("the host stays in its cluster: {error}"));
                 state = read().await.ok().filter(is_alone).ok_or_else(stays)?;
             } else {
-                self.become_gateway(joined).await?;
+                self.demote_to_proxy(joined).await?;
             }
         }
         let is_last = is_alone(&state);
@@ -173,7 +173,7 @@ impl Cluster {
         // newer of the cached state and the quorum read, because the cache can lag after a partition.
         let view = joined.store.snapshot();
         let latest: &State = if view.index > state.index { &view } else { &state };
-        if !force && let Err(error) = check_no_move(latest, &own.id) {
+        if !force && let Err(error) = check_no_container_moving(latest, &own.id) {
             self.restart_agents(joined);
             return Err(error);
         }
@@ -207,7 +207,7 @@ impl Cluster {
 
     fn restart_agents(&self, joined: &Arc<JoinedHost>) {
         let agents = self.start_agents(joined);
-        if let Some(running) = self.running().as_mut() {
+        if let Some(running) = self.lock_tasks().as_mut() {
             running.agents = agents;
         }
     }
@@ -243,8 +243,8 @@ impl JoinedHost {
                 .containers
                 .get(&id)
                 .is_some_and(|container| container.instance_host() != Some(&self.identity.id));
-            if self.identity.is_duplicate() || is_evicted || record.staged.is_some() && is_elsewhere {
-                crate::agent::steps::remove(&self.agent, &id).await?;
+            if self.identity.is_cloned_host() || is_evicted || record.staged.is_some() && is_elsewhere {
+                crate::agent::steps::remove_container(&self.agent, &id).await?;
             }
         }
         Ok(())
@@ -253,7 +253,7 @@ impl JoinedHost {
 
 /// Fails if a container is moving to or from this host, because it may be stopped on one host and not yet
 /// started on the other.
-fn check_no_move(state: &State, own: &str) -> Result<(), ClusterError> {
+fn check_no_container_moving(state: &State, own: &str) -> Result<(), ClusterError> {
     let is_moving = |container: &&Container| {
         container.is_moving() && [container.host(), container.instance_host()].contains(&Some(own))
     };
@@ -266,7 +266,7 @@ fn check_no_move(state: &State, own: &str) -> Result<(), ClusterError> {
 /// A member may leave only if the others have a majority without it.
 fn check_remaining_members(state: &QuorumView, own: &str) -> Result<(), ClusterError> {
     let others = state.hosts.values().filter(|host| host.is_member && host.id != own);
-    let (lost, alive): (Vec<_>, Vec<_>) = others.partition(|host| state.is_lost(&host.id));
+    let (lost, alive): (Vec<_>, Vec<_>) = others.partition(|host| state.is_host_lost(&host.id));
     if lost.is_empty() || alive.len() > lost.len() {
         return Ok(());
     }
@@ -322,7 +322,7 @@ async fn delete_host(store: &EtcdClient, host: &str, keeps: impl Fn(&str) -> boo
     ] {
         writes.extend(exists.then(|| Write::delete(key(kind, host))));
     }
-    for writes in writes.rchunks(MAX_WRITES).rev() {
+    for writes in writes.rchunks(MAX_TRANSACTION_WRITES).rev() {
         let transaction = Transaction {
             conditions: Vec::new(),
             writes: writes.to_vec(),

@@ -27,7 +27,7 @@ const COPY_ERROR_CONTEXT: &str = "writing this host's keys to the cluster's stor
 
 /// A v2 key or directory.
 #[derive(Debug)]
-struct Entry {
+struct V2Entry {
     node: Node,
     /// When the entry expires, by its own TTL or an ancestor directory's.
     deadline: Option<Instant>,
@@ -37,9 +37,9 @@ struct Entry {
 /// owners rewrite them.
 #[derive(Debug, Default)]
 pub(super) struct LocalKeys {
-    v2: BTreeMap<String, Entry>,
+    v2: BTreeMap<String, V2Entry>,
     /// v2 directories with a TTL, parents first. Other directories are created implicitly with their keys.
-    directories: Vec<Entry>,
+    directories: Vec<V2Entry>,
     v3: Vec<KeyValue>,
 }
 
@@ -50,7 +50,7 @@ impl LocalKeys {
     }
 
     /// Reads the keys to copy. Fails if there are any and neither `--keep-keys` nor `--drop-keys` was given.
-    pub(super) async fn select(
+    pub(super) async fn read_for_join(
         store: &EtcdClient,
         services: &str,
         request: &JoinRequest,
@@ -102,7 +102,7 @@ impl LocalKeys {
                 taken.push(key);
             }
         }
-        let copy = |entry: Entry| {
+        let copy = |entry: V2Entry| {
             let needs_ttl = taken.iter().any(|key| Path::new(&entry.node.key).starts_with(key));
             let copied = copy_v2(store.clone(), entry, needs_ttl);
             async { copied.await.map(drop) }
@@ -130,7 +130,11 @@ where
 /// Copies a v2 entry to the cluster's store. Returns false if it has expired or the key exists. Set
 /// `needs_ttl` if its expiring parent directory was not copied, so that the entry gets the remaining TTL
 /// itself.
-async fn copy_v2(store: EtcdClient, Entry { node, deadline }: Entry, needs_ttl: bool) -> Result<bool, ClusterError> {
+async fn copy_v2(
+    store: EtcdClient,
+    V2Entry { node, deadline }: V2Entry,
+    needs_ttl: bool,
+) -> Result<bool, ClusterError> {
     let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
     if remaining == Some(Duration::ZERO) {
         return Ok(false);
@@ -232,10 +236,10 @@ fn collect_v2_entries(mut node: Node, services: &str, inherited: Option<Instant>
     }
     if node.dir {
         if expires && found.v2.len() > before {
-            found.directories.push(Entry { node, deadline });
+            found.directories.push(V2Entry { node, deadline });
         }
     } else if node.value.is_some() && !(is_service && expires) {
-        found.v2.insert(node.key.clone(), Entry { node, deadline });
+        found.v2.insert(node.key.clone(), V2Entry { node, deadline });
     }
 }
 

@@ -12,7 +12,7 @@ use http_body_util::Full;
 use tokio::time::{sleep, timeout};
 
 use super::addresses::{detect_advertise_address, is_local_address};
-use super::renewal::{renew, sync_ca_certificate};
+use super::renewal::{renew_host_certificate, sync_ca_certificate};
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::membership::roles::StoreRole;
@@ -48,15 +48,15 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
         drop(timeout(POLL_INTERVAL, view.changed()).await);
         sleep(DEBOUNCE).await;
         let Some(cluster) = cluster.upgrade() else { return };
-        if is_duplicate(&joined).await {
-            // Run `become_duplicate` in its own task, because it aborts this maintenance task.
-            tokio::spawn(cluster.become_duplicate(joined.identity.local_config()));
+        if is_cloned_host(&joined).await {
+            // Run `restart_as_cloned_host` in its own task, because it aborts this maintenance task.
+            tokio::spawn(cluster.restart_as_cloned_host(joined.identity.local_config()));
             return;
         }
         for done in [
             cluster.refresh_members(&joined),
             cluster.refresh_address(&joined, &mut address).await,
-            renew(&joined, &mut is_ca_synced).await,
+            renew_host_certificate(&joined, &mut is_ca_synced).await,
             sync_ca_certificate(&joined, &mut is_ca_synced).await,
             update_host_record(&joined).await,
             cluster.reconcile_role(&joined).await,
@@ -70,7 +70,7 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
 
 /// Whether this machine is a clone whose original still responds at the recorded address. Checked before
 /// advertising a new address.
-async fn is_duplicate(joined: &JoinedHost) -> bool {
+async fn is_cloned_host(joined: &JoinedHost) -> bool {
     let recorded = joined
         .store
         .view
@@ -79,7 +79,7 @@ async fn is_duplicate(joined: &JoinedHost) -> bool {
         .get(&joined.identity.id)
         .map(|host| host.address.clone());
     joined
-        .has_original_at(&recorded.unwrap_or_else(|| joined.identity.local_config().address))
+        .detect_identity_conflict(&recorded.unwrap_or_else(|| joined.identity.local_config().address))
         .await
 }
 
@@ -128,7 +128,9 @@ impl Cluster {
             let role = StoreRole::Member(self.member_settings(&own, None));
             self.store_control.set_role(role).await?;
         }
-        self.store_control.advertise(self.registration_settings()).await
+        self.store_control
+            .set_registration_mode(self.registration_settings())
+            .await
     }
 
     async fn reconcile_role(&self, joined: &Arc<JoinedHost>) -> Result<(), ClusterError> {
@@ -172,7 +174,7 @@ async fn publish_new_address(joined: &JoinedHost, document: &HostDocument) -> Re
         berth_scheduler::keys::document_key("hosts", &joined.identity.id)
     );
     let members = joined.identity.local_config().peers;
-    if request_members(
+    if send_to_any_member(
         &joined.transport,
         &joined.identity.local_config().key,
         &members,
@@ -189,7 +191,7 @@ async fn publish_new_address(joined: &JoinedHost, document: &HostDocument) -> Re
 }
 
 /// Sends a form-encoded request to each member in turn until one succeeds.
-pub(super) async fn request_members(
+pub(super) async fn send_to_any_member(
     transport: &PeerTransport,
     hosts_key: &str,
     members: &[String],

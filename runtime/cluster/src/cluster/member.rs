@@ -175,7 +175,7 @@ impl Cluster {
         let lost = view
             .hosts
             .values()
-            .filter(|host| !host.is_member && view.is_lost(&host.id));
+            .filter(|host| !host.is_member && view.is_host_lost(&host.id));
         let lost: Vec<&HostDocument> = lost.map(AsRef::as_ref).collect();
         remove_incomplete_members(joined, &lost).await?;
         let members = joined.store.client.members().await.map_err(membership_error)?;
@@ -227,7 +227,7 @@ impl Cluster {
             return Ok(Err(error));
         }
         joined.identity.update_config(|own| own.is_member = true)?;
-        if let Some(running) = self.running().as_ref() {
+        if let Some(running) = self.lock_tasks().as_ref() {
             running
                 .member_address
                 .send_replace(self.store_control.addresses().first().copied());
@@ -250,7 +250,7 @@ impl Cluster {
         let members = joined.store.client.members().await.map_err(membership_error)?;
         // After an interrupted `leave` or a `member remove`, only the host record still marks it as a member.
         let is_due = |host: &&HostDocument| {
-            view.is_lost(&host.id) && view.down_for(&host.id) >= Some(self.settings.replace_member_after)
+            view.is_host_lost(&host.id) && view.down_for(&host.id) >= Some(self.settings.replace_member_after)
                 || members.iter().all(|member| member.name != host.name)
         };
         let Some(lost) = candidates.into_iter().find(is_due) else {
@@ -277,22 +277,26 @@ impl Cluster {
             return Ok(());
         }
         tracing::warn!("the other members have removed this one: the host is a gateway now");
-        self.become_gateway(joined).await
+        self.demote_to_proxy(joined).await
     }
 
     /// Stops this host's Raft member after its removal from the cluster, and starts a proxy to the remaining members.
-    pub(super) async fn become_gateway(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
+    pub(super) async fn demote_to_proxy(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         // The relay needs the current member list: a member may have just joined or changed address.
         self.refresh_members(joined)?;
         joined.identity.update_config(|own| own.is_member = false)?;
         joined.identity.dir.remove_file(CA_KEY_FILE)?;
-        if let Some(running) = self.running().as_ref() {
+        if let Some(running) = self.lock_tasks().as_ref() {
             running.member_address.send_replace(None);
         }
         if let Err(error) = self.store_control.set_role(StoreRole::Removed).await {
             tracing::warn!(reason = %error, "the data of the removed member was not set aside");
         }
-        if self.running().as_ref().is_some_and(|running| running.relay.is_some()) {
+        if self
+            .lock_tasks()
+            .as_ref()
+            .is_some_and(|running| running.relay.is_some())
+        {
             return Ok(());
         }
         self.start_relay(joined).await
@@ -300,7 +304,7 @@ impl Cluster {
 
     async fn start_relay(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         let relay = Relay::start(&self.store_control.addresses(), &joined.upstreams).await?;
-        if let Some(running) = self.running().as_mut() {
+        if let Some(running) = self.lock_tasks().as_mut() {
             running.relay = Some(relay);
         }
         Ok(())
@@ -308,7 +312,7 @@ impl Cluster {
 
     /// Stops the relay, freeing the client ports for a local store.
     pub(super) async fn stop_relay(&self) {
-        let relay = self.running().as_mut().and_then(|running| running.relay.take());
+        let relay = self.lock_tasks().as_mut().and_then(|running| running.relay.take());
         if let Some(relay) = relay {
             relay.stop().await;
         }

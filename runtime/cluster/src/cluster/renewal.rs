@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use berth_scheduler::keys;
 use berth_sdk::{GetOptions, SetOptions};
-use berth_tls::validity;
+use berth_tls::validity_period;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
@@ -51,7 +51,7 @@ fn adopt_ca_certificate(joined: &JoinedHost, certificate: &str) -> Result<(), Cl
 }
 
 /// Renews the host certificate if it expires soon or its chain does not end with the current CA certificate.
-pub(super) async fn renew(joined: &JoinedHost, is_ca_synced: &mut bool) -> Result<(), ClusterError> {
+pub(super) async fn renew_host_certificate(joined: &JoinedHost, is_ca_synced: &mut bool) -> Result<(), ClusterError> {
     let _credentials = joined.identity.credentials.lock().await;
     let (authority, identity_pem) = (
         joined.identity.dir.ca_certificate()?,
@@ -61,7 +61,7 @@ pub(super) async fn renew(joined: &JoinedHost, is_ca_synced: &mut bool) -> Resul
     if !ca_expired && is_valid_for(&identity_pem, HOST_CERT_RENEW_BEFORE) && identity_pem.ends_with(&authority) {
         return Ok(());
     }
-    if validity(&first_certificate(&authority)?).is_none_or(|valid| valid.start > now().unsigned_abs()) {
+    if validity_period(&first_certificate(&authority)?).is_none_or(|valid| valid.start > now().unsigned_abs()) {
         return Err(ClusterError::unavailable(
             "the host's clock is earlier than the CA certificate's start time",
         ));

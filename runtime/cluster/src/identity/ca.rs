@@ -97,8 +97,11 @@ impl CaKeyPair {
 
 /// The blocks of a PEM file.
 pub(crate) fn pem_blocks(text: &str) -> Vec<String> {
-    const BEGIN: &str = "-----BEGIN ";
-    text.split(BEGIN).skip(1).map(|rest| format!("{BEGIN}{rest}")).collect()
+    const PEM_BEGIN_MARKER: &str = "-----BEGIN ";
+    text.split(PEM_BEGIN_MARKER)
+        .skip(1)
+        .map(|rest| format!("{PEM_BEGIN_MARKER}{rest}"))
+        .collect()
 }
 
 /// Whether two certificates are for the same key.

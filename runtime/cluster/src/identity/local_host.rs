@@ -21,7 +21,7 @@ const HOST_CONFIG_FILE: &str = "host.json";
 const REQUIRED_DISK_BYTES: usize = 256 << 10;
 
 /// The version of `host.json`.
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const HOST_CONFIG_VERSION: u32 = 1;
 
 /// This host's cluster configuration, stored in `host.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,7 +67,7 @@ impl LocalHostConfig {
 impl Default for LocalHostConfig {
     fn default() -> Self {
         Self {
-            format: FORMAT,
+            format: HOST_CONFIG_VERSION,
             id: String::new(),
             name: String::new(),
             address: String::new(),
@@ -143,7 +143,7 @@ impl ClusterDir {
             read => read.map_err(|error| failed(&error))?,
         };
         let host: LocalHostConfig = serde_json::from_slice(&text).map_err(|error| failed(&error))?;
-        if host.format > FORMAT {
+        if host.format > HOST_CONFIG_VERSION {
             return Err(ClusterError::bad_request(format!(
                 "{} was written by a newer berth: install that one",
                 path.display()
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(read_host_config(scratch.path()), Ok(None));
         let dir = ClusterDir::in_data_dir(scratch.path());
         let host = LocalHostConfig {
-            format: FORMAT,
+            format: HOST_CONFIG_VERSION,
             id: "a1".to_owned(),
             ..LocalHostConfig::default()
         };
@@ -232,7 +232,7 @@ mod tests {
             .mode();
         assert_eq!(mode & 0o777, 0o600);
         let newer = LocalHostConfig {
-            format: FORMAT + 1,
+            format: HOST_CONFIG_VERSION + 1,
             ..host
         };
         dir.write_host_config(&newer).expect("written");

@@ -8,33 +8,33 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::join::MEMBER_PATH;
+use super::join::ANNOUNCE_MEMBER_PATH;
 use crate::identity::Identity;
 use crate::state::ClusterStore;
 use crate::state::view::host_port;
 use crate::transport::http::post_json;
-use crate::transport::tls::{CONNECT_TIMEOUT, PeerService, PeerTransport, is_host};
+use crate::transport::tls::{CONNECT_TIMEOUT, PeerService, PeerTransport, peer_has_host_id};
 
 /// How often a store member sends its address to hosts whose lease has expired.
-const INTERVAL: Duration = Duration::from_secs(5);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>, transport: Arc<PeerTransport>) {
     loop {
-        sleep(INTERVAL).await;
+        sleep(ANNOUNCE_INTERVAL).await;
         let (own, view) = (identity.local_config(), store.snapshot());
-        if !own.is_member || !view.is_ready(&own.id) {
+        if !own.is_member || !view.is_host_ready(&own.id) {
             continue;
         }
         let mut requests = JoinSet::new();
-        for host in view.hosts.values().filter(|host| view.is_lost(&host.id)).cloned() {
+        for host in view.hosts.values().filter(|host| view.is_host_lost(&host.id)).cloned() {
             let (transport, endpoint) = (Arc::clone(&transport), host_port(&own.address, own.port));
             requests.spawn(async move {
                 let stream = transport
                     .dial(&host_port(&host.address, host.port), PeerService::Joining)
                     .await;
-                if let Some(stream) = stream.ok().filter(|stream| is_host(stream, &host.id)) {
+                if let Some(stream) = stream.ok().filter(|stream| peer_has_host_id(stream, &host.id)) {
                     // Ignore errors: hosts running an older Berth version reject this address announcement.
-                    drop(post_json::<()>(stream, MEMBER_PATH, &endpoint, CONNECT_TIMEOUT).await);
+                    drop(post_json::<()>(stream, ANNOUNCE_MEMBER_PATH, &endpoint, CONNECT_TIMEOUT).await);
                 }
             });
         }

@@ -29,7 +29,7 @@ pub(crate) async fn report_faults(agent: Arc<AgentState>, mut promotion: watch::
     loop {
         agent
             .store
-            .wait_for_view(Duration::MAX, |view| {
+            .wait_for_cached_state(Duration::MAX, |view| {
                 view.hosts.contains_key(&agent.identity.id).then_some(())
             })
             .await;
@@ -63,12 +63,12 @@ pub(crate) async fn report_faults(agent: Arc<AgentState>, mut promotion: watch::
         let view = agent.store.snapshot();
         agent.engines.unreachable.send_if_modified(|hosts| {
             let before = hosts.len();
-            hosts.retain(|host| view.is_ready(host));
+            hosts.retain(|host| view.is_host_ready(host));
             hosts.len() != before
         });
         // Also wake up if the stored fault report is replaced, because restoring a backup can bring back old faults.
         let index = stored.map(|stored| stored.index);
-        let replaced = agent.store.wait_for_view(Duration::MAX, |view| {
+        let replaced = agent.store.wait_for_cached_state(Duration::MAX, |view| {
             let now = view.faults.get(&agent.identity.id)?;
             (Some(now.index) != index && **now != faults).then_some(())
         });

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_NOT_FOUND};
-use berth_discovery::follow::{IDLE_CONNECTION_TIMEOUT, until_multiple_of};
-use berth_scheduler::AWAY;
+use berth_discovery::follow::{IDLE_CONNECTION_TIMEOUT, time_until_aligned_tick};
+use berth_scheduler::LEASE_DAEMON_STOPPED;
 use berth_scheduler::keys::document_key as key;
 use berth_sdk::{EtcdClient, SetOptions};
 use tokio::sync::watch;
@@ -89,7 +89,7 @@ impl Heartbeat {
                     is_held = true;
                     // All hosts renew at the same instants, so their writes share an fsync and the leases of
                     // hosts that fail together expire together.
-                    sleep(until_multiple_of(LEASE_HEARTBEAT_INTERVAL)).await;
+                    sleep(time_until_aligned_tick(LEASE_HEARTBEAT_INTERVAL)).await;
                 }
                 Err(error) if error.store_code() == Some(COMPARE_FAILED) => {
                     is_held = false;
@@ -127,7 +127,7 @@ impl Heartbeat {
             .agent
             .store
             .writer
-            .set(&key("leases", &self.agent.identity.id), AWAY, &options)
+            .set(&key("leases", &self.agent.identity.id), LEASE_DAEMON_STOPPED, &options)
             .await
         {
             // Compute the containers' kill deadlines (fencing) from the normal lease TTL, not the extended

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use berth_discovery::follow::until_multiple_of;
+use berth_discovery::follow::time_until_aligned_tick;
 use berth_scheduler::StoredStatus;
 use berth_scheduler::keys::document_key as key;
 use berth_sdk::{EtcdClient, SetOptions};
@@ -14,7 +14,7 @@ use berth_wire::docker::ContainerSummary;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::agent::AgentState;
-use crate::agent::documents::{MAX_INVENTORY_ITEMS, is_anonymous, is_user_network};
+use crate::agent::documents::{MAX_INVENTORY_ITEMS, is_anonymous_volume, is_user_network};
 use crate::error::ClusterError;
 use crate::identity::machine::{load_average, meminfo_bytes, now};
 
@@ -45,14 +45,14 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
             // its container is created and removed after it, so this catches containers created or removed
             // during the listing.
             let mut placed: BTreeSet<String> = agent.records.ids().into_iter().collect();
-            let containers = containers(&agent).await?;
+            let containers = list_local_containers(&agent).await?;
             placed.extend(agent.records.ids());
             let status = HostStatus {
                 containers,
                 load: load_average(),
                 memory_free: meminfo_bytes("MemAvailable:"),
                 time: now(),
-                inventory: inventory(&agent).await?,
+                inventory: collect_inventory(&agent).await?,
             };
             let is_reported = reported.as_ref().is_some_and(|reported: &HostStatus| {
                 let is_same = reported.containers == status.containers && reported.inventory == status.inventory;
@@ -84,7 +84,7 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
             continue;
         }
         if is_due {
-            due = Instant::now() + until_multiple_of(SAMPLE_INTERVAL);
+            due = Instant::now() + time_until_aligned_tick(SAMPLE_INTERVAL);
         }
         drop(timeout_at(due, agent.events.for_status.notified()).await);
         sleep(DEBOUNCE).await;
@@ -97,7 +97,7 @@ fn has_similar_load(reported: &HostStatus, now: &HostStatus, all_memory: u64) ->
         && reported.memory_free.abs_diff(now.memory_free) < all_memory / MEMORY_THRESHOLD_DIVISOR
 }
 
-async fn containers(agent: &AgentState) -> Result<Vec<ContainerSummary>, ClusterError> {
+async fn list_local_containers(agent: &AgentState) -> Result<Vec<ContainerSummary>, ClusterError> {
     let mut containers = agent.engines.local().containers().await?;
     for container in &mut containers {
         // The status text contains a relative time, so it would change constantly.
@@ -106,7 +106,7 @@ async fn containers(agent: &AgentState) -> Result<Vec<ContainerSummary>, Cluster
     Ok(containers)
 }
 
-async fn inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
+async fn collect_inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
     let engine = agent.engines.local();
     let (mut images, networks) = (engine.images(false).await?, engine.networks().await?);
     // A cluster container's image may exist here only as an intermediate image. List those last, so the limit
@@ -128,14 +128,14 @@ async fn inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
             .map(|image| (image.id, image.repo_tags))
             .collect(),
         volumes: volumes
-            .filter(|name| !is_anonymous(name))
+            .filter(|name| !is_anonymous_volume(name))
             .take(MAX_INVENTORY_ITEMS)
             .collect(),
         networks: networks
             .take(MAX_INVENTORY_ITEMS)
             .map(|network| (network.id, network.name))
             .collect(),
-        reserved: agent.reserved(),
+        reserved: agent.reserved_resources(),
     })
 }
 

@@ -22,14 +22,14 @@ use crate::state::commit::write_host;
 use crate::state::view::{QuorumView, View, host_port};
 use crate::transport::http::post_json;
 use crate::transport::tls::{connect_pinned, is_unknown_ca};
-use berth_scheduler::keys::{document_key as key, membership, next_ca};
+use berth_scheduler::keys::{ca_rotation, document_key as key, membership};
 
 /// The routes of the peer server.
 pub(crate) const JOIN_PATH: &str = "/join";
 pub(crate) const RENEW_PATH: &str = "/renew";
-pub(crate) const DUPLICATE_PATH: &str = "/duplicate";
+pub(crate) const CLONE_CHECK_PATH: &str = "/duplicate";
 pub(crate) const ROTATE_PATH: &str = "/rotate";
-pub(crate) const MEMBER_PATH: &str = "/member";
+pub(crate) const ANNOUNCE_MEMBER_PATH: &str = "/member";
 pub(crate) const CA_KEY_PATH: &str = "/authority";
 
 /// Default cluster port.
@@ -38,7 +38,7 @@ pub(crate) const DEFAULT_CLUSTER_PORT: u16 = 2377;
 /// Timeout for a join request, during which the admitting host connects back twice.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for connecting back to a joining host.
-const CALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
+const CONNECT_BACK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum clock skew allowed for a joining host.
 const MAX_CLOCK_SKEW_SECS: i64 = 60;
 
@@ -57,7 +57,7 @@ pub(crate) struct AdmissionRequest {
 
 /// The response to a successful join request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Admission {
+pub(crate) struct AdmissionResponse {
     pub(crate) certificate: String,
     pub(crate) authority: String,
     /// The secret shared by all hosts of the cluster.
@@ -97,7 +97,7 @@ pub(crate) fn source_address_for(other: SocketAddr) -> io::Result<IpAddr> {
 pub(crate) async fn send_join_request(
     token: &JoinToken,
     applicant: &AdmissionRequest,
-) -> Result<Admission, ClusterError> {
+) -> Result<AdmissionResponse, ClusterError> {
     let (mut failures, mut foreign) = (Vec::new(), None);
     for endpoint in &token.addresses {
         match connect_pinned(endpoint, token.fingerprint).await {
@@ -136,7 +136,7 @@ async fn verify_challenge(endpoint: &str, password: &str) -> io::Result<bool> {
         stream.take(256).read_to_string(&mut received).await?;
         Ok(received == password)
     };
-    timeout(CALLBACK_TIMEOUT, reading)
+    timeout(CONNECT_BACK_TIMEOUT, reading)
         .await
         .map_err(|_| io::ErrorKind::TimedOut)?
 }
@@ -153,7 +153,10 @@ pub(crate) struct AdmittingHost<'a> {
 }
 
 /// Validates a join request and admits the host.
-pub(crate) async fn admit(host: AdmittingHost<'_>, applicant: AdmissionRequest) -> Result<Admission, ClusterError> {
+pub(crate) async fn admit(
+    host: AdmittingHost<'_>,
+    applicant: AdmissionRequest,
+) -> Result<AdmissionResponse, ClusterError> {
     check_secret(host.store, &applicant.secret).await?;
     let joining = &applicant.host;
     if joining.format != FORMAT {
@@ -167,7 +170,7 @@ pub(crate) async fn admit(host: AdmittingHost<'_>, applicant: AdmissionRequest) 
     let certificate = host.ca.sign(&joining.id, &applicant.public_key)?;
     let document = register(&host, joining).await?;
     tracing::info!(host = document.name, address = document.address, "a host has joined");
-    Ok(Admission {
+    Ok(AdmissionResponse {
         certificate,
         authority: host.ca.certificate,
         key: host.key.to_owned(),
@@ -200,7 +203,7 @@ async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<Ho
             ..Condition::default()
         };
         let no_ca_rotation = Condition {
-            key: next_ca(),
+            key: ca_rotation(),
             prev_exist: Some(false),
             ..Condition::default()
         };
@@ -312,7 +315,7 @@ async fn check_reachable(host_name: &str, applicant: &AdmissionRequest) -> Resul
         Err(error) => return Err(closed(joining.port, error.to_string())),
     }
     let peers = TcpStream::connect(host_port(&joining.address, applicant.peer_port));
-    match timeout(CALLBACK_TIMEOUT, peers).await {
+    match timeout(CONNECT_BACK_TIMEOUT, peers).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(closed(applicant.peer_port, error.to_string())),
         Err(_) => Err(closed(applicant.peer_port, "no response".to_owned())),

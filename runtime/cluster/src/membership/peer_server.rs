@@ -31,7 +31,7 @@ use crate::identity::Identity;
 use crate::identity::ca::CaKeyPair;
 use crate::identity::local_host::CA_KEY_FILE as AUTHORITY_KEY_FILE;
 use crate::membership::join::{
-    self, CA_KEY_PATH, DUPLICATE_PATH, JOIN_PATH, MEMBER_PATH, PemResponse, RENEW_PATH, ROTATE_PATH,
+    self, ANNOUNCE_MEMBER_PATH, CA_KEY_PATH, CLONE_CHECK_PATH, JOIN_PATH, PemResponse, RENEW_PATH, ROTATE_PATH,
 };
 use crate::membership::rotation::Rotation;
 use crate::state::ClusterStore;
@@ -74,7 +74,7 @@ pub(crate) struct PeerServer {
 }
 
 /// The remote end of a peer connection.
-struct Caller {
+struct RemotePeer {
     address: IpAddr,
     /// Host ID from the client certificate, and whether that certificate is currently valid.
     host: Option<(String, bool)>,
@@ -104,14 +104,14 @@ impl PeerServer {
         }
     }
 
-    async fn handshake(&self, stream: TcpStream) -> io::Result<(TlsStream<TcpStream>, Caller)> {
+    async fn handshake(&self, stream: TcpStream) -> io::Result<(TlsStream<TcpStream>, RemotePeer)> {
         stream.set_nodelay(true)?;
         enable_keepalive(&stream)?;
         let handshake = timeout(HANDSHAKE_TIMEOUT, self.transport.acceptor().accept(stream));
         let stream = handshake.await.map_err(|_| io::ErrorKind::TimedOut)??;
         let (socket, session) = stream.get_ref();
         let certificate = session.peer_certificates().and_then(|certificate| certificate.first());
-        let caller = Caller {
+        let caller = RemotePeer {
             address: socket.peer_addr()?.ip().to_canonical(),
             host: certificate.and_then(|certificate| {
                 let name = berth_tls::common_name(certificate)?;
@@ -149,7 +149,7 @@ impl PeerServer {
                 let _permit = timeout(HANDSHAKE_TIMEOUT, engine.acquire()).await?;
                 self.forward_to_engine(&mut stream, &host).await
             } else {
-                let (_permit, request) = self.admit_to_store(&mut stream, store).await?;
+                let (_permit, request) = self.limit_store_connections(&mut stream, store).await?;
                 self.forward_to_store(&mut stream, &host, request).await
             }
         };
@@ -175,13 +175,13 @@ impl PeerServer {
         tokio::select! {
             biased;
             () = self.store.wait_for_removal(host) => Err(unknown_host_io_error()),
-            piped = pipe(caller, engine) => piped,
+            piped = proxy_until_closed(caller, engine) => piped,
         }
     }
 
     /// Applies the connection limit, except to a host's own requests: applications on gateways must not block a lease
     /// renewal. Returns the first request if it had to be read to tell them apart.
-    async fn admit_to_store<'a>(
+    async fn limit_store_connections<'a>(
         &self,
         caller: &mut TlsStream<TcpStream>,
         limit: &'a Semaphore,
@@ -223,7 +223,7 @@ impl PeerServer {
                 copy(&mut member, caller).await?;
                 return caller.shutdown().await;
             }
-            self.store.until_synced().await;
+            self.store.wait_for_initial_sync().await;
             if !self.store.snapshot().is_synced {
                 return reject(
                     caller,
@@ -243,7 +243,7 @@ impl PeerServer {
         tokio::select! {
             biased;
             () = self.store.wait_for_removal(host) => {}
-            piped = pipe(caller, &mut member) => return piped,
+            piped = proxy_until_closed(caller, &mut member) => return piped,
         }
         // A leaving host still gets the response to the write that removed it.
         timeout(REMOVAL_GRACE_PERIOD, copy(&mut member, caller))
@@ -254,7 +254,7 @@ impl PeerServer {
     async fn serve_requests(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send,
-        caller: &Caller,
+        caller: &RemotePeer,
         revoked: &watch::Receiver<()>,
     ) -> io::Result<()> {
         let service = service_fn(|request: Request<Incoming>| async {
@@ -283,7 +283,7 @@ impl PeerServer {
         connection.await.map_err(io::Error::other)
     }
 
-    async fn respond(&self, request: Request<Incoming>, caller: &Caller) -> Result<Vec<u8>, ClusterError> {
+    async fn respond(&self, request: Request<Incoming>, caller: &RemotePeer) -> Result<Vec<u8>, ClusterError> {
         let path = request.uri().path().to_owned();
         match (path.as_str(), &caller.host) {
             (JOIN_PATH, _) => {
@@ -296,41 +296,41 @@ impl PeerServer {
                     store: &self.store.client,
                     view: self.store.view.borrow().clone(),
                 };
-                json(&join::admit(host, applicant).await?)
+                encode_json(&join::admit(host, applicant).await?)
             }
             // Renewal accepts an expired certificate: the host may have been offline past its expiry.
             (RENEW_PATH, Some((host, _))) if self.store.has_host(host).await? => {
                 let renewal: join::RenewalRequest = read_json(request).await?;
                 let text = self.ca_key_pair()?.sign(host, &renewal.public_key)?;
-                json(&PemResponse { text })
+                encode_json(&PemResponse { text })
             }
-            (DUPLICATE_PATH, Some((host, _))) if *host == self.identity.id => {
+            (CLONE_CHECK_PATH, Some((host, _))) if *host == self.identity.id => {
                 let is_other = read_json::<String>(request).await? != self.identity.lease;
                 if is_other {
                     let address = caller.address;
                     tracing::error!(%address, "another machine has a copied disk of this host: run berth leave there, and then berth join");
                 }
-                json(&is_other)
+                encode_json(&is_other)
             }
             // Accept a member's address announcement even before the cluster state is loaded, because this
             // host may need that address to reach the store at all.
-            (MEMBER_PATH, Some((host, true)))
+            (ANNOUNCE_MEMBER_PATH, Some((host, true)))
                 if !self.store.snapshot().is_synced || self.store.has_host(host).await? =>
             {
                 self.upstreams
                     .announced
                     .send_replace(Some((host.clone(), read_json(request).await?)));
-                json(&())
+                encode_json(&())
             }
             (ROTATE_PATH, Some((host, true))) if self.store.has_host(host).await? => {
                 let (rotation, step) = (Arc::clone(&self.rotation), read_json(request).await?);
                 // Run the CA rotation step in its own task, so that a client disconnect does not cancel it.
                 let applied = tokio::spawn(async move { rotation.apply(&step).await }).await;
-                json(&applied.map_err(|error| ClusterError::internal("rotating the CA", &error))??)
+                encode_json(&applied.map_err(|error| ClusterError::internal("rotating the CA", &error))??)
             }
             (CA_KEY_PATH, Some((host, true))) if self.store.has_host(host).await? => {
                 let text = self.identity.dir.read(AUTHORITY_KEY_FILE)?;
-                json(&PemResponse { text })
+                encode_json(&PemResponse { text })
             }
             _ => Err(unknown_host_error()),
         }
@@ -358,7 +358,10 @@ fn unknown_host_io_error() -> io::Error {
 }
 
 /// Copies in both directions until EOF. A peer that half-closes and then disappears is detected only by TCP keepalive.
-async fn pipe(caller: &mut TlsStream<TcpStream>, mut upstream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+async fn proxy_until_closed(
+    caller: &mut TlsStream<TcpStream>,
+    mut upstream: impl AsyncRead + AsyncWrite + Unpin,
+) -> io::Result<()> {
     let socket = std::net::TcpStream::from(caller.get_ref().0.as_fd().try_clone_to_owned()?);
     let reset = async {
         loop {
@@ -382,6 +385,6 @@ async fn read_json<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T,
     serde_json::from_slice(&body).map_err(|error| ClusterError::bad_request(format!("invalid request body: {error}")))
 }
 
-fn json(document: &impl Serialize) -> Result<Vec<u8>, ClusterError> {
+fn encode_json(document: &impl Serialize) -> Result<Vec<u8>, ClusterError> {
     serde_json::to_vec(document).map_err(|error| ClusterError::internal("writing a response", &error))
 }

@@ -40,7 +40,7 @@ pub trait StoreControl: Debug + Send + Sync {
     ///
     /// # Errors
     /// The error lists the flags that a gateway does not support.
-    fn check_gateway(&self) -> Result<(), ClusterError>;
+    fn check_proxy_supports_flags(&self) -> Result<(), ClusterError>;
 
     /// The `Host` header filter from `--host-whitelist`, for the store proxy on a non-member host.
     ///
@@ -50,11 +50,11 @@ pub trait StoreControl: Debug + Send + Sync {
 
     /// Sets the shared secrets with which a member authenticates hosts. With `revokes`, also closes all host
     /// and member connections.
-    fn accept_hosts_keys(&self, accepted: Vec<String>, revokes: bool);
+    fn set_accepted_secrets(&self, accepted: Vec<String>, revokes: bool);
 
     /// Cuts clients off from the store and serves it on temporary ports until the next [`Self::set_role`].
     /// Returns their URLs.
-    fn isolate(&self) -> ClusterFuture<'_, String>;
+    fn isolate_from_clients(&self) -> ClusterFuture<'_, String>;
 
     /// Archives the standalone store data that an earlier join set aside, so that a later `berth leave` does
     /// not restore it by mistake.
@@ -79,9 +79,9 @@ pub trait StoreControl: Debug + Send + Sync {
     fn addresses(&self) -> Vec<SocketAddr>;
 
     /// Switches container registration to cluster mode, or to standalone mode with `None`.
-    fn advertise(&self, advertised: Option<ClusterRegistration>) -> ClusterFuture<'_, ()>;
+    fn set_registration_mode(&self, advertised: Option<ClusterRegistration>) -> ClusterFuture<'_, ()>;
 
-    /// Stops registering containers until the next [`Self::advertise`]. With `unregisters` their keys are removed first.
+    /// Stops registering containers until the next [`Self::set_registration_mode`]. With `unregisters` their keys are removed first.
     fn pause_registration(&self, unregisters: bool) -> ClusterFuture<'_, ()>;
 
     /// Binds the cluster socket.
@@ -201,14 +201,14 @@ pub(crate) fn replaceable_members<'a>(view: &'a View, own: &str) -> Vec<&'a Host
     let gateways = view
         .hosts
         .values()
-        .filter(|host| !host.is_member && view.is_ready(&host.id));
+        .filter(|host| !host.is_member && view.is_host_ready(&host.id));
     let first = gateways.min_by_key(|host| (has_failed_promotion(view, &host.id), host.since, &host.id));
     if first.is_none_or(|first| first.id != own) {
         return Vec::new();
     }
     let hosts = view.hosts.values().map(AsRef::as_ref);
     hosts
-        .filter(|host: &&HostDocument| host.is_member && view.is_lost(&host.id))
+        .filter(|host: &&HostDocument| host.is_member && view.is_host_lost(&host.id))
         .collect()
 }
 
@@ -216,7 +216,7 @@ pub(crate) fn replaceable_members<'a>(view: &'a View, own: &str) -> Vec<&'a Host
 mod tests {
     use super::*;
 
-    fn view(members: usize, others: usize) -> View {
+    fn cluster_with_hosts(members: usize, others: usize) -> View {
         let mut view = View::default();
         for number in 0..members + others {
             let host = HostDocument {
@@ -240,7 +240,7 @@ mod tests {
             (5, 9, &[]),
             (1, 3, &["01", "02"]),
         ] {
-            let view = view(members, others);
+            let view = cluster_with_hosts(members, others);
             let chosen: Vec<&str> = view
                 .hosts
                 .values()

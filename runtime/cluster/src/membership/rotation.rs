@@ -24,7 +24,7 @@ use crate::transport::tls::PeerTransport;
 const RELOAD_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Phase {
+pub(crate) enum RotationPhase {
     /// Accept the new credentials too.
     Trust,
     /// Present the new credentials.
@@ -36,7 +36,7 @@ pub(crate) enum Phase {
 /// One rotation phase, sent by the host that coordinates the rotation.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct RotationStep {
-    pub(crate) phase: Phase,
+    pub(crate) phase: RotationPhase,
     pub(crate) authority: CaKeyPair,
     pub(crate) hosts_key: String,
 }
@@ -52,7 +52,7 @@ pub(crate) struct Rotation {
     pub(crate) revoked: watch::Sender<()>,
 }
 
-pub(crate) fn key_header(key: &str) -> Result<HeaderValue, ClusterError> {
+pub(crate) fn encode_secret_header(key: &str) -> Result<HeaderValue, ClusterError> {
     let mut header =
         HeaderValue::from_str(key).map_err(|error| ClusterError::internal("reading the host's key", &error))?;
     header.set_sensitive(true);
@@ -64,7 +64,7 @@ impl Rotation {
     pub(crate) async fn apply(&self, step: &RotationStep) -> Result<(), ClusterError> {
         let _credentials = self.identity.credentials.lock().await;
         self.check_is_latest(step).await?;
-        let header = key_header(&step.hosts_key)?;
+        let header = encode_secret_header(&step.hosts_key)?;
         self.write_certificates(step)?;
         let own = self.identity.update_config(|own| {
             let mut keys = own.other_keys.clone();
@@ -74,13 +74,13 @@ impl Rotation {
             own.other_keys = keys;
         })?;
         self.transport.reload()?;
-        if step.phase != Phase::Trust {
+        if step.phase != RotationPhase::Trust {
             *self.header.write().unwrap_or_else(PoisonError::into_inner) = header;
         }
         tokio::time::sleep(RELOAD_DELAY).await;
         self.store_control
-            .accept_hosts_keys(own.accepted_keys(), step.phase == Phase::Revoke);
-        if step.phase == Phase::Revoke {
+            .set_accepted_secrets(own.accepted_keys(), step.phase == RotationPhase::Revoke);
+        if step.phase == RotationPhase::Revoke {
             self.revoked.send_replace(());
             tracing::info!("the cluster has a new CA");
         }
@@ -93,7 +93,7 @@ impl Rotation {
             quorum: true,
             ..GetOptions::default()
         };
-        match self.store.writer.get(&keys::next_ca(), quorum).await {
+        match self.store.writer.get(&keys::ca_rotation(), quorum).await {
             Ok(response) if response.event.node.value.as_ref() == Some(&step.authority.certificate) => Ok(()),
             Err(error) if error.store_code() != Some(berth_discovery::error_codes::KEY_NOT_FOUND) => {
                 Err(ClusterError::unavailable(error.chain()))
@@ -108,15 +108,15 @@ impl Rotation {
         let dir = &self.identity.dir;
         if dir.path(CA_KEY_FILE).exists() {
             // Keep earlier keys for decrypting old backups.
-            let phase = if *phase == Phase::Trust {
-                Phase::Trust
+            let phase = if *phase == RotationPhase::Trust {
+                RotationPhase::Trust
             } else {
-                Phase::Switch
+                RotationPhase::Switch
             };
             dir.update_pem_blocks(CA_KEY_FILE, |keys| phase.apply_to(keys, &authority.key))?;
         }
         dir.update_pem_blocks(CA_CERT_FILE, |trusted| phase.apply_to(trusted, &authority.certificate))?;
-        if *phase == Phase::Switch {
+        if *phase == RotationPhase::Switch {
             let (private, public) = generate_key_pair()?;
             dir.write(HOST_PEM_FILE, &(private + &authority.sign(&self.identity.id, &public)?))?;
         }
@@ -124,11 +124,11 @@ impl Rotation {
     }
 }
 
-impl Phase {
+impl RotationPhase {
     /// Applies this phase to a credential list whose first entry is the active one.
     fn apply_to(self, list: &mut Vec<String>, new: &String) {
-        if self != Phase::Trust {
-            list.retain(|old| self == Phase::Switch && old != new);
+        if self != RotationPhase::Trust {
+            list.retain(|old| self == RotationPhase::Switch && old != new);
             list.insert(0, new.clone());
         } else if !list.contains(new) {
             list.push(new.clone());

@@ -12,7 +12,7 @@ use http::{Method, StatusCode};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::find::is_stray;
+use super::find::is_stale_copy;
 use super::request_head::RequestHead;
 use super::short_ids::is_short_id;
 use super::{RESPONSE_TIMEOUT, Route, Router};
@@ -25,21 +25,21 @@ use crate::transport::http::BufferedResponse;
 /// Timeout for engine requests. Very long, because the client chooses the container's stop timeout.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// How long to wait for the store to record a command. Long enough for a leader election.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
+const STORE_UPDATE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long to wait for a container's host to report a command's effect to the store, before this host
 /// records it or repeats the command.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+const STATUS_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the container is inspected while waiting for its status report.
 const INSPECT_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay after a write conflict.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-fn respond(response: &BufferedResponse) -> Route {
+fn pass_through_response(response: &BufferedResponse) -> Route {
     Route::Respond(response.status, response.json().unwrap_or_default())
 }
 
 /// The error for a container that is missing from its last known host while the store is unavailable.
-fn not_located_error() -> ClusterError {
+fn container_host_unknown_error() -> ClusterError {
     ClusterError::unavailable(
         "the container is no longer on its last known host, and the cluster's store has not recorded this command. Repeat it when \
          berth hosts shows the hosts as ready. A host's own socket works without the store",
@@ -62,7 +62,7 @@ impl Router {
         let is_recorded = host == self.identity.id && self.agent.records.get(id).is_some();
         let view = self.store.snapshot();
         if view.containers.contains_key(id) {
-            return is_recorded || !is_stray(&view, host, id);
+            return is_recorded || !is_stale_copy(&view, host, id);
         }
         // An unknown container on another host may be a cluster container that the cached cluster state does
         // not show yet.
@@ -71,7 +71,7 @@ impl Router {
     }
 
     /// The error for a command that `host` executed but the store did not record.
-    fn unrecorded_error(&self, host: &str, done: &str) -> ClusterError {
+    fn store_not_updated_error(&self, host: &str, done: &str) -> ClusterError {
         let view = self.store.view.borrow();
         let host = view.hosts.get(host).map_or("this host", |host| &host.name);
         ClusterError::unavailable(format!(
@@ -83,11 +83,11 @@ impl Router {
 
     /// Waits until the cached cluster state is up to date for this container. If the container no longer has
     /// the requested name, catches up further, since another container may have taken the name.
-    async fn catch_up(&self, reference: &str, id: &str) {
-        self.store.catch_up(id).await;
+    async fn sync_cache_for_reference(&self, reference: &str, id: &str) {
+        self.store.sync_cached_container(id).await;
         let has_name = |entry: Container| entry.name() == reference.trim_start_matches('/');
         if !id.starts_with(reference) && !self.cluster_container(id).is_some_and(has_name) {
-            self.store.catch_up_fully().await;
+            self.store.sync_entire_cache().await;
         }
     }
 
@@ -96,7 +96,7 @@ impl Router {
     fn require_not_replaced(&self, reference: &str, id: &str) -> Result<(), ClusterError> {
         let view = self.store.snapshot();
         let has_name =
-            |entry: &Container| entry.observed().is_some() && entry.name() == reference.trim_start_matches('/');
+            |entry: &Container| entry.reported_status().is_some() && entry.name() == reference.trim_start_matches('/');
         if !view.containers.get(id).is_some_and(has_name) && view.containers.values().any(has_name) {
             return Err(ClusterError::Conflict(format!(
                 "the command went to the container {id}, but {reference} now refers to another one: repeat it for that one"
@@ -106,7 +106,7 @@ impl Router {
     }
 
     /// Waits until the store shows the container on `host`, not moving between hosts, and `is_done` returns true.
-    pub(super) async fn until_recorded(
+    pub(super) async fn wait_for_store_update(
         &self,
         (host, id): (&str, &str),
         done: &str,
@@ -114,17 +114,17 @@ impl Router {
     ) -> Result<(), ClusterError> {
         let recorded = self
             .store
-            .wait_for_view(RECORD_TIMEOUT, |view| match view.containers.get(id) {
+            .wait_for_cached_state(STORE_UPDATE_TIMEOUT, |view| match view.containers.get(id) {
                 None => (view.is_synced).then_some(true),
                 Some(entry) if entry.host() != Some(host) => Some(false),
-                Some(entry) => (entry.is_settled() && is_done(entry)).then_some(true),
+                Some(entry) => (entry.is_created_on_assigned_host() && is_done(entry)).then_some(true),
             });
         match recorded.await {
             Some(true) => Ok(()),
             Some(false) => Err(ClusterError::unavailable(format!(
                 "the container was {done}, but it is moving to another host, which may undo that: repeat the command"
             ))),
-            None => Err(self.unrecorded_error(host, done)),
+            None => Err(self.store_not_updated_error(host, done)),
         }
     }
 
@@ -151,35 +151,43 @@ impl Router {
             if response.status.is_success() {
                 status = response.status;
             } else if !was_stopped && !has_left {
-                return Ok(respond(&response));
+                return Ok(pass_through_response(&response));
             }
             if let Some(cancel) = cancel_start(&self.store.snapshot(), &id)
                 && self.store.write(&cancel).await == CommitOutcome::Applied
             {
                 return Ok(Route::Respond(StatusCode::NO_CONTENT, Value::Null));
             }
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + RECORD_TIMEOUT);
-            if timeout_at(deadline, self.catch_up(reference, &id)).await.is_err() {
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + STORE_UPDATE_TIMEOUT);
+            if timeout_at(deadline, self.sync_cache_for_reference(reference, &id))
+                .await
+                .is_err()
+            {
                 return Err(if has_left && !status.is_success() {
-                    not_located_error()
+                    container_host_unknown_error()
                 } else {
-                    self.unrecorded_error(&host, "stopped")
+                    self.store_not_updated_error(&host, "stopped")
                 });
             }
             self.require_not_replaced(reference, &id)?;
             let is_stopped = |entry: &Container| entry.run_state() != RunState::Running;
-            let attempt = timeout(REPORT_TIMEOUT, self.until_recorded((&host, &id), "stopped", is_stopped));
+            let attempt = timeout(
+                STATUS_REPORT_TIMEOUT,
+                self.wait_for_store_update((&host, &id), "stopped", is_stopped),
+            );
             match attempt
                 .await
-                .unwrap_or_else(|_| Err(self.unrecorded_error(&host, "stopped")))
+                .unwrap_or_else(|_| Err(self.store_not_updated_error(&host, "stopped")))
             {
                 // The container was removed, not moved.
-                Ok(()) if has_left && !status.is_success() => return Ok(respond(&response)),
+                Ok(()) if has_left && !status.is_success() => return Ok(pass_through_response(&response)),
                 Ok(()) => return Ok(Route::Respond(status, Value::Null)),
                 Err(error) if Instant::now() >= deadline => return Err(error),
                 Err(_) => sleep(5 * RETRY_INTERVAL).await,
             }
-            let moved = self.cluster_container(&id).filter(Container::is_settled);
+            let moved = self
+                .cluster_container(&id)
+                .filter(Container::is_created_on_assigned_host);
             host = moved.as_ref().and_then(Container::host).map_or(host, str::to_owned);
         }
     }
@@ -215,10 +223,10 @@ impl Router {
             .send(&host, (Method::POST, &target), &body, ENGINE_TIMEOUT)
             .await?;
         if response.status.is_success() {
-            self.until_reported(reference, (&host, id), done, are_changes_reported)
+            self.wait_for_status_report(reference, (&host, id), done, are_changes_reported)
                 .await?;
         }
-        Ok(respond(&response))
+        Ok(pass_through_response(&response))
     }
 
     /// Handles `docker rm --link`, which removes a link between containers.
@@ -237,10 +245,10 @@ impl Router {
             .send(&host, (Method::DELETE, &target), &Value::Null, ENGINE_TIMEOUT)
             .await?;
         if response.status.is_success() {
-            self.until_reported(reference, (&host, &id), "unlinked", are_changes_reported)
+            self.wait_for_status_report(reference, (&host, &id), "unlinked", are_changes_reported)
                 .await?;
         }
-        Ok(respond(&response))
+        Ok(pass_through_response(&response))
     }
 
     /// Handles `start` and `restart`. Waits for the store, because only containers recorded as running fail over.
@@ -249,7 +257,7 @@ impl Router {
         let target = head.with_segment(1, &id);
         let fails_over = self
             .cluster_container(&id)
-            .map_or(host != self.identity.id, |entry| entry.restarts_elsewhere())
+            .map_or(host != self.identity.id, |entry| entry.would_fail_over())
             && !pinned_containers_on(&self.store.snapshot(), &host).contains(id.as_str());
         if !fails_over || !self.may_be_cluster_managed(&host, &id) || head.has_body() {
             return Ok(Route::Forward(host, target));
@@ -262,15 +270,15 @@ impl Router {
             let is_known = |inspected: &ContainerInspect, status: &ContainerStatus| {
                 status.run_state == RunState::Running || !inspected.state.running
             };
-            self.until_reported(reference, (&host, &id), "started", is_known)
+            self.wait_for_status_report(reference, (&host, &id), "started", is_known)
                 .await?;
         }
-        Ok(respond(&response))
+        Ok(pass_through_response(&response))
     }
 
     /// Waits until the stored status matches the engine. Re-inspects repeatedly, because other clients may
     /// change the container too.
-    async fn until_reported(
+    async fn wait_for_status_report(
         &self,
         reference: &str,
         (host, id): (&str, &str),
@@ -278,25 +286,27 @@ impl Router {
         agrees: impl Fn(&ContainerInspect, &ContainerStatus) -> bool,
     ) -> Result<(), ClusterError> {
         let reported = async {
-            self.catch_up(reference, id).await;
+            self.sync_cache_for_reference(reference, id).await;
             self.require_not_replaced(reference, id)?;
             loop {
                 let inspected = self.engines.for_host(host).container(id).await;
-                let inspected = inspected.map_err(|_| self.unrecorded_error(host, done))?;
+                let inspected = inspected.map_err(|_| self.store_not_updated_error(host, done))?;
                 let is_done = |entry: &Container| {
                     inspected
                         .as_ref()
-                        .zip(entry.observed())
+                        .zip(entry.reported_status())
                         .is_some_and(|(inspected, status)| agrees(inspected, status))
                 };
-                if let Ok(result) = timeout(INSPECT_INTERVAL, self.until_recorded((host, id), done, is_done)).await {
+                if let Ok(result) =
+                    timeout(INSPECT_INTERVAL, self.wait_for_store_update((host, id), done, is_done)).await
+                {
                     return result;
                 }
             }
         };
-        timeout(RECORD_TIMEOUT, reported)
+        timeout(STORE_UPDATE_TIMEOUT, reported)
             .await
-            .unwrap_or_else(|_| Err(self.unrecorded_error(host, done)))
+            .unwrap_or_else(|_| Err(self.store_not_updated_error(host, done)))
     }
 
     /// Removes a container. If it is moving or its host is down, it is removed in the store and its host
@@ -316,7 +326,7 @@ impl Router {
             return Ok(Route::Forward(host, target));
         }
         let view = self.store.snapshot();
-        let is_host_down = host != self.identity.id && !view.is_ready(&host) && view.containers.contains_key(&id);
+        let is_host_down = host != self.identity.id && !view.is_host_ready(&host) && view.containers.contains_key(&id);
         let is_moving = self
             .cluster_container(&id)
             .is_some_and(|entry| entry.state() != ContainerState::Settled);
@@ -356,7 +366,7 @@ impl Router {
         if response.status.is_success() || response.status == StatusCode::NOT_FOUND {
             return self.record_removal(head, (&host, &id), &response).await;
         }
-        Ok(respond(&response))
+        Ok(pass_through_response(&response))
     }
 
     /// Records a removal once the last known host no longer has the container. It may have moved in the meantime.
@@ -368,18 +378,18 @@ impl Router {
     ) -> Result<Route, ClusterError> {
         let unrecorded = || {
             if response.status.is_success() {
-                self.unrecorded_error(host, "removed")
+                self.store_not_updated_error(host, "removed")
             } else {
-                not_located_error()
+                container_host_unknown_error()
             }
         };
         let is_gone = |view: &View| (!view.containers.contains_key(id)).then_some(());
-        self.store.wait_for_view(REPORT_TIMEOUT, is_gone).await;
-        timeout(RECORD_TIMEOUT, self.store.catch_up(id))
+        self.store.wait_for_cached_state(STATUS_REPORT_TIMEOUT, is_gone).await;
+        timeout(STORE_UPDATE_TIMEOUT, self.store.sync_cached_container(id))
             .await
             .map_err(|_| unrecorded())?;
         let Some(container) = self.cluster_container(id) else {
-            return Ok(respond(response));
+            return Ok(pass_through_response(response));
         };
         let has_moved = container.host() != Some(host);
         if has_moved && !head.flag("force") {
@@ -393,15 +403,15 @@ impl Router {
         Ok(if has_moved {
             Route::Respond(StatusCode::NO_CONTENT, Value::Null)
         } else {
-            respond(response)
+            pass_through_response(response)
         })
     }
 
     /// Removes a container from the store, whichever host has it. Returns false if not confirmed in time.
     pub(super) async fn remove_from_store(&self, id: &str, with_volumes: bool) -> bool {
-        let deadline = Instant::now() + RECORD_TIMEOUT;
+        let deadline = Instant::now() + STORE_UPDATE_TIMEOUT;
         let retiring = async {
-            self.store.catch_up(id).await;
+            self.store.sync_cached_container(id).await;
             while let Some(removal) = force_remove_container(&self.store.snapshot(), id, with_volumes) {
                 if self.store.write(&removal).await != CommitOutcome::Applied {
                     sleep(RETRY_INTERVAL).await;

@@ -5,18 +5,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_scheduler::{LocalResource, Request, submit, withdraw_request};
+use berth_scheduler::{LocalResource, Request, submit_create_request, withdraw_request};
 use berth_wire::docker::CreateRequest;
 use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::pins::PinResult;
+use super::pins::HostPinningResult;
 use super::request::parse_create_request;
 use super::request_head::RequestHead;
 use super::short_ids::is_short_id;
 use super::{Route, Router};
-use crate::agent::steps::remove_if_unused;
+use crate::agent::steps::remove_network_if_unused;
 use crate::error::ClusterError;
 use crate::identity::random_id;
 use crate::state::commit::{CommitOutcome, is_conflict};
@@ -52,7 +52,7 @@ impl Router {
         }
         let name = head.parameter("name").unwrap_or_default();
         let mut request = parse_create_request(body, &parsed, name.strip_prefix('/').unwrap_or(&name))?;
-        let Some((image, source)) = self.pin_image(&parsed.config.image).await? else {
+        let Some((image, source)) = self.resolve_image_and_host(&parsed.config.image).await? else {
             // Report a missing image here if its name looks like a short ID. The image may be on an
             // unreachable host, and the local engine could match the name against another image's ID.
             if is_short_id(&parsed.config.image) {
@@ -64,7 +64,7 @@ impl Router {
             return local_error();
         };
         self.check_name(&request.name, None).await?;
-        let PinResult {
+        let HostPinningResult {
             mut warnings,
             empty_duplicates: empty_twins,
         } = self.pin_to_dependency_hosts(&mut request, &parsed).await?;
@@ -75,7 +75,7 @@ impl Router {
         warnings.extend(more);
         for pin in &request.pins {
             if let berth_scheduler::LocalResource::Volume(name) = &pin.tie
-                && !self.until_volume_reported(&host, name).await
+                && !self.wait_for_volume_report(&host, name).await
             {
                 warnings.push(format!(
                     "the cluster's store has not yet recorded where the volume {name} is"
@@ -84,9 +84,9 @@ impl Router {
             }
         }
         if host != self.identity.id {
-            self.remove_placeholders(&request).await;
+            self.remove_unused_local_copies(&request).await;
             for network in &empty_twins {
-                remove_if_unused(&self.agent, network).await;
+                remove_network_if_unused(&self.agent, network).await;
             }
         }
         Ok(Route::Respond(
@@ -101,8 +101,8 @@ impl Router {
         let mut avoided = BTreeSet::new();
         loop {
             let id = random_id()? + &random_id()?;
-            self.submit(&id, request).await?;
-            let (host, warnings) = self.until_created(&id).await?;
+            self.submit_create_request(&id, request).await?;
+            let (host, warnings) = self.wait_until_created(&id).await?;
             let may_move = request.pins.is_empty() && avoided.len() < MAX_SKIPPED_HOSTS && avoided.insert(host.clone());
             if !may_move || self.engines.connect(&host).await.is_ok() {
                 return Ok((id, host, warnings));
@@ -114,14 +114,14 @@ impl Router {
                     .contains(&host)
                     .then_some(())
             };
-            self.store.wait_for_view(WRITE_TIMEOUT, is_reported).await;
+            self.store.wait_for_cached_state(WRITE_TIMEOUT, is_reported).await;
             if !self.remove_from_store(&id, false).await {
                 return Err(self.no_quorum_error("no response in time").await);
             }
         }
     }
 
-    async fn submit(&self, id: &str, request: &Request) -> Result<(), ClusterError> {
+    async fn submit_create_request(&self, id: &str, request: &Request) -> Result<(), ClusterError> {
         let size = serde_json::to_vec(request).map_or(0, |text| text.len());
         if size > MAX_REQUEST_BYTES {
             let message = format!(
@@ -129,7 +129,7 @@ impl Router {
             );
             return Err(ClusterError::bad_request(message));
         }
-        let (transaction, deadline) = (submit(id, request), Instant::now() + WRITE_TIMEOUT);
+        let (transaction, deadline) = (submit_create_request(id, request), Instant::now() + WRITE_TIMEOUT);
         let mut reason = "no response in time".to_owned();
         // The first attempt may have gone to a failed leader. The container ID makes retries idempotent.
         while let Ok(written) = timeout_at(deadline, self.store.writer.transaction(&transaction)).await {
@@ -144,7 +144,7 @@ impl Router {
         let (store, id) = (Arc::clone(&self.store), id.to_owned());
         tokio::spawn(async move {
             if store
-                .wait_for_view(CREATE_TIMEOUT, |view| view.containers.contains_key(&id).then_some(()))
+                .wait_for_cached_state(CREATE_TIMEOUT, |view| view.containers.contains_key(&id).then_some(()))
                 .await
                 .is_some()
             {
@@ -174,7 +174,7 @@ impl Router {
     }
 
     /// Waits until the container is created; returns its host and warnings.
-    async fn until_created(&self, id: &str) -> Result<(String, Vec<String>), ClusterError> {
+    async fn wait_until_created(&self, id: &str) -> Result<(String, Vec<String>), ClusterError> {
         let mut was_seen = false;
         let mut outcome = |view: &View| {
             if let Some(rejection) = view.rejections.get(id) {
@@ -191,10 +191,10 @@ impl Router {
             was_seen = true;
             Some(Ok((
                 container.host()?.to_owned(),
-                container.observed()?.warnings.clone(),
+                container.reported_status()?.warnings.clone(),
             )))
         };
-        if let Some(outcome) = self.store.wait_for_view(PLACEMENT_TIMEOUT, &mut outcome).await {
+        if let Some(outcome) = self.store.wait_for_cached_state(PLACEMENT_TIMEOUT, &mut outcome).await {
             return outcome;
         }
         let plan = self
@@ -207,7 +207,7 @@ impl Router {
         // Try to cancel the create request. The store rejects this if a host is already creating the container.
         let withdrawn = self.store.write_for_client(&withdraw_request(id)).await;
         if withdrawn == CommitOutcome::Rejected
-            && let Some(outcome) = self.store.wait_for_view(CREATE_TIMEOUT, outcome).await
+            && let Some(outcome) = self.store.wait_for_cached_state(CREATE_TIMEOUT, outcome).await
         {
             return outcome;
         }
@@ -222,11 +222,11 @@ impl Router {
 
     /// Removes this host's empty, unused copies of networks and volumes once they have been recreated on the
     /// new container's host.
-    async fn remove_placeholders(&self, request: &Request) {
+    async fn remove_unused_local_copies(&self, request: &Request) {
         for pin in request.pins.iter().filter(|pin| pin.is_soft) {
             match &pin.tie {
-                LocalResource::Network(id) => remove_if_unused(&self.agent, id).await,
-                LocalResource::Volume(name) => self.remove_placeholder(name).await,
+                LocalResource::Network(id) => remove_network_if_unused(&self.agent, id).await,
+                LocalResource::Volume(name) => self.remove_empty_unused_volume(name).await,
                 LocalResource::Container(_) | LocalResource::Host => {}
             }
         }

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::Router;
-use super::find::is_stray;
+use super::find::is_stale_copy;
 use super::merge::HostContainers;
 use crate::state::view::View;
 
@@ -34,20 +34,20 @@ impl Router {
                 let id = row["Id"].as_str().unwrap_or_default();
                 let name = row["Names"][0].as_str().unwrap_or_default();
                 if let Some((name, ids)) = holders.get_key_value(name.trim_start_matches('/'))
-                    && (is_stray(view, &host.id, id) || ids.iter().any(|other| *other != id))
+                    && (is_stale_copy(view, &host.id, id) || ids.iter().any(|other| *other != id))
                 {
                     ambiguous.push((*name, *host, row));
                 }
             }
         }
         let resolved = self
-            .find_all(ambiguous.iter().map(|(name, ..)| (*name).to_owned()).collect())
+            .resolve_container_names(ambiguous.iter().map(|(name, ..)| (*name).to_owned()).collect())
             .await;
         for (name, host, row) in ambiguous {
             let id = row["Id"].as_str().unwrap_or_default();
             if resolved
                 .get(name)
-                .is_some_and(|(on, other)| other != id || is_stray(view, &host.id, id) && *on != host.id)
+                .is_some_and(|(on, other)| other != id || is_stale_copy(view, &host.id, id) && *on != host.id)
             {
                 let qualified = format!("{name}.{}", host.name);
                 let is_taken = holders.contains_key(qualified.as_str());
@@ -62,7 +62,7 @@ impl Router {
     }
 
     /// Resolves names to (host, ID) concurrently, since an unreachable host delays each lookup by a second.
-    async fn find_all(self: &Arc<Self>, names: HashSet<String>) -> HashMap<String, (String, String)> {
+    async fn resolve_container_names(self: &Arc<Self>, names: HashSet<String>) -> HashMap<String, (String, String)> {
         let mut lookups = JoinSet::new();
         for name in names {
             let router = Arc::clone(self);

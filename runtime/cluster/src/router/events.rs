@@ -31,7 +31,7 @@ const MAX_EVENT_BYTES: usize = 1 << 20;
 
 impl Router {
     /// Streams events until all hosts' streams end, which happens only if the client passed `until`.
-    pub(super) async fn events(self: &Arc<Self>, head: &RequestHead, client: &mut UnixStream) -> io::Result<()> {
+    pub(super) async fn stream_events(self: &Arc<Self>, head: &RequestHead, client: &mut UnixStream) -> io::Result<()> {
         let (sender, mut events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         // Dropping this `JoinSet` closes the event streams from all hosts.
         let mut streams = JoinSet::new();
@@ -61,11 +61,11 @@ impl Router {
                     .map(drop);
             }
         }
-        streams.spawn(Arc::clone(self).follow_hosts(head.clone(), sender));
+        streams.spawn(Arc::clone(self).follow_all_host_events(head.clone(), sender));
         let begin =
             self.response_headers(http::StatusCode::OK) + "Transfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
         client.write_all(begin.as_bytes()).await?;
-        let disconnected = super::forward::disconnected(client)?;
+        let disconnected = super::forward::wait_for_disconnect(client)?;
         let sending = async {
             while let Some(event) = events.recv().await {
                 let event: String = event;
@@ -82,7 +82,7 @@ impl Router {
     }
 
     /// Streams events from every host, including those that join later.
-    async fn follow_hosts(self: Arc<Self>, head: RequestHead, events: mpsc::Sender<String>) {
+    async fn follow_all_host_events(self: Arc<Self>, head: RequestHead, events: mpsc::Sender<String>) {
         let (mut views, mut streams) = (self.store.view.clone(), JoinSet::new());
         let (mut followed, mut positions) = (BTreeSet::new(), BTreeMap::new());
         let start = UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -102,9 +102,9 @@ impl Router {
                     since.resume_request_target(&head)
                 };
                 let router = Arc::clone(&self);
-                streams.spawn(router.follow_host(host, head.clone(), (target, since), events.clone()));
+                streams.spawn(router.follow_host_events(host, head.clone(), (target, since), events.clone()));
             }
-            let left = time_left(&head);
+            let left = remaining_stream_time(&head);
             if left.is_zero() || !matches!(timeout(left, views.changed()).await, Ok(Ok(()))) {
                 break;
             }
@@ -114,7 +114,7 @@ impl Router {
     }
 
     /// Follows one host through its restarts, until it leaves the cluster.
-    async fn follow_host(
+    async fn follow_host_events(
         self: Arc<Self>,
         host: Arc<HostDocument>,
         head: RequestHead,
@@ -124,7 +124,7 @@ impl Router {
         loop {
             let lease = self.store.view.borrow().leases.get(&host.id).cloned();
             // A connection to a host that lost power just hangs, so detect the restart by its new lease value.
-            let restarted = self.store.wait_for_view(Duration::MAX, |view| {
+            let restarted = self.store.wait_for_cached_state(Duration::MAX, |view| {
                 let is_new = view.leases.get(&host.id).is_some_and(|now| Some(now) != lease.as_ref());
                 let has_left = host.id != self.identity.id && !view.hosts.contains_key(&host.id);
                 (is_new || has_left).then_some(())
@@ -133,9 +133,9 @@ impl Router {
                 result = self.forward_host_events(&host, &target, &events, &since) => if let Err(error) = result {
                     tracing::debug!(host = host.name, reason = %error, "event stream from a host failed");
                 },
-                _ = restarted, if !time_left(&head).is_zero() => {}
+                _ = restarted, if !remaining_stream_time(&head).is_zero() => {}
             }
-            if time_left(&head).is_zero() || !self.hosts().iter().any(|known| known.id == host.id) {
+            if remaining_stream_time(&head).is_zero() || !self.hosts().iter().any(|known| known.id == host.id) {
                 return;
             }
             target = since.resume_request_target(&head);
@@ -184,7 +184,7 @@ impl Router {
 }
 
 /// Time remaining until the request's `until` parameter.
-fn time_left(head: &RequestHead) -> Duration {
+fn remaining_stream_time(head: &RequestHead) -> Duration {
     let Some(until) = head.parameter("until").filter(|until| !until.is_empty()) else {
         return Duration::MAX;
     };

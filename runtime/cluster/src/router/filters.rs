@@ -27,7 +27,7 @@ pub(super) fn matches(row: &Value, all: bool, filters: &BTreeMap<String, Vec<Str
     let is_running = matches!(row["State"].as_str(), Some("running" | "paused" | "restarting"));
     (all || is_running || filters.contains_key("status"))
         && filters.iter().all(|(kind, wanted)| {
-            let mut results = wanted.iter().map(|wanted| matches_one(row, kind, wanted));
+            let mut results = wanted.iter().map(|wanted| matches_filter_value(row, kind, wanted));
             if kind == "label" || wanted.is_empty() {
                 results.all(|is_match| is_match)
             } else {
@@ -36,7 +36,7 @@ pub(super) fn matches(row: &Value, all: bool, filters: &BTreeMap<String, Vec<Str
         })
 }
 
-fn matches_one(row: &Value, kind: &str, wanted: &str) -> bool {
+fn matches_filter_value(row: &Value, kind: &str, wanted: &str) -> bool {
     let text = |field: &str| row[field].as_str().unwrap_or_default();
     let list = |field: &str| row[field].as_array().into_iter().flatten();
     let has_port = |field: &str| {

@@ -12,11 +12,11 @@ use super::short_ids::{UNIQUE_ID_PREFIX_LEN, is_short_id};
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::error::ClusterError;
 use crate::state::view::View;
-use crate::transport::http::encode;
+use crate::transport::http::url_encode;
 use crate::transport::tls::CONNECT_TIMEOUT;
 
 /// Size limit of the exec-to-host cache, which is cleared when full.
-const MAX_EXECS: usize = 10_000;
+const MAX_CACHED_EXECS: usize = 10_000;
 /// How long to wait for a moving container to reach its new host.
 const MOVE_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -31,15 +31,17 @@ fn matches_reference<'a>(id: &str, names: impl IntoIterator<Item = &'a str>, hos
 
 /// Whether the host has a stray: a leftover from before it left and rejoined, with the same ID as a cluster
 /// container on another host. Strays count as local containers.
-pub(super) fn is_stray(view: &View, host: &str, id: &str) -> bool {
-    let is_elsewhere = |entry: &Container| entry.is_settled() && entry.host() != Some(host);
-    is_reported_stray(view, host, id)
-        || view.containers.get(id).is_some_and(is_elsewhere) && view.eviction(host, id).is_none() && view.is_ready(host)
+pub(super) fn is_stale_copy(view: &View, host: &str, id: &str) -> bool {
+    let is_elsewhere = |entry: &Container| entry.is_created_on_assigned_host() && entry.host() != Some(host);
+    is_reported_stale_copy(view, host, id)
+        || view.containers.get(id).is_some_and(is_elsewhere)
+            && view.eviction(host, id).is_none()
+            && view.is_host_ready(host)
 }
 
 /// Whether the host itself reported the container as a leftover duplicate (stray) of a cluster container on
 /// another host. The report stays valid while the host is down or the real container is moving.
-pub(super) fn is_reported_stray(view: &View, host: &str, id: &str) -> bool {
+pub(super) fn is_reported_stale_copy(view: &View, host: &str, id: &str) -> bool {
     view.faults.get(host).is_some_and(|faults| faults.strays.contains(id))
         && view
             .containers
@@ -58,7 +60,7 @@ enum NameCheck {
 }
 
 /// Fails if an ID is ambiguous because both a cluster container and a leftover duplicate on another host have it.
-pub(super) fn require_unshared_id(view: &View, reference: &str) -> Result<(), ClusterError> {
+pub(super) fn require_unambiguous_id(view: &View, reference: &str) -> Result<(), ClusterError> {
     let is_name = view.containers.values().any(|entry| entry.name() == reference);
     let Some((id, placed)) = view
         .containers
@@ -68,7 +70,7 @@ pub(super) fn require_unshared_id(view: &View, reference: &str) -> Result<(), Cl
         return Ok(());
     };
     let mut hosts = view.hosts.keys();
-    match hosts.find(|host| is_reported_stray(view, host, id)) {
+    match hosts.find(|host| is_reported_stale_copy(view, host, id)) {
         Some(host) => Err(ClusterError::Conflict(format!(
             "{} and an old copy of it on {} have this id: use the name that docker ps -a shows",
             placed.name(),
@@ -104,12 +106,12 @@ fn choose_container(
 impl Router {
     /// Resolves a container name or ID to its host ID and full container ID.
     pub(super) async fn find_container(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
-        let found = self.find_exact(reference).await;
+        let found = self.find_by_name_or_long_id(reference).await;
         if is_short_id(reference)
             && found.as_ref().is_err_and(|error| error.status() == 404)
             && let Some(id) = self.expand_container_id(reference).await?
         {
-            return self.find_exact(&id).await;
+            return self.find_by_name_or_long_id(&id).await;
         }
         found
     }
@@ -117,8 +119,8 @@ impl Router {
     /// Resolves a container reference other than a short ID. Searches in order: local containers not replaced
     /// by an instance on another host, cluster-managed containers, other hosts' status reports, and finally
     /// each host's engine.
-    async fn find_exact(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
-        let target = format!("/containers/{}/json", encode(reference));
+    async fn find_by_name_or_long_id(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
+        let target = format!("/containers/{}/json", url_encode(reference));
         let id_of = |response: &crate::transport::http::BufferedResponse| {
             let document = response.json::<Value>().ok().filter(|_| response.status.is_success())?;
             let is_exact = !is_short_id(reference) || document["Name"] == format!("/{reference}");
@@ -127,13 +129,13 @@ impl Router {
         let own = self.engines.get(&self.identity.id, &target, RESPONSE_TIMEOUT).await?;
         let here = id_of(&own);
         if here.is_none() {
-            self.store.until_synced().await;
+            self.store.wait_for_initial_sync().await;
         }
         let view = self.store.snapshot();
         if let Some(id) = here.as_ref().filter(|id| !self.agent.records.is_superseded(&view, id)) {
             return Ok((self.identity.id.clone(), id.clone()));
         }
-        let missing = match self.find_in_view(&view, reference, here.as_ref()).await {
+        let missing = match self.find_in_cached_state(&view, reference, here.as_ref()).await {
             Some((found, NameCheck::Missing)) => Some(found),
             Some((found, _)) => return Ok(found),
             None => None,
@@ -159,7 +161,7 @@ impl Router {
 
     /// Looks up a container in the cached cluster state. An exact name takes precedence over `NAME.HOST` and
     /// IDs. `here` is the ID of a matching local container that an instance on another host has replaced.
-    async fn find_in_view(
+    async fn find_in_cached_state(
         &self,
         view: &View,
         reference: &str,
@@ -170,12 +172,12 @@ impl Router {
                 |name: &str| !needs_name || name.trim_start_matches('/') == reference.trim_start_matches('/');
             let placed = view.containers.iter().find(|(id, entry)| {
                 let host = entry.host().map_or("", |host| view.host_name(host));
-                entry.observed().is_some()
+                entry.reported_status().is_some()
                     && is_allowed(entry.name())
                     && (here == Some(id) || matches_reference(id, [entry.name()], host, reference))
             });
             if let Some((id, _)) = placed
-                && let Some(host) = self.host_of(id).await
+                && let Some(host) = self.find_container_host(id).await
                 && let checked @ (NameCheck::Accepted | NameCheck::Missing) =
                     self.verify_name(view, (&host, id), reference).await
             {
@@ -205,7 +207,7 @@ impl Router {
             .containers
             .get(&inspected.id)
             .is_some_and(|entry| entry.active_host() != Some(host));
-        (inspected.name == format!("/{name}") && (!is_elsewhere || is_reported_stray(view, host, &inspected.id)))
+        (inspected.name == format!("/{name}") && (!is_elsewhere || is_reported_stale_copy(view, host, &inspected.id)))
             .then(|| (host.clone(), inspected.id))
     }
 
@@ -223,20 +225,27 @@ impl Router {
         match inspected {
             Ok(Ok(Some(inspected))) if !is_match(&inspected.name) => NameCheck::Renamed,
             // A moving container keeps its name, even if a non-cluster container has the same one.
-            Ok(Ok(None)) if view.containers.get(id).is_none_or(Container::is_settled) => NameCheck::Missing,
+            Ok(Ok(None))
+                if view
+                    .containers
+                    .get(id)
+                    .is_none_or(Container::is_created_on_assigned_host) =>
+            {
+                NameCheck::Missing
+            }
             _ => NameCheck::Accepted,
         }
     }
 
     /// The host of a cluster container. Waits briefly if the container is moving.
-    async fn host_of(&self, id: &str) -> Option<String> {
+    async fn find_container_host(&self, id: &str) -> Option<String> {
         let has_arrived = |view: &View| {
-            view.containers
-                .get(id)
-                .is_none_or(|entry| entry.is_settled() || entry.host().is_some_and(|host| !view.is_ready(host)))
+            view.containers.get(id).is_none_or(|entry| {
+                entry.is_created_on_assigned_host() || entry.host().is_some_and(|host| !view.is_host_ready(host))
+            })
         };
         self.store
-            .wait_for_view(MOVE_WAIT_TIMEOUT, |view| has_arrived(view).then_some(()))
+            .wait_for_cached_state(MOVE_WAIT_TIMEOUT, |view| has_arrived(view).then_some(()))
             .await;
         let view = self.store.snapshot();
         view.containers.get(id)?.active_host().map(str::to_owned)
@@ -262,9 +271,10 @@ impl Router {
             .filter(|(host, entry)| {
                 // Hosts' status reports may be stale, so a leftover duplicate of a cluster container matches
                 // only as `NAME.HOST`.
-                let is_stray = reference.ends_with(&format!(".{}", host.name)) && is_stray(&view, &host.id, &entry.id);
+                let is_stray =
+                    reference.ends_with(&format!(".{}", host.name)) && is_stale_copy(&view, &host.id, &entry.id);
                 is_stray
-                    || is_reported_stray(&view, &host.id, &entry.id) && !entry.id.starts_with(reference)
+                    || is_reported_stale_copy(&view, &host.id, &entry.id) && !entry.id.starts_with(reference)
                     || !view.containers.contains_key(&entry.id) && view.eviction(&host.id, &entry.id).is_none()
             });
         let (host, container) = found.min_by_key(|(host, container)| (container.created, &host.name))?;
@@ -272,7 +282,7 @@ impl Router {
     }
 
     /// Sends a GET for `target` to the other hosts and returns the first that responds with success.
-    pub(super) async fn find_other_host(self: &Arc<Self>, target: &str) -> Option<String> {
+    pub(super) async fn find_remote_object_host(self: &Arc<Self>, target: &str) -> Option<String> {
         let mut responses = self.query_other_hosts(target).await.into_iter();
         let found =
             responses.find(|(_, response)| response.as_ref().is_ok_and(|response| response.status.is_success()));
@@ -290,19 +300,19 @@ impl Router {
         if let Some(host) = known {
             return Ok(host);
         }
-        let target = format!("/exec/{}/json", encode(id));
+        let target = format!("/exec/{}/json", url_encode(id));
         let own = self.engines.get(&self.identity.id, &target, RESPONSE_TIMEOUT).await?;
         let host = if own.status.is_success() {
             Some(self.identity.id.clone())
         } else {
-            self.find_other_host(&target).await
+            self.find_remote_object_host(&target).await
         };
         // Let the local engine produce the not-found error.
         let Some(host) = host else {
             return Ok(self.identity.id.clone());
         };
         let mut execs = self.execs.lock().unwrap_or_else(PoisonError::into_inner);
-        if execs.len() >= MAX_EXECS {
+        if execs.len() >= MAX_CACHED_EXECS {
             execs.clear();
         }
         execs.insert(id.to_owned(), host.clone());
@@ -311,12 +321,12 @@ impl Router {
 
     /// Finds a host with a network of this name, preferring the local host.
     pub(super) async fn find_network(self: &Arc<Self>, name: &str) -> String {
-        let target = format!("/networks/{}", encode(name));
+        let target = format!("/networks/{}", url_encode(name));
         let own = self.engines.get(&self.identity.id, &target, RESPONSE_TIMEOUT).await;
         if own.is_ok_and(|own| own.status.is_success()) {
             return self.identity.id.clone();
         }
-        self.find_other_host(&target)
+        self.find_remote_object_host(&target)
             .await
             .unwrap_or_else(|| self.identity.id.clone())
     }

@@ -34,7 +34,7 @@ pub(super) async fn forward(
     is_upgrade: bool,
 ) -> io::Result<()> {
     engine.write_all(head).await?;
-    let disconnected = disconnected(client)?;
+    let disconnected = wait_for_disconnect(client)?;
     if is_upgrade {
         let ((mut from_client, to_client), (from_engine, mut to_engine)) = (client.split(), split(engine));
         let upload = async {
@@ -54,14 +54,17 @@ pub(super) async fn forward(
 
 /// Forwards a fully read request and its response. Returns whether the response was complete and delimited,
 /// so that the connection can be reused.
-pub(super) async fn exchange(
+pub(super) async fn forward_with_keep_alive(
     client: &mut UnixStream,
     mut engine: Box<dyn Duplex>,
     request: &RequestHead,
     target: &str,
 ) -> io::Result<bool> {
     engine.write_all(&request.with_target(target)).await?;
-    let (disconnected, mut engine) = (disconnected(client)?, BufReader::with_capacity(BUFFER_BYTES, engine));
+    let (disconnected, mut engine) = (
+        wait_for_disconnect(client)?,
+        BufReader::with_capacity(BUFFER_BYTES, engine),
+    );
     let response = async {
         let head = read_headers(&mut engine).await?;
         let lines = || head.split_inclusive(|byte| *byte == b'\n');
@@ -129,7 +132,7 @@ async fn forward_upgrade_response(engine: impl AsyncRead + Unpin, mut client: Wr
 }
 
 /// Resolves when the client has fully closed its connection. A half-closed client may still be reading.
-pub(super) fn disconnected(client: &UnixStream) -> io::Result<impl Future<Output = ()> + use<>> {
+pub(super) fn wait_for_disconnect(client: &UnixStream) -> io::Result<impl Future<Output = ()> + use<>> {
     let client = UnixStream::from_std(client.as_fd().try_clone_to_owned()?.into())?;
     Ok(async move {
         loop {

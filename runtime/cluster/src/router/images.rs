@@ -14,7 +14,7 @@ use super::{RESPONSE_TIMEOUT, Route, Router};
 use crate::agent::images::familiar_name;
 use crate::error::ClusterError;
 use crate::transport::engines::LOCAL_TIMEOUT;
-use crate::transport::http::{BufferedResponse, encode, from_value, image_path};
+use crate::transport::http::{BufferedResponse, from_value, image_path, url_encode};
 
 /// When the image was last tagged.
 fn last_tag_time(image: &ImageInspect) -> Option<OffsetDateTime> {
@@ -22,7 +22,7 @@ fn last_tag_time(image: &ImageInspect) -> Option<OffsetDateTime> {
 }
 
 /// The normalized repository name, without the tag.
-fn repository(name: &str) -> String {
+fn repository_name(name: &str) -> String {
     familiar_name(name).rsplit_once(':').unwrap_or_default().0.to_owned()
 }
 
@@ -45,7 +45,7 @@ impl Router {
     pub(super) async fn remove_image(self: &Arc<Self>, head: &RequestHead, image: &str) -> Result<Route, ClusterError> {
         let (image, target) = self.expand_image_reference(head, image).await?;
         let view = self.store.snapshot();
-        let is_selected = |host: &str| host == self.identity.id || !view.is_lost(host);
+        let is_selected = |host: &str| host == self.identity.id || !view.is_host_lost(host);
         let responses = self
             .query_hosts(&image_path(&image, "json"), is_selected, RESPONSE_TIMEOUT)
             .await;
@@ -127,7 +127,7 @@ impl Router {
         for host in view
             .hosts
             .keys()
-            .filter(|host| view.is_ready(host) && view.has_image(host, id))
+            .filter(|host| view.is_host_ready(host) && view.has_image(host, id))
         {
             let copy = self.engines.for_host(host).image(id).await.ok().flatten();
             if copy.is_some_and(|copy| copy.repo_tags.is_empty() && copy.repo_digests.is_empty()) {
@@ -145,19 +145,19 @@ impl Router {
     pub(super) async fn push_image(self: &Arc<Self>, head: &RequestHead, name: &str) -> Result<Route, ClusterError> {
         let mut names = BTreeSet::new();
         if let Some(tag) = head.parameter("tag").filter(|tag| !tag.is_empty()) {
-            names.insert(format!("{}:{tag}", repository(name)));
+            names.insert(format!("{}:{tag}", repository_name(name)));
         } else if name.rsplit('/').next().is_some_and(|last| last.contains(':')) {
             names.insert(name.to_owned());
         } else {
             let lists = self.query_all_hosts("/images/json").await.into_iter();
             let images = lists.filter_map(|(_, list)| list.ok()?.json::<Vec<ImageSummary>>().ok());
             let all = images.flatten().flat_map(|image| image.repo_tags);
-            names.extend(all.filter(|other| repository(other) == repository(name)));
+            names.extend(all.filter(|other| repository_name(other) == repository_name(name)));
         }
         let mut images = Vec::new();
         for name in names {
             images.extend(
-                self.current_image(&name)
+                self.find_latest_image(&name)
                     .await?
                     .map(|(host, image)| (name, host, image.id)),
             );
@@ -169,9 +169,12 @@ impl Router {
     pub(super) async fn save_images(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let mut images = Vec::new();
         for name in head.parameters("names").collect::<Vec<_>>() {
-            let Some((host, image)) = self.current_image(&name).await? else {
+            let Some((host, image)) = self.find_latest_image(&name).await? else {
                 // Let the local engine produce the not-found error.
-                let target = format!("/images/get?names={}", encode(&self.disambiguate_image(&name).await?));
+                let target = format!(
+                    "/images/get?names={}",
+                    url_encode(&self.disambiguate_image(&name).await?)
+                );
                 return Ok(Route::Forward(self.identity.id.clone(), target));
             };
             images.push((name, host, image.id));
@@ -218,7 +221,7 @@ impl Router {
 
     /// Copies the named image from another host if needed and returns its ID. See [`crate::Cluster::fetch_image`].
     pub(crate) async fn fetch_image(self: &Arc<Self>, name: &str) -> Result<Option<String>, ClusterError> {
-        let Some((host, image)) = self.current_image(name).await? else {
+        let Some((host, image)) = self.find_latest_image(name).await? else {
             return Ok(None);
         };
         if self.engines.local().image(&image.id).await?.is_none() {
@@ -228,7 +231,7 @@ impl Router {
     }
 
     /// Resolves an image name to the most recently tagged match among reachable hosts, and a host that has it.
-    pub(super) async fn current_image(
+    pub(super) async fn find_latest_image(
         self: &Arc<Self>,
         name: &str,
     ) -> Result<Option<(String, ImageInspect)>, ClusterError> {
@@ -243,7 +246,7 @@ impl Router {
                 let status = view
                     .status
                     .get(host)
-                    .filter(|_| host != self.identity.id && !view.is_lost(host));
+                    .filter(|_| host != self.identity.id && !view.is_host_lost(host));
                 let reported = status.into_iter().flat_map(|status| &status.inventory.images);
                 reported.filter(|(_, names)| names.iter().any(|name| own.repo_tags.contains(name)))
             };
@@ -277,7 +280,7 @@ impl Router {
 
     /// The host that has an image; this one if none has it.
     pub(super) async fn find_image(self: &Arc<Self>, image: &str) -> String {
-        match self.current_image(image).await {
+        match self.find_latest_image(image).await {
             Ok(Some((host, _))) => host,
             Ok(None) | Err(_) => self.identity.id.clone(),
         }

@@ -10,10 +10,10 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::filters::{matches, parse};
-use super::find::{is_reported_stray, is_stray};
+use super::find::{is_reported_stale_copy, is_stale_copy};
 use super::merge::{self, HostContainers};
 use super::request_head::RequestHead;
-use super::{Responses, Route, Router};
+use super::{HostResponses, Route, Router};
 use crate::error::ClusterError;
 use crate::state::view::View;
 use crate::transport::http::BufferedResponse;
@@ -60,7 +60,7 @@ fn list_entry_from_store(id: &str, entry: &Container, status: &str) -> Option<Va
 
 /// Builds list entries for containers that are moving to `host` but have not been created there yet. Their
 /// names are still in use.
-fn uncreated_rows(view: &View, host: &str) -> Vec<Value> {
+fn incoming_container_rows(view: &View, host: &str) -> Vec<Value> {
     let rows = view.containers.iter().filter_map(|(id, entry)| {
         entry
             .report
@@ -104,7 +104,7 @@ fn last_reported_containers(view: &View, host: &str) -> Vec<Value> {
 }
 
 /// The error of this host's engine, if it has one: the other engines would reject the request too.
-fn local_error(responses: &Responses) -> Option<Route> {
+fn local_engine_error(responses: &HostResponses) -> Option<Route> {
     match responses.first() {
         Some((_, Ok(response))) if response.status.is_success() => None,
         Some((_, Ok(response))) => Some(Route::Respond(response.status, response.json().unwrap_or_default())),
@@ -121,7 +121,7 @@ fn parse_list_entries(response: &BufferedResponse) -> Vec<Value> {
 }
 
 /// Whether the host's instance of a container was evicted, or another host has taken over.
-fn is_replaced(view: &View, host: &str, id: &str) -> bool {
+fn is_evicted_or_moved(view: &View, host: &str, id: &str) -> bool {
     match view.containers.get(id) {
         Some(container) => container.active_host().is_some_and(|active| active != host),
         None => view.eviction(host, id).is_some(),
@@ -129,7 +129,7 @@ fn is_replaced(view: &View, host: &str, id: &str) -> bool {
 }
 
 impl Router {
-    pub(super) async fn containers(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
+    pub(super) async fn list_containers(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let requested = parse_filters(head);
         let mut filters = requested.clone();
         let is_wanted = take_host_filters(&mut filters);
@@ -148,7 +148,7 @@ impl Router {
         }
         let before = self.store.snapshot();
         let mut responses = self.query_all_hosts(&forwarded.target).await;
-        if let Some(error) = local_error(&responses) {
+        if let Some(error) = local_engine_error(&responses) {
             return Ok(error);
         }
         responses.retain(|(host, _)| is_wanted(host));
@@ -163,10 +163,11 @@ impl Router {
                 let id = row["Id"].as_str().unwrap_or_default();
                 // Check the cluster state from both before and after the query, so that a container that just
                 // moved to another host is not mistaken for a leftover duplicate.
-                let is_stray = response.is_ok() && [&before, &view].iter().all(|view| is_stray(view, &host.id, id));
-                is_stray || is_reported_stray(&view, &host.id, id) || !is_replaced(&view, &host.id, id)
+                let is_stray =
+                    response.is_ok() && [&before, &view].iter().all(|view| is_stale_copy(view, &host.id, id));
+                is_stray || is_reported_stale_copy(&view, &host.id, id) || !is_evicted_or_moved(&view, &host.id, id)
             });
-            for row in uncreated_rows(&view, &host.id) {
+            for row in incoming_container_rows(&view, &host.id) {
                 if matches(&row, all, &filters) && rows.iter().all(|known| known["Id"] != row["Id"]) {
                     rows.push(row);
                 }
@@ -200,7 +201,11 @@ impl Router {
     }
 
     /// Inspects a container and adds the `Node` field, as in classic Swarm.
-    pub(super) async fn inspect(self: &Arc<Self>, head: &RequestHead, reference: &str) -> Result<Route, ClusterError> {
+    pub(super) async fn inspect_container(
+        self: &Arc<Self>,
+        head: &RequestHead,
+        reference: &str,
+    ) -> Result<Route, ClusterError> {
         let (id, container) = self.find_container(reference).await?;
         let response = self
             .engines
@@ -223,7 +228,7 @@ impl Router {
     /// Handles `docker info` with totals over all hosts.
     pub(super) async fn info(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let responses = self.query_all_hosts(&head.target).await;
-        if let Some(error) = local_error(&responses) {
+        if let Some(error) = local_engine_error(&responses) {
             return Ok(error);
         }
         let read: Vec<(&HostDocument, Result<Value, String>)> = responses
@@ -260,7 +265,7 @@ impl Router {
         list: impl Fn(&BufferedResponse) -> Vec<Value>,
     ) -> Result<Vec<Vec<Value>>, Route> {
         let responses = self.query_all_hosts(&head.target).await;
-        if let Some(error) = local_error(&responses) {
+        if let Some(error) = local_engine_error(&responses) {
             return Err(error);
         }
         let lists = responses
@@ -269,7 +274,7 @@ impl Router {
         Ok(lists.collect())
     }
 
-    pub(super) async fn images(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
+    pub(super) async fn list_images(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let mut images = match self.list_on_all_hosts(head, parse_list_entries).await {
             Ok(images) => merge::merge_images(images),
             Err(error) => return Ok(error),
@@ -296,7 +301,7 @@ impl Router {
     }
 
     /// Lists networks. Every host has `bridge`, `host` and `none`, so only the local ones are shown.
-    pub(super) async fn networks(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
+    pub(super) async fn list_networks(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         match self.list_on_all_hosts(head, parse_list_entries).await {
             Ok(networks) => {
                 let mut networks = merge::dedup_by_field(networks, "Id");
@@ -314,7 +319,7 @@ impl Router {
         }
     }
 
-    pub(super) async fn volumes(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
+    pub(super) async fn list_volumes(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let list = |response: &BufferedResponse| {
             let mut document: Value = response.json().unwrap_or_default();
             document["Volumes"].take().as_array().cloned().unwrap_or_default()
@@ -339,7 +344,7 @@ impl Router {
     /// Total disk usage of images, containers and volumes, counting every host's copy.
     pub(super) async fn disk_usage(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         let responses = self.query_all_hosts(&head.target).await;
-        if let Some(error) = local_error(&responses) {
+        if let Some(error) = local_engine_error(&responses) {
             return Ok(error);
         }
         let documents = responses.iter().filter_map(|(_, response)| response.as_ref().ok());

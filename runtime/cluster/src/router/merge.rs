@@ -21,7 +21,7 @@ pub(super) struct HostContainers<'a> {
 pub(super) fn merge_containers(mut lists: Vec<HostContainers<'_>>, view: &View, limit: Option<usize>) -> Vec<Value> {
     let mut names: HashSet<String> = HashSet::new();
     if let Some(own) = lists.first() {
-        names.extend(own.rows.iter().flat_map(names_of).map(str::to_owned));
+        names.extend(own.rows.iter().flat_map(container_names).map(str::to_owned));
     }
     let mut others: Vec<((bool, i64), &str, &mut Value)> = lists
         .iter_mut()
@@ -64,7 +64,7 @@ pub(super) fn merge_containers(mut lists: Vec<HostContainers<'_>>, view: &View, 
     all
 }
 
-fn names_of(row: &Value) -> impl Iterator<Item = &str> {
+fn container_names(row: &Value) -> impl Iterator<Item = &str> {
     row["Names"].as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
@@ -154,7 +154,7 @@ pub(super) fn sum_json_objects(documents: Vec<Value>) -> Value {
         (Value::Object(mut sum), Value::Object(next)) => {
             for (name, value) in next {
                 let before = sum.get(&name).cloned().unwrap_or_default();
-                sum.insert(name, add_values(before, value));
+                sum.insert(name, sum_json_values(before, value));
             }
             Value::Object(sum)
         }
@@ -163,7 +163,7 @@ pub(super) fn sum_json_objects(documents: Vec<Value>) -> Value {
     documents.into_iter().reduce(add).unwrap_or_default()
 }
 
-fn add_values(before: Value, value: Value) -> Value {
+fn sum_json_values(before: Value, value: Value) -> Value {
     match (before, value) {
         (Value::Array(mut before), Value::Array(value)) => {
             before.extend(value);
@@ -179,7 +179,7 @@ fn add_values(before: Value, value: Value) -> Value {
 
 /// Builds the per-host `SystemStatus` section of `docker info`, as in classic Swarm.
 pub(super) fn system_status(view: &View, hosts: &[(&HostDocument, Result<&Value, String>)]) -> Value {
-    let reserved = berth_scheduler::reserved_by_host(view);
+    let reserved = berth_scheduler::reservations_by_host(view);
     let mut lines = vec![
         json!(["Strategy", view.strategy.as_str()]),
         json!(["Nodes", hosts.len().to_string()]),
@@ -245,7 +245,7 @@ pub(super) fn system_status(view: &View, hosts: &[(&HostDocument, Result<&Value,
 mod tests {
     use super::*;
 
-    fn host(name: &str) -> HostDocument {
+    fn test_host(name: &str) -> HostDocument {
         HostDocument {
             name: name.to_owned(),
             address: format!("192.0.2.{}", name.len()),
@@ -253,7 +253,7 @@ mod tests {
         }
     }
 
-    fn row(name: &str, created: i64) -> Value {
+    fn test_container_row(name: &str, created: i64) -> Value {
         json!({ "Id": format!("id-{name}"), "Names": [format!("/{name}")], "Created": created, "State": "running",
             "Labels": { "a": "b" }, "Ports": [{ "IP": "0.0.0.0", "PublicPort": 80 }, { "IP": "::", "PublicPort": 80 }] })
     }
@@ -269,30 +269,30 @@ mod tests {
 
     #[test]
     fn duplicate_names_get_a_host_suffix() {
-        let (a, b, c) = (host("a"), host("bb"), host("ccc"));
+        let (a, b, c) = (test_host("a"), test_host("bb"), test_host("ccc"));
         let lists = vec![
             HostContainers {
                 host: &a,
-                rows: vec![row("web", 5)],
+                rows: vec![test_container_row("web", 5)],
             },
             HostContainers {
                 host: &b,
-                rows: vec![row("web", 1), row("db", 3)],
+                rows: vec![test_container_row("web", 1), test_container_row("db", 3)],
             },
             HostContainers {
                 host: &c,
-                rows: vec![row("db", 2)],
+                rows: vec![test_container_row("db", 2)],
             },
         ];
         let all = merge_containers(lists, &View::default(), None);
-        let names: Vec<&str> = all.iter().flat_map(names_of).collect();
+        let names: Vec<&str> = all.iter().flat_map(container_names).collect();
         assert_eq!(names, ["/web", "/db.bb", "/db", "/web.bb"]);
         assert_eq!(all[1]["Ports"], json!([{ "IP": "192.0.2.2", "PublicPort": 80 }]));
         assert_eq!(
             merge_containers(
                 vec![HostContainers {
                     host: &a,
-                    rows: vec![row("x", 1), row("y", 2)]
+                    rows: vec![test_container_row("x", 1), test_container_row("y", 2)]
                 }],
                 &View::default(),
                 Some(1)
@@ -323,7 +323,7 @@ mod tests {
 
     #[test]
     fn system_status_lists_unreachable_hosts() {
-        let (a, info) = (host("a"), json!({ "Containers": 2, "ServerVersion": "1" }));
+        let (a, info) = (test_host("a"), json!({ "Containers": 2, "ServerVersion": "1" }));
         let lines = system_status(&View::default(), &[(&a, Ok(&info)), (&a, Err("silent".to_owned()))]).to_string();
         assert!(
             lines.contains(r#"["Nodes","2"]"#) && lines.contains(r#"["  └ Error","silent"]"#),

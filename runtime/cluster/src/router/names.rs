@@ -10,18 +10,18 @@ use berth_sdk::{DeleteOptions, SetOptions};
 use http::Method;
 use serde_json::Value;
 
-use super::find::is_stray;
+use super::find::is_stale_copy;
 use super::request_head::RequestHead;
 use super::{RESPONSE_TIMEOUT, Route, Router};
 use crate::error::ClusterError;
 use crate::state::view::View;
 use crate::transport::engines::LOCAL_TIMEOUT;
-use crate::transport::http::encode;
+use crate::transport::http::url_encode;
 
 /// TTL of a name reservation, in case this host fails during the rename.
 const NAME_CLAIM_TTL_SECS: u64 = 30;
 /// How long to wait for a container removal or rename to appear in the cached cluster state.
-const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
+const CACHE_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn name_in_use_error(name: &str, holder: &str) -> ClusterError {
     ClusterError::Conflict(berth_scheduler::Rejection::name_in_use(name, holder))
@@ -49,7 +49,9 @@ impl Router {
         }
         let view = self.store.snapshot();
         let placed_holder = find_by_name(&view, name);
-        if let Some((id, _)) = placed_holder.filter(|(id, one)| !one.is_settled() && Some(id.as_str()) != except) {
+        if let Some((id, _)) =
+            placed_holder.filter(|(id, one)| !one.is_created_on_assigned_host() && Some(id.as_str()) != except)
+        {
             return Err(name_in_use_error(name, id));
         }
         let known = placed_holder.and_then(|(id, one)| Some((one.host()?.to_owned(), id.clone())));
@@ -60,7 +62,11 @@ impl Router {
         for (host, id) in [own].into_iter().chain(known).chain(reported) {
             let response = self
                 .engines
-                .get(&host, &format!("/containers/{}/json", encode(name)), RESPONSE_TIMEOUT)
+                .get(
+                    &host,
+                    &format!("/containers/{}/json", url_encode(name)),
+                    RESPONSE_TIMEOUT,
+                )
                 .await;
             let holder = match response {
                 Ok(response) => {
@@ -80,7 +86,7 @@ impl Router {
         if let Some((id, _)) = placed_holder.filter(|(id, _)| Some(id.as_str()) != except) {
             let is_free = |view: &View| view.containers.get(id).is_none_or(|one| one.name() != name);
             self.store
-                .wait_for_view(VIEW_TIMEOUT, |view| is_free(view).then_some(()))
+                .wait_for_cached_state(CACHE_SYNC_TIMEOUT, |view| is_free(view).then_some(()))
                 .await;
         }
         Ok(())
@@ -95,7 +101,7 @@ impl Router {
             // Let the engine produce the error for an invalid name.
             return Ok(Route::Forward(host, target));
         }
-        let was_stray = is_stray(&self.store.snapshot(), &host, &id);
+        let was_stray = is_stale_copy(&self.store.snapshot(), &host, &id);
         self.reserve_name(name).await?;
         let renamed = async {
             // Reserving the name refreshed the cached cluster state, so check that the reference still
@@ -112,7 +118,7 @@ impl Router {
                 .await?
                 .error_for_status()?;
             if !was_stray {
-                self.until_recorded((&host, &id), "renamed", |one| one.name() == name)
+                self.wait_for_store_update((&host, &id), "renamed", |one| one.name() == name)
                     .await?;
             }
             Ok(Route::Respond(response.status, Value::Null))
@@ -145,7 +151,7 @@ impl Router {
             Ok(response) => {
                 let index = response.event.node.modified_index;
                 self.store
-                    .wait_for_view(VIEW_TIMEOUT, |view| (view.index >= index).then_some(()))
+                    .wait_for_cached_state(CACHE_SYNC_TIMEOUT, |view| (view.index >= index).then_some(()))
                     .await;
                 Ok(())
             }

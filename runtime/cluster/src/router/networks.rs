@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use berth_scheduler::is_fixed_endpoint;
+use berth_scheduler::endpoint_has_static_ip;
 use berth_wire::cluster::{Availability, Inventory};
 use serde_json::Value;
 
 use super::request_head::RequestHead;
 use super::{Route, Router};
 use crate::agent::documents::{COMPOSE_PROJECT_LABEL, is_user_network, network_create_body};
-use crate::agent::steps::{ensure_network, remove_if_unused};
+use crate::agent::steps::{ensure_network, remove_network_if_unused};
 use crate::error::ClusterError;
-use crate::transport::http::encode;
+use crate::transport::http::url_encode;
 
 /// Looks up a network ID by name or ID in a host's inventory.
 pub(super) fn network_id_in<'a>(inventory: &'a Inventory, name: &str) -> Option<&'a str> {
@@ -69,7 +69,7 @@ impl Router {
                     self.store.view.borrow().host_name(&host)
                 )));
             }
-            let keeps_subnet = is_fixed_endpoint(&request["EndpointConfig"]);
+            let keeps_subnet = endpoint_has_static_ip(&request["EndpointConfig"]);
             ensure_network(
                 &self.agent,
                 &host,
@@ -78,7 +78,7 @@ impl Router {
                 keeps_subnet,
             )
             .await?;
-            remove_if_unused(&self.agent, network_id).await;
+            remove_network_if_unused(&self.agent, network_id).await;
         }
         self.send_container_change(reference, (host, &id), target, body, done)
             .await
@@ -108,7 +108,7 @@ impl Router {
 
     /// Given an empty Compose network, finds the network of the same name on another host that has the
     /// project's containers. `compose up` creates such an empty duplicate while that host is unreachable.
-    pub(super) async fn find_duplicate_in_use(
+    pub(super) async fn find_used_compose_network(
         self: &Arc<Self>,
         host: &str,
         network: &Value,
@@ -124,7 +124,7 @@ impl Router {
                 .get(other)
                 .into_iter()
                 .flat_map(|status| status.inventory.networks.values());
-            let is_active = view.is_ready(other) && view.availability(other) == Availability::Active;
+            let is_active = view.is_host_ready(other) && view.availability(other) == Availability::Active;
             other != host && is_active && networks.any(|known| known == name)
         };
         if !view.hosts.keys().any(has_duplicate) {
@@ -164,7 +164,9 @@ impl Router {
         if self.engines.local().network(name).await?.is_none() {
             self.require_majority("network", name).await?;
         }
-        let holders = self.locate_object(&format!("/networks/{}", encode(name)), has).await?;
+        let holders = self
+            .locate_object(&format!("/networks/{}", url_encode(name)), has)
+            .await?;
         // A network keeps its ID when it moves to another host, and the old host may still have a copy.
         let view = self.store.snapshot();
         let ids = holders.iter().filter_map(|(host, network)| {

@@ -3,26 +3,26 @@
 
 use std::sync::Arc;
 
-use berth_scheduler::{Image, LocalResource, Pin, Request, meets_constraints};
+use berth_scheduler::{Image, LocalResource, Request, ResourceLocation, meets_constraints};
 use berth_wire::cluster::Inventory;
 use berth_wire::docker::{CreateRequest, HostConfig};
 use serde_json::Value;
 
 use super::networks::network_id_in;
-use super::request::{host_ip, host_path, named_volumes};
+use super::request::{describe_first_host_path, first_specific_host_ip, named_volumes};
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::agent::documents::{COMPOSE_PROJECT_LABEL, is_user_network, network_create_body, referenced_containers};
-use crate::agent::references::PIN_PREFIX;
+use crate::agent::references::CONTAINER_DEPENDENCY_PREFIX;
 use crate::error::ClusterError;
 use crate::state::view::View;
-use crate::transport::http::encode;
+use crate::transport::http::url_encode;
 
 /// The hosts that have an object, each with its inspect output (null if the host is unreachable).
 pub(super) type ObjectLocations = Vec<(String, Value)>;
 
 /// Result of restricting a new container to the hosts that have its dependencies: warnings, and networks to clean up.
 #[derive(Debug, Default)]
-pub(super) struct PinResult {
+pub(super) struct HostPinningResult {
     /// Warnings for the client.
     pub(super) warnings: Vec<String>,
     /// IDs of empty local networks skipped in favour of a same-named one elsewhere. They are removed once the
@@ -54,7 +54,7 @@ impl Router {
     ) -> ObjectLocations {
         let own = &self.identity.id;
         let responses = self
-            .query_hosts(target, |host| host != own && !view.is_lost(host), RESPONSE_TIMEOUT)
+            .query_hosts(target, |host| host != own && !view.is_host_lost(host), RESPONSE_TIMEOUT)
             .await;
         let mut holders = ObjectLocations::new();
         for host in view.hosts.keys().filter(|host| *host != own) {
@@ -73,8 +73,11 @@ impl Router {
     }
 
     /// Resolves an image name to the image and a host that has it; `None` if no reachable host does.
-    pub(super) async fn pin_image(self: &Arc<Self>, name: &str) -> Result<Option<(Image, String)>, ClusterError> {
-        Ok(self.current_image(name).await?.map(|(host, image)| {
+    pub(super) async fn resolve_image_and_host(
+        self: &Arc<Self>,
+        name: &str,
+    ) -> Result<Option<(Image, String)>, ClusterError> {
+        Ok(self.find_latest_image(name).await?.map(|(host, image)| {
             let is_id = image
                 .id
                 .trim_start_matches("sha256:")
@@ -95,16 +98,16 @@ impl Router {
         self: &Arc<Self>,
         request: &mut Request,
         parsed: &CreateRequest,
-    ) -> Result<PinResult, ClusterError> {
-        let mut pinned = PinResult::default();
+    ) -> Result<HostPinningResult, ClusterError> {
+        let mut pinned = HostPinningResult::default();
         let config = &parsed.host_config;
         for name in referenced_containers(config) {
             // A link may also name a service. The engine rejects links that are neither.
             if let Ok((host, id)) = self.find_container(name).await {
-                add_pin(
+                add_host_restriction(
                     request,
                     LocalResource::Container(id),
-                    format!("{PIN_PREFIX}{name}"),
+                    format!("{CONTAINER_DEPENDENCY_PREFIX}{name}"),
                     vec![host],
                     false,
                 );
@@ -120,22 +123,22 @@ impl Router {
         for name in networks {
             pinned
                 .empty_duplicates
-                .extend(self.pin_network(request, name, is_bound_here).await?);
+                .extend(self.pin_to_network_host(request, name, is_bound_here).await?);
         }
         for name in named_volumes(config) {
-            pinned.warnings.extend(self.pin_volume(request, name).await?);
+            pinned.warnings.extend(self.pin_to_volume_host(request, name).await?);
             request
                 .requirements
                 .bound
                 .get_or_insert_with(|| format!("volume {name}"));
         }
-        if let Some(address) = host_ip(config).map(|address| address.to_string()) {
+        if let Some(address) = first_specific_host_ip(config).map(|address| address.to_string()) {
             let owner = self.host_with_address(&address);
             request
                 .requirements
                 .bound
                 .get_or_insert_with(|| format!("address {address}"));
-            add_pin(
+            add_host_restriction(
                 request,
                 LocalResource::Host,
                 format!("address {address}"),
@@ -143,13 +146,13 @@ impl Router {
                 false,
             );
         }
-        if let Some(description) = host_path(config) {
+        if let Some(description) = describe_first_host_path(config) {
             // If the container has a hard placement constraint, its host path (such as a bind mount) refers
             // to the host that the constraint selects, not to this one.
             let is_chosen = request.constraints.iter().any(|rule| !rule.is_soft());
             request.requirements.bound.get_or_insert_with(|| description.clone());
             let description = format!("{description} of the host that was asked");
-            add_pin(
+            add_host_restriction(
                 request,
                 LocalResource::Host,
                 description,
@@ -173,8 +176,9 @@ impl Router {
             }
         }
         Ok(
-            host_path(config).is_some() && meets_constraints(&self.store.snapshot(), own, request)
-                || host_ip(config).is_some_and(|address| self.host_with_address(&address.to_string()) == *own)
+            describe_first_host_path(config).is_some() && meets_constraints(&self.store.snapshot(), own, request)
+                || first_specific_host_ip(config)
+                    .is_some_and(|address| self.host_with_address(&address.to_string()) == *own)
                 || request.pins.iter().any(|pin| pin.hosts.contains(own)),
         )
     }
@@ -187,7 +191,7 @@ impl Router {
 
     /// Restricts a new container's placement to the host that has its network. If an empty local network of
     /// the same name was passed over, returns its ID.
-    async fn pin_network(
+    async fn pin_to_network_host(
         self: &Arc<Self>,
         request: &mut Request,
         name: &str,
@@ -196,12 +200,12 @@ impl Router {
         let exact = self.disambiguate_network(&self.identity.id, name).await?;
         let id_in = |inventory: &Inventory| network_id_in(inventory, &exact).map(str::to_owned);
         let holders = self
-            .locate_object(&format!("/networks/{}", encode(&exact)), |one| id_in(one).is_some())
+            .locate_object(&format!("/networks/{}", url_encode(&exact)), |one| id_in(one).is_some())
             .await?;
         let Some((mut host, mut network)) = holders.into_iter().next() else {
             // As in Docker, the network need not exist until the container starts. The client will create it
             // on this host.
-            add_pin(
+            add_host_restriction(
                 request,
                 LocalResource::Host,
                 format!("network {name}"),
@@ -213,7 +217,7 @@ impl Router {
         let (is_own, mut empty_duplicate) = (host == self.identity.id, None);
         if network["Name"] == name
             && !(is_own && is_bound_here)
-            && let Some(duplicate) = self.find_duplicate_in_use(&host, &network).await
+            && let Some(duplicate) = self.find_used_compose_network(&host, &network).await
             && meets_constraints(&self.store.snapshot(), &duplicate.0, request)
         {
             empty_duplicate = network["Id"].as_str().filter(|_| is_own).map(str::to_owned);
@@ -239,7 +243,7 @@ impl Router {
             Some(project) => self.host_of_project(project).await,
             None => None,
         };
-        add_pin(
+        add_host_restriction(
             request,
             LocalResource::Network(id),
             format!("network {name}"),
@@ -250,7 +254,7 @@ impl Router {
     }
 }
 
-pub(super) fn add_pin(
+pub(super) fn add_host_restriction(
     request: &mut Request,
     tie: LocalResource,
     description: String,
@@ -266,7 +270,7 @@ pub(super) fn add_pin(
             return;
         }
     }
-    request.pins.push(Pin {
+    request.pins.push(ResourceLocation {
         tie,
         description,
         hosts,

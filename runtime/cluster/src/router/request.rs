@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use berth_scheduler::{Request, ReschedulePolicy, Rule, SINGLE_LABEL};
+use berth_scheduler::{Request, ReschedulePolicy, Rule, SINGLE_INSTANCE_LABEL};
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::{CreateRequest, HostConfig};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use crate::agent::documents::{fixed_host_ports, reserved_resources};
 use crate::error::ClusterError;
 
 /// For each kind of Swarm expression, its environment variable prefix and the label that lists them.
-const EXPRESSION_KINDS: [(&str, &str); 3] = [
+const SWARM_EXPRESSION_KINDS: [(&str, &str); 3] = [
     ("constraint:", "com.docker.swarm.constraints"),
     ("affinity:", "com.docker.swarm.affinities"),
     ("reschedule:", "com.docker.swarm.reschedule-policies"),
@@ -31,7 +31,7 @@ pub(super) fn parse_create_request(
     parsed: &CreateRequest,
     name: &str,
 ) -> Result<Request, ClusterError> {
-    let [constraints, affinities, policies] = EXPRESSION_KINDS.map(|kind| take_expressions(&mut body, kind));
+    let [constraints, affinities, policies] = SWARM_EXPRESSION_KINDS.map(|kind| take_expressions(&mut body, kind));
     let rules = |kind: &str, texts: Vec<String>| -> Result<Vec<Rule>, ClusterError> {
         let rules = texts.iter().map(|text| Rule::parse(text));
         rules
@@ -48,13 +48,13 @@ pub(super) fn parse_create_request(
             )));
         }
     };
-    let single = parsed.config.labels.get(SINGLE_LABEL);
+    let single = parsed.config.labels.get(SINGLE_INSTANCE_LABEL);
     if let Some(other) = single.filter(|value| !matches!(value.as_str(), "true" | "false")) {
         return Err(ClusterError::bad_request(format!(
-            "label {SINGLE_LABEL}={other:?}: write true or false"
+            "label {SINGLE_INSTANCE_LABEL}={other:?}: write true or false"
         )));
     }
-    let (service, slot) = service_and_slot(&parsed.config.labels);
+    let (service, slot) = compose_service_and_replica(&parsed.config.labels);
     let mut request = Request {
         name: name.to_owned(),
         constraints: rules("constraint", constraints?)?,
@@ -86,7 +86,7 @@ fn take_expressions(body: &mut Value, (prefix, label): (&str, &str)) -> Result<V
             let text = variable.as_str().and_then(|text| text.strip_prefix(prefix));
             // Compose appends `=` to a variable without a value.
             let text = text.map(|text| {
-                if prefix == EXPRESSION_KINDS[2].0 {
+                if prefix == SWARM_EXPRESSION_KINDS[2].0 {
                     text.trim_end_matches('=')
                 } else {
                     text
@@ -112,7 +112,7 @@ fn take_expressions(body: &mut Value, (prefix, label): (&str, &str)) -> Result<V
 }
 
 /// A container's Compose service and replica slot, from its labels.
-fn service_and_slot(labels: &BTreeMap<String, String>) -> (Option<String>, Option<String>) {
+fn compose_service_and_replica(labels: &BTreeMap<String, String>) -> (Option<String>, Option<String>) {
     let label = |name: &str| labels.get(&format!("com.docker.compose.{name}"));
     let service = label("project")
         .zip(label("service"))
@@ -143,7 +143,7 @@ pub(super) fn named_volumes(host: &HostConfig) -> impl Iterator<Item = &str> {
 }
 
 /// Describes the first host path or device that a request uses.
-pub(super) fn host_path(host: &HostConfig) -> Option<String> {
+pub(super) fn describe_first_host_path(host: &HostConfig) -> Option<String> {
     let path = mount_sources(host)
         .find(|source| source.starts_with('/'))
         .map(|path| format!("path {path}"));
@@ -156,7 +156,7 @@ pub(super) fn host_path(host: &HostConfig) -> Option<String> {
 }
 
 /// The first host-specific IP address on which a request publishes a port.
-pub(super) fn host_ip(host: &HostConfig) -> Option<IpAddr> {
+pub(super) fn first_specific_host_ip(host: &HostConfig) -> Option<IpAddr> {
     let bindings = host.port_bindings.values().flatten().flatten();
     let mut addresses = bindings.filter_map(|binding| binding.host_ip.parse::<IpAddr>().ok());
     addresses.find(|address| !address.is_unspecified() && !address.is_loopback())

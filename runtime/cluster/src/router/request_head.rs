@@ -7,7 +7,7 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use crate::transport::http::encode;
+use crate::transport::http::url_encode;
 
 /// The newest version of Docker's API that the engines speak.
 pub(crate) const API_VERSION: &str = "1.44";
@@ -33,7 +33,7 @@ pub(super) struct RequestHead {
     pub(super) is_reusable: bool,
 }
 
-fn malformed(why: impl ToString) -> io::Error {
+fn malformed_request_error(why: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.to_string())
 }
 
@@ -47,7 +47,7 @@ impl RequestHead {
                 return Ok(Some(head));
             }
             if bytes.len() > MAX_HEADER_BYTES {
-                return Err(malformed("request headers are too large"));
+                return Err(malformed_request_error("request headers are too large"));
             }
             if client.read_buf(&mut bytes).await? == 0 {
                 return Ok(None);
@@ -56,7 +56,7 @@ impl RequestHead {
     }
 
     /// If the request allows keep-alive, reads its body. Returns any pipelined bytes after it.
-    pub(super) async fn prepare_reuse(&mut self, client: &mut UnixStream) -> io::Result<BytesMut> {
+    pub(super) async fn prepare_keep_alive(&mut self, client: &mut UnixStream) -> io::Result<BytesMut> {
         // Older clients hijack the connection on these routes without an `Upgrade` header.
         let segments = self.segments();
         let is_stream =
@@ -95,7 +95,7 @@ impl RequestHead {
     fn parse(bytes: &BytesMut) -> io::Result<Option<RequestHead>> {
         let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
         let mut request = httparse::Request::new(&mut headers);
-        let httparse::Status::Complete(length) = request.parse(bytes).map_err(malformed)? else {
+        let httparse::Status::Complete(length) = request.parse(bytes).map_err(malformed_request_error)? else {
             return Ok(None);
         };
         let mut rest = bytes.clone();
@@ -182,11 +182,13 @@ impl RequestHead {
         let (version, path) = self.path();
         let parts = path.trim_start_matches('/').split('/').enumerate();
         let parts: Vec<String> = parts
-            .map(
-                |(number, known)| {
-                    if number == at { encode(part) } else { known.to_owned() }
-                },
-            )
+            .map(|(number, known)| {
+                if number == at {
+                    url_encode(part)
+                } else {
+                    known.to_owned()
+                }
+            })
             .collect();
         let query = self.query();
         let mark = if query.is_empty() { "" } else { "?" };
@@ -215,7 +217,7 @@ impl RequestHead {
         let others = others.filter(|pair| !pair.is_empty() && pair.split('=').next() != Some(name));
         let mut pairs: Vec<String> = others.map(str::to_owned).collect();
         if !value.is_empty() {
-            pairs.push(format!("{name}={}", encode(value)));
+            pairs.push(format!("{name}={}", url_encode(value)));
         }
         if pairs.is_empty() {
             path.to_owned()
@@ -227,7 +229,7 @@ impl RequestHead {
     /// Reads the whole body, leaving it buffered for forwarding.
     pub(super) async fn read_body(&mut self, client: &mut UnixStream) -> io::Result<Bytes> {
         let body = self.read_body_up_to(client, MAX_BODY_BYTES).await?;
-        body.ok_or_else(|| malformed("request body is too large"))
+        body.ok_or_else(|| malformed_request_error("request body is too large"))
     }
 
     /// Reads the body, or returns `None` if it exceeds `limit`. It can still be forwarded in that case.
@@ -262,7 +264,7 @@ impl RequestHead {
 fn decode_chunked(mut bytes: &[u8]) -> io::Result<Option<Vec<u8>>> {
     let mut body = Vec::new();
     loop {
-        let size = httparse::parse_chunk_size(bytes).map_err(|_| malformed("invalid chunk size"))?;
+        let size = httparse::parse_chunk_size(bytes).map_err(|_| malformed_request_error("invalid chunk size"))?;
         let httparse::Status::Complete((begin, size)) = size else {
             return Ok(None);
         };
@@ -282,14 +284,14 @@ fn decode_chunked(mut bytes: &[u8]) -> io::Result<Option<Vec<u8>>> {
 mod tests {
     use super::*;
 
-    fn head(text: &str) -> RequestHead {
+    fn parse_request_head(text: &str) -> RequestHead {
         let bytes = BytesMut::from(text.as_bytes());
         RequestHead::parse(&bytes).expect("a request").expect("a whole head")
     }
 
     #[test]
     fn a_request_is_forwarded_with_connection_close() {
-        let head = head(
+        let head = parse_request_head(
             "POST /v1.41/containers/my%20web/stop?t=5 HTTP/1.1\r\nHost: docker\r\nConnection: keep-alive\r\nX: y\r\n\r\nbody",
         );
         assert_eq!(head.segments(), ["containers", "my web", "stop"]);
@@ -312,14 +314,16 @@ mod tests {
     #[test]
     fn upgrade_request_is_forwarded_unchanged() {
         let text = "POST /containers/a/attach HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
-        let head = head(text);
+        let head = parse_request_head(text);
         assert!(head.is_upgrade());
         assert_eq!(String::from_utf8_lossy(&head.with_target(&head.target)), text);
     }
 
     #[test]
     fn query_parameters_are_read_and_replaced() {
-        let head = head("GET /v1.41/containers/json?all=1&filters=%7B%22a%22%3A%5B%22b%22%5D%7D HTTP/1.1\r\n\r\n");
+        let head = parse_request_head(
+            "GET /v1.41/containers/json?all=1&filters=%7B%22a%22%3A%5B%22b%22%5D%7D HTTP/1.1\r\n\r\n",
+        );
         assert_eq!(head.parameter("filters").as_deref(), Some(r#"{"a":["b"]}"#));
         assert_eq!(head.parameter("limit"), None);
         assert_eq!(head.with_parameter("filters", ""), "/v1.41/containers/json?all=1");

@@ -11,7 +11,7 @@ use super::networks::network_id_in;
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::error::ClusterError;
 use crate::state::view::View;
-use crate::transport::http::{encode, image_path};
+use crate::transport::http::{image_path, url_encode};
 
 /// An ID prefix of this length is assumed to be unique and not a name.
 pub(super) const UNIQUE_ID_PREFIX_LEN: usize = 12;
@@ -22,11 +22,11 @@ pub(super) fn is_short_id(reference: &str) -> bool {
 
 /// A function that reads from the cached cluster state the object IDs that a host's engine cannot report. The
 /// `bool` says whether the host is unreachable.
-type StoredIds = fn(&View, &str, bool) -> Vec<String>;
+type CachedIdLookup = fn(&View, &str, bool) -> Vec<String>;
 
 /// A host's container IDs according to the store. Needed because a container that is moving between hosts may
 /// exist on no engine.
-fn stored_containers(view: &View, host: &str, is_unreachable: bool) -> Vec<String> {
+fn cached_container_ids(view: &View, host: &str, is_unreachable: bool) -> Vec<String> {
     let listed = view
         .containers_listed_on(host)
         .filter(|_| is_unreachable)
@@ -35,14 +35,14 @@ fn stored_containers(view: &View, host: &str, is_unreachable: bool) -> Vec<Strin
     listed.chain(placed.map(|(id, _)| id)).cloned().collect()
 }
 
-fn stored_images(view: &View, host: &str, is_unreachable: bool) -> Vec<String> {
+fn cached_image_ids(view: &View, host: &str, is_unreachable: bool) -> Vec<String> {
     let status = view.status.get(host).filter(|_| is_unreachable).into_iter();
     status
         .flat_map(|status| status.inventory.images.keys().cloned())
         .collect()
 }
 
-fn stored_networks(view: &View, host: &str, is_unreachable: bool) -> Vec<String> {
+fn cached_network_ids(view: &View, host: &str, is_unreachable: bool) -> Vec<String> {
     let status = view.status.get(host).filter(|_| is_unreachable).into_iter();
     status
         .flat_map(|status| status.inventory.networks.keys().cloned())
@@ -51,14 +51,14 @@ fn stored_networks(view: &View, host: &str, is_unreachable: bool) -> Vec<String>
 
 impl Router {
     /// Resolves an ID prefix to a unique ID, using the engines' responses for `target` and the `stored` IDs.
-    async fn unique_id(
+    async fn expand_id_prefix(
         self: &Arc<Self>,
         reference: &str,
         target: &str,
-        stored: StoredIds,
+        stored: CachedIdLookup,
     ) -> Result<Option<String>, ClusterError> {
         let view = self.store.snapshot();
-        let is_selected = |host: &str| host == self.identity.id || !view.is_lost(host);
+        let is_selected = |host: &str| host == self.identity.id || !view.is_host_lost(host);
         let (mut ids, mut unreachable) = (BTreeSet::new(), BTreeSet::from_iter(view.hosts.keys()));
         for (host, response) in self.query_hosts(target, is_selected, RESPONSE_TIMEOUT).await {
             let Ok(response) = response else { continue };
@@ -90,7 +90,7 @@ impl Router {
 
     /// Expands an ID prefix that is not a container name to the full ID.
     pub(super) async fn expand_container_id(self: &Arc<Self>, short: &str) -> Result<Option<String>, ClusterError> {
-        self.unique_id(short, &format!("/containers/{short}/json"), stored_containers)
+        self.expand_id_prefix(short, &format!("/containers/{short}/json"), cached_container_ids)
             .await
     }
 
@@ -98,7 +98,7 @@ impl Router {
     pub(super) async fn disambiguate_image(self: &Arc<Self>, reference: &str) -> Result<String, ClusterError> {
         if let Some(digits) = reference.strip_prefix("sha256:").filter(|digits| is_short_id(digits)) {
             let id = self
-                .unique_id(digits, &image_path(reference, "json"), stored_images)
+                .expand_id_prefix(digits, &image_path(reference, "json"), cached_image_ids)
                 .await?;
             return Ok(id.unwrap_or_else(|| reference.to_owned()));
         }
@@ -112,7 +112,7 @@ impl Router {
             return Ok(name);
         }
         let id = self
-            .unique_id(reference, &image_path(reference, "json"), stored_images)
+            .expand_id_prefix(reference, &image_path(reference, "json"), cached_image_ids)
             .await?;
         Ok(id.unwrap_or(name))
     }
@@ -135,7 +135,7 @@ impl Router {
         {
             return Ok(reference.to_owned());
         }
-        let (view, target) = (self.store.snapshot(), format!("/networks/{}", encode(reference)));
+        let (view, target) = (self.store.snapshot(), format!("/networks/{}", url_encode(reference)));
         let mut named = BTreeSet::new();
         for (host, response) in self.query_all_hosts(&target).await {
             let network = response.map(|response| response.json::<Value>().unwrap_or_default());
@@ -149,7 +149,7 @@ impl Router {
             named.extend(id.map(str::to_owned));
         }
         let id = match named.len() {
-            0 => self.unique_id(reference, &target, stored_networks).await?,
+            0 => self.expand_id_prefix(reference, &target, cached_network_ids).await?,
             1 => named.pop_first(),
             _ => {
                 return Err(ClusterError::Conflict(format!(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use berth_scheduler::{Container, RunState, Upload, upload};
+use berth_scheduler::{Container, RunState, UploadedArchive, save_uploaded_archive};
 use http::StatusCode;
 use serde_json::Value;
 use tokio::net::UnixStream;
@@ -21,7 +21,7 @@ use crate::state::commit::CommitOutcome;
 const MAX_UPLOAD_BYTES: usize = 512 << 10;
 
 /// Remaining upload quota of a container; `None` unless it is a Compose container that has not been started.
-fn remaining_bytes(container: &Container) -> Option<usize> {
+fn remaining_upload_bytes(container: &Container) -> Option<usize> {
     let is_compose = container.request.as_ref()?.create["Labels"][COMPOSE_PROJECT_LABEL].is_string();
     let uploads = container.uploads.iter().flat_map(|uploads| uploads.iter());
     let used: usize = uploads.map(|upload| upload.archive.len() / 4 * 3).sum();
@@ -40,10 +40,15 @@ impl Router {
             Ok(found) => found,
             Err(error) => return Ok(Err(error)),
         };
-        let limit = self.store.snapshot().containers.get(&id).and_then(remaining_bytes);
+        let limit = self
+            .store
+            .snapshot()
+            .containers
+            .get(&id)
+            .and_then(remaining_upload_bytes);
         if let Some(limit) = limit {
             if let Some(archive) = head.read_body_up_to(client, limit).await? {
-                let upload = Upload {
+                let upload = UploadedArchive {
                     query: head.query().to_owned(),
                     archive: STANDARD.encode(&archive),
                 };
@@ -62,9 +67,13 @@ impl Router {
         Ok(Ok(Route::Forward(host, head.with_segment(1, &id))))
     }
 
-    async fn store_upload(&self, id: &str, files: Upload) -> Result<Route, ClusterError> {
+    async fn store_upload(&self, id: &str, files: UploadedArchive) -> Result<Route, ClusterError> {
         let container = self.store.snapshot().containers.get(id).cloned().unwrap_or_default();
-        match self.store.write_for_client(&upload(id, &container, files)).await {
+        match self
+            .store
+            .write_for_client(&save_uploaded_archive(id, &container, files))
+            .await
+        {
             CommitOutcome::Applied => Ok(Route::Respond(StatusCode::OK, Value::Null)),
             CommitOutcome::Rejected | CommitOutcome::Unknown => Err(ClusterError::unavailable(
                 "the files were copied, but the cluster's store has not recorded them, so a move would lose them: repeat the command",

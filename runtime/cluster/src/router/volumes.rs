@@ -13,17 +13,17 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 
-use super::pins::{ObjectLocations, add_pin};
+use super::pins::{ObjectLocations, add_host_restriction};
 use super::request_head::RequestHead;
 use super::{Route, Router};
 use crate::agent::documents::{
-    COMPOSE_PROJECT_LABEL, MAX_INVENTORY_ITEMS, is_anonymous, is_volume_reported, pick_fields,
+    COMPOSE_PROJECT_LABEL, MAX_INVENTORY_ITEMS, is_anonymous_volume, is_volume_reported, pick_fields,
 };
 use crate::error::ClusterError;
 use crate::state::QUORUM_TIMEOUT;
 use crate::state::view::View;
 use crate::transport::engines::LOCAL_TIMEOUT;
-use crate::transport::http::encode;
+use crate::transport::http::url_encode;
 use crate::transport::tls::CONNECT_TIMEOUT;
 
 /// Maximum number of remembered `volume create` names. The set is cleared when full.
@@ -34,7 +34,7 @@ const UNREACHABLE_CACHE_TTL: Duration = Duration::from_secs(5);
 const MAX_PROJECT_VOLUMES: usize = 32;
 
 fn volume_inspect_path(name: &str) -> String {
-    format!("/volumes/{}?berth-cluster=1", encode(name))
+    format!("/volumes/{}?berth-cluster=1", url_encode(name))
 }
 
 /// Which hosts have a volume with a given name.
@@ -53,20 +53,20 @@ impl Router {
         let path = volume_inspect_path(name);
         let own = self.engines.local().volume(name).await?;
         let is_placeholder = match &own {
-            Some(volume) => self.is_placeholder(name, volume).await?,
+            Some(volume) => self.is_empty_unused_volume(name, volume).await?,
             None => false,
         };
         if own.is_none() || is_placeholder {
-            self.store.until_synced().await;
+            self.store.wait_for_initial_sync().await;
             self.store.require_synced()?;
         }
         // Use the same snapshot of the cluster state to search live hosts and lost hosts, so that a host that
         // fails in between is not missed.
         let view = self.store.snapshot();
         let others = self.locate_on_other_hosts(&view, &path, |inventory| inventory.volumes.contains(name));
-        let mut others = self.rank_duplicates(name, others.await).await;
+        let mut others = self.rank_same_named_volumes(name, others.await).await;
         if others.is_empty() && (own.is_none() || is_placeholder) {
-            others = self.locate_unreported(&view, name).await?;
+            others = self.locate_unreported_volume(&view, name).await?;
         }
         Ok(match own {
             None if others.is_empty() => VolumeLocation::Nowhere,
@@ -81,22 +81,27 @@ impl Router {
     }
 
     /// Finds hosts that have a volume but have not reported it. A host partitioned from the store may still respond.
-    async fn locate_unreported(self: &Arc<Self>, view: &View, name: &str) -> Result<ObjectLocations, ClusterError> {
+    async fn locate_unreported_volume(
+        self: &Arc<Self>,
+        view: &View,
+        name: &str,
+    ) -> Result<ObjectLocations, ClusterError> {
         let mut unreachable = self
             .unresponsive_hosts
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        unreachable.retain(|host, since| view.is_lost(host) && since.elapsed() < UNREACHABLE_CACHE_TTL);
+        unreachable.retain(|host, since| view.is_host_lost(host) && since.elapsed() < UNREACHABLE_CACHE_TTL);
         let is_unknown = |host: &str| {
             let is_truncated = view
                 .status
                 .get(host)
                 .is_some_and(|status| status.inventory.volumes.len() >= MAX_INVENTORY_ITEMS);
-            (is_truncated || is_anonymous(name) || view.restored.contains_key(host)) && view.hosts.contains_key(host)
+            (is_truncated || is_anonymous_volume(name) || view.restored.contains_key(host))
+                && view.hosts.contains_key(host)
         };
         let is_selected = |host: &str| {
-            host != self.identity.id && (view.is_lost(host) || is_unknown(host)) && !unreachable.contains_key(host)
+            host != self.identity.id && (view.is_host_lost(host) || is_unknown(host)) && !unreachable.contains_key(host)
         };
         let mut holders = ObjectLocations::new();
         for (host, response) in self
@@ -124,7 +129,7 @@ impl Router {
 
     /// Orders same-named volumes: in use first, then on unreachable hosts (possibly in use), then non-empty,
     /// then oldest.
-    async fn rank_duplicates(&self, name: &str, holders: ObjectLocations) -> ObjectLocations {
+    async fn rank_same_named_volumes(&self, name: &str, holders: ObjectLocations) -> ObjectLocations {
         let (has_duplicates, mut ranked) = (holders.len() > 1, Vec::new());
         for (host, volume) in holders {
             let is_used = has_duplicates
@@ -142,7 +147,7 @@ impl Router {
     /// volume names, so those with the `PROJECT_` prefix are inspected.
     pub(super) async fn host_of_project(self: &Arc<Self>, project: &str) -> Option<String> {
         let (view, prefix) = (self.store.snapshot(), format!("{project}_"));
-        let ready = view.status.iter().filter(|(host, _)| view.is_ready(host));
+        let ready = view.status.iter().filter(|(host, _)| view.is_host_ready(host));
         let names = ready.flat_map(|(_, status)| &status.inventory.volumes);
         let names: BTreeSet<&String> = names.filter(|name| name.starts_with(&prefix)).collect();
         let mut found = Vec::new();
@@ -238,7 +243,7 @@ impl Router {
             .send(&host, (Method::POST, &head.target), &request, LOCAL_TIMEOUT)
             .await?;
         // Wait even if the volume already existed: the store may not have recorded an earlier attempt.
-        if response.status.is_success() && !self.until_volume_reported(&host, name).await {
+        if response.status.is_success() && !self.wait_for_volume_report(&host, name).await {
             return Err(ClusterError::unavailable(format!(
                 "the volume {name} exists, but the cluster's store has not recorded it, so other hosts may not know it"
             )));
@@ -248,9 +253,12 @@ impl Router {
 
     /// Waits until the store lists a host's volume; if the host were lost before that, another would create
     /// an empty duplicate. Returns false on timeout.
-    pub(super) async fn until_volume_reported(&self, host: &str, name: &str) -> bool {
+    pub(super) async fn wait_for_volume_report(&self, host: &str, name: &str) -> bool {
         let is_reported = |view: &View| is_volume_reported(view, host, name).then_some(());
-        self.store.wait_for_view(QUORUM_TIMEOUT, is_reported).await.is_some()
+        self.store
+            .wait_for_cached_state(QUORUM_TIMEOUT, is_reported)
+            .await
+            .is_some()
     }
 
     /// Returns and clears whether `volume create` was called here for this name since a container last used it.
@@ -262,7 +270,7 @@ impl Router {
     }
 
     /// Pins a new container to its volume's host. Returns a warning if several hosts have that volume.
-    pub(super) async fn pin_volume(
+    pub(super) async fn pin_to_volume_host(
         self: &Arc<Self>,
         request: &mut Request,
         name: &str,
@@ -274,7 +282,9 @@ impl Router {
             VolumeLocation::Hosts(holders) => {
                 let (mut hosts, mut volumes): (Vec<String>, Vec<Value>) = holders.into_iter().unzip();
                 let mut template = None;
-                let named = self.named_host(request).filter(|named| !hosts.contains(named));
+                let named = self
+                    .host_from_constraints(request)
+                    .filter(|named| !hosts.contains(named));
                 if let Some(named) = named.filter(|_| is_requested) {
                     let view = self.store.view.borrow();
                     let (data, empty) = (view.host_name(&hosts[0]), view.host_name(&named));
@@ -305,7 +315,7 @@ impl Router {
             body["DriverOpts"] = volume["Options"].clone();
             request.volumes.insert(name.to_owned(), body);
         }
-        add_pin(
+        add_host_restriction(
             request,
             LocalResource::Volume(name.to_owned()),
             format!("volume {name}"),
@@ -316,7 +326,7 @@ impl Router {
     }
 
     /// The host that a request's constraints require by name or ID.
-    fn named_host(&self, request: &Request) -> Option<String> {
+    fn host_from_constraints(&self, request: &Request) -> Option<String> {
         let wanted = request
             .constraints
             .iter()
@@ -330,9 +340,9 @@ impl Router {
     }
 
     /// Removes an empty, unused local volume after the container that needs it was created on another host.
-    pub(super) async fn remove_placeholder(&self, name: &str) {
+    pub(super) async fn remove_empty_unused_volume(&self, name: &str) {
         if let Ok(Some(volume)) = self.engines.local().volume(name).await
-            && self.is_placeholder(name, &volume).await == Ok(true)
+            && self.is_empty_unused_volume(name, &volume).await == Ok(true)
         {
             // The engine refuses if a container has started using the volume.
             drop(self.engines.local().remove_volume(name).await);
@@ -340,7 +350,7 @@ impl Router {
     }
 
     /// Whether a volume of this host has no data, no options and no container.
-    async fn is_placeholder(&self, name: &str, volume: &Value) -> Result<bool, ClusterError> {
+    async fn is_empty_unused_volume(&self, name: &str, volume: &Value) -> Result<bool, ClusterError> {
         let is_plain = volume["Options"].as_object().is_none_or(serde_json::Map::is_empty);
         let entries = tokio::fs::read_dir(volume["Mountpoint"].as_str().unwrap_or_default()).await;
         let is_empty = match entries {

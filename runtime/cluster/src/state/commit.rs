@@ -12,7 +12,7 @@ use super::ClusterStore;
 use crate::error::ClusterError;
 
 /// How long to wait for this host's own write to appear in its cached cluster state.
-const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
+const CACHE_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The outcome of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl ClusterStore {
         match store.transaction(transaction).await {
             Ok(response) => {
                 let visible = self
-                    .wait_for_view(VIEW_TIMEOUT, |view| (view.index >= response.index).then_some(()))
+                    .wait_for_cached_state(CACHE_SYNC_TIMEOUT, |view| (view.index >= response.index).then_some(()))
                     .await;
                 visible.map_or(CommitOutcome::Unknown, |()| CommitOutcome::Applied)
             }

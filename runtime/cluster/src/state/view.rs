@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_discovery::follow::{EventOrGap, ResumableWatch, not_found_index};
+use berth_discovery::follow::{EventOrGap, ResumableWatch, index_from_not_found_error};
 use berth_scheduler::{State, keys};
 use berth_sdk::{EtcdClient, Failures, KeysCall, SdkError};
 use berth_wire::cluster::{DIRECTORY, HostDocument, HostRow};
@@ -75,8 +75,8 @@ impl View {
     fn track_down_hosts(&mut self) {
         let state = &self.state;
         self.down_since
-            .retain(|id, _| state.hosts.contains_key(id) && !state.is_ready(id));
-        for id in state.hosts.keys().filter(|id| !state.is_ready(id)) {
+            .retain(|id, _| state.hosts.contains_key(id) && !state.is_host_ready(id));
+        for id in state.hosts.keys().filter(|id| !state.is_host_ready(id)) {
             self.down_since.entry(id.clone()).or_insert_with(Instant::now);
         }
     }
@@ -99,13 +99,13 @@ impl View {
     }
 
     /// Host table rows, sorted by name.
-    pub(crate) fn rows(&self, own: &str) -> Vec<HostRow> {
-        let mut rows: Vec<HostRow> = self.hosts.values().map(|host| self.row(host, own)).collect();
+    pub(crate) fn host_table_rows(&self, own: &str) -> Vec<HostRow> {
+        let mut rows: Vec<HostRow> = self.hosts.values().map(|host| self.host_table_row(host, own)).collect();
         rows.sort_by(|one, other| one.host.name.cmp(&other.host.name));
         rows
     }
 
-    fn row(&self, host: &HostDocument, own: &str) -> HostRow {
+    fn host_table_row(&self, host: &HostDocument, own: &str) -> HostRow {
         let status = self.status.get(&host.id);
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         let running = self
@@ -118,7 +118,7 @@ impl View {
             // may still hold the lease that it wrote at shutdown.
             silent: self
                 .down_for(&host.id)
-                .filter(|_| host.id != own || self.is_lost(own))
+                .filter(|_| host.id != own || self.is_host_lost(own))
                 .map(|silent| silent.as_secs()),
             running: count(running.count()),
             containers: count(self.containers_remaining_on(&host.id).count()),
@@ -156,7 +156,7 @@ pub(crate) fn host_port(host: &str, port: u16) -> String {
 
 /// The highest modified index among existing host and container records, from a quorum read.
 pub(super) async fn last_modified_index(store: &EtcdClient) -> Result<u64, Failures> {
-    let mut nodes = vec![list(store).await?.0];
+    let mut nodes = vec![list_cluster_keys(store).await?.0];
     let mut last = 0;
     while let Some(node) = nodes.pop() {
         // Skip keys with a TTL: refreshing them produces no watch event.
@@ -169,10 +169,10 @@ pub(super) async fn last_modified_index(store: &EtcdClient) -> Result<u64, Failu
 }
 
 /// Lists the cluster directory with a quorum read, because a lagging member would roll the view back.
-async fn list(store: &EtcdClient) -> Result<(Node, u64), Failures> {
+async fn list_cluster_keys(store: &EtcdClient) -> Result<(Node, u64), Failures> {
     match store.send(&KeysCall::get(DIRECTORY, true, false, true)).await {
         Ok(response) => Ok((response.event.node, response.index)),
-        Err(failures) => not_found_index(&failures)
+        Err(failures) => index_from_not_found_error(&failures)
             .map(|index| (Node::default(), index))
             .ok_or(failures),
     }
@@ -186,7 +186,7 @@ pub(crate) struct QuorumView {
     /// The store index of the [`keys::membership`] key, if it exists. Used to detect that a host has joined
     /// since the read.
     membership: Option<u64>,
-    /// Whether a CA rotation is in progress, that is, the [`keys::next_ca`] key exists.
+    /// Whether a CA rotation is in progress, that is, the [`keys::ca_rotation`] key exists.
     pub(crate) is_rotating_ca: bool,
 }
 
@@ -201,9 +201,9 @@ impl Deref for QuorumView {
 impl QuorumView {
     /// Loads the cluster state with a quorum read.
     pub(crate) async fn read(store: &EtcdClient) -> Result<Self, SdkError> {
-        let (listing, index) = list(store).await.map_err(Failures::into_error)?;
+        let (listing, index) = list_cluster_keys(store).await.map_err(Failures::into_error)?;
         let membership = listing.nodes.iter().find(|node| node.key == keys::membership());
-        let next = keys::next_ca();
+        let next = keys::ca_rotation();
         Ok(Self {
             is_rotating_ca: listing
                 .nodes
@@ -229,7 +229,7 @@ impl QuorumView {
 /// Watches the cluster directory and updates the view until the last receiver is dropped.
 pub(crate) async fn watch_cluster(store: EtcdClient, views: watch::Sender<Arc<View>>) {
     while !views.is_closed() {
-        let (listing, index) = match list(&store).await {
+        let (listing, index) = match list_cluster_keys(&store).await {
             Ok(listed) => listed,
             Err(failures) => {
                 let error = failures.into_error().chain();
@@ -267,7 +267,7 @@ mod tests {
 
     use super::*;
 
-    fn host(id: &str, is_member: bool) -> String {
+    fn test_host_json(id: &str, is_member: bool) -> String {
         let host = HostDocument {
             id: id.to_owned(),
             name: format!("name-{id}"),
@@ -282,8 +282,8 @@ mod tests {
     #[test]
     fn host_without_a_lease_is_down() {
         let files = [
-            (key("hosts", "a"), host("a", true)),
-            (key("hosts", "bb"), host("bb", true)),
+            (key("hosts", "a"), test_host_json("a", true)),
+            (key("hosts", "bb"), test_host_json("bb", true)),
             (key("leases", "a"), "x".to_owned()),
         ];
         let mut view = View::from_listing(Node::default(), 1, &View::default());
@@ -297,8 +297,8 @@ mod tests {
         assert_eq!(view.members(""), ["192.0.2.2:2377", "192.0.2.1:2377"]);
         assert_eq!(view.members("a"), ["192.0.2.2:2377"]);
         view.apply(&key("hosts", "a"), None, 3);
-        assert_eq!(view.rows("bb").len(), 1);
-        assert!(view.rows("bb")[0].is_own && view.rows("bb")[0].silent.is_none());
+        assert_eq!(view.host_table_rows("bb").len(), 1);
+        assert!(view.host_table_rows("bb")[0].is_own && view.host_table_rows("bb")[0].silent.is_none());
         view.apply(&key("hosts", "c"), Some("not a document"), 3);
         view.apply("/other", Some("x"), 3);
         assert_eq!(view.hosts.len(), 1);

@@ -12,13 +12,13 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::engines::Engines;
-use super::http::{BufferedResponse, encode, image_path, send_request, stream_between};
+use super::http::{BufferedResponse, image_path, send_request, stream_between, url_encode};
 use crate::error::ClusterError;
 
 /// Timeout for looking up one object on another host. Generous, so that a busy host is not assumed to lack the object.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for mutating calls. Stop timeouts can be minutes, and images can be large.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(3_600);
+const MUTATING_CALL_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// API client for one host's engine.
 #[derive(Debug, Clone, Copy)]
@@ -60,7 +60,7 @@ impl Engine<'_> {
     async fn post(self, target: &str, body: &Value) -> Result<BufferedResponse, ClusterError> {
         let response = self
             .engines
-            .send(self.host, (Method::POST, target), body, CHANGE_TIMEOUT)
+            .send(self.host, (Method::POST, target), body, MUTATING_CALL_TIMEOUT)
             .await?;
         if response.status == StatusCode::NOT_MODIFIED {
             return Ok(response);
@@ -72,7 +72,7 @@ impl Engine<'_> {
     async fn delete(self, target: &str) -> Result<(), ClusterError> {
         let response = self
             .engines
-            .send(self.host, (Method::DELETE, target), &Value::Null, CHANGE_TIMEOUT)
+            .send(self.host, (Method::DELETE, target), &Value::Null, MUTATING_CALL_TIMEOUT)
             .await?;
         if response.status == StatusCode::NOT_FOUND {
             return Ok(());
@@ -86,13 +86,13 @@ impl Engine<'_> {
 
     /// Whether no container, running or not, uses this `network` or `volume`.
     pub(crate) async fn is_unused(self, kind: &str, name: &str) -> Result<bool, ClusterError> {
-        let filters = encode(&json!({ kind: [name] }).to_string());
+        let filters = url_encode(&json!({ kind: [name] }).to_string());
         let users: Option<Vec<Value>> = self.get(&format!("/containers/json?all=1&filters={filters}")).await?;
         Ok(users.is_some_and(|users| users.is_empty()))
     }
 
     pub(crate) async fn container(self, reference: &str) -> Result<Option<ContainerInspect>, ClusterError> {
-        self.get(&format!("/containers/{}/json", encode(reference))).await
+        self.get(&format!("/containers/{}/json", url_encode(reference))).await
     }
 
     /// Creates a container and returns the engine's warnings.
@@ -103,10 +103,10 @@ impl Engine<'_> {
     ) -> Result<Vec<String>, ClusterError> {
         let target = format!(
             "/containers/create?name={}&platform={}&berth-id={}&berth-image={}",
-            encode(options.name),
-            encode(options.platform),
+            url_encode(options.name),
+            url_encode(options.platform),
             options.id,
-            encode(options.image_id)
+            url_encode(options.image_id)
         );
         let response = self.post(&target, body).await?;
         Ok(response.json::<CreateResponse>().unwrap_or_default().warnings)
@@ -118,7 +118,7 @@ impl Engine<'_> {
             self.engines.connect(self.host).await?,
             format!("/containers/{id}/archive?{query}"),
         );
-        let response = send_request(engine, Method::PUT, &target, archive, CHANGE_TIMEOUT).await;
+        let response = send_request(engine, Method::PUT, &target, archive, MUTATING_CALL_TIMEOUT).await;
         response
             .map_err(|error| ClusterError::internal("copying files", &error))?
             .error_for_status()
@@ -154,12 +154,12 @@ impl Engine<'_> {
     }
 
     pub(crate) async fn tag(self, id: &str, name: &str) -> Result<(), ClusterError> {
-        let target = format!("{}?repo={}", image_path(id, "tag"), encode(name));
+        let target = format!("{}?repo={}", image_path(id, "tag"), url_encode(name));
         self.post(&target, &Value::Null).await.map(drop)
     }
 
     pub(crate) async fn pull(self, reference: &str) -> Result<(), ClusterError> {
-        let target = format!("/images/create?fromImage={}", encode(reference));
+        let target = format!("/images/create?fromImage={}", url_encode(reference));
         self.post(&target, &Value::Null).await?.check_progress_stream()
     }
 
@@ -180,7 +180,7 @@ impl Engine<'_> {
     }
 
     pub(crate) async fn network(self, reference: &str) -> Result<Option<Value>, ClusterError> {
-        self.get(&format!("/networks/{}", encode(reference))).await
+        self.get(&format!("/networks/{}", url_encode(reference))).await
     }
 
     /// Creates a network under the id that it has on another host.
@@ -213,13 +213,13 @@ impl Engine<'_> {
 
     /// Whether the host has a volume with this `KEY=VALUE` label.
     pub(crate) async fn has_volume_with_label(self, label: &str) -> Result<bool, ClusterError> {
-        let filters = encode(&json!({ "label": [label] }).to_string());
+        let filters = url_encode(&json!({ "label": [label] }).to_string());
         let list: Option<Value> = self.get(&format!("/volumes?filters={filters}")).await?;
         Ok(list.is_some_and(|list| !list["Volumes"][0].is_null()))
     }
 
     pub(crate) async fn volume(self, name: &str) -> Result<Option<Value>, ClusterError> {
-        self.get(&format!("/volumes/{}", encode(name))).await
+        self.get(&format!("/volumes/{}", url_encode(name))).await
     }
 
     pub(crate) async fn create_volume(self, body: &Value) -> Result<(), ClusterError> {
@@ -227,6 +227,6 @@ impl Engine<'_> {
     }
 
     pub(crate) async fn remove_volume(self, name: &str) -> Result<(), ClusterError> {
-        self.delete(&format!("/volumes/{}", encode(name))).await
+        self.delete(&format!("/volumes/{}", url_encode(name))).await
     }
 }

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::tls::PeerTransport;
 use crate::error::ClusterError;
 use crate::state::view::{View, host_port};
-use crate::transport::http::{BufferedResponse, get, open, send_request};
+use crate::transport::http::{BufferedResponse, get, send_request, start_http_connection};
 use crate::transport::tls::{CONNECT_TIMEOUT, Duplex, PeerService};
 
 /// Timeout for the local engine. Generous, because no request can be served without it.
@@ -63,7 +63,7 @@ pub(crate) async fn keep_connections_warm(engines: Arc<Engines>) {
             let next = Instant::now() + KEEP_ALIVE_INTERVAL;
             let ids: Vec<String> = engines.view.borrow().hosts.keys().cloned().collect();
             for id in ids {
-                if engines.view.borrow().is_ready(&id) {
+                if engines.view.borrow().is_host_ready(&id) {
                     // Ignore a failed ping: the next request that needs this host reports the error.
                     drop(timeout(CONNECT_TIMEOUT, engines.get(&id, "/_ping", CONNECT_TIMEOUT)).await);
                 }
@@ -115,14 +115,19 @@ impl Engines {
         let host = host.ok_or_else(|| ClusterError::unavailable("the host has left the cluster"))?;
         let endpoint = host_port(&host.address, host.port);
         let mut called = self.transport.dial(&endpoint, PeerService::Engine).await;
-        if called.as_ref().is_err_and(|error| error.kind() == ErrorKind::TimedOut) && self.view.borrow().is_ready(id) {
+        if called.as_ref().is_err_and(|error| error.kind() == ErrorKind::TimedOut)
+            && self.view.borrow().is_host_ready(id)
+        {
             // Retry once: the host holds its lease and may just be busy.
             called = self.transport.dial(&endpoint, PeerService::Engine).await;
         }
-        if called.as_ref().is_ok_and(|stream| !super::tls::is_host(stream, id)) {
+        if called
+            .as_ref()
+            .is_ok_and(|stream| !super::tls::peer_has_host_id(stream, id))
+        {
             called = Err(std::io::Error::other("another host has its address"));
         }
-        let is_unreachable = called.is_err() && self.view.borrow().is_ready(id);
+        let is_unreachable = called.is_err() && self.view.borrow().is_host_ready(id);
         self.unreachable.send_if_modified(|hosts| {
             if is_unreachable {
                 hosts.insert(id.to_owned())
@@ -178,7 +183,7 @@ impl Engines {
             let address = view.hosts.get(id).map(|host| host.address.clone());
             // Skip the pool for a lost host: the connection is probably dead, and a new one fails faster.
             address
-                .filter(|_| id == self.id || view.is_ready(id))
+                .filter(|_| id == self.id || view.is_host_ready(id))
                 .map(|address| (id.to_owned(), address))
         };
         let no_response = |reason: &dyn std::fmt::Display| {
@@ -192,7 +197,7 @@ impl Engines {
             let is_new = pooled.is_none();
             let mut sender = match pooled.take() {
                 Some(sender) => sender,
-                None => open(self.connect(id).await?)
+                None => start_http_connection(self.connect(id).await?)
                     .await
                     .map_err(|error| no_response(&error))?,
             };

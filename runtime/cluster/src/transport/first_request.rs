@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, co
 use tokio::time::timeout;
 
 /// The same header size limit and timeout as the store's.
-const MAX_BYTES: usize = 40 << 10;
+const MAX_HEADER_BYTES: usize = 40 << 10;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -25,7 +25,7 @@ impl FirstRequest {
                 .any(|end| end == b"\n\r\n" || end.ends_with(b"\n\n"))
             {
                 searched = bytes.len().saturating_sub(2);
-                if bytes.len() > MAX_BYTES || client.read_buf(&mut bytes).await? == 0 {
+                if bytes.len() > MAX_HEADER_BYTES || client.read_buf(&mut bytes).await? == 0 {
                     return Err(io::ErrorKind::InvalidData.into());
                 }
             }

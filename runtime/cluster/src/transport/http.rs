@@ -60,13 +60,13 @@ impl BufferedResponse {
 }
 
 /// Percent-encodes a path segment or query value.
-pub(crate) fn encode(text: &str) -> String {
+pub(crate) fn url_encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
 /// The API path for an image, keeping the slashes in its name.
 pub(crate) fn image_path(image: &str, action: &str) -> String {
-    let parts: Vec<String> = image.split('/').map(encode).collect();
+    let parts: Vec<String> = image.split('/').map(url_encode).collect();
     format!("/images/{}/{action}", parts.join("/"))
 }
 
@@ -106,7 +106,7 @@ where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
-    let mut sender = open(stream).await?;
+    let mut sender = start_http_connection(stream).await?;
     sender.send_request(request).await.map_err(io::Error::other)
 }
 
@@ -122,7 +122,7 @@ pub(crate) async fn get(sender: &mut SendRequest<Empty<Bytes>>, target: &str) ->
 }
 
 /// Performs the HTTP/1 handshake and spawns the connection task.
-pub(crate) async fn open<B>(stream: impl Duplex + 'static) -> io::Result<SendRequest<B>>
+pub(crate) async fn start_http_connection<B>(stream: impl Duplex + 'static) -> io::Result<SendRequest<B>>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn Error + Send + Sync>>,

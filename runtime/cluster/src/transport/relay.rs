@@ -38,9 +38,9 @@ pub(crate) struct Relay {
 }
 
 /// Validates a request's `Host` header. The error is the response body.
-pub struct HostFilter(pub Arc<HostCheck>);
+pub struct HostFilter(pub Arc<HostHeaderCheck>);
 
-type HostCheck = dyn Fn(&[u8]) -> Result<(), &'static str> + Send + Sync;
+type HostHeaderCheck = dyn Fn(&[u8]) -> Result<(), &'static str> + Send + Sync;
 
 impl std::fmt::Debug for HostFilter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -69,7 +69,7 @@ pub(crate) struct Upstreams {
 
 /// A member's health, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Health {
+enum MemberHealth {
     Healthy,
     Reachable,
     Unreachable,
@@ -166,7 +166,7 @@ impl Upstreams {
         members
     }
 
-    fn hosts_key(&self) -> HeaderValue {
+    fn shared_secret_header(&self) -> HeaderValue {
         self.hosts_key.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -177,8 +177,8 @@ impl Upstreams {
             return Ok(Vec::new());
         };
         let request = FirstRequest::read(client).await?;
-        let is_exempt =
-            request.is_http2() || Sha256::digest(request.header(HOSTS_KEY)) == Sha256::digest(self.hosts_key());
+        let is_exempt = request.is_http2()
+            || Sha256::digest(request.header(HOSTS_KEY)) == Sha256::digest(self.shared_secret_header());
         if !is_exempt && let Err(text) = check(request.header("host")) {
             reject(client, StatusCode::MISDIRECTED_REQUEST, text).await?;
             return Err(io::ErrorKind::PermissionDenied.into());
@@ -231,7 +231,7 @@ impl Upstreams {
                 probes.spawn(async move { (upstreams.health(&address).await, order, address) });
             }
             let best = probes.join_all().await.into_iter().min();
-            if let Some((Health::Healthy | Health::Reachable, _, address)) = best
+            if let Some((MemberHealth::Healthy | MemberHealth::Reachable, _, address)) = best
                 && address != *self.current.borrow()
             {
                 tracing::info!(member = address, "the gateway uses another member of the store");
@@ -241,16 +241,16 @@ impl Upstreams {
         }
     }
 
-    async fn health(&self, address: &str) -> Health {
+    async fn health(&self, address: &str) -> MemberHealth {
         let Ok(member) = self.transport.dial(address, PeerService::Store).await else {
-            return Health::Unreachable;
+            return MemberHealth::Unreachable;
         };
         let mut request = Request::default();
         *request.uri_mut() = Uri::from_static("/health");
-        request.headers_mut().insert(HOSTS_KEY, self.hosts_key());
+        request.headers_mut().insert(HOSTS_KEY, self.shared_secret_header());
         match send(member, request, HEALTH_TIMEOUT).await {
-            Ok(response) if response.status.is_success() => Health::Healthy,
-            Ok(_) | Err(_) => Health::Reachable,
+            Ok(response) if response.status.is_success() => MemberHealth::Healthy,
+            Ok(_) | Err(_) => MemberHealth::Reachable,
         }
     }
 }

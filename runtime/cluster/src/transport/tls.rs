@@ -5,7 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use berth_tls::{CaClientVerifier, CaServerVerifier, Pem, TlsIdentity, TrustedCas, public_key, validity};
+use berth_tls::{CaClientVerifier, CaServerVerifier, Pem, TlsIdentity, TrustedCas, public_key, validity_period};
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -105,18 +105,18 @@ impl PeerTransport {
         Ok(())
     }
 
-    fn current(&self) -> Arc<TlsConfigs> {
+    fn current_tls_configs(&self) -> Arc<TlsConfigs> {
         Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// A TLS acceptor for incoming peer connections.
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
-        TlsAcceptor::from(Arc::clone(&self.current().server))
+        TlsAcceptor::from(Arc::clone(&self.current_tls_configs().server))
     }
 
     /// Connects to a service of the host at `HOST:PORT`.
     pub(crate) async fn dial(&self, endpoint: &str, purpose: PeerService) -> io::Result<TlsStream<TcpStream>> {
-        let current = self.current();
+        let current = self.current_tls_configs();
         let mut config = current.client.clone();
         // All hosts share one TLS server name, so in a single cache their session tickets would overwrite each other.
         config.resumption = {
@@ -137,7 +137,7 @@ impl PeerTransport {
         endpoint: &str,
         authority: &CertificateDer<'_>,
     ) -> io::Result<TlsStream<TcpStream>> {
-        let mut config = self.current().client.clone();
+        let mut config = self.current_tls_configs().client.clone();
         let pinned = PinnedCaVerifier {
             pin: CaPin::Key(public_key(authority).ok_or(io::ErrorKind::InvalidData)?),
             provider: Arc::clone(config.crypto_provider()),
@@ -240,7 +240,7 @@ pub(crate) fn fingerprint(dir: &ClusterDir) -> Result<[u8; 32], ClusterError> {
 }
 
 /// Whether the peer's certificate belongs to host `id`. Another host may have taken over the address.
-pub(crate) fn is_host(stream: &TlsStream<TcpStream>, id: &str) -> bool {
+pub(crate) fn peer_has_host_id(stream: &TlsStream<TcpStream>, id: &str) -> bool {
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     certificate.and_then(berth_tls::common_name).as_deref() == Some(id)
 }
@@ -259,7 +259,7 @@ pub(crate) fn is_unknown_ca(error: &io::Error) -> bool {
 /// A certificate's remaining lifetime, or `None` if it is not currently valid.
 pub(crate) fn remaining_validity(certificate: &CertificateDer<'_>) -> Option<Duration> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?;
-    let valid = validity(certificate)?;
+    let valid = validity_period(certificate)?;
     let rest = Duration::from_secs(valid.end).checked_sub(now);
     rest.filter(|_| valid.start <= now.as_secs())
 }
@@ -313,7 +313,7 @@ impl ClientCertVerifier for PeerClientVerifier {
 
 /// A time at which a certificate is valid.
 fn time_within_validity(cert: &CertificateDer<'_>) -> Result<UnixTime, Error> {
-    let valid = validity(cert).ok_or(CertificateError::BadEncoding)?;
+    let valid = validity_period(cert).ok_or(CertificateError::BadEncoding)?;
     Ok(UnixTime::since_unix_epoch(Duration::from_secs(valid.start)))
 }
 

@@ -38,12 +38,12 @@ pub(crate) fn from_samples(
             limit: memory.limit.map_or(memory_total, |limit| limit.min(memory_total)),
         },
         networks: sample.networks.clone(),
-        ..empty(container)
+        ..empty_stats(container)
     }
 }
 
 /// Empty stats, for a container that is not running.
-pub(crate) fn empty(container: &Container) -> ContainerStats {
+pub(crate) fn empty_stats(container: &Container) -> ContainerStats {
     ContainerStats {
         read: clock::render(0),
         preread: clock::render(0),

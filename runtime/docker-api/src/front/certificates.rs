@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream as StdStream;
 use std::time::Duration;
 
-use berth_tls::{MAX_FILE_BYTES, Stamp, stamps};
+use berth_tls::{FileStamp, MAX_FILE_BYTES, read_file_stamps};
 use berth_wire::failure::chain;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, BufReader};
@@ -31,7 +31,7 @@ pub(super) async fn send_changes(control: &ControlSocket, files: &TlsFiles) {
     loop {
         match read_if_changed(files, &mut last_stamps).await {
             Ok(None) => {}
-            Ok(Some(material)) => match timeout(TRANSFER_TIMEOUT, send(control, &material)).await {
+            Ok(Some(material)) => match timeout(TRANSFER_TIMEOUT, send_tls_files(control, &material)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
                     return tracing::debug!(%error, "cannot send certificates to the front process");
@@ -51,11 +51,11 @@ pub(super) async fn send_changes(control: &ControlSocket, files: &TlsFiles) {
 }
 
 /// Reads the files if they changed. A read error is returned once per change.
-async fn read_if_changed(files: &TlsFiles, last_stamps: &mut Vec<Stamp>) -> Result<Option<TlsMaterial>, TlsError> {
+async fn read_if_changed(files: &TlsFiles, last_stamps: &mut Vec<FileStamp>) -> Result<Option<TlsMaterial>, TlsError> {
     let (files, before) = (files.clone(), last_stamps.clone());
     let task = tokio::task::spawn_blocking(move || {
         // Stat before reading, so that a concurrent change is detected on the next poll.
-        let stamps = stamps(&files.paths());
+        let stamps = read_file_stamps(&files.paths());
         let read = (stamps != before).then(|| TlsMaterial::read(&files));
         (stamps, read)
     });
@@ -69,7 +69,7 @@ async fn read_if_changed(files: &TlsFiles, last_stamps: &mut Vec<Stamp>) -> Resu
     }
 }
 
-async fn send(control: &ControlSocket, material: &TlsMaterial) -> io::Result<()> {
+async fn send_tls_files(control: &ControlSocket, material: &TlsMaterial) -> io::Result<()> {
     let (near, far) = control::stream_pair()?;
     control.send(TLS_FILES_MESSAGE, &[far.as_fd()]).await?;
     drop(far);
@@ -77,10 +77,10 @@ async fn send(control: &ControlSocket, material: &TlsMaterial) -> io::Result<()>
     let mut frames = FrameBuffer::default();
     for part in material.file_contents() {
         for chunk in part.chunks(CHUNK_BYTES) {
-            frames.data(chunk)?;
+            frames.push_data(chunk)?;
             frames.send(&mut stream).await?;
         }
-        frames.end()?;
+        frames.push_end()?;
     }
     frames.send(&mut stream).await
 }

@@ -22,18 +22,18 @@ pub(super) const MAX_SETTINGS_BYTES: usize = 32 * 1024;
 const MAX_MESSAGE_BYTES: usize = 64;
 
 /// Control message for a new API request. It carries the socket on which the request is streamed.
-pub(super) const REQUEST: &[u8] = b"request";
+pub(super) const REQUEST_MESSAGE: &[u8] = b"request";
 /// The front process has dropped its privileges and accepts connections.
-pub(super) const READY: &[u8] = b"ready";
+pub(super) const READY_MESSAGE: &[u8] = b"ready";
 /// Control message for new TLS files. It carries a socket from which their contents are read.
 pub(super) const TLS_FILES_MESSAGE: &[u8] = b"keys";
 /// Control message sent after the API's Unix socket file was deleted. It carries a replacement listener.
 pub(super) const NEW_LISTENER_MESSAGE: &[u8] = b"socket";
 /// Control message that tells the front process to stop, because the engine is shutting down.
-pub(super) const STOP: &[u8] = b"stop";
+pub(super) const STOP_MESSAGE: &[u8] = b"stop";
 
 /// Creates the control socket pair, with close-on-exec set.
-pub(super) fn pair() -> Result<(OwnedFd, OwnedFd), Errno> {
+pub(super) fn control_socket_pair() -> Result<(OwnedFd, OwnedFd), Errno> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)
 }
@@ -82,7 +82,7 @@ pub(super) fn receive(socket: BorrowedFd<'_>, max_bytes: usize) -> Result<(Vec<u
 pub(super) struct ControlSocket(UnixDatagram);
 
 impl ControlSocket {
-    /// Wraps one end of a [`pair`]. Must be called within a Tokio runtime.
+    /// Wraps one end of a [`control_socket_pair`]. Must be called within a Tokio runtime.
     pub(super) fn new(socket: OwnedFd) -> io::Result<Self> {
         UnixDatagram::from_std(socket.into()).map(Self)
     }

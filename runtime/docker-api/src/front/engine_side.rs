@@ -17,10 +17,10 @@ use tokio::io::{AsyncReadExt, BufReader};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::control::{self, ControlSocket, READY, REQUEST};
+use super::control::{self, ControlSocket, READY_MESSAGE, REQUEST_MESSAGE};
 use super::frame::{self, ForwardedRequest, ForwardedResponse, Frame, FrameBuffer};
 use super::stream::Stream;
-use crate::http::{self, Api, Duplex, Hangup, UpgradedStream};
+use crate::http::{self, Api, Duplex, HangupHandle, UpgradedStream};
 use crate::socket::MAX_CONNECTIONS;
 
 /// Maximum concurrent requests: the Unix and TCP connection limits combined. A front process that exceeds it
@@ -57,7 +57,7 @@ pub(super) async fn serve(control: Arc<ControlSocket>, api: Arc<Api>, ready: one
             }
             Err(error) => return tracing::error!(%error, "the front's control socket"),
         };
-        if message == READY {
+        if message == READY_MESSAGE {
             if let Some(ready) = ready.take() {
                 // If the receiver is gone, the engine is shutting down.
                 let _ = ready.send(());
@@ -67,7 +67,7 @@ pub(super) async fn serve(control: Arc<ControlSocket>, api: Arc<Api>, ready: one
         if message.is_empty() {
             return;
         }
-        let taken = (message == REQUEST)
+        let taken = (message == REQUEST_MESSAGE)
             .then(|| control::take_stream_socket(descriptors))
             .flatten();
         let permit = Arc::clone(&permits).try_acquire_owned();
@@ -105,8 +105,8 @@ async fn handle_request(stream: OwnedFd, api: Arc<Api>) -> io::Result<()> {
         return Err(io::ErrorKind::InvalidData.into());
     };
     let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
-    let mut request = ForwardedRequest::parse(&head)?.into_request(body(chunks))?;
-    let hangup = Hangup::default();
+    let mut request = ForwardedRequest::parse(&head)?.into_request(body_from_channel(chunks))?;
+    let hangup = HangupHandle::default();
     let (upgrade_tx, upgrade_rx) = oneshot::channel::<Box<dyn Duplex>>();
     let extensions = request.extensions_mut();
     extensions.insert(hangup.clone());
@@ -125,7 +125,7 @@ async fn handle_request(stream: OwnedFd, api: Arc<Api>) -> io::Result<()> {
                 end = disconnected.as_mut() => return end,
             }
             let mut frames = FrameBuffer::default();
-            frames.head(&ForwardedResponse::new(&response, None))?;
+            frames.push_head(&ForwardedResponse::new(&response, None))?;
             frames.send(&mut writer).await?;
         } else {
             tokio::select! {
@@ -147,7 +147,7 @@ async fn handle_request(stream: OwnedFd, api: Arc<Api>) -> io::Result<()> {
 }
 
 /// Wraps the chunk channel as a request body, which fails if the stream closes before the end frame.
-fn body(chunks: mpsc::Receiver<io::Result<Bytes>>) -> AnyBody {
+fn body_from_channel(chunks: mpsc::Receiver<io::Result<Bytes>>) -> AnyBody {
     AnyBody::from_stream(stream::unfold(chunks, |mut chunks| async move {
         let chunk = chunks.recv().await?;
         Some((chunk, chunks))
@@ -188,7 +188,7 @@ async fn read_until_disconnect(
 async fn send_response(response: Response<AnyBody>, writer: &mut Stream) -> io::Result<()> {
     let length = response.body().size_hint().exact();
     let mut frames = FrameBuffer::default();
-    frames.head(&ForwardedResponse::new(&response, length))?;
+    frames.push_head(&ForwardedResponse::new(&response, length))?;
     let mut body = response.into_body();
     if length.is_none() {
         // Flush the headers before the first chunk is ready, because clients wait for them.
@@ -197,12 +197,12 @@ async fn send_response(response: Response<AnyBody>, writer: &mut Stream) -> io::
     while let Some(chunk) = body.frame().await {
         let chunk = chunk.map_err(io::Error::other)?;
         if let Some(bytes) = chunk.data_ref().filter(|bytes| !bytes.is_empty()) {
-            frames.data(bytes)?;
+            frames.push_data(bytes)?;
             if length.is_none() || frames.is_full() {
                 frames.send(writer).await?;
             }
         }
     }
-    frames.end()?;
+    frames.push_end()?;
     frames.send(writer).await
 }

@@ -21,9 +21,9 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::control::{self, ControlSocket, REQUEST};
+use super::control::{self, ControlSocket, REQUEST_MESSAGE};
 use super::frame::{self, CHUNK_BYTES, ForwardedRequest, ForwardedResponse, Frame, FrameBuffer};
-use crate::http::{DrainOnDrop, Hangup};
+use crate::http::{DrainOnDrop, HangupHandle};
 use crate::socket::RequestHandler;
 
 /// Responses up to this size are buffered rather than streamed.
@@ -59,18 +59,18 @@ impl Forwarder {
     }
 
     /// Forwards one request. Fails if the engine closes the stream before responding.
-    async fn serve(&self, mut request: Request<DrainOnDrop>, hangup: Hangup) -> io::Result<Response<AnyBody>> {
+    async fn serve(&self, mut request: Request<DrainOnDrop>, hangup: HangupHandle) -> io::Result<Response<AnyBody>> {
         let Some(forwarded) = ForwardedRequest::new(&request, request.body().size_hint().exact()) else {
             return Ok(not_found());
         };
         let on_upgrade = hyper::upgrade::on(&mut request);
         let (near, far) = control::stream_pair()?;
-        self.control.send(REQUEST, &[far.as_fd()]).await?;
+        self.control.send(REQUEST_MESSAGE, &[far.as_fd()]).await?;
         drop(far);
         let (reader, mut writer) = UnixStream::from_std(StdStream::from(near))?.into_split();
         let mut reader = BufReader::new(reader);
         let mut frames = FrameBuffer::default();
-        if let Err(error) = frames.head(&forwarded) {
+        if let Err(error) = frames.push_head(&forwarded) {
             tracing::debug!(%error, "cannot forward a request");
             return Ok(uri_too_long());
         }
@@ -78,7 +78,7 @@ impl Forwarder {
         let mut upload = UploadGuard(None);
         let mut sent = None;
         if body.is_end_stream() {
-            frames.end()?;
+            frames.push_end()?;
             frames.send(&mut writer).await?;
             sent = Some(writer);
         } else {
@@ -121,7 +121,7 @@ impl Forwarder {
 }
 
 impl RequestHandler for Arc<Forwarder> {
-    async fn handle(&self, request: Request<DrainOnDrop>, hangup: Hangup) -> io::Result<Response<AnyBody>> {
+    async fn handle(&self, request: Request<DrainOnDrop>, hangup: HangupHandle) -> io::Result<Response<AnyBody>> {
         self.serve(request, hangup).await
     }
 }
@@ -151,11 +151,11 @@ async fn send_body(
     while let Some(chunk) = body.frame().await {
         let chunk = chunk.map_err(io::Error::other)?;
         if let Some(bytes) = chunk.data_ref() {
-            frames.data(bytes)?;
+            frames.push_data(bytes)?;
             frames.send(&mut writer).await?;
         }
     }
-    frames.end()?;
+    frames.push_end()?;
     frames.send(&mut writer).await?;
     Ok(writer)
 }
@@ -165,7 +165,7 @@ async fn send_body(
 async fn stream_response_body(
     mut reader: BufReader<OwnedReadHalf>,
     sender: mpsc::Sender<io::Result<Bytes>>,
-    hangup: Hangup,
+    hangup: HangupHandle,
 ) {
     loop {
         let chunk = match frame::read(&mut reader).await {

@@ -9,7 +9,7 @@ use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::VERSION;
+use super::PROTOCOL_VERSION;
 use crate::http::{REGISTRY_AUTH_HEADER, REGISTRY_CONFIG_HEADER, SECRETS_HEADER, SESSION_ID_HEADER, websocket};
 
 /// Maximum size of a header frame. Fits the longest URI that the HTTP server accepts.
@@ -24,9 +24,9 @@ const MAX_HEADERS: usize = 64;
 /// Size of a frame's type and length fields.
 const FRAME_HEADER_BYTES: usize = 5;
 
-const HEAD: u8 = b'H';
-const DATA: u8 = b'D';
-const END: u8 = b'E';
+const HEAD_FRAME_TYPE: u8 = b'H';
+const DATA_FRAME_TYPE: u8 = b'D';
+const END_FRAME_TYPE: u8 = b'E';
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Frame {
@@ -43,7 +43,7 @@ pub(super) enum Frame {
 #[serde(deny_unknown_fields)]
 pub(super) struct ForwardedRequest {
     version: u32,
-    verb: Verb,
+    verb: HttpMethod,
     /// Path and query, still encoded.
     target: String,
     content_type: Option<String>,
@@ -73,7 +73,7 @@ pub(super) struct ForwardedRequest {
 
 /// HTTP methods that the API uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum Verb {
+enum HttpMethod {
     Get,
     Head,
     Post,
@@ -90,13 +90,13 @@ pub(super) struct ForwardedResponse {
     pub(super) length: Option<u64>,
 }
 
-fn malformed(reason: &str) -> io::Error {
+fn malformed_message_error(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("malformed message: {reason}"))
 }
 
 /// Maximum payload for a frame type. Bodies are chunked, but headers must fit in one frame.
 fn max_payload(kind: u8) -> usize {
-    if kind == HEAD {
+    if kind == HEAD_FRAME_TYPE {
         MAX_HEAD_FRAME_BYTES
     } else {
         CHUNK_BYTES
@@ -108,23 +108,23 @@ pub(super) async fn read<R: AsyncRead + Unpin>(reader: &mut R) -> io::Result<Fra
     let mut header = [0; FRAME_HEADER_BYTES];
     reader.read_exact(&mut header).await?;
     let [kind, length @ ..] = header;
-    let length = usize::try_from(u32::from_le_bytes(length)).map_err(|_| malformed("length"))?;
+    let length = usize::try_from(u32::from_le_bytes(length)).map_err(|_| malformed_message_error("length"))?;
     if length > max_payload(kind) {
-        return Err(malformed("frame too large"));
+        return Err(malformed_message_error("frame too large"));
     }
     match (kind, length) {
-        (END, 0) => Ok(Frame::End),
-        (HEAD | DATA, 1..) => {
+        (END_FRAME_TYPE, 0) => Ok(Frame::End),
+        (HEAD_FRAME_TYPE | DATA_FRAME_TYPE, 1..) => {
             let mut bytes = vec![0; length];
             reader.read_exact(&mut bytes).await?;
             let bytes = Bytes::from(bytes);
-            Ok(if kind == HEAD {
+            Ok(if kind == HEAD_FRAME_TYPE {
                 Frame::Head(bytes)
             } else {
                 Frame::Data(bytes)
             })
         }
-        _ => Err(malformed("unknown kind")),
+        _ => Err(malformed_message_error("unknown kind")),
     }
 }
 
@@ -134,9 +134,9 @@ pub(super) struct FrameBuffer(Vec<u8>);
 
 impl FrameBuffer {
     fn push(&mut self, kind: u8, bytes: &[u8]) -> io::Result<()> {
-        let length = u32::try_from(bytes.len()).map_err(|_| malformed("length"))?;
+        let length = u32::try_from(bytes.len()).map_err(|_| malformed_message_error("length"))?;
         if bytes.len() > max_payload(kind) {
-            return Err(malformed("frame too large"));
+            return Err(malformed_message_error("frame too large"));
         }
         self.0.push(kind);
         self.0.extend_from_slice(&length.to_le_bytes());
@@ -144,17 +144,19 @@ impl FrameBuffer {
         Ok(())
     }
 
-    pub(super) fn head(&mut self, head: &impl Serialize) -> io::Result<()> {
-        self.push(HEAD, &serde_json::to_vec(head)?)
+    pub(super) fn push_head(&mut self, head: &impl Serialize) -> io::Result<()> {
+        self.push(HEAD_FRAME_TYPE, &serde_json::to_vec(head)?)
     }
 
     /// Appends body data, split into as many frames as needed.
-    pub(super) fn data(&mut self, bytes: &[u8]) -> io::Result<()> {
-        bytes.chunks(CHUNK_BYTES).try_for_each(|chunk| self.push(DATA, chunk))
+    pub(super) fn push_data(&mut self, bytes: &[u8]) -> io::Result<()> {
+        bytes
+            .chunks(CHUNK_BYTES)
+            .try_for_each(|chunk| self.push(DATA_FRAME_TYPE, chunk))
     }
 
-    pub(super) fn end(&mut self) -> io::Result<()> {
-        self.push(END, &[])
+    pub(super) fn push_end(&mut self) -> io::Result<()> {
+        self.push(END_FRAME_TYPE, &[])
     }
 
     /// Whether enough is buffered to be worth a system call.
@@ -174,11 +176,11 @@ impl ForwardedRequest {
     /// Returns `None` for an HTTP method that the API does not use.
     pub(super) fn new<B>(request: &Request<B>, length: Option<u64>) -> Option<Self> {
         let verb = match request.method().as_str() {
-            "GET" => Verb::Get,
-            "HEAD" => Verb::Head,
-            "POST" => Verb::Post,
-            "PUT" => Verb::Put,
-            "DELETE" => Verb::Delete,
+            "GET" => HttpMethod::Get,
+            "HEAD" => HttpMethod::Head,
+            "POST" => HttpMethod::Post,
+            "PUT" => HttpMethod::Put,
+            "DELETE" => HttpMethod::Delete,
             _ => return None,
         };
         let uri = request.uri();
@@ -189,7 +191,7 @@ impl ForwardedRequest {
             Some(value.to_str().ok()?.to_owned())
         };
         Some(Self {
-            version: VERSION,
+            version: PROTOCOL_VERSION,
             verb,
             target: target.to_owned(),
             content_type: content_type.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()),
@@ -207,11 +209,11 @@ impl ForwardedRequest {
     /// Parses and validates untrusted input from the front process.
     pub(super) fn parse(bytes: &[u8]) -> io::Result<Self> {
         let forwarded: Self = serde_json::from_slice(bytes)?;
-        if forwarded.version != VERSION {
-            return Err(malformed("unknown version"));
+        if forwarded.version != PROTOCOL_VERSION {
+            return Err(malformed_message_error("unknown version"));
         }
         if !forwarded.target.starts_with('/') {
-            return Err(malformed("a path that is not absolute"));
+            return Err(malformed_message_error("a path that is not absolute"));
         }
         Ok(forwarded)
     }
@@ -220,23 +222,24 @@ impl ForwardedRequest {
     pub(super) fn into_request<B>(self, body: B) -> io::Result<Request<B>> {
         let mut request = Request::new(body);
         *request.method_mut() = match self.verb {
-            Verb::Get => Method::GET,
-            Verb::Head => Method::HEAD,
-            Verb::Post => Method::POST,
-            Verb::Put => Method::PUT,
-            Verb::Delete => Method::DELETE,
+            HttpMethod::Get => Method::GET,
+            HttpMethod::Head => Method::HEAD,
+            HttpMethod::Post => Method::POST,
+            HttpMethod::Put => Method::PUT,
+            HttpMethod::Delete => Method::DELETE,
         };
-        *request.uri_mut() = Uri::try_from(self.target).map_err(|_| malformed("path"))?;
+        *request.uri_mut() = Uri::try_from(self.target).map_err(|_| malformed_message_error("path"))?;
         let headers = request.headers_mut();
         if let Some(kind) = self.content_type {
-            let value = HeaderValue::from_bytes(kind.as_bytes()).map_err(|_| malformed("content type"))?;
+            let value =
+                HeaderValue::from_bytes(kind.as_bytes()).map_err(|_| malformed_message_error("content type"))?;
             headers.insert(CONTENT_TYPE, value);
         }
         if let Some(length) = self.length {
             headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
         }
         if let Some(credentials) = self.credentials {
-            let value = HeaderValue::try_from(credentials).map_err(|_| malformed("credentials"))?;
+            let value = HeaderValue::try_from(credentials).map_err(|_| malformed_message_error("credentials"))?;
             headers.insert(REGISTRY_AUTH_HEADER, value);
         }
         let others = [
@@ -247,14 +250,17 @@ impl ForwardedRequest {
         ];
         for (name, value) in others {
             if let Some(value) = value {
-                headers.insert(name, HeaderValue::try_from(value).map_err(|_| malformed("header"))?);
+                headers.insert(
+                    name,
+                    HeaderValue::try_from(value).map_err(|_| malformed_message_error("header"))?,
+                );
             }
         }
         if self.upgrade {
             headers.insert(UPGRADE, HeaderValue::from_static("tcp"));
         }
         if let Some(key) = self.websocket {
-            let key = HeaderValue::try_from(key).map_err(|_| malformed("WebSocket key"))?;
+            let key = HeaderValue::try_from(key).map_err(|_| malformed_message_error("WebSocket key"))?;
             websocket::set_handshake_headers(headers, key);
         }
         Ok(request)
@@ -277,17 +283,17 @@ impl ForwardedResponse {
     pub(super) fn parse(bytes: &[u8]) -> io::Result<Self> {
         let reply: Self = serde_json::from_slice(bytes)?;
         if reply.headers.len() > MAX_HEADERS {
-            return Err(malformed("too many headers"));
+            return Err(malformed_message_error("too many headers"));
         }
         Ok(reply)
     }
 
     pub(super) fn into_response<B>(self, body: B) -> io::Result<Response<B>> {
         let mut response = Response::new(body);
-        *response.status_mut() = StatusCode::from_u16(self.status).map_err(|_| malformed("status"))?;
+        *response.status_mut() = StatusCode::from_u16(self.status).map_err(|_| malformed_message_error("status"))?;
         for (name, value) in self.headers {
-            let name = HeaderName::try_from(name).map_err(|_| malformed("header"))?;
-            let value = HeaderValue::try_from(value).map_err(|_| malformed("header"))?;
+            let name = HeaderName::try_from(name).map_err(|_| malformed_message_error("header"))?;
+            let value = HeaderValue::try_from(value).map_err(|_| malformed_message_error("header"))?;
             response.headers_mut().append(name, value);
         }
         Ok(response)

@@ -15,10 +15,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::control::{
-    self, ControlSocket, MAX_DESCRIPTORS, MAX_SETTINGS_BYTES, NEW_LISTENER_MESSAGE, READY, STOP, TLS_FILES_MESSAGE,
+    self, ControlSocket, MAX_DESCRIPTORS, MAX_SETTINGS_BYTES, NEW_LISTENER_MESSAGE, READY_MESSAGE, STOP_MESSAGE,
+    TLS_FILES_MESSAGE,
 };
-use super::{Forwarder, VERSION, certificates};
-use crate::config::{FrontUser, TlsFiles};
+use super::{Forwarder, PROTOCOL_VERSION, certificates};
+use crate::config::{FrontProcessUser, TlsFiles};
 use crate::error::DaemonError;
 use crate::socket::{self, DRAIN_TIMEOUT, MAX_CONNECTIONS, TcpPorts};
 use crate::tls::Tls;
@@ -39,9 +40,9 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn new(user: FrontUser, tls: Option<&TlsFiles>) -> Self {
+    pub(super) fn new(user: FrontProcessUser, tls: Option<&TlsFiles>) -> Self {
         Self {
-            version: VERSION,
+            version: PROTOCOL_VERSION,
             user: user.user,
             group: user.group,
             tls: tls.cloned(),
@@ -84,7 +85,7 @@ fn receive_listeners_and_drop_privileges() -> Result<Listeners, DaemonError> {
     let received = control::receive(control.as_fd(), MAX_SETTINGS_BYTES);
     let (message, descriptors) = received.map_err(|error| failed(error.into()))?;
     let settings: Settings = serde_json::from_slice(&message).map_err(|error| failed(error.into()))?;
-    if settings.version != VERSION || settings.user == 0 || settings.group == 0 {
+    if settings.version != PROTOCOL_VERSION || settings.user == 0 || settings.group == 0 {
         return Err(failed(io::Error::other(
             "settings have the wrong version or specify root",
         )));
@@ -127,7 +128,7 @@ async fn serve_listeners(listeners: Listeners) -> Result<(), DaemonError> {
     let control = Arc::new(ControlSocket::new(listeners.control).map_err(failed)?);
     let unix = UnixListener::from_std(listeners.unix).map_err(failed)?;
     let tls = match listeners.tls {
-        Some(files) => Some((first_certificates(&control, &files).await?, files)),
+        Some(files) => Some((receive_initial_certificates(&control, &files).await?, files)),
         None => None,
     };
     let tcp = tls
@@ -136,7 +137,7 @@ async fn serve_listeners(listeners: Listeners) -> Result<(), DaemonError> {
         .transpose()
         .map_err(failed)?;
     let (stop, stopped) = watch::channel(false);
-    control.send(READY, &[]).await.map_err(failed)?;
+    control.send(READY_MESSAGE, &[]).await.map_err(failed)?;
     let (drain_guard, mut drained) = mpsc::channel(1);
     let service = Arc::new(Forwarder::new(Arc::clone(&control), drain_guard));
     let (listener_tx, new_listeners) = mpsc::channel(1);
@@ -148,7 +149,7 @@ async fn serve_listeners(listeners: Listeners) -> Result<(), DaemonError> {
 }
 
 /// Receives the initial TLS certificates.
-async fn first_certificates(control: &ControlSocket, files: &TlsFiles) -> Result<Tls, DaemonError> {
+async fn receive_initial_certificates(control: &ControlSocket, files: &TlsFiles) -> Result<Tls, DaemonError> {
     let (message, descriptors) = control.receive().await.map_err(DaemonError::Front)?;
     if message != TLS_FILES_MESSAGE {
         return Err(DaemonError::Front(io::Error::other("no certificates received")));
@@ -165,7 +166,7 @@ async fn handle_control_messages(
 ) {
     loop {
         match control.receive().await {
-            Ok((message, _)) if message == STOP => {
+            Ok((message, _)) if message == STOP_MESSAGE => {
                 stop.send_replace(true);
             }
             Ok((message, descriptors)) if message == TLS_FILES_MESSAGE => {

@@ -13,10 +13,10 @@ use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use super::control::{self, ControlSocket, MAX_DESCRIPTORS, NEW_LISTENER_MESSAGE, STOP};
+use super::control::{self, ControlSocket, MAX_DESCRIPTORS, NEW_LISTENER_MESSAGE, STOP_MESSAGE};
 use super::process::Settings;
-use super::{FRONT_MODE, certificates, stderr};
-use crate::config::{FrontUser, TlsFiles};
+use super::{FRONT_PROCESS_ARG, certificates, stderr};
+use crate::config::{FrontProcessUser, TlsFiles};
 use crate::error::DaemonError;
 use crate::http::Api;
 use crate::socket::{DRAIN_TIMEOUT, TcpPorts};
@@ -46,7 +46,7 @@ pub(crate) struct FrontProcess {
 /// as long as the engine: the kernel kills the process when that thread exits.
 pub(crate) fn start(
     executable: &Path,
-    user: FrontUser,
+    user: FrontProcessUser,
     listener: UnixListener,
     tcp: Option<(TcpPorts, &TlsFiles)>,
 ) -> Result<FrontProcess, DaemonError> {
@@ -65,7 +65,7 @@ pub(crate) fn start(
 }
 
 fn spawn(executable: &Path, settings: &Settings, listeners: &[OwnedFd]) -> io::Result<FrontProcess> {
-    let (near, far) = control::pair()?;
+    let (near, far) = control::control_socket_pair()?;
     let descriptors: Vec<_> = listeners.iter().map(AsFd::as_fd).collect();
     control::send(near.as_fd(), &serde_json::to_vec(settings)?, &descriptors)?;
     let kept = INHERITED_ENV_VARS
@@ -73,7 +73,7 @@ fn spawn(executable: &Path, settings: &Settings, listeners: &[OwnedFd]) -> io::R
         .filter_map(|name| Some((name, std::env::var_os(name)?)));
     let child = Command::new(executable)
         .arg0(PROCESS_NAME)
-        .arg(FRONT_MODE)
+        .arg(FRONT_PROCESS_ARG)
         .current_dir("/")
         // Use a separate process group, so that Ctrl-C reaches only the engine and open requests can finish.
         .process_group(0)
@@ -120,7 +120,7 @@ impl FrontProcess {
             }
             () = stopped => {
                 // An unresponsive front process is killed below.
-                if let Ok(Err(error)) = timeout(EXIT_TIMEOUT, self.control.send(STOP, &[])).await {
+                if let Ok(Err(error)) = timeout(EXIT_TIMEOUT, self.control.send(STOP_MESSAGE, &[])).await {
                     tracing::debug!(%error, "the front process has already exited");
                 }
                 if timeout(DRAIN_TIMEOUT + EXIT_TIMEOUT, served).await.is_err() {

@@ -100,7 +100,7 @@ fn request_round_trips() {
         .expect("a request");
     let mut frames = FrameBuffer::default();
     let forwarded = ForwardedRequest::new(&request, Some(5)).expect("a method of the API");
-    frames.head(&forwarded).expect("short enough");
+    frames.push_head(&forwarded).expect("short enough");
     let again = ForwardedRequest::parse(&serde_json::to_vec(&forwarded).expect("text")).expect("read");
     let again = again.into_request(()).expect("a request");
     assert_eq!((again.method(), again.uri()), (request.method(), request.uri()));
@@ -124,8 +124,8 @@ fn invalid_response_headers_are_rejected() {
 async fn large_bodies_are_split_into_frames() {
     let bytes = vec![7; 2 * CHUNK_BYTES + 1];
     let mut frames = FrameBuffer::default();
-    frames.data(&bytes).expect("cut");
-    frames.end().expect("short");
+    frames.push_data(&bytes).expect("cut");
+    frames.push_end().expect("short");
     let mut sent = Vec::new();
     frames.send(&mut sent).await.expect("into memory");
     let (mut reader, mut lengths) = (&sent[..], Vec::new());
@@ -141,7 +141,7 @@ fn only_a_connected_stream_is_a_request() {
     let directory = tempfile::tempdir().expect("a directory");
     let listener = UnixListener::bind(directory.path().join("s")).expect("bound");
     let (near, far) = UnixStream::pair().expect("a pair");
-    let (control, _other) = control::pair().expect("a pair");
+    let (control, _other) = control::control_socket_pair().expect("a pair");
     let tcp = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
     let file = std::fs::File::open("/proc/self/status").expect("a file");
     for (name, descriptors) in [
@@ -167,7 +167,7 @@ fn only_a_connected_stream_is_a_request() {
 
 #[tokio::test]
 async fn a_message_that_is_too_long_is_an_error() {
-    let (near, far) = control::pair().expect("a pair");
+    let (near, far) = control::control_socket_pair().expect("a pair");
     control::send(near.as_fd(), &[0; 65], &[]).expect("sent");
     let control = ControlSocket::new(far).expect("a control socket");
     assert!(control.receive().await.is_err());
@@ -184,7 +184,7 @@ async fn corrupted_frames_do_not_panic() {
         .expect("a request");
     let forwarded = ForwardedRequest::new(&request, None).expect("a method of the API");
     let mut frames = FrameBuffer::default();
-    frames.head(&forwarded).expect("short enough");
+    frames.push_head(&forwarded).expect("short enough");
     let mut whole = Vec::new();
     frames.send(&mut whole).await.expect("into memory");
     let (mut good, mut bad) = (0, 0);

@@ -14,8 +14,8 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use super::params::Params;
-use super::transfer::{ChunkWriter, Hangup};
-use super::{Api, ApiResult, body, empty, json};
+use super::transfer::{ChunkWriter, HangupHandle};
+use super::{Api, ApiResult, body, empty_response, json};
 use crate::error::Failure;
 
 /// Archive chunks buffered before the writer blocks on the client.
@@ -31,17 +31,17 @@ const GO_MODE_DIR: u32 = 1 << 31;
 const PATH_STAT_HEADER: &str = "X-Docker-Container-Path-Stat";
 
 pub(crate) async fn stat(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
-    let (files, path) = files_and_path(api, id, params).await?;
-    let mut response = empty(StatusCode::OK);
+    let (files, path) = open_files_and_parse_path(api, id, params).await?;
+    let mut response = empty_response(StatusCode::OK);
     response
         .headers_mut()
         .insert(PATH_STAT_HEADER, stat_header(&files, path).await?);
     Ok(response)
 }
 
-pub(crate) async fn get(api: &Arc<Api>, id: &str, params: &Params, hangup: Hangup) -> ApiResult {
+pub(crate) async fn get(api: &Arc<Api>, id: &str, params: &Params, hangup: HangupHandle) -> ApiResult {
     let permit = api.transfers.acquire().await?;
-    let (files, path) = files_and_path(api, id, params).await?;
+    let (files, path) = open_files_and_parse_path(api, id, params).await?;
     let header = stat_header(&files, path).await?;
     let path = path.to_owned();
     let idle_timeout = files.stall_policy(&api.transfers);
@@ -54,22 +54,22 @@ pub(crate) async fn get(api: &Arc<Api>, id: &str, params: &Params, hangup: Hangu
 
 pub(crate) async fn put(api: &Arc<Api>, id: &str, params: &Params, request: Request<Body>) -> ApiResult {
     let permit = api.transfers.acquire().await?;
-    let (files, path) = files_and_path(api, id, params).await?;
+    let (files, path) = open_files_and_parse_path(api, id, params).await?;
     files.check_writable(path)?;
     let keep_files = params.flag("noOverwriteDirNonDir");
     let copy_uid_gid = params.flag("copyUIDGID");
     let path = path.to_owned();
-    let reader = body::reader(request, files.stall_policy(&api.transfers));
+    let reader = body::blocking_reader(request, files.stall_policy(&api.transfers));
     let done = tokio::task::spawn_blocking(move || {
         let done = files.extract(&path, reader, keep_files, copy_uid_gid);
         drop(permit);
         done
     });
     done.await.map_err(|_| Failure::Stopping)??;
-    Ok(empty(StatusCode::OK))
+    Ok(empty_response(StatusCode::OK))
 }
 
-pub(crate) async fn export(api: &Arc<Api>, id: &str, hangup: Hangup) -> ApiResult {
+pub(crate) async fn export(api: &Arc<Api>, id: &str, hangup: HangupHandle) -> ApiResult {
     let permit = api.transfers.acquire().await?;
     // Prepare first: errors cannot be reported once the response has started.
     let files = api.engine.containers().files(id).await?;
@@ -97,7 +97,7 @@ pub(crate) async fn changes(api: &Arc<Api>, id: &str) -> ApiResult {
     json(StatusCode::OK, &Some(changes).filter(|changes| !changes.is_empty()))
 }
 
-async fn files_and_path<'a>(api: &Api, id: &str, params: &'a Params) -> Result<(Files, &'a str), Failure> {
+async fn open_files_and_parse_path<'a>(api: &Api, id: &str, params: &'a Params) -> Result<(Files, &'a str), Failure> {
     let path = params.get_or_empty("path");
     if path.is_empty() || path.contains('\0') {
         return Err(Failure::BadParameter {
@@ -126,7 +126,7 @@ async fn stat_header(files: &Files, path: &str) -> Result<HeaderValue, Failure> 
 /// Streams an archive written by a blocking thread. On failure the body is aborted, so that the client notices.
 pub(super) fn archive_response(
     (permit, idle_timeout): (OwnedSemaphorePermit, StallPolicy),
-    hangup: Hangup,
+    hangup: HangupHandle,
     work: impl FnOnce(&mut dyn Write) -> Result<(), berth_engine::Failure> + Send + 'static,
 ) -> Response<Body> {
     let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);

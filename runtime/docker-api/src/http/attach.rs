@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Condition, ContainerSnapshot, LogOptions};
+use berth_engine::{ContainerSnapshot, ContainerWaitCondition, LogOptions};
 use berth_exec::AttachStreams;
 use berth_wire::docker::DetachKeys;
 use futures_util::FutureExt as _;
@@ -14,7 +14,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::params::Params;
 use super::session::{Framing, Input, Output, Session};
 use super::upgrade::Upgrade;
-use super::{Api, ApiResult, MAX_ATTACHED};
+use super::{Api, ApiResult, MAX_ATTACHED_CLIENTS};
 use crate::error::Failure;
 
 pub(crate) async fn attach(api: &Arc<Api>, id: &str, params: &Params, mut request: Request<Body>) -> ApiResult {
@@ -32,17 +32,21 @@ pub(crate) async fn attach(api: &Arc<Api>, id: &str, params: &Params, mut reques
     let session = open_attach_session(api, &found, params, framing).await?;
     api.engine.containers().emit_attached(&found.container);
     let on_upgrade = upgrade.then(|| Upgrade::from_request(&mut request));
-    Ok(respond(session, on_upgrade, permit))
+    Ok(attach_response(session, on_upgrade, permit))
 }
 
 /// Acquires a permit for one attached client.
 pub(super) fn acquire_attach_permit(api: &Arc<Api>) -> Result<OwnedSemaphorePermit, Failure> {
     let permit = Arc::clone(&api.attach_permits).try_acquire_owned();
-    permit.map_err(|_| Failure::TooManyAttached(MAX_ATTACHED))
+    permit.map_err(|_| Failure::TooManyAttached(MAX_ATTACHED_CLIENTS))
 }
 
 /// Builds the response for an attach session. Without an upgrade, it streams output only, as the body.
-pub(super) fn respond(session: Session, on_upgrade: Option<Upgrade>, permit: OwnedSemaphorePermit) -> Response<Body> {
+pub(super) fn attach_response(
+    session: Session,
+    on_upgrade: Option<Upgrade>,
+    permit: OwnedSemaphorePermit,
+) -> Response<Body> {
     let Some(on_upgrade) = on_upgrade else {
         return with_raw_stream_type(Response::new(session.into_body(permit)));
     };
@@ -101,7 +105,7 @@ pub(super) async fn open_attach_session(
             raw,
         };
         // Start waiting before attaching, because the container may exit quickly.
-        let run = containers.wait(&container.id, Condition::RunOver).await?;
+        let run = containers.wait(&container.id, ContainerWaitCondition::RunOver).await?;
         let (output, process) = containers.attach(&container.id, attach).await?.into_split();
         ended = Some(run.wait_for_exit_code().map(drop).boxed().shared());
         live = Some(output);

@@ -22,7 +22,7 @@ const STALL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 const CHUNK_QUEUE_CAPACITY: usize = 16;
 
 /// Reads the whole body, up to the JSON size limit.
-pub(crate) async fn bytes(request: Request<Body>) -> Result<Bytes, Failure> {
+pub(crate) async fn read_bytes(request: Request<Body>) -> Result<Bytes, Failure> {
     let mut body = request.into_body();
     let mut bytes = BytesMut::new();
     let stalled = |_| Failure::Body("no data received for a minute".to_owned());
@@ -43,18 +43,18 @@ pub(crate) async fn bytes(request: Request<Body>) -> Result<Bytes, Failure> {
 }
 
 /// The body as a JSON document.
-pub(crate) async fn json<T: DeserializeOwned>(request: Request<Body>) -> Result<T, Failure> {
+pub(crate) async fn read_json<T: DeserializeOwned>(request: Request<Body>) -> Result<T, Failure> {
     let content_type = request.headers().get(header::CONTENT_TYPE);
     let content_type = content_type.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     let content_type = content_type.unwrap_or_default();
     if content_type.split(';').next().map(str::trim) != Some("application/json") {
         return Err(Failure::ContentType(content_type));
     }
-    Ok(serde_json::from_slice(&bytes(request).await?)?)
+    Ok(serde_json::from_slice(&read_bytes(request).await?)?)
 }
 
 /// Adapts the request body to a blocking reader.
-pub(crate) fn reader(request: Request<Body>, idle_timeout: StallPolicy) -> ChunkReader {
+pub(crate) fn blocking_reader(request: Request<Body>, idle_timeout: StallPolicy) -> ChunkReader {
     let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
     let mut body = request.into_body();
     tokio::spawn(async move {

@@ -41,7 +41,7 @@ pub(super) async fn build(api: &Arc<Api>, params: &Params, request: Request<Body
         return Err(Failure::Unsupported("a remote build context"));
     }
     let is_quiet = params.flag("q");
-    let context = transfer::archive_upload(api, request).await?;
+    let context = transfer::begin_archive_upload(api, request).await?;
     let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     let engine = api.engine.clone();
     let work = async move { engine.images().build(build, context, sender).await };
@@ -72,7 +72,7 @@ fn parse_build_request(params: &Params, headers: &HeaderMap) -> Result<BuildRequ
         target: params.get_or_empty("target").to_owned(),
         no_cache: params.flag("nocache"),
         pull: params.flag("pull"),
-        host_config: host_config(params)?,
+        host_config: parse_host_config(params)?,
         // Treat an unparsable header as no credentials.
         credentials: decode_map_header::<Credentials>(header(REGISTRY_CONFIG_HEADER)).unwrap_or_default(),
         secrets: decode_map_header::<String>(secrets)?
@@ -106,7 +106,7 @@ fn int_param(params: &Params, name: &'static str) -> Result<i64, Failure> {
 }
 
 /// The `HostConfig` for build step containers.
-fn host_config(params: &Params) -> Result<HostConfig, Failure> {
+fn parse_host_config(params: &Params) -> Result<HostConfig, Failure> {
     let hosts: Vec<String> = params
         .all("extrahosts")
         .iter()

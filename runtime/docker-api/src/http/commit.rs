@@ -3,31 +3,31 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::Commit;
+use berth_engine::ContainerCommitOptions;
 use berth_wire::docker::IdResponse;
 use http::{Request, StatusCode};
 use serde_json::Value;
 
-use super::images::reference;
+use super::images::join_repo_and_tag;
 use super::params::Params;
 use super::{Api, ApiResult, body, json};
 
 pub(crate) async fn commit(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
-    let bytes = body::bytes(request).await?;
+    let bytes = body::read_bytes(request).await?;
     let config = if bytes.is_empty() {
         Value::Null
     } else {
         serde_json::from_slice(&bytes)?
     };
-    let commit = Commit {
-        name: reference(params.get_or_empty("repo"), params.get_or_empty("tag")),
+    let commit = ContainerCommitOptions {
+        name: join_repo_and_tag(params.get_or_empty("repo"), params.get_or_empty("tag")),
         config,
         changes: params
             .all("changes")
             .iter()
             .flat_map(|text| split_instructions(text))
             .collect(),
-        comment: comment(params).to_owned(),
+        comment: comment_param(params).to_owned(),
         author: params.get_or_empty("author").to_owned(),
         pauses: params.get("pause").is_none() || params.flag("pause"),
     };
@@ -43,7 +43,7 @@ fn split_instructions(text: &str) -> Vec<String> {
 }
 
 /// Old clients send the comment as parameter `m`.
-fn comment(params: &Params) -> &str {
+fn comment_param(params: &Params) -> &str {
     match params.get_or_empty("comment") {
         "" => params.get_or_empty("m"),
         comment => comment,

@@ -55,7 +55,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
         .ok()
         .filter(|limit| *limit > 0);
     let everything = params.flag("all") || limit.is_some() || has_status_filter(&filters);
-    let images = api.engine.images().names().await?;
+    let images = api.engine.images().ids_by_name().await?;
     let span = ListRange::new(&all, &filters, params)?;
     let volumes = api.engine.volumes();
     let now = clock::now();
@@ -71,7 +71,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
         })
         .take(limit.unwrap_or(usize::MAX))
         .map(|container| {
-            let mut row = documents::summary(container, images.display_name(container), now);
+            let mut row = documents::container_summary(container, images.display_name(container), now);
             row.mounts = documents::mount_points(container, volumes);
             row.names
                 .extend(links.get(container.id.as_str()).into_iter().flatten().cloned());
@@ -260,7 +260,7 @@ pub(crate) async fn inspect(api: &Arc<Api>, id: &str, params: &Params) -> ApiRes
     let containers = api.engine.containers();
     let found = containers.find(id).await?;
     let container = &found.container;
-    let mut document = documents::inspect(container, containers.paths(container));
+    let mut document = documents::container_inspect(container, containers.paths(container));
     document.app_armor_profile = containers.apparmor_profile(container);
     if params.flag("size") {
         let rw_size = containers.writable_layer_sizes(vec![container.id.clone()]).await?;

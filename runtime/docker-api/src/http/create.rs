@@ -13,7 +13,8 @@ use crate::error::Failure;
 
 pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
     check_platform(params.get_or_empty("platform"))?;
-    let request: CreateRequest = serde_json::from_value(quirks::migrate_legacy_fields(body::json(request).await?))?;
+    let request: CreateRequest =
+        serde_json::from_value(quirks::migrate_legacy_fields(body::read_json(request).await?))?;
     if request.config == ContainerConfig::default() {
         return Err(Failure::EmptyConfig);
     }

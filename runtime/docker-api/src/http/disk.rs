@@ -15,7 +15,7 @@ use crate::error::Failure;
 pub(crate) async fn usage(api: &Arc<Api>) -> ApiResult {
     let containers = api.engine.containers().list().await?;
     let listed = api.engine.images().list().await?;
-    let names = api.engine.images().names().await?;
+    let names = api.engine.images().ids_by_name().await?;
     let mut users: BTreeMap<&str, i64> = BTreeMap::new();
     for container in &containers {
         *users.entry(&container.image_id).or_default() += 1;
@@ -25,7 +25,7 @@ pub(crate) async fn usage(api: &Arc<Api>) -> ApiResult {
         *layers.entry(layer).or_default() += 1;
     }
     let images = listed.iter().map(|image| {
-        let mut row = super::images::summary(image, image.names.clone(), image.digests.clone());
+        let mut row = super::images::image_summary(image, image.names.clone(), image.digests.clone());
         row.containers = users.get(image.id.as_str()).copied().unwrap_or_default();
         // Shared size is all or nothing: an image counts as shared only if other images use all its layers.
         let shared = image.layers.iter().all(|layer| layers[layer.as_str()] > 1);
@@ -36,7 +36,7 @@ pub(crate) async fn usage(api: &Arc<Api>) -> ApiResult {
     let now = clock::now();
     let rows = containers
         .iter()
-        .map(|container| documents::summary(container, names.display_name(container), now));
+        .map(|container| documents::container_summary(container, names.display_name(container), now));
     let mut rows: Vec<_> = rows.collect();
     add_sizes(api, &mut rows).await?;
     let build_cache = api.engine.images().build_cache().await?;

@@ -9,7 +9,7 @@ use super::registry::credentials;
 use super::{Api, ApiResult, json as document};
 
 pub(super) async fn inspect(api: &Arc<Api>, name: &str, headers: &HeaderMap) -> ApiResult {
-    let described = api.engine.images().describe(name, credentials(headers));
+    let described = api.engine.images().inspect_in_registry(name, credentials(headers));
     let (descriptor, platforms) = described.await?;
     document(
         StatusCode::OK,

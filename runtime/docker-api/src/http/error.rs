@@ -11,8 +11,8 @@ use crate::error::Failure;
 
 /// Builds the error response. The content type must be exactly `application/json`, because the Docker CLI
 /// compares it as a string.
-pub(crate) fn response(failure: &Failure) -> Response<Body> {
-    let status = status(failure);
+pub(crate) fn error_response(failure: &Failure) -> Response<Body> {
+    let status = error_status(failure);
     if status.is_server_error() {
         tracing::warn!(%status, error = %failure, "request failed");
     }
@@ -41,9 +41,9 @@ fn plain_text_response(status: StatusCode, text: String) -> Response<Body> {
     response
 }
 
-fn status(failure: &Failure) -> StatusCode {
+fn error_status(failure: &Failure) -> StatusCode {
     match failure {
-        Failure::Engine(failure) => engine_status(failure),
+        Failure::Engine(failure) => engine_error_status(failure),
         Failure::NoSuchImage(_) | Failure::NoSuchObject(_) | Failure::NoSuchPage => StatusCode::NOT_FOUND,
         Failure::DigestAsName
         | Failure::BadSignal(_)
@@ -73,9 +73,9 @@ fn status(failure: &Failure) -> StatusCode {
     }
 }
 
-fn engine_status(failure: &EngineFailure) -> StatusCode {
+fn engine_error_status(failure: &EngineFailure) -> StatusCode {
     match failure {
-        EngineFailure::Rename(reason) => engine_status(reason),
+        EngineFailure::Rename(reason) => engine_error_status(reason),
         EngineFailure::NoSuchContainer(_)
         | EngineFailure::KillNoSuchContainer(_)
         | EngineFailure::NoSuchExec(_)
@@ -114,7 +114,7 @@ fn engine_status(failure: &EngineFailure) -> StatusCode {
             RegistryErrorKind::RateLimited => StatusCode::TOO_MANY_REQUESTS,
             RegistryErrorKind::Temporary | RegistryErrorKind::Other => StatusCode::INTERNAL_SERVER_ERROR,
         },
-        EngineFailure::Network(error) => super::networks::status(error),
+        EngineFailure::Network(error) => super::networks::network_error_status(error),
         EngineFailure::Launch(failure) => match failure.kind {
             LaunchFailureKind::CommandNotFound
             | LaunchFailureKind::CommandNotExecutable

@@ -39,8 +39,8 @@ type LineSender = mpsc::Sender<io::Result<Bytes>>;
 
 pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.get_or_empty("filters"), &FILTERS)?;
-    let since = time_bound(params, "since")?;
-    let until = time_bound(params, "until")?;
+    let since = parse_time_bound(params, "since")?;
+    let until = parse_time_bound(params, "until")?;
     if since.zip(until).is_some_and(|(since, until)| until < since) {
         return Err(Failure::SinceAfterUntil {
             since: params.get_or_empty("since").to_owned(),
@@ -69,7 +69,7 @@ pub(crate) fn events(api: &Arc<Api>, params: &Params) -> ApiResult {
 }
 
 /// Parses the `since` or `until` parameter. Here 0 means the Unix epoch, whereas for logs it means no limit.
-fn time_bound(params: &Params, name: &'static str) -> Result<Option<i64>, Failure> {
+fn parse_time_bound(params: &Params, name: &'static str) -> Result<Option<i64>, Failure> {
     match params.get_or_empty(name) {
         "0" => Ok(Some(0)),
         _ => timestamp_param(params, name),
@@ -84,7 +84,7 @@ async fn stream_events(
     lines: &LineSender,
 ) {
     for event in history {
-        if !send(lines, &event).await {
+        if !send_event_line(lines, &event).await {
             return;
         }
     }
@@ -102,7 +102,7 @@ async fn stream_events(
             }
         };
         let Some(event) = event else { break };
-        if !send(lines, &event).await {
+        if !send_event_line(lines, &event).await {
             return;
         }
     }
@@ -112,7 +112,7 @@ async fn stream_events(
     }
 }
 
-async fn send(lines: &LineSender, event: &EventMessage) -> bool {
+async fn send_event_line(lines: &LineSender, event: &EventMessage) -> bool {
     let line = serde_json::to_vec(event).map(|mut line| {
         line.push(b'\n');
         line.into()
@@ -189,7 +189,7 @@ mod tests {
     }
 
     /// Returns how many events a late reader receives, and whether its stream ends with an error.
-    async fn read_late(count: usize, is_slow: bool, deadline: impl Future<Output = ()>) -> (usize, bool) {
+    async fn count_delivered_events(count: usize, is_slow: bool, deadline: impl Future<Output = ()>) -> (usize, bool) {
         let (sender, live_events) = mpsc::channel(count);
         for _ in 0..count {
             sender.try_send(Arc::new(EventMessage::default())).unwrap();
@@ -214,12 +214,12 @@ mod tests {
     #[tokio::test]
     async fn late_reader_gets_all_events_or_an_error() {
         assert_eq!(
-            read_late(10 * LINE_QUEUE_CAPACITY, false, async {}).await,
+            count_delivered_events(10 * LINE_QUEUE_CAPACITY, false, async {}).await,
             (10 * LINE_QUEUE_CAPACITY, false)
         );
         let never = std::future::pending();
         assert_eq!(
-            read_late(10 * LINE_QUEUE_CAPACITY, true, never).await,
+            count_delivered_events(10 * LINE_QUEUE_CAPACITY, true, never).await,
             (10 * LINE_QUEUE_CAPACITY, true)
         );
     }

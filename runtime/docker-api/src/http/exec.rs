@@ -3,22 +3,22 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Attached, ClaimedExec};
+use berth_engine::{AttachedStdio, ClaimedExec};
 use berth_wire::docker::{DetachKeys, ExecConfig, ExecStart, IdResponse};
 use futures_util::FutureExt as _;
 use http::{Request, StatusCode, header};
 
-use super::attach::{acquire_attach_permit, respond, upgrade_response};
+use super::attach::{acquire_attach_permit, attach_response, upgrade_response};
 use super::params::Params;
 use super::resize::parse_terminal_size;
 use super::session::{Framing, Input, Output, Session};
 use super::upgrade::Upgrade;
-use super::{Api, ApiResult, body, empty, json};
+use super::{Api, ApiResult, body, empty_response, json};
 use crate::documents;
 use crate::error::Failure;
 
 pub(crate) async fn create(api: &Arc<Api>, id: &str, request: Request<Body>) -> ApiResult {
-    let config: ExecConfig = body::json(request).await?;
+    let config: ExecConfig = body::read_json(request).await?;
     DetachKeys::parse(&config.detach_keys)?;
     let id = api.engine.execs().create(id, config).await?;
     json(StatusCode::CREATED, &IdResponse { id })
@@ -27,7 +27,7 @@ pub(crate) async fn create(api: &Arc<Api>, id: &str, request: Request<Body>) -> 
 pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) -> ApiResult {
     let upgrade = request.headers().contains_key(header::UPGRADE);
     let on_upgrade = upgrade.then(|| Upgrade::from_request(&mut request));
-    let start: ExecStart = body::json(request).await?;
+    let start: ExecStart = body::read_json(request).await?;
     let permit = if start.detach {
         None
     } else {
@@ -61,14 +61,18 @@ pub(crate) async fn start(api: &Arc<Api>, id: &str, mut request: Request<Body>) 
     let running = tokio::spawn(launch(pending, live, output));
     let session = running.await.map_err(|_| Failure::Stopping)??;
     match (session, permit) {
-        (Some(session), Some(permit)) => Ok(respond(session, None, permit)),
-        _ => Ok(empty(StatusCode::OK)),
+        (Some(session), Some(permit)) => Ok(attach_response(session, None, permit)),
+        _ => Ok(empty_response(StatusCode::OK)),
     }
 }
 
 /// Starts the exec process. As in Docker, an attached client receives a launch error as output; for a
 /// detached exec it is returned.
-async fn launch(pending: ClaimedExec, live: Option<Attached>, mut output: Output) -> Result<Option<Session>, Failure> {
+async fn launch(
+    pending: ClaimedExec,
+    live: Option<AttachedStdio>,
+    mut output: Output,
+) -> Result<Option<Session>, Failure> {
     let found = pending.handle().clone();
     let config = &found.exec.config;
     let launched = pending.launch().await;
@@ -103,5 +107,5 @@ pub(crate) async fn inspect(api: &Arc<Api>, id: &str) -> ApiResult {
 pub(crate) async fn resize(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
     let (rows, columns) = parse_terminal_size(params)?;
     api.engine.execs().resize(id, rows, columns).await?;
-    Ok(empty(StatusCode::OK))
+    Ok(empty_response(StatusCode::OK))
 }

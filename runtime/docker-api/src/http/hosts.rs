@@ -6,7 +6,7 @@ use axum::body::{Body, to_bytes};
 use berth_engine::ImageSource;
 use http::{Request, StatusCode};
 
-use super::{Api, ApiResult, Params, json, unsupported};
+use super::{Api, ApiResult, Params, json, unhandled_route_error};
 use crate::error::Failure;
 
 /// Error for `swarm init` or `join` on an engine whose process has no store.
@@ -14,7 +14,8 @@ const NO_STORE_MESSAGE: &str = "a host of a cluster has store and engine in one 
     systemctl disable --now berth-store berth-engine && systemctl enable --now berth";
 
 /// First path segments of the routes that the cluster handles.
-pub(super) const PREFIXES: [&str; 7] = ["swarm", "nodes", "services", "tasks", "secrets", "configs", "berth"];
+pub(super) const CLUSTER_ROUTE_PREFIXES: [&str; 7] =
+    ["swarm", "nodes", "services", "tasks", "secrets", "configs", "berth"];
 
 const MAX_BODY_BYTES: usize = 1 << 20;
 
@@ -26,7 +27,7 @@ pub(super) async fn handle(api: &Arc<Api>, path: &[&str], request: Request<Body>
                 StatusCode::SERVICE_UNAVAILABLE,
                 &serde_json::json!({ "message": NO_STORE_MESSAGE }),
             ),
-            _ => Err(unsupported(method.as_str(), path)),
+            _ => Err(unhandled_route_error(method.as_str(), path)),
         };
     };
     let query = request.uri().query().unwrap_or_default().to_owned();
@@ -34,7 +35,7 @@ pub(super) async fn handle(api: &Arc<Api>, path: &[&str], request: Request<Body>
     let body = body.map_err(|error| Failure::Body(error.to_string()))?;
     match hosts.handle(method.as_str(), path, &query, &body).await {
         Some((status, document)) => json(status, &document),
-        None => Err(unsupported(method.as_str(), path)),
+        None => Err(unhandled_route_error(method.as_str(), path)),
     }
 }
 

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Image, Import, RemoveImageOptions, RemovedImageItem, clock, normalize_with_tag, parse_platform};
+use berth_engine::{
+    Image, ImageImportOptions, RemoveImageOptions, RemovedImageItem, clock, normalize_with_tag, parse_platform,
+};
 use berth_wire::docker::{
     GraphDriver, ImageDeleteItem, ImageHistoryItem, ImageInspect, ImageMetadata, ImageSummary, ProgressMessage, RootFs,
 };
@@ -12,8 +14,8 @@ use http::{Request, Response, StatusCode};
 use tokio::sync::mpsc;
 
 use super::params::Params;
-use super::progress::{EVENT_QUEUE_CAPACITY, status, stream_progress};
-use super::{Api, ApiResult, empty, json, registry, transfer};
+use super::progress::{EVENT_QUEUE_CAPACITY, status_message, stream_progress};
+use super::{Api, ApiResult, empty_response, json, registry, transfer};
 use crate::documents;
 use crate::error::Failure;
 use crate::filters::{Filters, glob_matches};
@@ -64,7 +66,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
             let has_name_filter = pattern.is_some() || filters.values("reference").is_some();
             (is_named || !has_name_filter).then(|| ImageSummary {
                 parent_id: parents.get(&image.id).cloned().unwrap_or_default(),
-                ..summary(image, names, digests)
+                ..image_summary(image, names, digests)
             })
         })
         .collect();
@@ -107,12 +109,12 @@ fn creation_time(image: &Image) -> i64 {
     clock::parse_rfc3339(&image.created).unwrap_or_default()
 }
 
-fn size(image: &Image) -> i64 {
+fn image_size(image: &Image) -> i64 {
     i64::try_from(image.size).unwrap_or(i64::MAX)
 }
 
 /// Builds an image list entry with the given tags and digests.
-pub(super) fn summary(image: &Image, names: Vec<String>, digests: Vec<String>) -> ImageSummary {
+pub(super) fn image_summary(image: &Image, names: Vec<String>, digests: Vec<String>) -> ImageSummary {
     let (tags, digests) = if is_dangling(image) {
         (vec!["<none>:<none>".to_owned()], vec!["<none>@<none>".to_owned()])
     } else {
@@ -124,8 +126,8 @@ pub(super) fn summary(image: &Image, names: Vec<String>, digests: Vec<String>) -
         repo_tags: tags,
         repo_digests: digests,
         created: creation_time(image).div_euclid(clock::NANOS_PER_SECOND),
-        size: size(image),
-        virtual_size: size(image),
+        size: image_size(image),
+        virtual_size: image_size(image),
         shared_size: -1,
         containers: -1,
         labels: image.config.labels.clone(),
@@ -151,10 +153,10 @@ pub(crate) async fn inspect(api: &Arc<Api>, reference: &str) -> ApiResult {
         config: image.config.clone(),
         architecture: image.architecture.clone(),
         os: image.os.clone(),
-        size: size(&image),
-        virtual_size: size(&image),
+        size: image_size(&image),
+        virtual_size: image_size(&image),
         graph_driver: GraphDriver {
-            name: documents::DRIVER.to_owned(),
+            name: documents::STORAGE_DRIVER.to_owned(),
             data: BTreeMap::new(),
         },
         root_fs: RootFs {
@@ -207,12 +209,12 @@ pub(crate) async fn create(api: &Arc<Api>, params: &Params, request: Request<Bod
 }
 
 /// Parses the options of an image import from `source`.
-fn import_options(params: &Params, source: &str) -> Result<Import, Failure> {
+fn import_options(params: &Params, source: &str) -> Result<ImageImportOptions, Failure> {
     let text = params.get_or_empty("platform");
     // Only Linux images are accepted, for any CPU architecture.
     let platform = parse_platform(text).filter(|platform| platform.os == "linux");
-    Ok(Import {
-        name: reference(params.get_or_empty("repo"), params.get_or_empty("tag")),
+    Ok(ImageImportOptions {
+        name: join_repo_and_tag(params.get_or_empty("repo"), params.get_or_empty("tag")),
         changes: params.all("changes"),
         message: match params.get_or_empty("message") {
             "" => format!("Imported from {source}"),
@@ -242,12 +244,12 @@ async fn import_url(api: &Arc<Api>, params: &Params, source: &str) -> ApiResult 
         let _ = sender.send(image.id).await;
         Ok(())
     };
-    stream_progress(work, events, |text| vec![status(text)]).await
+    stream_progress(work, events, |text| vec![status_message(text)]).await
 }
 
 async fn import(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
     let options = import_options(params, "-")?;
-    let archive = transfer::archive_upload(api, request).await?;
+    let archive = transfer::begin_archive_upload(api, request).await?;
     let image = api.engine.images().import(archive, options).await?;
     let mut line = serde_json::to_vec(&ProgressMessage {
         status: Some(image.id),
@@ -260,7 +262,7 @@ async fn import(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiR
 }
 
 /// Joins `repo` and `tag` into one reference. The repository may already include the tag.
-pub(super) fn reference(repository: &str, tag: &str) -> Option<String> {
+pub(super) fn join_repo_and_tag(repository: &str, tag: &str) -> Option<String> {
     match (repository, tag) {
         ("", _) => None,
         (repository, "") => Some(repository.to_owned()),
@@ -269,7 +271,7 @@ pub(super) fn reference(repository: &str, tag: &str) -> Option<String> {
 }
 
 pub(crate) async fn tag(api: &Arc<Api>, source: &str, params: &Params) -> ApiResult {
-    let Some(target) = reference(params.get_or_empty("repo"), params.get_or_empty("tag")) else {
+    let Some(target) = join_repo_and_tag(params.get_or_empty("repo"), params.get_or_empty("tag")) else {
         return Err(Failure::BadParameter {
             name: "repo",
             value: String::new(),
@@ -279,7 +281,7 @@ pub(crate) async fn tag(api: &Arc<Api>, source: &str, params: &Params) -> ApiRes
         return Err(Failure::DigestAsName);
     }
     api.engine.images().tag(source, &target).await?;
-    Ok(empty(StatusCode::CREATED))
+    Ok(empty_response(StatusCode::CREATED))
 }
 
 pub(crate) async fn remove(api: &Arc<Api>, reference: &str, params: &Params) -> ApiResult {
@@ -288,11 +290,11 @@ pub(crate) async fn remove(api: &Arc<Api>, reference: &str, params: &Params) -> 
         keep_parents: params.flag("noprune"),
     };
     let removed = api.engine.images().remove(reference, options).await?;
-    let items: Vec<ImageDeleteItem> = removed.into_iter().map(delete_item).collect();
+    let items: Vec<ImageDeleteItem> = removed.into_iter().map(removal_response_item).collect();
     json(StatusCode::OK, &items)
 }
 
-pub(super) fn delete_item(removed: RemovedImageItem) -> ImageDeleteItem {
+pub(super) fn removal_response_item(removed: RemovedImageItem) -> ImageDeleteItem {
     match removed {
         RemovedImageItem::Untagged(name) => ImageDeleteItem {
             untagged: Some(name),

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::{Grace, LifecycleOperation};
+use berth_engine::{LifecycleOperation, StopGracePeriod};
 use berth_wire::docker::CreateRequest;
 use http::{Request, Response, StatusCode};
 use serde_json::{Map, Value};
 
 use super::params::Params;
-use super::{Api, ApiResult, body, empty, quirks};
+use super::{Api, ApiResult, body, empty_response, quirks};
 use crate::error::Failure;
 
 /// API minor version from which a start request may not have a body.
@@ -19,7 +19,7 @@ const START_BODY_REJECTED_SINCE_MINOR: u32 = 24;
 const MAX_EMPTY_BODY_BYTES: usize = 7;
 
 pub(crate) async fn start(api: &Arc<Api>, id: &str, minor: u32, request: Request<Body>) -> ApiResult {
-    let body = body::bytes(request).await?;
+    let body = body::read_bytes(request).await?;
     if body.len() > MAX_EMPTY_BODY_BYTES {
         if minor >= START_BODY_REJECTED_SINCE_MINOR {
             return Err(Failure::StartWithBody);
@@ -48,7 +48,9 @@ async fn apply_legacy_host_config(api: &Arc<Api>, id: &str, host: Map<String, Va
         host_config: serde_json::from_value(stored)?,
         ..CreateRequest::default()
     };
-    Ok(containers.configure(&container.id, request, changes_network).await?)
+    Ok(containers
+        .replace_host_config(&container.id, request, changes_network)
+        .await?)
 }
 
 pub(crate) async fn stop(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
@@ -76,12 +78,12 @@ pub(crate) async fn kill(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
         Err(failure) => return Err(failure),
     };
     api.engine.containers().kill(id, signal).await?;
-    Ok(empty(StatusCode::NO_CONTENT))
+    Ok(empty_response(StatusCode::NO_CONTENT))
 }
 
 pub(crate) async fn rename(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
     api.engine.containers().rename(id, params.get_or_empty("name")).await?;
-    Ok(empty(StatusCode::NO_CONTENT))
+    Ok(empty_response(StatusCode::NO_CONTENT))
 }
 
 pub(crate) async fn remove(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
@@ -102,19 +104,21 @@ pub(crate) async fn unpause(api: &Arc<Api>, id: &str) -> ApiResult {
 }
 
 async fn change_container_state(api: &Arc<Api>, id: &str, change: LifecycleOperation) -> ApiResult {
-    Ok(change_response(api.engine.containers().change(id, change).await?))
+    Ok(change_response(
+        api.engine.containers().apply_lifecycle_operation(id, change).await?,
+    ))
 }
 
 /// Responds with 204 if the state changed, or 304 if it did not.
 fn change_response(is_new: bool) -> Response<Body> {
-    empty(if is_new {
+    empty_response(if is_new {
         StatusCode::NO_CONTENT
     } else {
         StatusCode::NOT_MODIFIED
     })
 }
 
-fn stop_timeout(params: &Params) -> Result<Option<Grace>, Failure> {
+fn stop_timeout(params: &Params) -> Result<Option<StopGracePeriod>, Failure> {
     let text = params.get_or_empty("t");
     if text.is_empty() {
         return Ok(None);
@@ -123,7 +127,9 @@ fn stop_timeout(params: &Params) -> Result<Option<Grace>, Failure> {
         name: "t",
         value: text.to_owned(),
     })?;
-    Ok(Some(u64::try_from(seconds).map_or(Grace::Endless, Grace::Seconds)))
+    Ok(Some(
+        u64::try_from(seconds).map_or(StopGracePeriod::Endless, StopGracePeriod::Seconds),
+    ))
 }
 
 fn parse_signal_param(params: &Params) -> Result<Option<i32>, Failure> {

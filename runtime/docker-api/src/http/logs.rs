@@ -14,7 +14,7 @@ use super::{Api, ApiResult};
 use crate::error::Failure;
 
 /// Headers that make a browser treat logs as plain text, whatever the container wrote.
-const PLAIN_TEXT: [(HeaderName, &str); 2] = [
+const PLAIN_TEXT_HEADERS: [(HeaderName, &str); 2] = [
     (CONTENT_TYPE, "text/plain; charset=utf-8"),
     (X_CONTENT_TYPE_OPTIONS, "nosniff"),
 ];
@@ -50,7 +50,7 @@ pub(crate) async fn logs(api: &Arc<Api>, id: &str, params: &Params, headers: &He
     }
     let mut response = Response::new(channel_body(containers.logs(&found, options)));
     if for_browser {
-        let headers = PLAIN_TEXT.map(|(name, value)| (name, HeaderValue::from_static(value)));
+        let headers = PLAIN_TEXT_HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value)));
         response.headers_mut().extend(headers);
     }
     Ok(response)

@@ -11,7 +11,7 @@ use http::{HeaderValue, Response, header};
 use super::{Api, ApiResult};
 
 /// Only this many containers, the newest, are sampled per scrape, because each needs about a dozen kernel files.
-const MAX_CONTAINERS: usize = 1000;
+const MAX_SAMPLED_CONTAINERS: usize = 1000;
 
 pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
     let containers = api.engine.containers().list().await?;
@@ -25,7 +25,7 @@ pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
         "Clients that listen to events.",
         listeners,
     );
-    write_relay_metrics(&mut page, api.engine.relay_slots());
+    write_relay_metrics(&mut page, api.engine.proxy_connection_limits());
     write_dropped_query_metrics(&mut page);
     page.certificate_ends(
         api.certificate
@@ -38,14 +38,14 @@ pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
         name,
         "Restarts by the restart policy since the container was last started manually.",
     );
-    for container in containers.iter().take(MAX_CONTAINERS) {
+    for container in containers.iter().take(MAX_SAMPLED_CONTAINERS) {
         page.sample(name, &container_labels(container), container.run.restart_count);
     }
     let running = containers
         .iter()
         .filter(|container| container.run.status == Status::Running);
     let mut samples = Vec::new();
-    for container in running.take(MAX_CONTAINERS) {
+    for container in running.take(MAX_SAMPLED_CONTAINERS) {
         samples.push((container, api.engine.containers().usage(container).await?));
     }
     let name = "berth_container_cpu_nanoseconds_total";

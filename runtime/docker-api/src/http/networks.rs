@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use berth_engine::{
-    ConnectedContainer, Network, NetworkFailure, NetworkView, PSEUDO_NETWORKS, clock, find_pseudo_network,
+    ConnectedContainer, Network, NetworkFailure, NetworkWithContainers, PSEUDO_NETWORKS, clock, find_pseudo_network,
 };
 use berth_wire::docker::{
     IpamConfig, NetworkConnect, NetworkContainer, NetworkCreate, NetworkCreated, NetworkDisconnect, NetworkIpam,
@@ -14,7 +14,7 @@ use berth_wire::docker::{
 use http::{Request, StatusCode};
 
 use super::params::Params;
-use super::{Api, ApiResult, body, empty, json};
+use super::{Api, ApiResult, body, empty_response, json};
 use crate::error::Failure;
 use crate::filters::{FilterError, Filters, name_matches};
 
@@ -44,7 +44,7 @@ pub(crate) async fn route(
 
 async fn create(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
     let id = super::create::assigned_id(params)?;
-    let request: NetworkCreate = body::json(request).await?;
+    let request: NetworkCreate = body::read_json(request).await?;
     let created = NetworkCreated {
         id: api.engine.networks().create_with_id(id, request).await?,
         warning: String::new(),
@@ -99,24 +99,24 @@ async fn inspect(api: &Arc<Api>, name: &str) -> ApiResult {
 
 async fn remove(api: &Arc<Api>, name: &str) -> ApiResult {
     api.engine.networks().remove(name).await?;
-    Ok(empty(StatusCode::NO_CONTENT))
+    Ok(empty_response(StatusCode::NO_CONTENT))
 }
 
 async fn connect(api: &Arc<Api>, name: &str, request: Request<Body>) -> ApiResult {
-    let request: NetworkConnect = body::json(request).await?;
+    let request: NetworkConnect = body::read_json(request).await?;
     let settings = request.endpoint_config.unwrap_or_default();
     let networks = api.engine.networks();
     networks.connect(name, &request.container, settings).await?;
-    Ok(empty(StatusCode::OK))
+    Ok(empty_response(StatusCode::OK))
 }
 
 async fn disconnect(api: &Arc<Api>, name: &str, request: Request<Body>) -> ApiResult {
-    let request: NetworkDisconnect = body::json(request).await?;
+    let request: NetworkDisconnect = body::read_json(request).await?;
     api.engine
         .networks()
         .disconnect(name, &request.container, request.force)
         .await?;
-    Ok(empty(StatusCode::OK))
+    Ok(empty_response(StatusCode::OK))
 }
 
 async fn prune(api: &Arc<Api>, params: &Params) -> ApiResult {
@@ -141,11 +141,11 @@ pub(crate) async fn unlink(api: &Arc<Api>, parent: &str, alias: &str, params: &P
     if !params.flag("link") {
         return Err(Failure::NoSuchPage);
     }
-    api.engine.networks().unlink(parent, alias).await?;
-    Ok(empty(StatusCode::NO_CONTENT))
+    api.engine.networks().remove_link(parent, alias).await?;
+    Ok(empty_response(StatusCode::NO_CONTENT))
 }
 
-fn network_resource(view: &NetworkView) -> NetworkResource {
+fn network_resource(view: &NetworkWithContainers) -> NetworkResource {
     let network = &view.network;
     let subnet = IpamConfig {
         subnet: format!("{}/{}", network.subnet.0, network.subnet.1),
@@ -227,7 +227,7 @@ fn pseudo_network_resource(name: &str, id: &str) -> NetworkResource {
 }
 
 /// Maps a network error to its HTTP status.
-pub(super) fn status(failure: &NetworkFailure) -> StatusCode {
+pub(super) fn network_error_status(failure: &NetworkFailure) -> StatusCode {
     match failure {
         NetworkFailure::NotFound(_) | NetworkFailure::NoEndpoint(_) | NetworkFailure::NoDriver(_) => {
             StatusCode::NOT_FOUND

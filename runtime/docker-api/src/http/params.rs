@@ -16,7 +16,7 @@ impl Params {
             .filter(|pair| !pair.is_empty())
             .map(|pair| {
                 let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-                (decode(key), decode(value))
+                (url_decode(key), url_decode(value))
             })
             .collect();
         Self { pairs }
@@ -51,7 +51,7 @@ impl Params {
     }
 }
 
-fn decode(text: &str) -> String {
+fn url_decode(text: &str) -> String {
     percent_decode_str(&text.replace('+', " "))
         .decode_utf8_lossy()
         .into_owned()

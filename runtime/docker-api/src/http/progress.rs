@@ -49,11 +49,11 @@ pub(super) async fn stream_progress<E: Send + 'static>(
         done?;
         return Ok(json_response(Body::empty()));
     };
-    let first = encode(&lines(first));
+    let first = encode_json_lines(&lines(first));
     let rest = stream::unfold(Some((running, events, lines)), |state| async move {
         let (mut running, mut events, lines) = state?;
         if let Some(event) = events.recv().await {
-            return Some((encode(&lines(event)), Some((running, events, lines))));
+            return Some((encode_json_lines(&lines(event)), Some((running, events, lines))));
         }
         let (failure, code) = match (&mut running.0).await {
             Ok(Ok(())) => return None,
@@ -61,7 +61,7 @@ pub(super) async fn stream_progress<E: Send + 'static>(
             Err(_) => (Failure::Stopping.to_string(), None),
         };
         tracing::info!(failure, "image operation failed");
-        Some((encode(&[error_message(failure, code)]), None))
+        Some((encode_json_lines(&[error_message(failure, code)]), None))
     });
     let body = stream::StreamExt::chain(stream::iter([first]), rest);
     Ok(json_response(Body::from_stream(stream::StreamExt::map(
@@ -80,7 +80,7 @@ fn json_response(body: Body) -> Response<Body> {
 /// The exit code for the client after a failed build command.
 fn exit_code(failure: &berth_engine::Failure) -> Option<i64> {
     if let berth_engine::Failure::Build(failure) = failure {
-        failure.code()
+        failure.exit_code()
     } else {
         None
     }
@@ -96,7 +96,7 @@ pub(super) fn error_message(message: String, code: Option<i64>) -> ProgressMessa
 }
 
 /// Encodes one JSON message per line. Old clients require CRLF.
-fn encode(messages: &[ProgressMessage]) -> Bytes {
+fn encode_json_lines(messages: &[ProgressMessage]) -> Bytes {
     let mut bytes = Vec::new();
     for message in messages {
         // Serializing strings and numbers cannot fail.
@@ -115,7 +115,7 @@ pub(super) fn stream_message(text: impl Into<String>) -> ProgressMessage {
 }
 
 /// A message with only a `status` text.
-pub(super) fn status(text: impl Into<String>) -> ProgressMessage {
+pub(super) fn status_message(text: impl Into<String>) -> ProgressMessage {
     ProgressMessage {
         status: Some(text.into()),
         ..ProgressMessage::default()

@@ -6,7 +6,7 @@ use berth_engine::{Container, Image, clock};
 use berth_wire::docker::{ImageDeleteItem, PruneBuildResponse, PruneContainersResponse, PruneImagesResponse};
 use http::StatusCode;
 
-use super::images::delete_item;
+use super::images::removal_response_item;
 use super::params::Params;
 use super::{Api, ApiResult, json};
 use crate::error::Failure;
@@ -42,7 +42,7 @@ pub(super) fn parse_until_filter(filters: &Filters) -> Result<Option<i64>, Failu
     timestamp.map(Some).ok_or_else(|| Failure::Time(text.clone()))
 }
 
-pub(crate) async fn containers(api: &Arc<Api>, params: &Params) -> ApiResult {
+pub(crate) async fn prune_containers(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.get_or_empty("filters"), &CONTAINER_FILTERS)?;
     let until = parse_until_filter(&filters)?;
     let should_prune = |container: &Container| {
@@ -60,7 +60,7 @@ pub(crate) async fn containers(api: &Arc<Api>, params: &Params) -> ApiResult {
     )
 }
 
-pub(crate) async fn images(api: &Arc<Api>, params: &Params) -> ApiResult {
+pub(crate) async fn prune_images(api: &Arc<Api>, params: &Params) -> ApiResult {
     let filters = Filters::parse(params.get_or_empty("filters"), &IMAGE_FILTERS)?;
     let until = parse_until_filter(&filters)?;
     // Prune only untagged images, unless `dangling=false`.
@@ -74,7 +74,7 @@ pub(crate) async fn images(api: &Arc<Api>, params: &Params) -> ApiResult {
             && until.is_none_or(|until| clock::parse_rfc3339(&image.created).is_some_and(|created| created < until))
     };
     let (removed, reclaimed) = api.engine.images().prune(should_prune).await?;
-    let items: Vec<ImageDeleteItem> = removed.into_iter().map(delete_item).collect();
+    let items: Vec<ImageDeleteItem> = removed.into_iter().map(removal_response_item).collect();
     json(
         StatusCode::OK,
         &PruneImagesResponse {
@@ -85,7 +85,7 @@ pub(crate) async fn images(api: &Arc<Api>, params: &Params) -> ApiResult {
 }
 
 /// Prunes the build cache.
-pub(crate) async fn build(api: &Arc<Api>, params: &Params) -> ApiResult {
+pub(crate) async fn prune_build_cache(api: &Arc<Api>, params: &Params) -> ApiResult {
     Filters::parse(params.get_or_empty("filters"), &BUILD_FILTERS)?;
     let (keys, reclaimed) = api.engine.images().prune_build_cache().await?;
     json(

@@ -9,9 +9,9 @@ use http::{HeaderMap, Request, StatusCode};
 use serde_json::json;
 use tokio::sync::mpsc;
 
-use super::images::reference;
+use super::images::join_repo_and_tag;
 use super::params::Params;
-use super::progress::{EVENT_QUEUE_CAPACITY, short_digest, status, stream_progress};
+use super::progress::{EVENT_QUEUE_CAPACITY, short_digest, status_message, stream_progress};
 use super::{Api, ApiResult, body, json as document};
 
 /// Header with the client's registry credentials.
@@ -28,7 +28,7 @@ pub(super) async fn pull(api: &Arc<Api>, params: &Params, headers: &HeaderMap) -
     let request = PullRequest {
         reference: match tag {
             tag if tag.starts_with("sha256:") => format!("{name}@{tag}"),
-            tag => reference(name, tag).unwrap_or_default(),
+            tag => join_repo_and_tag(name, tag).unwrap_or_default(),
         },
         // Without a tag, pull all tags.
         all_tags: tag.is_empty() && !last.contains([':', '@']),
@@ -50,7 +50,7 @@ fn layer_message(digest: &str, text: &str, progress: ProgressDetail) -> Progress
     ProgressMessage {
         id: Some(short_digest(digest)),
         progress_detail: Some(progress),
-        ..status(text)
+        ..status_message(text)
     }
 }
 
@@ -66,7 +66,7 @@ pub(super) fn pull_progress_messages(event: PullEvent) -> Vec<ProgressMessage> {
     vec![match event {
         PullEvent::Started { repository, version } => ProgressMessage {
             id: Some(version),
-            ..status(format!("Pulling from {repository}"))
+            ..status_message(format!("Pulling from {repository}"))
         },
         PullEvent::LayerExists(layer) => layer_message(&layer, "Already exists", plain()),
         PullEvent::Layer(layer, stage) => match stage {
@@ -78,9 +78,9 @@ pub(super) fn pull_progress_messages(event: PullEvent) -> Vec<ProgressMessage> {
             LayerStage::Done => layer_message(&layer, "Pull complete", plain()),
             LayerStage::Failed(message) => layer_message(&layer, &message, plain()),
         },
-        PullEvent::Digest(digest) => status(format!("Digest: {digest}")),
-        PullEvent::Done { name, is_new: true } => status(format!("Status: Downloaded newer image for {name}")),
-        PullEvent::Done { name, is_new: false } => status(format!("Status: Image is up to date for {name}")),
+        PullEvent::Digest(digest) => status_message(format!("Digest: {digest}")),
+        PullEvent::Done { name, is_new: true } => status_message(format!("Status: Downloaded newer image for {name}")),
+        PullEvent::Done { name, is_new: false } => status_message(format!("Status: Image is up to date for {name}")),
     }]
 }
 
@@ -90,10 +90,10 @@ pub(super) async fn push(api: &Arc<Api>, name: &str, params: &Params, request: R
         credentials(request.headers())
     } else {
         // Old clients send credentials in the body.
-        Credentials::from_json(&body::bytes(request).await?)
+        Credentials::from_json(&body::read_bytes(request).await?)
     };
     let request = PushRequest {
-        reference: reference(name, tag).unwrap_or_default(),
+        reference: join_repo_and_tag(name, tag).unwrap_or_default(),
         all_tags: tag.is_empty(),
         credentials,
     };
@@ -110,7 +110,7 @@ pub(super) async fn push(api: &Arc<Api>, name: &str, params: &Params, request: R
 fn push_progress_messages(event: PushEvent) -> Vec<ProgressMessage> {
     let plain = ProgressDetail::default;
     match event {
-        PushEvent::Started(name) => vec![status(format!("The push refers to repository [{name}]"))],
+        PushEvent::Started(name) => vec![status_message(format!("The push refers to repository [{name}]"))],
         PushEvent::Preparing(layer) => vec![layer_message(&layer, "Preparing", plain())],
         PushEvent::Pushing(layer, current, total) => {
             vec![layer_message(&layer, "Pushing", progress_detail(current, total))]
@@ -124,7 +124,7 @@ fn push_progress_messages(event: PushEvent) -> Vec<ProgressMessage> {
             vec![layer_message(&layer, text, plain())]
         }
         PushEvent::Done { tag, manifest } => vec![
-            status(format!("{tag}: digest: {} size: {}", manifest.digest, manifest.size)),
+            status_message(format!("{tag}: digest: {} size: {}", manifest.digest, manifest.size)),
             ProgressMessage {
                 progress_detail: Some(plain()),
                 aux: Some(json!({ "Tag": tag, "Digest": manifest.digest, "Size": manifest.size })),
@@ -135,7 +135,7 @@ fn push_progress_messages(event: PushEvent) -> Vec<ProgressMessage> {
 }
 
 pub(super) async fn login(api: &Arc<Api>, request: Request<Body>) -> ApiResult {
-    let credentials: Credentials = body::json(request).await?;
+    let credentials: Credentials = body::read_json(request).await?;
     let token = api.engine.images().login(credentials.normalized()?).await?;
     document(
         StatusCode::OK,

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use http::StatusCode;
 
 use super::params::Params;
-use super::{Api, ApiResult, empty};
+use super::{Api, ApiResult, empty_response};
 use crate::error::Failure;
 
 pub(crate) async fn resize(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
     let (rows, columns) = parse_terminal_size(params)?;
-    api.engine.containers().resize(id, rows, columns).await?;
-    Ok(empty(StatusCode::OK))
+    api.engine.containers().resize_tty(id, rows, columns).await?;
+    Ok(empty_response(StatusCode::OK))
 }
 
 /// Parses the terminal size as (rows, columns).

@@ -10,8 +10,8 @@ use tokio::sync::mpsc;
 
 use super::archive::archive_response;
 use super::params::Params;
-use super::progress::{EVENT_QUEUE_CAPACITY, short_digest, status, stream_progress};
-use super::transfer::{self, Hangup};
+use super::progress::{EVENT_QUEUE_CAPACITY, short_digest, status_message, stream_progress};
+use super::transfer::{self, HangupHandle};
 use super::{Api, ApiResult};
 use crate::error::Failure;
 
@@ -21,7 +21,7 @@ enum LoadEvent {
     Loaded(Box<LoadedImage>),
 }
 
-pub(super) async fn save(api: &Arc<Api>, names: Vec<String>, hangup: Hangup) -> ApiResult {
+pub(super) async fn save(api: &Arc<Api>, names: Vec<String>, hangup: HangupHandle) -> ApiResult {
     if names.is_empty() {
         return Err(Failure::BadParameter {
             name: "names",
@@ -39,7 +39,7 @@ pub(super) async fn load(api: &Arc<Api>, params: &Params, request: Request<Body>
     // Default to quiet: clients that do not request progress disconnect after the response headers, so the
     // image must be loaded by then.
     let is_quiet = params.get("quiet").is_none() || params.flag("quiet");
-    let archive = transfer::archive_upload(api, request).await?;
+    let archive = transfer::begin_archive_upload(api, request).await?;
     let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     let engine = api.engine.clone();
     let work = async move {
@@ -75,7 +75,7 @@ fn progress_messages(event: LoadEvent) -> Vec<ProgressMessage> {
                     current: Some(size),
                     total: Some(size),
                 }),
-                ..status("Loading layer")
+                ..status_message("Loading layer")
             }]
         }
         LoadEvent::Loaded(loaded) => {

@@ -333,7 +333,7 @@ enum InputEnd {
 mod tests {
     use std::os::unix::net::UnixStream as StdStream;
 
-    use berth_engine::Attached;
+    use berth_engine::AttachedStdio;
     use berth_exec::AttachedSocket;
     use tokio::net::UnixStream;
 
@@ -341,7 +341,7 @@ mod tests {
 
     /// A fake container process: both ends of its attach socket, one for the keeper (container shim) and one
     /// for the session.
-    struct Process {
+    struct FakeProcess {
         keeper: UnixStream,
         ended: oneshot::Sender<()>,
         stop: watch::Sender<bool>,
@@ -349,10 +349,10 @@ mod tests {
         input: OwnedWriteHalf,
     }
 
-    fn fake_process() -> Process {
+    fn fake_process() -> FakeProcess {
         let (keeper, ours) = StdStream::pair().unwrap();
         keeper.set_nonblocking(true).unwrap();
-        let attached = Attached::new(AttachedSocket {
+        let attached = AttachedStdio::new(AttachedSocket {
             socket: ours.into(),
             has_backpressure: true,
         });
@@ -362,7 +362,7 @@ mod tests {
         let mut output = Output::with_stop_signal(stop.subscribe(), "a", Framing::Framed);
         output.live = Some(live);
         output.ended = Some(end.map(drop).boxed().shared());
-        Process {
+        FakeProcess {
             keeper: UnixStream::from_std(keeper).unwrap(),
             ended,
             stop,
@@ -371,7 +371,7 @@ mod tests {
         }
     }
 
-    fn frame(stream: Stream, text: &str) -> Vec<u8> {
+    fn encode_text_frame(stream: Stream, text: &str) -> Vec<u8> {
         let mut frame = Vec::new();
         encode_frame(stream, text.as_bytes(), &mut frame);
         frame
@@ -386,14 +386,17 @@ mod tests {
 
     #[tokio::test]
     async fn engine_shutdown_is_an_error_unless_the_process_has_exited() {
-        let payload = frame(Stream::Stdout, "said");
+        let payload = encode_text_frame(Stream::Stdout, "said");
         let mut running = fake_process();
         running.keeper.write_all(&payload).await.unwrap();
         assert_eq!(running.output.next().await.unwrap().unwrap(), payload);
         running.keeper.write_all(&payload[..9]).await.unwrap();
         running.stop.send_replace(true);
         let message = "the engine is shutting down; the process keeps running without this client";
-        assert_eq!(collect_output(running.output).await, frame(Stream::System, message));
+        assert_eq!(
+            collect_output(running.output).await,
+            encode_text_frame(Stream::System, message)
+        );
 
         let mut exited = fake_process();
         exited.ended.send(()).unwrap();
@@ -406,7 +409,7 @@ mod tests {
     #[tokio::test]
     async fn truncated_output_sends_complete_frames_then_an_error() {
         let mut process = fake_process();
-        let payload = frame(Stream::Stderr, "said");
+        let payload = encode_text_frame(Stream::Stderr, "said");
         process
             .keeper
             .write_all(&[&payload, &payload[..9]].concat())
@@ -414,7 +417,7 @@ mod tests {
             .unwrap();
         drop(process.keeper);
         process.ended.send(()).unwrap();
-        let wanted = [payload, frame(Stream::System, "the output was truncated")].concat();
+        let wanted = [payload, encode_text_frame(Stream::System, "the output was truncated")].concat();
         assert_eq!(collect_output(process.output).await, wanted);
     }
 
@@ -439,7 +442,7 @@ mod tests {
         let mut chunk = BytesMut::with_capacity(1000);
         while process.keeper.read_buf(&mut chunk).await.unwrap() > 0 {
             // The process keeps writing output although its client has disconnected.
-            let reply = frame(Stream::Stdout, "heard");
+            let reply = encode_text_frame(Stream::Stdout, "heard");
             process.keeper.write_all(&reply).await.unwrap();
             received.extend_from_slice(&chunk.split());
             chunk.reserve(1000);
@@ -451,7 +454,7 @@ mod tests {
     #[tokio::test]
     async fn slow_client_blocks_the_process_without_losing_output() {
         let process = fake_process();
-        let chunk = frame(Stream::Stdout, &"a".repeat(60_000));
+        let chunk = encode_text_frame(Stream::Stdout, &"a".repeat(60_000));
         let mut keeper = process.keeper;
         drop(process.input);
         let (near, mut far) = tokio::io::duplex(1000);

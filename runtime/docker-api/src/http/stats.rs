@@ -17,7 +17,7 @@ use crate::documents::stats as documents;
 use crate::error::Failure;
 
 /// Sampling interval, the same as Docker's.
-const INTERVAL: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Samples buffered for a slow client before sampling pauses.
 const SAMPLE_QUEUE_CAPACITY: usize = 2;
@@ -31,9 +31,9 @@ pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResul
         let mut before = None;
         if !params.flag("one-shot") && found.container.run.status.counts_as_running() {
             sample_stats(api, &id, &mut before).await?;
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
-        return Ok(json(Body::from(to_json_line(
+        return Ok(json_body_response(Body::from(to_json_line(
             &sample_stats(api, &id, &mut before).await?,
         )?)));
     }
@@ -51,12 +51,12 @@ pub(crate) async fn stats(api: &Arc<Api>, id: &str, params: &Params) -> ApiResul
                 return;
             }
             tokio::select! {
-                () = tokio::time::sleep(INTERVAL) => {}
+                () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
                 () = sender.closed() => return,
             }
         }
     });
-    Ok(json(channel_body(receiver)))
+    Ok(json_body_response(channel_body(receiver)))
 }
 
 /// Takes a sample, builds the stats response, and stores the sample in `before` for the next call.
@@ -65,7 +65,7 @@ async fn sample_stats(api: &Arc<Api>, id: &str, before: &mut Option<Sample>) -> 
     let container = containers.find(id).await?.container;
     if container.run.pid == 0 {
         *before = None;
-        return Ok(documents::empty(&container));
+        return Ok(documents::empty_stats(&container));
     }
     let sample = containers.sample_stats(&container).await?;
     let facts = api.engine.host_info();
@@ -80,7 +80,7 @@ fn to_json_line(document: &ContainerStats) -> Result<Vec<u8>, Failure> {
     Ok(line)
 }
 
-fn json(body: Body) -> Response<Body> {
+fn json_body_response(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     let kind = HeaderValue::from_static("application/json");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);

@@ -86,7 +86,7 @@ pub(crate) async fn info(api: &Arc<Api>) -> ApiResult {
         containers_paused: paused,
         containers_stopped: count(false),
         images: i64::try_from(images).unwrap_or(i64::MAX),
-        driver: documents::DRIVER.to_owned(),
+        driver: documents::STORAGE_DRIVER.to_owned(),
         plugins: Plugins {
             volume: Vec::new(),
             network: ["bridge", "host", "null"].map(ToOwned::to_owned).to_vec(),
@@ -161,13 +161,13 @@ fn required_features() -> SystemInfo {
 }
 
 /// Host attributes from `docker info`, under the names that classic Swarm constraints use.
-pub async fn host_facts() -> BTreeMap<String, String> {
+pub async fn host_constraint_attributes() -> BTreeMap<String, String> {
     let facts = [
         ("architecture", architecture().to_owned()),
         ("kernelversion", kernel_release()),
         ("operatingsystem", operating_system().await),
         ("ostype", "linux".to_owned()),
-        ("storagedriver", documents::DRIVER.to_owned()),
+        ("storagedriver", documents::STORAGE_DRIVER.to_owned()),
     ];
     facts.map(|(name, value)| (name.to_owned(), value)).into()
 }

@@ -25,10 +25,10 @@ pub(super) struct ArchiveUpload {
 }
 
 /// Acquires a transfer permit and wraps the request body as a blocking reader.
-pub(super) async fn archive_upload(api: &Api, request: Request<Body>) -> Result<ArchiveUpload, Failure> {
+pub(super) async fn begin_archive_upload(api: &Api, request: Request<Body>) -> Result<ArchiveUpload, Failure> {
     let permit = api.transfers.acquire().await?;
     Ok(ArchiveUpload {
-        archive: body::reader(request, api.transfers.stall_policy()),
+        archive: body::blocking_reader(request, api.transfers.stall_policy()),
         _permit: permit,
     })
 }
@@ -41,9 +41,9 @@ impl Read for ArchiveUpload {
 
 /// A handle with which any task can close a request's connection.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Hangup(Arc<Notify>);
+pub(crate) struct HangupHandle(Arc<Notify>);
 
-impl Hangup {
+impl HangupHandle {
     pub(crate) fn hang_up(&self) {
         self.0.notify_one();
     }

@@ -38,12 +38,12 @@ impl UpgradedStream {
 /// A pending HTTP upgrade, which completes once the response has been sent.
 #[derive(Debug)]
 pub(super) struct Upgrade {
-    pending: Pending,
+    pending: PendingUpgrade,
     send_buffer: ClientSocket,
 }
 
 #[derive(Debug)]
-enum Pending {
+enum PendingUpgrade {
     /// The connection is served by this process.
     Local(OnUpgrade),
     /// The connection is served by the front process.
@@ -59,7 +59,10 @@ impl Upgrade {
             .and_then(UpgradedStream::take);
         let send_buffer = request.extensions().get().cloned().unwrap_or_default();
         Self {
-            pending: upgraded.map_or_else(|| Pending::Local(hyper::upgrade::on(request)), Pending::Forwarded),
+            pending: upgraded.map_or_else(
+                || PendingUpgrade::Local(hyper::upgrade::on(request)),
+                PendingUpgrade::Forwarded,
+            ),
             send_buffer,
         }
     }
@@ -75,8 +78,8 @@ impl Upgrade {
     /// If the client disconnects first.
     pub(super) async fn connection(self) -> io::Result<Box<dyn Duplex>> {
         Ok(match self.pending {
-            Pending::Local(upgrade) => Box::new(TokioIo::new(upgrade.await.map_err(io::Error::other)?)),
-            Pending::Forwarded(stream) => stream.await.map_err(io::Error::other)?,
+            PendingUpgrade::Local(upgrade) => Box::new(TokioIo::new(upgrade.await.map_err(io::Error::other)?)),
+            PendingUpgrade::Forwarded(stream) => stream.await.map_err(io::Error::other)?,
         })
     }
 }

@@ -8,7 +8,7 @@ use berth_wire::docker::{PruneVolumesResponse, VolumeCreate, VolumeList, VolumeR
 use http::{Request, StatusCode};
 
 use super::params::Params;
-use super::{Api, ApiResult, body, empty, json};
+use super::{Api, ApiResult, body, empty_response, json};
 use crate::error::Failure;
 use crate::filters::Filters;
 
@@ -18,11 +18,11 @@ const PRUNE_FILTERS: [&str; 3] = ["all", "label", "label!"];
 /// From this minor API version on, prune removes only anonymous volumes by default.
 const ANONYMOUS_PRUNE_SINCE_MINOR: u32 = 42;
 
-const DRIVER: &str = "local";
+const VOLUME_DRIVER: &str = "local";
 
 pub(crate) async fn create(api: &Arc<Api>, request: Request<Body>) -> ApiResult {
-    let request: VolumeCreate = body::json(request).await?;
-    if !["", DRIVER, "default"].contains(&request.driver.as_str()) {
+    let request: VolumeCreate = body::read_json(request).await?;
+    if !["", VOLUME_DRIVER, "default"].contains(&request.driver.as_str()) {
         let VolumeCreate { name, driver, .. } = request;
         return Err(Failure::NoSuchObject(format!(
             "create {name}: error looking up volume plugin {driver}: plugin {driver:?} not found"
@@ -43,7 +43,7 @@ pub(crate) async fn list(api: &Arc<Api>, params: &Params) -> ApiResult {
     let matches_filters = |volume: &&Volume| {
         let dangling = !used.contains_key(&volume.name);
         filters.any("name", |part| volume.name.contains(part.as_str()))
-            && filters.any("driver", |driver| driver == DRIVER)
+            && filters.any("driver", |driver| driver == VOLUME_DRIVER)
             && filters.any("dangling", |value| matches!(value.as_str(), "true" | "1") == dangling)
             && filters.matches_labels(&volume.labels)
     };
@@ -80,7 +80,7 @@ pub(crate) async fn remove(api: &Arc<Api>, name: &str, params: &Params) -> ApiRe
         Err(EngineFailure::NoSuchVolume(_)) if params.flag("force") => {}
         removed => removed?,
     }
-    Ok(empty(StatusCode::NO_CONTENT))
+    Ok(empty_response(StatusCode::NO_CONTENT))
 }
 
 pub(crate) async fn prune(api: &Arc<Api>, params: &Params, minor: u32) -> ApiResult {
@@ -110,7 +110,7 @@ pub(crate) async fn prune(api: &Arc<Api>, params: &Params, minor: u32) -> ApiRes
 pub(super) fn volume_resource(api: &Arc<Api>, volume: &Volume) -> VolumeResource {
     VolumeResource {
         created_at: clock::render(volume.created),
-        driver: DRIVER.to_owned(),
+        driver: VOLUME_DRIVER.to_owned(),
         labels: Some(volume.labels.clone()).filter(|labels| !labels.is_empty()),
         mountpoint: api
             .engine

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use berth_engine::Condition;
+use berth_engine::ContainerWaitCondition;
 use berth_wire::docker::{WaitError, WaitResponse};
 use bytes::Bytes;
 use futures_util::stream;
@@ -14,9 +14,9 @@ use super::{Api, ApiResult};
 
 pub(crate) async fn wait(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult {
     let condition = match params.get_or_empty("condition") {
-        "next-exit" => Condition::NextExit,
-        "removed" => Condition::Removed,
-        _ => Condition::NotRunning,
+        "next-exit" => ContainerWaitCondition::NextExit,
+        "removed" => ContainerWaitCondition::Removed,
+        _ => ContainerWaitCondition::NotRunning,
     };
     // Register the waiter before sending the headers, so that the client's following `start` cannot race with it.
     let waiting = api.engine.containers().wait(id, condition).await?;

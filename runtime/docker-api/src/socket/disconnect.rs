@@ -74,7 +74,7 @@ mod tests {
     /// How long to wait when asserting that nothing happens.
     const SHORT_WAIT: Duration = Duration::from_millis(50);
 
-    fn fast_watch(server: &UnixStream) -> DisconnectWatch {
+    fn fast_polling_watch(server: &UnixStream) -> DisconnectWatch {
         DisconnectWatch {
             poll_interval: Duration::from_millis(1),
             ..DisconnectWatch::new(server)
@@ -84,7 +84,7 @@ mod tests {
     #[tokio::test]
     async fn half_close_is_not_a_disconnect() {
         let (mut client, server) = UnixStream::pair().unwrap();
-        let disconnect = fast_watch(&server);
+        let disconnect = fast_polling_watch(&server);
         let (_busy_sender, busy) = watch::channel(false);
         client.write_all(b"a").await.unwrap();
         client.shutdown().await.unwrap();
@@ -97,7 +97,7 @@ mod tests {
     #[tokio::test]
     async fn running_handler_finishes_after_disconnect() {
         let (client, server) = UnixStream::pair().unwrap();
-        let disconnect = fast_watch(&server);
+        let disconnect = fast_polling_watch(&server);
         drop(client);
         let (busy_sender, busy) = watch::channel(true);
         let waited = timeout(SHORT_WAIT, disconnect.disconnected_and_idle(busy.clone())).await;

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use berth_tls::{
-    CaClientVerifier, FileError, NamedFileError, Pem, TlsIdentity, TlsIdentityError, TrustedCas, VERSIONS, provider,
+    CaClientVerifier, FileError, NamedFileError, Pem, SUPPORTED_TLS_VERSIONS, TlsIdentity, TlsIdentityError,
+    TrustedCas, provider,
 };
 use rustls::ServerConfig;
 use rustls::server::NoServerSessionStorage;
@@ -23,10 +24,10 @@ pub enum TlsError {
     Setup(#[source] rustls::Error),
 }
 
-const CA: &str = "--tlscacert";
-const CERT: &str = "--tlscert";
-const KEY: &str = "--tlskey";
-const CRL: &str = "--tlscrl";
+const CA_FLAG: &str = "--tlscacert";
+const CERT_FLAG: &str = "--tlscert";
+const KEY_FLAG: &str = "--tlskey";
+const CRL_FLAG: &str = "--tlscrl";
 
 impl TlsFiles {
     /// The paths of all TLS files, in order: CA, certificate, key, CRL.
@@ -50,10 +51,10 @@ impl TlsMaterial {
         let read = |flag, path: &PathBuf| Pem::read(path).map_err(|error| error.with_option_name(flag));
         let crl = files.crl.as_ref();
         Ok(Self {
-            ca: read(CA, &files.ca)?,
-            cert: read(CERT, &files.cert)?,
-            key: read(KEY, &files.key)?,
-            crl: crl.map(|path| read(CRL, path)).transpose()?,
+            ca: read(CA_FLAG, &files.ca)?,
+            cert: read(CERT_FLAG, &files.cert)?,
+            key: read(KEY_FLAG, &files.key)?,
+            crl: crl.map(|path| read(CRL_FLAG, path)).transpose()?,
         })
     }
 
@@ -80,21 +81,21 @@ impl TlsMaterial {
 pub(crate) fn server_config(material: &TlsMaterial) -> Result<ServerConfig, TlsError> {
     let provider = Arc::new(provider());
     let TlsMaterial { ca, cert, key, crl } = material;
-    let ca_error = |error: FileError| error.with_option_name(CA);
+    let ca_error = |error: FileError| error.with_option_name(CA_FLAG);
     let cas = TrustedCas::new(ca.certificates().map_err(ca_error)?, Arc::clone(&provider));
     let mut cas = cas.map_err(|source| ca_error(ca.invalid_contents_error(source)))?;
     if let Some(crl) = crl {
-        let crl_error = |error: FileError| error.with_option_name(CRL);
+        let crl_error = |error: FileError| error.with_option_name(CRL_FLAG);
         // An expired CRL rejects all clients.
         let with_crl = cas.with_crls(crl.revocation_lists().map_err(crl_error)?);
         cas = with_crl.map_err(|source| crl_error(crl.invalid_contents_error(source)))?;
     }
     let identity = TlsIdentity::new(cert, key, &provider).map_err(|wrong| match wrong {
-        TlsIdentityError::Cert(error) => error.with_option_name(CERT),
-        TlsIdentityError::Key(error) => error.with_option_name(KEY),
+        TlsIdentityError::Cert(error) => error.with_option_name(CERT_FLAG),
+        TlsIdentityError::Key(error) => error.with_option_name(KEY_FLAG),
     })?;
     let mut config = ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(VERSIONS)
+        .with_protocol_versions(SUPPORTED_TLS_VERSIONS)
         .map_err(TlsError::Setup)?
         .with_client_cert_verifier(Arc::new(CaClientVerifier::new(Arc::new(cas))))
         .with_cert_resolver(identity.resolver());

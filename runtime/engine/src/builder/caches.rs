@@ -73,7 +73,7 @@ impl StageBuild<'_> {
         id: String,
         lock_mode: FlockOperation,
     ) -> Result<Option<CacheGuard>, Failure> {
-        let opened = self.builder.engine.actions.with_images(move |images| {
+        let opened = self.builder.engine.actions.with_image_store(move |images| {
             let (path, pin) = images.cache_directory(&id)?;
             let lock = File::open(&path).map_err(berth_images::ImageError::io("opening a cache mount"))?;
             Ok((path, pin, lock))
@@ -108,7 +108,7 @@ impl StageBuild<'_> {
         let source = mount_source_path(flag);
         let root = self.source_root(Some(from), instruction).await?;
         let to = File::open(path)?;
-        let copied = self.builder.engine.actions.blocking(move || {
+        let copied = self.builder.engine.actions.run_blocking(move || {
             let found = ResolvedSource::open(&root, &source)?.filter(|found| found.is_directory);
             let found = found.ok_or_else(|| missing_source_error(&source))?;
             let copied = found.source.copy(to.into(), ExtractOptions::default());

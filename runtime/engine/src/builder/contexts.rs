@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use berth_exec::Root;
+use berth_exec::RootfsMount;
 use berth_images::ExtractOptions;
 
 use super::sources::ResolvedSource;
@@ -17,14 +17,17 @@ use crate::model::error::Failure;
 const CONTEXTS_DIR: &str = "contexts";
 
 /// Moves the named contexts out of the main context and parses their index.
-pub(super) fn extract(files: &Path, directory: &Path) -> Result<BTreeMap<String, NamedContext>, Failure> {
+pub(super) fn extract_named_contexts(
+    files: &Path,
+    directory: &Path,
+) -> Result<BTreeMap<String, NamedContext>, Failure> {
     let sent = files.join(NAMED_CONTEXTS_DIR);
     if !is_directory(&sent) {
         return Ok(BTreeMap::new());
     }
     let directory = directory.join(CONTEXTS_DIR);
     fs::rename(sent, &directory)?;
-    let index = Root::from_host_path(&directory)?
+    let index = RootfsMount::from_host_path(&directory)?
         .read_if_exists(&Path::new("/").join(CONTEXTS_INDEX), MAX_IGNORE_FILE_BYTES)?;
     parse_context_index(index.as_deref().unwrap_or(b"{}")).map_err(Failure::NoSuchThing)
 }
@@ -51,12 +54,12 @@ impl Builder {
 
     /// Builds an image containing only the files of a named context.
     pub(super) async fn context_as_image(&self, number: &str) -> Result<BuiltStage, Failure> {
-        let root = Arc::new(Root::from_host_path(&self.context_dir(number)?)?);
+        let root = Arc::new(RootfsMount::from_host_path(&self.context_dir(number)?)?);
         let actions = self.engine.actions.clone();
-        let drafted = actions.with_images(|images| images.start_image(None));
+        let drafted = actions.with_image_store(|images| images.start_image(None));
         let mut draft = drafted.await?;
         let base = draft.clone();
-        let copied = self.engine.actions.blocking(move || {
+        let copied = self.engine.actions.run_blocking(move || {
             let top = Path::new("/");
             let found = ResolvedSource::open(&root, top)?.ok_or(Failure::Stopping)?;
             let digest = found.source.digest()?;
@@ -72,7 +75,7 @@ impl Builder {
         });
         let (key, layer) = copied.await??;
         let config = draft.config().clone();
-        draft.add(config, "COPY / /", layer);
+        draft.add_build_step(config, "COPY / /", layer);
         Ok(BuiltStage {
             draft,
             key,

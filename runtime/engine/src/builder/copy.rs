@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use berth_exec::{FileType, Root};
+use berth_exec::{FileType, RootfsMount};
 use berth_images::{CopySource, ExtractOptions, extract_in_rootfs, is_archive};
 use berth_plan::PlanError;
 
@@ -14,7 +14,7 @@ use crate::model::error::Failure;
 
 impl CopyPlan {
     /// Copies all sources. Returns a warning if the `--chown` user or group is not in the image. May block.
-    pub(super) fn copy(&self, root: &Root) -> Result<Option<PlanError>, Failure> {
+    pub(super) fn copy(&self, root: &RootfsMount) -> Result<Option<PlanError>, Failure> {
         let owner = self.owner.as_deref().map(|text| resolve_chown(root, text));
         let (owner, unknown) = owner.transpose()?.unzip();
         let options = ExtractOptions {
@@ -42,7 +42,7 @@ impl CopyPlan {
 
     fn copy_one(
         &self,
-        root: &Root,
+        root: &RootfsMount,
         found: &ResolvedSource,
         target: &Path,
         into_directory: bool,
@@ -94,18 +94,18 @@ fn open_archive(parent: &std::os::fd::OwnedFd, name: &[u8]) -> Result<Option<Fil
 }
 
 /// UID and GID of the image's `USER`, for new directories; root if the user does not exist.
-pub(super) fn resolve_image_user(root: &Root, user: &str) -> Result<(u32, u32), Failure> {
+pub(super) fn resolve_image_user(root: &RootfsMount, user: &str) -> Result<(u32, u32), Failure> {
     let accounts = root.account_files()?;
-    Ok(berth_plan::account(&accounts.passwd, &accounts.group, user).unwrap_or_default())
+    Ok(berth_plan::resolve_uid_gid(&accounts.passwd, &accounts.group, user).unwrap_or_default())
 }
 
 /// Resolves `USER:GROUP`, as names in the image or numbers. Without a group, a numeric user gets the same GID
 /// and a named user their primary group. Unknown names become root, as in BuildKit, with a warning.
-fn resolve_chown(root: &Root, text: &str) -> Result<((u32, u32), Option<PlanError>), Failure> {
+fn resolve_chown(root: &RootfsMount, text: &str) -> Result<((u32, u32), Option<PlanError>), Failure> {
     let accounts = root.account_files()?;
     let find = |text: &str| match text.parse() {
         Ok(number) => Ok((number, number)),
-        Err(_) => berth_plan::account(&accounts.passwd, &accounts.group, text),
+        Err(_) => berth_plan::resolve_uid_gid(&accounts.passwd, &accounts.group, text),
     };
     let unknown = match find(text) {
         Ok(owner) => return Ok((owner, None)),

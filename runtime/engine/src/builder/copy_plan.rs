@@ -4,14 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use berth_exec::Root;
+use berth_exec::RootfsMount;
 use berth_images::{
-    ChmodSpec, IgnoreRules, Instruction, Keyword, digest_of, expand, expand_heredoc, is_pattern, shell_split,
+    ChmodSpec, IgnoreRules, Instruction, Keyword, digest_of, expand_heredoc, expand_variables, is_pattern, shell_split,
 };
 
 use super::BuiltStage;
 use super::download::{is_git_repository, is_url};
-use super::sources::{ResolvedSource, find, find_with_parents, normalize_path};
+use super::sources::{ResolvedSource, find_matching_sources, find_with_parents, normalize_path};
 use super::stage::StageBuild;
 use crate::model::build::{BuildFailure, NamedContext};
 use crate::model::error::Failure;
@@ -102,7 +102,7 @@ impl StageBuild<'_> {
             found.never_unpack = bool_flag(instruction, "unpack") != Some(true);
             plan.sources.push(found);
         }
-        let found = self.builder.engine.actions.blocking(move || {
+        let found = self.builder.engine.actions.run_blocking(move || {
             plan.find_sources(&root, &args)?;
             if let Some(heredocs) = heredocs {
                 plan.find_heredocs(&heredocs)?;
@@ -117,7 +117,7 @@ impl StageBuild<'_> {
     fn expanded_args(&self, instruction: &Instruction) -> Result<Vec<String>, Failure> {
         let (scope, escape) = (self.variables_in_scope(), self.builder.stages.escape);
         let args = match instruction.json_arguments() {
-            Some(args) => args.iter().map(|arg| expand(arg, &scope, escape)).collect(),
+            Some(args) => args.iter().map(|arg| expand_variables(arg, &scope, escape)).collect(),
             None => shell_split(&instruction.arguments, &scope, escape),
         };
         args.map_err(|reason| Failure::NoSuchThing(reason.to_owned()))
@@ -126,7 +126,7 @@ impl StageBuild<'_> {
     /// The value of a flag, with variables expanded.
     fn flag(&self, instruction: &Instruction, name: &str) -> Result<Option<String>, Failure> {
         let value = instruction.flag(name);
-        let value = value.map(|text| expand(text, &self.variables_in_scope(), self.builder.stages.escape));
+        let value = value.map(|text| expand_variables(text, &self.variables_in_scope(), self.builder.stages.escape));
         value
             .transpose()
             .map_err(|reason| Failure::NoSuchThing(format!("--{name}: {reason}")))
@@ -175,19 +175,23 @@ impl StageBuild<'_> {
         &self,
         from: Option<&str>,
         instruction: &Instruction,
-    ) -> Result<Arc<Root>, Failure> {
+    ) -> Result<Arc<RootfsMount>, Failure> {
         let Some(from) = from else {
-            return Ok(Arc::new(Root::from_host_path(&self.builder.context)?));
+            return Ok(Arc::new(RootfsMount::from_host_path(&self.builder.context)?));
         };
         let is_stage = self.builder.stages.find_earlier_stage(from, self.index).is_some();
-        if let Some(NamedContext::Folder(directory)) = self.builder.request.context(from).filter(|_| !is_stage) {
-            return Ok(Arc::new(Root::from_host_path(&self.builder.context_dir(directory)?)?));
+        if let Some(NamedContext::Folder(directory)) =
+            self.builder.request.find_named_context(from).filter(|_| !is_stage)
+        {
+            return Ok(Arc::new(RootfsMount::from_host_path(
+                &self.builder.context_dir(directory)?,
+            )?));
         }
         let built = self.resolve_from(from, instruction).await?;
         let actions = self.builder.engine.actions.clone();
         let mount_point = self.builder.create_temp_dir("from")?;
         let mount = move || actions.mount_build_rootfs(&built.draft, &mount_point);
-        Ok(Arc::new(self.builder.engine.actions.blocking(mount).await??))
+        Ok(Arc::new(self.builder.engine.actions.run_blocking(mount).await??))
     }
 }
 
@@ -232,12 +236,12 @@ impl CopyPlan {
         &self.digest
     }
 
-    fn find_sources(&mut self, root: &Arc<Root>, patterns: &[String]) -> Result<(), Failure> {
+    fn find_sources(&mut self, root: &Arc<RootfsMount>, patterns: &[String]) -> Result<(), Failure> {
         for pattern in patterns {
             let found = if self.keeps_parents {
                 find_with_parents(root, pattern)?.into_iter().collect()
             } else {
-                find(root, pattern)?
+                find_matching_sources(root, pattern)?
             };
             // A wildcard may match nothing; a literal path must exist.
             if found.is_empty() && !is_pattern(pattern) {
@@ -264,7 +268,7 @@ impl CopyPlan {
 
     /// Adds the instruction's here-documents as copy sources. They are never excluded or extracted.
     fn find_heredocs(&mut self, heredocs: &Path) -> Result<(), Failure> {
-        for mut found in find(&Arc::new(Root::from_host_path(heredocs)?), "*")? {
+        for mut found in find_matching_sources(&Arc::new(RootfsMount::from_host_path(heredocs)?), "*")? {
             found.never_unpack = true;
             self.sources.push(found);
         }

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_exec::Root;
+use berth_exec::RootfsMount;
 use berth_images::{DigestWriter, SPACE_CHECK_INTERVAL_BYTES, check_free_space};
-use berth_registry::WebFile;
+use berth_registry::FileDownload;
 use rustix::fs::{Mode, Timespec, Timestamps};
 use time::PrimitiveDateTime;
 use time::macros::format_description;
@@ -73,22 +73,25 @@ impl Builder {
         }
         let directory = path.parent().unwrap_or(&path);
         let name = Path::new("/").join(path.file_name().unwrap_or_default());
-        let found = ResolvedSource::open(&Arc::new(Root::from_host_path(directory)?), &name)?;
+        let found = ResolvedSource::open(&Arc::new(RootfsMount::from_host_path(directory)?), &name)?;
         found.ok_or_else(|| failed(format!("{url}: downloaded file is missing")))
     }
 
     /// Streams a download to disk and returns its digest.
-    async fn save_download(&self, url: &str, file: WebFile, path: &Path) -> Result<String, Failure> {
+    async fn save_download(&self, url: &str, file: FileDownload, path: &Path) -> Result<String, Failure> {
         let modified = file.modified.as_deref().and_then(parse_http_date);
         let (reader, path) = (file.into_reader(), path.to_owned());
-        let written = self.engine.actions.blocking(move || write(reader, &path, modified));
+        let written = self
+            .engine
+            .actions
+            .run_blocking(move || write_file_with_digest(reader, &path, modified));
         written
             .await?
             .map_err(|error| Failure::NoSuchThing(format!("{url}: {error}")))
     }
 }
 
-fn write(mut reader: impl Read, path: &Path, modified: Option<i64>) -> io::Result<String> {
+fn write_file_with_digest(mut reader: impl Read, path: &Path, modified: Option<i64>) -> io::Result<String> {
     let mut writer = DigestWriter::new(File::create(path)?);
     loop {
         check_free_space(File::open(path)?)?;

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use berth_images::{ExtractOptions, Instruction, expand};
+use berth_images::{ExtractOptions, Instruction, expand_variables};
 use berth_wire::docker::Mount;
 
 use super::caches::CacheGuard;
@@ -26,13 +26,13 @@ pub(super) struct Mounts(Vec<MountFlag>);
 /// A parsed `--mount` flag.
 #[derive(Debug)]
 pub(super) struct MountFlag {
-    kind: Kind,
+    kind: MountKind,
     pub(super) target: String,
     options: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum MountKind {
     Bind,
     Cache,
     Secret,
@@ -76,7 +76,7 @@ impl Mounts {
     ) -> Result<Self, String> {
         let flags = instruction.flags.iter().filter(|(name, _)| name == "mount");
         let flags = flags.map(|(_, value)| {
-            let text = expand(value.as_deref().unwrap_or_default(), scope, escape)?;
+            let text = expand_variables(value.as_deref().unwrap_or_default(), scope, escape)?;
             parse(&text, directory)
         });
         Ok(Self(flags.collect::<Result<_, _>>()?))
@@ -90,7 +90,7 @@ impl Mounts {
 
     /// The tmpfs mounts and their options.
     pub(super) fn tmpfs(&self) -> BTreeMap<String, String> {
-        let flags = self.0.iter().filter(|flag| flag.kind == Kind::Tmpfs);
+        let flags = self.0.iter().filter(|flag| flag.kind == MountKind::Tmpfs);
         let options = |flag: &MountFlag| {
             flag.option(&["size"])
                 .map(|size| format!("size={size}"))
@@ -132,11 +132,11 @@ fn parse(text: &str, directory: &str) -> Result<MountFlag, String> {
         options.insert(name, value.to_owned());
     }
     let kind = match options.get("type").map(String::as_str) {
-        None | Some("bind") => Kind::Bind,
-        Some("cache") => Kind::Cache,
-        Some("secret") => Kind::Secret,
-        Some("ssh") => Kind::Ssh,
-        Some("tmpfs") => Kind::Tmpfs,
+        None | Some("bind") => MountKind::Bind,
+        Some("cache") => MountKind::Cache,
+        Some("secret") => MountKind::Secret,
+        Some("ssh") => MountKind::Ssh,
+        Some("tmpfs") => MountKind::Tmpfs,
         Some(other) => return Err(format!("--mount: type {other} is not supported")),
     };
     let mut flag = MountFlag {
@@ -150,10 +150,10 @@ fn parse(text: &str, directory: &str) -> Result<MountFlag, String> {
     flag.target = match target {
         Some(target) if !target.is_empty() => target,
         // SSH mounts and `env` secrets need no target path.
-        _ if kind == Kind::Ssh || kind == Kind::Secret && flag.options.contains_key("env") => {
+        _ if kind == MountKind::Ssh || kind == MountKind::Secret && flag.options.contains_key("env") => {
             return Ok(flag);
         }
-        _ if kind == Kind::Secret && !id.is_empty() => format!("{SECRETS_DIR}/{id}"),
+        _ if kind == MountKind::Secret && !id.is_empty() => format!("{SECRETS_DIR}/{id}"),
         _ => return Err("--mount: target is required".to_owned()),
     };
     let target = normalize_path(&Path::new("/").join(directory).join(&flag.target));
@@ -182,23 +182,23 @@ impl StageBuild<'_> {
         let (mut ready, mut caches) = (Vec::new(), Vec::new());
         for flag in &mounts.0 {
             match flag.kind {
-                Kind::Tmpfs => {}
-                Kind::Ssh if flag.is_set(&["required"]) == Some(true) => {
+                MountKind::Tmpfs => {}
+                MountKind::Ssh if flag.is_set(&["required"]) == Some(true) => {
                     let reason = "--mount: type=ssh: SSH agent forwarding is not supported";
                     return Err(Failure::NoSuchThing(reason.to_owned()));
                 }
-                Kind::Ssh => {}
-                Kind::Secret if flag.target.is_empty() => {}
-                Kind::Cache => {
+                MountKind::Ssh => {}
+                MountKind::Secret if flag.target.is_empty() => {}
+                MountKind::Cache => {
                     let cache = self.acquire_cache(instruction, flag).await?;
                     ready.push(bind_mount(&cache.path, &flag.target, is_read_only(flag, false)));
                     caches.push(cache);
                 }
-                Kind::Secret => {
+                MountKind::Secret => {
                     let path = self.write_secret_file(flag)?;
                     ready.extend(path.map(|path| bind_mount(&path, &flag.target, true)));
                 }
-                Kind::Bind => {
+                MountKind::Bind => {
                     let path = self.bind_source(instruction, flag).await?;
                     ready.push(bind_mount(&path, &flag.target, is_read_only(flag, true)));
                 }
@@ -214,14 +214,14 @@ impl StageBuild<'_> {
         mounts: &Mounts,
     ) -> Result<Vec<String>, Failure> {
         let mut digests = Vec::new();
-        for flag in mounts.0.iter().filter(|flag| flag.kind == Kind::Bind) {
+        for flag in mounts.0.iter().filter(|flag| flag.kind == MountKind::Bind) {
             if let Some(from) = flag.option(&["from"]).filter(|from| !from.is_empty()) {
                 digests.push(self.resolve_from(from, instruction).await?.key);
                 continue;
             }
             let source = mount_source_path(flag);
             let root = self.source_root(None, instruction).await?;
-            let digest = self.builder.engine.actions.blocking(move || {
+            let digest = self.builder.engine.actions.run_blocking(move || {
                 let found = ResolvedSource::open(&root, &source)?.ok_or_else(|| missing_source_error(&source))?;
                 Ok::<_, Failure>(found.source.digest()?)
             });
@@ -233,7 +233,7 @@ impl StageBuild<'_> {
     /// Secrets passed as environment variables.
     pub(super) fn secret_variables(&self, mounts: &Mounts) -> Result<Vec<String>, Failure> {
         let mut variables = Vec::new();
-        for flag in mounts.0.iter().filter(|flag| flag.kind == Kind::Secret) {
+        for flag in mounts.0.iter().filter(|flag| flag.kind == MountKind::Secret) {
             if let (Some(name), Some(secret)) = (flag.options.get("env"), self.find_secret(flag)?) {
                 variables.push(format!("{name}={}", String::from_utf8_lossy(secret)));
             }
@@ -282,7 +282,7 @@ impl StageBuild<'_> {
         }
         let root = self.source_root(from, instruction).await?;
         let temp_dir = self.builder.create_temp_dir("bind")?;
-        let copied = self.builder.engine.actions.blocking(move || {
+        let copied = self.builder.engine.actions.run_blocking(move || {
             let found = ResolvedSource::open(&root, &source)?.ok_or_else(|| missing_source_error(&source))?;
             let options = ExtractOptions::default();
             let copied = found.source.copy(File::open(&temp_dir)?.into(), options);

@@ -8,10 +8,10 @@ use super::mounts::Mounts;
 use super::stage::StageBuild;
 use super::{BuildEvent, EngineHandle};
 use crate::host::logs::LogOptions;
-use crate::model::build::{BuildFailure, STEP_LABEL};
+use crate::model::build::{BUILD_CONTAINER_LABEL, BuildFailure};
 use crate::model::error::Failure;
 use crate::model::inputs::LifecycleOperation;
-use crate::service::engine_handle::Condition;
+use crate::service::engine_handle::ContainerWaitCondition;
 
 /// Build containers always use this log driver, because their output is read from the log.
 const LOG_DRIVER: &str = "json-file";
@@ -21,7 +21,7 @@ const SCRIPT_PATH: &str = "/dev/build-script";
 
 /// A resolved `RUN` instruction.
 #[derive(Debug)]
-pub(super) struct Command {
+pub(super) struct RunCommand {
     args: Vec<String>,
     environment: Vec<String>,
     network: String,
@@ -32,14 +32,14 @@ pub(super) struct Command {
     script: Option<String>,
 }
 
-impl Command {
+impl RunCommand {
     /// The command as shown in the image history.
     pub(super) fn created_by(&self) -> &str {
         &self.created_by
     }
 
     /// The command's part of the step's cache key.
-    pub(super) fn key(&self) -> &str {
+    pub(super) fn cache_key(&self) -> &str {
         &self.key
     }
 
@@ -75,7 +75,7 @@ impl StepContainer {
         let removed = self
             .engine
             .containers()
-            .change(&self.id, FORCE_REMOVE_WITH_VOLUMES)
+            .apply_lifecycle_operation(&self.id, FORCE_REMOVE_WITH_VOLUMES)
             .await;
         self.engine
             .actions
@@ -93,7 +93,11 @@ impl Drop for StepContainer {
         }
         let (engine, id, temp_image) = (self.engine.clone(), self.id.clone(), self.temp_image.clone());
         tokio::spawn(async move {
-            if let Err(error) = engine.containers().change(&id, FORCE_REMOVE_WITH_VOLUMES).await {
+            if let Err(error) = engine
+                .containers()
+                .apply_lifecycle_operation(&id, FORCE_REMOVE_WITH_VOLUMES)
+                .await
+            {
                 tracing::warn!(container = id, %error, "cannot remove intermediate container");
             }
             engine.actions.shared.images.unregister_temporary_image(&temp_image);
@@ -103,7 +107,7 @@ impl Drop for StepContainer {
 
 impl StageBuild<'_> {
     /// Resolves a `RUN` instruction.
-    pub(super) fn resolve_run_command(&self, instruction: &Instruction) -> Result<Command, Failure> {
+    pub(super) fn resolve_run_command(&self, instruction: &Instruction) -> Result<RunCommand, Failure> {
         let failed = |reason: String| -> Failure {
             BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, reason).into()
         };
@@ -123,10 +127,13 @@ impl StageBuild<'_> {
                 if document.content.starts_with("#!") {
                     (vec![SCRIPT_PATH.to_owned()], Some(document.content.clone()))
                 } else {
-                    (self.shell(&document.content), None)
+                    (self.wrap_in_shell(&document.content), None)
                 }
             }
-            (None, documents) => (self.shell(&with_heredocs(&instruction.arguments, documents)), None),
+            (None, documents) => (
+                self.wrap_in_shell(&append_heredocs(&instruction.arguments, documents)),
+                None,
+            ),
         };
         let image_config = self.built.draft.config();
         let (defined, silent) = self.variables.run_environment(&image_config.env);
@@ -147,7 +154,7 @@ impl StageBuild<'_> {
             &format!("{script:?}"),
             &args.join("\0"),
         ];
-        Ok(Command {
+        Ok(RunCommand {
             key: digest_of(&serde_json::to_vec(&parts)?),
             args,
             environment: [defined, silent].concat(),
@@ -162,7 +169,11 @@ impl StageBuild<'_> {
     }
 
     /// Runs a command and commits its changes as a layer.
-    pub(super) async fn run(&self, instruction: &Instruction, command: Command) -> Result<Option<BuiltLayer>, Failure> {
+    pub(super) async fn run(
+        &self,
+        instruction: &Instruction,
+        command: RunCommand,
+    ) -> Result<Option<BuiltLayer>, Failure> {
         let failed = |error: Failure| -> Failure {
             BuildFailure::at_instruction(self.builder.dockerfile_name(), instruction, error).into()
         };
@@ -184,7 +195,7 @@ impl StageBuild<'_> {
                 .await
                 .map_err(failed)?;
         }
-        let exit = containers.wait(&id, Condition::NextExit).await?;
+        let exit = containers.wait(&id, ContainerWaitCondition::NextExit).await?;
         containers.start(&id).await.map_err(failed)?;
         let options = LogOptions {
             stdout: true,
@@ -215,11 +226,11 @@ impl StageBuild<'_> {
         // This handle prevents the container from being started or removed.
         let files = containers.files(&id).await?;
         let (upper, ids) = (
-            engine.actions.directory(&id).join("upper"),
+            engine.actions.container_dir(&id).join("upper"),
             engine.actions.id_mapping_of(files.container()),
         );
         let targets = command.mounts.targets();
-        let taken = engine.actions.with_images(move |images| {
+        let taken = engine.actions.with_image_store(move |images| {
             let dropped = berth_images::drop_mount_points(&upper, &targets);
             dropped.map_err(berth_images::ImageError::io("removing mount points"))?;
             images.commit_upper_dir(&upper, ids)
@@ -234,7 +245,7 @@ impl StageBuild<'_> {
     async fn create_step_container(
         &self,
         instruction: &Instruction,
-        command: &Command,
+        command: &RunCommand,
     ) -> Result<StepContainer, Failure> {
         let engine = &self.builder.engine;
         let image_config = self.built.draft.config();
@@ -262,14 +273,14 @@ impl StageBuild<'_> {
         let draft = self.built.draft.clone();
         let temp_image = engine
             .actions
-            .with_images(move |images| Ok(images.register_temporary_image(&draft, config)))
+            .with_image_store(move |images| Ok(images.register_temporary_image(&draft, config)))
             .await?;
         let request = CreateRequest {
             config: ContainerConfig {
                 image: temp_image.clone(),
                 cmd: Some(Words(command.args.clone())),
                 env: [command.environment.clone(), self.secret_variables(&command.mounts)?].concat(),
-                labels: [(STEP_LABEL.to_owned(), String::new())].into(),
+                labels: [(BUILD_CONTAINER_LABEL.to_owned(), String::new())].into(),
                 ..ContainerConfig::default()
             },
             host_config,
@@ -316,7 +327,7 @@ fn first_line(command: &str) -> String {
 }
 
 /// A command with its here-documents, as a shell reads them.
-fn with_heredocs(arguments: &str, documents: &[HereDocument]) -> String {
+fn append_heredocs(arguments: &str, documents: &[HereDocument]) -> String {
     let end = if documents.is_empty() { "" } else { "\n" };
     let documents: String = documents.iter().map(HereDocument::to_string).collect();
     format!("{arguments}{documents}{end}")

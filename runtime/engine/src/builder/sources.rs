@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use berth_exec::{FileType, Root};
+use berth_exec::{FileType, RootfsMount};
 use berth_images::{CopyFilter, CopySource, IgnoreRules, is_pattern, matching_names};
 
 use crate::model::error::Failure;
@@ -26,7 +26,7 @@ pub(super) struct ResolvedSource {
 
 impl ResolvedSource {
     /// Opens a path, following symlinks; `None` if it does not exist.
-    pub(super) fn open(root: &Arc<Root>, path: &Path) -> Result<Option<Self>, Failure> {
+    pub(super) fn open(root: &Arc<RootfsMount>, path: &Path) -> Result<Option<Self>, Failure> {
         let real = resolve_symlinks(root, path)?;
         let Some(metadata) = root.metadata(&real, false)? else {
             return Ok(None);
@@ -65,7 +65,7 @@ impl ResolvedSource {
 }
 
 /// Resolves symlinks in the last path component.
-pub(super) fn resolve_symlinks(root: &Root, path: &Path) -> Result<PathBuf, Failure> {
+pub(super) fn resolve_symlinks(root: &RootfsMount, path: &Path) -> Result<PathBuf, Failure> {
     let mut real = path.to_owned();
     for _ in 0..MAX_SYMLINKS {
         let Some(link) = root.metadata(&real, false)?.and_then(|found| found.link) else {
@@ -77,7 +77,7 @@ pub(super) fn resolve_symlinks(root: &Root, path: &Path) -> Result<PathBuf, Fail
 }
 
 /// All sources that match a glob pattern, in order.
-pub(super) fn find(root: &Arc<Root>, pattern: &str) -> Result<Vec<ResolvedSource>, Failure> {
+pub(super) fn find_matching_sources(root: &Arc<RootfsMount>, pattern: &str) -> Result<Vec<ResolvedSource>, Failure> {
     let found = expand_glob(root, PathBuf::from("/"), pattern, false)?;
     let found = found.iter().map(|path| ResolvedSource::open(root, path));
     found.filter_map(Result::transpose).collect()
@@ -85,7 +85,7 @@ pub(super) fn find(root: &Arc<Root>, pattern: &str) -> Result<Vec<ResolvedSource
 
 /// For `--parents`: returns one directory source restricted to the matches and their parents. Components
 /// before `/./` are stripped.
-pub(super) fn find_with_parents(root: &Arc<Root>, pattern: &str) -> Result<Option<ResolvedSource>, Failure> {
+pub(super) fn find_with_parents(root: &Arc<RootfsMount>, pattern: &str) -> Result<Option<ResolvedSource>, Failure> {
     let (before, pattern) = pattern.split_once("/./").unwrap_or(("/", pattern));
     let pivot = normalize_path(&Path::new("/").join(before));
     let mut only = Vec::new();
@@ -109,7 +109,12 @@ pub(super) fn find_with_parents(root: &Arc<Root>, pattern: &str) -> Result<Optio
 }
 
 /// Expands a glob pattern under a directory. If `recursive`, `**` matches any number of directories.
-fn expand_glob(root: &Arc<Root>, from: PathBuf, pattern: &str, recursive: bool) -> Result<Vec<PathBuf>, Failure> {
+fn expand_glob(
+    root: &Arc<RootfsMount>,
+    from: PathBuf,
+    pattern: &str,
+    recursive: bool,
+) -> Result<Vec<PathBuf>, Failure> {
     let mut found = vec![from];
     let parts = normalize_path(&Path::new("/").join(pattern));
     for part in parts.iter().skip(1) {
@@ -135,7 +140,7 @@ fn expand_glob(root: &Arc<Root>, from: PathBuf, pattern: &str, recursive: bool) 
 }
 
 /// Collects a directory and all its subdirectories, without following symlinks.
-fn collect_directories(root: &Arc<Root>, path: PathBuf, found: &mut Vec<PathBuf>) -> Result<(), Failure> {
+fn collect_directories(root: &Arc<RootfsMount>, path: PathBuf, found: &mut Vec<PathBuf>) -> Result<(), Failure> {
     let mut pending = vec![path];
     while let Some(path) = pending.pop() {
         let is_directory = root

@@ -11,7 +11,7 @@ use berth_wire::docker::{ImageConfig, Words};
 
 use super::copy::resolve_image_user;
 use super::copy_plan::CopyPlan;
-use super::run::Command;
+use super::run::RunCommand;
 use super::{BuildEvent, Builder, BuiltStage};
 use crate::model::build::{BuildFailure, Variables};
 use crate::model::error::Failure;
@@ -43,7 +43,7 @@ enum StepAction {
     /// Create a directory owned by this user.
     Directory(PathBuf, String),
     Copy(Box<CopyPlan>),
-    Run(Box<Command>),
+    Run(Box<RunCommand>),
 }
 
 impl<'a> StageBuild<'a> {
@@ -75,13 +75,15 @@ impl<'a> StageBuild<'a> {
 
     /// Takes the base image's `ONBUILD` triggers.
     pub(super) fn take_onbuild_triggers(&mut self) -> Result<Vec<Instruction>, Failure> {
-        let triggers = self.built.draft.take_triggers();
+        let triggers = self.built.draft.take_onbuild_triggers();
         // Triggers have no line in this Dockerfile, so report the `FROM` line.
         let line = self.builder.stages.all[self.index].from.line;
-        let triggers = triggers.iter().map(|text| match Dockerfile::parse_one(text) {
-            Ok(trigger) => Ok(Instruction { line, ..trigger }),
-            Err(error) => Err(DockerfileError { line, ..error }),
-        });
+        let triggers = triggers
+            .iter()
+            .map(|text| match Dockerfile::parse_single_instruction(text) {
+                Ok(trigger) => Ok(Instruction { line, ..trigger }),
+                Err(error) => Err(DockerfileError { line, ..error }),
+            });
         Ok(triggers
             .collect::<Result<_, _>>()
             .map_err(|error| BuildFailure::Dockerfile(self.builder.dockerfile_name().to_owned(), error))?)
@@ -98,12 +100,12 @@ impl<'a> StageBuild<'a> {
 
     /// Executes an instruction, or reuses its cached result.
     pub(super) async fn execute(&mut self, instruction: &Instruction) -> Result<(), Failure> {
-        let step = self.plan(instruction).await?;
+        let step = self.prepare_step(instruction).await?;
         let config = serde_json::to_string(&step.config)?;
         let content = match &step.work {
             StepAction::ConfigOnly | StepAction::Directory(..) => "",
             StepAction::Copy(copy_plan) => copy_plan.digest(),
-            StepAction::Run(command) => command.key(),
+            StepAction::Run(command) => command.cache_key(),
         };
         let parts = [self.built.key.as_str(), &step.created_by, &config, content];
         let key = digest_of(&serde_json::to_vec(&parts)?);
@@ -112,14 +114,16 @@ impl<'a> StageBuild<'a> {
             None
         } else {
             let key = key.clone();
-            actions.with_images(move |images| Ok(images.cached_step(&key))).await?
+            actions
+                .with_image_store(move |images| Ok(images.cached_step(&key)))
+                .await?
         };
         if let Some(draft) = cached {
             self.builder.emit(BuildEvent::Cached).await?;
             (self.built.draft, self.built.key) = (draft, key);
         } else {
             let layer = self.run_action(instruction, step.work).await?;
-            self.built.draft.add(step.config, &step.created_by, layer);
+            self.built.draft.add_build_step(step.config, &step.created_by, layer);
             self.built.key = key;
             self.cache_entries
                 .push((self.built.key.clone(), self.built.draft.clone()));
@@ -140,11 +144,11 @@ impl<'a> StageBuild<'a> {
                         Ok(None)
                     })
                 };
-                self.builder.engine.actions.blocking(create).await?
+                self.builder.engine.actions.run_blocking(create).await?
             }
             StepAction::Copy(copy_plan) => {
                 let copy = move || actions.modify_build_rootfs(&draft, |root| copy_plan.copy(root));
-                self.builder.engine.actions.blocking(copy).await?
+                self.builder.engine.actions.run_blocking(copy).await?
             }
         };
         let (unknown, layer) = done.map_err(|error| self.instruction_error(instruction, error))?;
@@ -156,7 +160,7 @@ impl<'a> StageBuild<'a> {
         Ok(layer)
     }
 
-    async fn plan(&mut self, instruction: &Instruction) -> Result<Step, Failure> {
+    async fn prepare_step(&mut self, instruction: &Instruction) -> Result<Step, Failure> {
         let mut config = self.built.draft.config().clone();
         let text = instruction.to_string();
         let mut created_by = format!("/bin/sh -c #(nop)  {text}");
@@ -248,7 +252,7 @@ impl<'a> StageBuild<'a> {
     fn set_command(&mut self, config: &mut ImageConfig, text: &str, instruction: &Instruction) -> Result<(), Failure> {
         if instruction.arguments.is_empty() {
             // Without arguments, run the bare shell (no `-c`).
-            let mut shell = self.shell("");
+            let mut shell = self.wrap_in_shell("");
             shell.pop();
             config.cmd = Some(Words(shell));
         } else {
@@ -273,7 +277,7 @@ impl<'a> StageBuild<'a> {
     }
 
     /// Wraps a command line in the image's `SHELL`.
-    pub(super) fn shell(&self, text: &str) -> Vec<String> {
+    pub(super) fn wrap_in_shell(&self, text: &str) -> Vec<String> {
         shell_command(text, self.built.draft.config().shell.as_deref())
     }
 }

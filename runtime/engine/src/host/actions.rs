@@ -26,18 +26,18 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use berth_exec::{AttachStreams, ExecError, Exit, Launcher, UserRemap};
+use berth_exec::{AttachStreams, ContainerExit, ExecError, Launcher, UserRemap};
 use berth_images::ImageStore;
 use berth_plan::{HostFeatures, Network, PlanError, ResolveContext, Spec};
 use berth_wire::docker::{ContainerConfig, CreateRequest, HostConfig, ImageConfig};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{mpsc, watch};
 
-use crate::host::attached::Attached;
-use crate::host::directories::{Directories, Paths};
+use crate::host::attached::AttachedStdio;
+use crate::host::directories::{ContainerPaths, Directories};
 use crate::host::dns::Resolvers;
 use crate::host::logs::{LogTarget, forward_log};
-use crate::host::relays::Relays;
+use crate::host::relays::PortProxies;
 use crate::host::rootfs_locks::RootfsLocks;
 use crate::host::roots::RootfsMounts;
 use crate::host::service_links::ServiceLinks;
@@ -49,7 +49,7 @@ use crate::model::error::Failure;
 use crate::model::inputs::{Input, ProcessExit, Reply};
 use crate::model::lifecycle::Outcome;
 use crate::model::merge;
-use crate::model::start_gate::StartGate;
+use crate::model::start_gate::ClusterStartControl;
 
 pub(crate) use mounts::InitProgram;
 pub(crate) use ports::PortAllocator;
@@ -63,19 +63,19 @@ const RECORD_FLUSH_DELAY: Duration = Duration::from_millis(100);
 const RESTART_REGISTRATION_GRACE: Duration = Duration::from_secs(1);
 
 /// Signal 0 only checks that the process exists.
-const NO_SIGNAL: i32 = 0;
+const EXISTENCE_CHECK_SIGNAL: i32 = 0;
 
 /// Handle for running actions on the host; cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Actions {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedHostState>,
 }
 
 /// State shared by all actions.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct SharedHostState {
     pub(crate) launcher: Launcher,
-    pub(crate) gate: Option<Arc<dyn StartGate>>,
+    pub(crate) gate: Option<Arc<dyn ClusterStartControl>>,
     /// IDs of containers started with a fencing deadline, at which they are killed unless the host renews its
     /// cluster lease.
     pub(crate) with_deadline: Mutex<BTreeSet<String>>,
@@ -89,7 +89,7 @@ pub(crate) struct Shared {
     pub(crate) init: InitProgram,
     pub(crate) facts: Arc<HostFeatures>,
     pub(crate) resolvers: Resolvers,
-    pub(crate) relays: Relays,
+    pub(crate) relays: PortProxies,
     pub(crate) service_links: ServiceLinks,
     pub(crate) ports: PortAllocator,
     pub(crate) runtime: Runtime,
@@ -111,13 +111,13 @@ pub(crate) const IO_WEIGHT_UNSUPPORTED_WARNING: &str =
 pub(crate) const KERNEL_MEMORY_DEPRECATED_WARNING: &str =
     "Specifying a kernel memory limit is deprecated and will be removed in a future release.";
 
-impl Shared {
+impl SharedHostState {
     /// The host's capabilities, with a fresh list of the loaded AppArmor profiles.
     pub(crate) fn current_host_info(&self) -> Cow<'_, HostFeatures> {
         match &self.facts.apparmor {
             None => Cow::Borrowed(&*self.facts),
             Some(_) => Cow::Owned(HostFeatures {
-                apparmor: berth_exec::apparmor(),
+                apparmor: berth_exec::detect_apparmor(),
                 ..(*self.facts).clone()
             }),
         }
@@ -135,7 +135,7 @@ pub(crate) struct ResolvedRequest {
 
 impl Actions {
     /// Validates and resolves a create request. Pure and fast, so the event loop calls it directly.
-    pub(crate) fn resolve(
+    pub(crate) fn resolve_create_request(
         &self,
         request: &CreateRequest,
         image: &ImageConfig,
@@ -144,7 +144,7 @@ impl Actions {
         given: &ResolveContext,
     ) -> Result<ResolvedRequest, PlanError> {
         let facts = self.shared.current_host_info();
-        let spec = berth_plan::resolve_with(request, image, id, name, &facts, given)?;
+        let spec = berth_plan::resolve_with_context(request, image, id, name, &facts, given)?;
         let mut config = merge::merge_config(request, image, id);
         if config.hostname.is_empty() {
             config.hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -180,7 +180,7 @@ impl Actions {
     }
 
     /// Whether the container gets an address on the bridge.
-    pub(crate) fn wants_address(&self, spec: &Spec) -> bool {
+    pub(crate) fn needs_bridge_address(&self, spec: &Spec) -> bool {
         match spec.network {
             Network::Bridge => true,
             Network::None | Network::Host | Network::Joined => false,
@@ -188,10 +188,10 @@ impl Actions {
     }
 
     /// Host paths of a container's files.
-    pub(crate) fn paths(&self, id: &str) -> Paths {
-        let directory = self.directory(id);
+    pub(crate) fn paths(&self, id: &str) -> ContainerPaths {
+        let directory = self.container_dir(id);
         let path = |name: &str| directory.join(name).to_string_lossy().into_owned();
-        Paths {
+        ContainerPaths {
             log: path(&format!("{id}-json.log")),
             hosts: path("hosts"),
             hostname: path("hostname"),
@@ -201,7 +201,7 @@ impl Actions {
         }
     }
 
-    pub(crate) fn directory(&self, id: &str) -> PathBuf {
+    pub(crate) fn container_dir(&self, id: &str) -> PathBuf {
         self.shared.directories.path_of(id)
     }
 
@@ -220,7 +220,7 @@ impl Actions {
     }
 
     /// Starts a timer that tells the event loop to restart the container (`RestartDue`).
-    pub(crate) fn arm_restart(&self, id: &str, number: u64, milliseconds: u64) {
+    pub(crate) fn schedule_restart(&self, id: &str, number: u64, milliseconds: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
             tokio::time::sleep(Duration::from_millis(milliseconds)).await;
@@ -230,7 +230,7 @@ impl Actions {
 
     /// Starts a timer that notifies the event loop (`ReturnOverdue`) when a restarting container may no
     /// longer stay registered for service discovery.
-    pub(crate) fn arm_registration_grace(&self, id: &str, exits: u64) {
+    pub(crate) fn schedule_deregistration(&self, id: &str, exits: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
             tokio::time::sleep(RESTART_REGISTRATION_GRACE).await;
@@ -239,7 +239,7 @@ impl Actions {
     }
 
     /// Starts a timer that tells the event loop to save pending container state (`RecordsDue`).
-    pub(crate) fn arm_record_flush(&self) {
+    pub(crate) fn schedule_record_flush(&self) {
         let inputs = self.shared.inputs.clone();
         self.shared.runtime.spawn(async move {
             tokio::time::sleep(RECORD_FLUSH_DELAY).await;
@@ -248,7 +248,7 @@ impl Actions {
     }
 
     /// Starts a timer that notifies the event loop (`GraceOver`) when the container's stop timeout expires.
-    pub(crate) fn arm_stop_timeout(&self, id: &str, number: u64, seconds: u64) {
+    pub(crate) fn schedule_stop_timeout(&self, id: &str, number: u64, seconds: u64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
             tokio::time::sleep(Duration::from_secs(seconds)).await;
@@ -257,10 +257,10 @@ impl Actions {
     }
 
     /// A live connection to the container's input and output.
-    pub(crate) async fn attach(&self, id: &str, attach: AttachStreams) -> Result<Attached, Failure> {
+    pub(crate) async fn attach(&self, id: &str, attach: AttachStreams) -> Result<AttachedStdio, Failure> {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
-        let attached = self.blocking(move || shared.launcher.attach(&id, attach));
-        Ok(Attached::new(attached.await??)?)
+        let attached = self.run_blocking(move || shared.launcher.attach(&id, attach));
+        Ok(AttachedStdio::new(attached.await??)?)
     }
 
     /// Tells the keeper (container shim) to discard a process's exit status, now or when it exits.
@@ -276,17 +276,17 @@ impl Actions {
     /// Sets the size of the terminal of a container or an exec.
     pub(crate) async fn resize(&self, id: &str, rows: u16, columns: u16) -> Result<(), Failure> {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
-        let resized = self.blocking(move || shared.launcher.resize(&id, rows, columns));
+        let resized = self.run_blocking(move || shared.launcher.resize(&id, rows, columns));
         Ok(resized.await??)
     }
 
     /// Checks that the keeper (container shim) still has the container's process. Call it after a lookup by
     /// PID to rule out PID reuse, since the exit event may not have arrived yet.
     pub(crate) fn check_running(&self, id: &str) -> Result<(), ExecError> {
-        self.shared.launcher.signal(id, NO_SIGNAL)
+        self.shared.launcher.signal(id, EXISTENCE_CHECK_SIGNAL)
     }
 
-    pub(crate) async fn blocking<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
@@ -301,12 +301,12 @@ impl Actions {
         let actions = self.clone();
         self.shared.runtime.spawn_blocking(move || {
             let input = work(&actions);
-            actions.report_blocking(input);
+            actions.notify_event_loop_blocking(input);
         });
     }
 
     /// Sends an input to the event loop from a blocking thread.
-    fn report_blocking(&self, input: Input) {
+    fn notify_event_loop_blocking(&self, input: Input) {
         if let Some(inputs) = self.shared.inputs.upgrade() {
             // The send fails only if the event loop has stopped.
             drop(inputs.blocking_send(input));
@@ -330,10 +330,10 @@ impl Actions {
 }
 
 /// Converts an exit status reported by the keeper (container shim) to the stored form.
-pub(crate) fn process_exit(exit: &Exit) -> ProcessExit {
+pub(crate) fn convert_exit_status(exit: &ContainerExit) -> ProcessExit {
     ProcessExit {
         code: i64::from(exit.code),
         oom_killed: exit.oom_killed,
-        finished_at: clock::nanos(exit.finished_at),
+        finished_at: clock::unix_nanos(exit.finished_at),
     }
 }

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use berth_exec::{FileType, PathMetadata, Root};
+use berth_exec::{FileType, PathMetadata, RootfsMount};
 use berth_images::{ExtractOptions, IdMapping, PackMode};
 use berth_plan::GENERATED_ETC_FILES;
 use berth_wire::docker::PathStat;
@@ -22,21 +22,21 @@ use crate::model::error::Failure;
 
 /// The host directory with a container's generated `hosts`, `hostname` and `resolv.conf`, plus each file's
 /// path in the container and its name.
-type ManagedFiles = (Root, Vec<(String, &'static str)>);
+type GeneratedEtcFiles = (RootfsMount, Vec<(String, &'static str)>);
 
 /// A container locked for file access: it cannot be started or removed.
 #[derive(Debug)]
 pub(crate) struct LockedContainer {
     pub(crate) container: Arc<Container>,
     /// The root of the init process, if the container is running.
-    pub(crate) root: Option<Arc<Root>>,
+    pub(crate) root: Option<Arc<RootfsMount>>,
     pub(crate) view: Arc<RootfsReadGuard>,
 }
 
 /// A resolved path in a container.
 #[derive(Debug)]
 pub(crate) struct PathInContainer {
-    root: Arc<Root>,
+    root: Arc<RootfsMount>,
     /// Absolute, normalized path within `root`.
     path: PathBuf,
     /// The parent directory, as the container sees it.
@@ -52,7 +52,7 @@ pub(crate) struct PathInContainer {
     ids: Option<IdMapping>,
     /// Engine-managed files (such as `/etc/hosts`) under this path, with their relative paths. `None` for a
     /// running container, which has them mounted.
-    managed: Option<(Root, Vec<(String, &'static str)>)>,
+    managed: Option<(RootfsMount, Vec<(String, &'static str)>)>,
 }
 
 impl Actions {
@@ -64,7 +64,7 @@ impl Actions {
         let mut managed = if container.run.status == Status::Running {
             None
         } else {
-            self.managed_files(container, &path)?
+            self.generated_etc_files(container, &path)?
         };
         let itself = managed.as_ref().and_then(|(_, files)| match files.as_slice() {
             [(relative, name)] if relative.is_empty() => Some(*name),
@@ -79,7 +79,7 @@ impl Actions {
                 .flatten()
             {
                 Some((root, rest)) => (Arc::new(root), rest),
-                None => (self.root_of(held)?, path),
+                None => (self.open_rootfs(held)?, path),
             },
         };
         Ok(PathInContainer {
@@ -97,8 +97,8 @@ impl Actions {
 
     /// The `hosts`, `hostname` and `resolv.conf` of the last run that are at or under `path`. Omits files
     /// that a user mount replaces; a container that never ran has none.
-    fn managed_files(&self, container: &Container, path: &Path) -> Result<Option<ManagedFiles>, Failure> {
-        let directory = self.directory(container.spec.network_of.as_ref().unwrap_or(&container.id));
+    fn generated_etc_files(&self, container: &Container, path: &Path) -> Result<Option<GeneratedEtcFiles>, Failure> {
+        let directory = self.container_dir(container.spec.network_of.as_ref().unwrap_or(&container.id));
         let is_replaced = |target: &str| {
             let mut mounts = container.spec.mounts.iter();
             mounts.any(|mount| mount.target == Path::new(target))
@@ -112,7 +112,7 @@ impl Actions {
         if files.is_empty() {
             return Ok(None);
         }
-        Ok(Some((Root::from_host_path(&directory)?, files)))
+        Ok(Some((RootfsMount::from_host_path(&directory)?, files)))
     }
 
     /// Returns an error if the path is on a read-only mount or rootfs.
@@ -126,10 +126,10 @@ impl Actions {
     }
 
     /// The container's root directory; includes its mounts while it is running.
-    pub(crate) fn root_of(&self, held: &LockedContainer) -> Result<Arc<Root>, Failure> {
+    pub(crate) fn open_rootfs(&self, held: &LockedContainer) -> Result<Arc<RootfsMount>, Failure> {
         match &held.root {
             Some(root) => Ok(Arc::clone(root)),
-            None => held.view.root(|| self.mount_root(&held.container)),
+            None => held.view.get_or_open_root(|| self.mount_root(&held.container)),
         }
     }
 
@@ -139,21 +139,26 @@ impl Actions {
         if container.spec.user.is_empty() {
             return Ok(None);
         }
-        let accounts = self.root_of(held)?.account_files()?;
-        let account = berth_plan::account(&accounts.passwd, &accounts.group, &container.spec.user)?;
+        let accounts = self.open_rootfs(held)?.account_files()?;
+        let account = berth_plan::resolve_uid_gid(&accounts.passwd, &accounts.group, &container.spec.user)?;
         Ok(Some(account))
     }
 
     /// The root directory of a running container.
-    pub(crate) fn root_of_process(&self, container: &Container) -> Result<Root, Failure> {
+    pub(crate) fn open_running_rootfs(&self, container: &Container) -> Result<RootfsMount, Failure> {
         let pid = u32::try_from(container.run.pid).unwrap_or_default();
-        let root = Root::from_pid(pid)?;
+        let root = RootfsMount::from_pid(pid)?;
         self.check_running(&container.id)?;
         Ok(root)
     }
 
-    /// Writes the container's rootfs as a tar archive, excluding mounts. `root` comes from [`Actions::root_of`].
-    pub(crate) fn export(&self, held: &LockedContainer, root: &Root, writer: &mut dyn Write) -> Result<(), Failure> {
+    /// Writes the container's rootfs as a tar archive, excluding mounts. `root` comes from [`Actions::open_rootfs`].
+    pub(crate) fn export(
+        &self,
+        held: &LockedContainer,
+        root: &RootfsMount,
+        writer: &mut dyn Write,
+    ) -> Result<(), Failure> {
         let Some(directory) = root.open_directory(Path::new("/"))? else {
             return Err(Failure::NoSuchContainer(held.container.id.clone()));
         };
@@ -216,7 +221,7 @@ impl PathInContainer {
         Ok(PathStat {
             name,
             size: metadata.stat.st_size,
-            mode: go_mode(&metadata),
+            mode: go_file_mode(&metadata),
             mtime: clock::render(time),
             link_target: metadata
                 .link
@@ -227,7 +232,7 @@ impl PathInContainer {
     }
 
     /// Writes the file or directory as a tar archive.
-    pub(crate) fn pack(&self, writer: &mut dyn Write) -> Result<(), Failure> {
+    pub(crate) fn write_tar(&self, writer: &mut dyn Write) -> Result<(), Failure> {
         if self.metadata()?.kind() == FileType::Directory {
             let directory = self
                 .root
@@ -297,7 +302,7 @@ fn is_read_only(error: &io::Error) -> bool {
 }
 
 /// Permissions and file type, encoded as Go's `os.FileMode`.
-fn go_mode(metadata: &PathMetadata) -> u32 {
+fn go_file_mode(metadata: &PathMetadata) -> u32 {
     const SETUID: u32 = 0o4000;
     const SETGID: u32 = 0o2000;
     const STICKY: u32 = 0o1000;

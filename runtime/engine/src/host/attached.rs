@@ -29,7 +29,7 @@ const MAX_BUFFERED_BYTES: usize = 64 * 1024 * 1024;
 
 /// A connection to the input and output of a process.
 #[derive(Debug)]
-pub struct Attached {
+pub struct AttachedStdio {
     stream: UnixStream,
     has_backpressure: bool,
 }
@@ -47,7 +47,7 @@ pub struct AttachedOutput {
     is_full: bool,
 }
 
-impl Attached {
+impl AttachedStdio {
     /// Wraps a socket attached to a process's stdio. Must be called within a Tokio runtime.
     ///
     /// # Errors
@@ -137,9 +137,9 @@ mod tests {
 
     const SHORT_INTERVAL: Duration = Duration::from_millis(20);
 
-    fn output(drain_interval: Option<Duration>) -> (AttachedOutput, UnixStream) {
+    fn attached_output_pair(drain_interval: Option<Duration>) -> (AttachedOutput, UnixStream) {
         let (stream, keeper) = UnixStream::pair().unwrap();
-        let attached = Attached {
+        let attached = AttachedStdio {
             stream,
             has_backpressure: true,
         };
@@ -154,7 +154,7 @@ mod tests {
     }
 
     /// Writes until the socket is full.
-    fn fill(keeper: &UnixStream) -> usize {
+    fn fill_socket_buffer(keeper: &UnixStream) -> usize {
         let mut written = 0;
         while let Ok(count) = keeper.try_write(&[b'a'; 4096]) {
             written += count;
@@ -170,12 +170,12 @@ mod tests {
 
     #[tokio::test]
     async fn old_keeper_is_drained_while_reader_stalls() {
-        let (mut output, mut keeper) = output(Some(SHORT_INTERVAL));
-        let mut written = fill(&keeper);
+        let (mut output, mut keeper) = attached_output_pair(Some(SHORT_INTERVAL));
+        let mut written = fill_socket_buffer(&keeper);
         for _ in 0..3 {
             let taken = async {
                 keeper.writable().await.unwrap();
-                fill(&keeper)
+                fill_socket_buffer(&keeper)
             };
             let more = output.buffer_while(taken).await;
             assert!(more > 0, "nothing was drained");
@@ -191,7 +191,7 @@ mod tests {
 
     #[tokio::test]
     async fn buffer_overflow_is_reported_as_error() {
-        let (mut output, keeper) = output(Some(SHORT_INTERVAL));
+        let (mut output, keeper) = attached_output_pair(Some(SHORT_INTERVAL));
         output.buffered = BytesMut::zeroed(MAX_BUFFERED_BYTES);
         let pause = timeout(3 * SHORT_INTERVAL, pending::<()>());
         assert!(output.buffer_while(pause).await.is_err());
@@ -201,11 +201,11 @@ mod tests {
 
     #[tokio::test]
     async fn keeper_with_backpressure_is_not_drained() {
-        let (mut output, keeper) = output(None);
-        let written = fill(&keeper);
+        let (mut output, keeper) = attached_output_pair(None);
+        let written = fill_socket_buffer(&keeper);
         let pause = timeout(3 * SHORT_INTERVAL, pending::<()>());
         assert!(output.buffer_while(pause).await.is_err());
-        assert_eq!(fill(&keeper), 0, "output was buffered unnecessarily");
+        assert_eq!(fill_socket_buffer(&keeper), 0, "output was buffered unnecessarily");
         drop(keeper);
         assert_eq!(read_all(&mut output).await.unwrap(), written);
     }

@@ -16,7 +16,7 @@ use crate::model::error::EngineError;
 use crate::model::host_resources::{HostResources, OtherEngine};
 
 /// File with the path of the data directory that owns the running containers.
-const OWNER_FILE: &str = "owner";
+const OWNER_DATA_DIR_FILE: &str = "owner";
 
 /// File that lists this engine's host resources, for other engines to check.
 const RESOURCES_FILE: &str = "engine.json";
@@ -35,7 +35,7 @@ pub(crate) fn keeper_dir(requested: PathBuf, data_dir: &Path, keepers: &[Running
     let file_id = |path: &Path| fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino())).ok();
     let own = file_id(data_dir);
     let is_ours = |keeper: &&RunningKeeper| {
-        let owner = fs::read(keeper.path_in_root(&keeper.directory().join(OWNER_FILE))).ok();
+        let owner = fs::read(keeper.path_in_root(&keeper.directory().join(OWNER_DATA_DIR_FILE))).ok();
         let owner = owner.map(|path| keeper.path_in_root(Path::new(&OsString::from_vec(path))));
         own.is_some() && owner.and_then(|owner| file_id(&owner)) == own
     };
@@ -63,7 +63,7 @@ pub(crate) fn check_resource_conflicts(
         if is_same_file(&directory, keeper_dir) || keeper.has_deleted_socket_in(keeper_dir) {
             continue;
         }
-        let resources = resources_of(keeper, &directory);
+        let resources = read_engine_resources(keeper, &directory);
         let Some(shared) = own.conflict_with(&resources, keeper.shares_network()) else {
             continue;
         };
@@ -103,12 +103,12 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
 }
 
 /// Another engine's host resources. For older builds only the cgroup parent and data directory are known.
-fn resources_of(keeper: &RunningKeeper, directory: &Path) -> HostResources {
+fn read_engine_resources(keeper: &RunningKeeper, directory: &Path) -> HostResources {
     let written = fs::read(directory.join(RESOURCES_FILE)).ok();
     if let Some(resources) = written.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
         return resources;
     }
-    let owner = fs::read(directory.join(OWNER_FILE)).unwrap_or_default();
+    let owner = fs::read(directory.join(OWNER_DATA_DIR_FILE)).unwrap_or_default();
     HostResources {
         data_dir: String::from_utf8_lossy(&owner).into_owned(),
         cgroup_parent: keeper.cgroup_parent().unwrap_or_default(),
@@ -146,7 +146,7 @@ impl EngineDirectoryLocks {
     ///
     /// # Errors
     /// If a running container belongs to another data directory (see [`check_ownership`]), or on I/O errors.
-    pub(crate) fn write(
+    pub(crate) fn record_ownership(
         &self,
         data_dir: &Path,
         resources: &HostResources,
@@ -155,7 +155,7 @@ impl EngineDirectoryLocks {
         check_ownership(data_dir, self.keeper.directory(), adopted)?;
         let resources = serde_json::to_vec(resources).unwrap_or_default();
         *lock_unpoisoned(&self.written) = vec![
-            (OWNER_FILE, data_dir.as_os_str().as_bytes().to_vec()),
+            (OWNER_DATA_DIR_FILE, data_dir.as_os_str().as_bytes().to_vec()),
             (RESOURCES_FILE, resources),
         ];
         self.write_files()
@@ -216,7 +216,7 @@ pub(crate) fn create_directory(path: &Path, mode: u32) -> Result<(), EngineError
 /// # Errors
 /// Fails with the first running container that belongs to another data directory.
 fn check_ownership(data_dir: &Path, keeper_dir: &Path, adopted: &[AdoptedContainer]) -> Result<(), EngineError> {
-    let previous = fs::read(keeper_dir.join(OWNER_FILE)).ok();
+    let previous = fs::read(keeper_dir.join(OWNER_DATA_DIR_FILE)).ok();
     let previous = previous.map(|path| PathBuf::from(OsString::from_vec(path)));
     let previous = previous.filter(|previous| previous != data_dir);
     let running = |adopted: &&AdoptedContainer| adopted.exit.is_none() && adopted.parent_container.is_none();

@@ -19,11 +19,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const RECORD_BACKUP_FILE: &str = "record";
 
 /// Prefix of container directories that await deletion. No container ID starts with this character.
-const HIDDEN_PREFIX: char = '.';
+const PENDING_DELETE_PREFIX: char = '.';
 
 /// Host paths of a container's files.
 #[derive(Debug, Clone)]
-pub struct Paths {
+pub struct ContainerPaths {
     /// The log file.
     pub log: String,
     /// The container's `/etc/hosts`.
@@ -60,8 +60,8 @@ impl Directories {
     ///
     /// # Errors
     /// On I/O errors.
-    pub(crate) fn hide(&self, id: &str) -> io::Result<()> {
-        with_retries(|| match fs::rename(self.path_of(id), self.hidden_path(id)) {
+    pub(crate) fn rename_for_deletion(&self, id: &str) -> io::Result<()> {
+        with_retries(|| match fs::rename(self.path_of(id), self.pending_delete_path(id)) {
             // A container that never started has no directory.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,
@@ -75,7 +75,7 @@ impl Directories {
     /// On I/O errors.
     pub(crate) fn free_id(&self, id: &str) -> io::Result<Option<String>> {
         let name = format!("{id}-{}", super::random::new_id());
-        match fs::rename(self.hidden_path(id), self.hidden_path(&name)) {
+        match fs::rename(self.pending_delete_path(id), self.pending_delete_path(&name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             renamed => renamed?,
         }
@@ -87,8 +87,8 @@ impl Directories {
     ///
     /// # Errors
     /// On I/O errors.
-    pub(crate) fn erase(&self, id: &str, keep_tombstone: bool) -> io::Result<()> {
-        let hidden = self.hidden_path(id);
+    pub(crate) fn delete_renamed(&self, id: &str, keep_tombstone: bool) -> io::Result<()> {
+        let hidden = self.pending_delete_path(id);
         with_retries(|| {
             if keep_tombstone {
                 empty_directory(&hidden)
@@ -99,15 +99,15 @@ impl Directories {
     }
 
     /// IDs of containers whose directories are hidden and not yet deleted.
-    pub(crate) fn hidden_ids(&self) -> BTreeSet<String> {
-        let hidden = |name: String| Some(name.strip_prefix(HIDDEN_PREFIX)?.to_owned());
+    pub(crate) fn pending_delete_ids(&self) -> BTreeSet<String> {
+        let hidden = |name: String| Some(name.strip_prefix(PENDING_DELETE_PREFIX)?.to_owned());
         self.names().into_iter().filter_map(hidden).collect()
     }
 
     /// IDs of containers that have a regular directory.
-    pub(crate) fn visible_ids(&self) -> BTreeSet<String> {
+    pub(crate) fn existing_container_ids(&self) -> BTreeSet<String> {
         let mut names = self.names();
-        names.retain(|name| !name.starts_with(HIDDEN_PREFIX));
+        names.retain(|name| !name.starts_with(PENDING_DELETE_PREFIX));
         names
     }
 
@@ -131,14 +131,14 @@ impl Directories {
     }
 
     /// Reads the backup of a container's record and networks; `None` if it is missing or invalid.
-    pub(crate) fn record_backup(&self, id: &str) -> Option<(Container, Vec<Network>)> {
+    pub(crate) fn read_record_backup(&self, id: &str) -> Option<(Container, Vec<Network>)> {
         let bytes = fs::read(self.path_of(id).join(RECORD_BACKUP_FILE)).ok()?;
         let copy: (Container, Vec<Network>) = serde_json::from_slice(&bytes).ok()?;
         Some(copy).filter(|(container, _)| container.id == id)
     }
 
-    fn hidden_path(&self, id: &str) -> PathBuf {
-        self.root.join(format!("{HIDDEN_PREFIX}{id}"))
+    fn pending_delete_path(&self, id: &str) -> PathBuf {
+        self.root.join(format!("{PENDING_DELETE_PREFIX}{id}"))
     }
 }
 
@@ -171,22 +171,22 @@ mod tests {
     fn directory_is_hidden_before_it_is_erased() {
         let temp_dir = tempfile::tempdir().expect("a directory");
         let directories = Directories::new(temp_dir.path().to_owned());
-        let hidden = || directories.hidden_ids().into_iter().collect::<Vec<_>>();
-        directories.hide("never").expect("nothing to do");
-        directories.erase("never", true).expect("nothing to do");
-        directories.erase("never", false).expect("nothing to do");
+        let hidden = || directories.pending_delete_ids().into_iter().collect::<Vec<_>>();
+        directories.rename_for_deletion("never").expect("nothing to do");
+        directories.delete_renamed("never", true).expect("nothing to do");
+        directories.delete_renamed("never", false).expect("nothing to do");
         let file = directories.path_of("one").join("upper/file");
         fs::create_dir_all(file.parent().expect("a parent directory")).expect("created");
         fs::write(&file, "12345").expect("written");
         assert!(hidden().is_empty());
-        directories.hide("one").expect("hidden");
+        directories.rename_for_deletion("one").expect("hidden");
         assert!(!directories.path_of("one").exists());
         assert_eq!(hidden(), ["one"]);
-        directories.hide("one").expect("hidden already");
-        directories.erase("one", true).expect("emptied");
+        directories.rename_for_deletion("one").expect("hidden already");
+        directories.delete_renamed("one", true).expect("emptied");
         assert_eq!(hidden(), ["one"]);
         assert_eq!(fs::read_dir(temp_dir.path().join(".one")).expect("a list").count(), 0);
-        directories.erase("one", false).expect("erased");
+        directories.delete_renamed("one", false).expect("erased");
         assert!(hidden().is_empty());
     }
 
@@ -196,13 +196,13 @@ mod tests {
         let directories = Directories::new(temp_dir.path().to_owned());
         assert_eq!(directories.free_id("one").expect("nothing to do"), None);
         fs::create_dir_all(directories.path_of("one").join("upper")).expect("created");
-        directories.hide("one").expect("hidden");
+        directories.rename_for_deletion("one").expect("hidden");
         let name = directories.free_id("one").expect("renamed").expect("a name");
-        assert_eq!(directories.hidden_ids(), [name.clone()].into());
+        assert_eq!(directories.pending_delete_ids(), [name.clone()].into());
         assert_ne!(name, "one");
         fs::create_dir_all(directories.path_of("one").join("upper")).expect("created");
-        directories.hide("one").expect("hidden again");
-        directories.erase(&name, false).expect("erased");
-        assert_eq!(directories.hidden_ids(), ["one".to_owned()].into());
+        directories.rename_for_deletion("one").expect("hidden again");
+        directories.delete_renamed(&name, false).expect("erased");
+        assert_eq!(directories.pending_delete_ids(), ["one".to_owned()].into());
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use berth_dns::{HostServers, ServiceNameResolver};
+use berth_dns::{HostNameServers, ServiceNameResolver};
 use berth_exec::DnsSockets;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
@@ -20,7 +20,7 @@ use tokio::task::AbortHandle;
 pub use addresses::ContainerAddresses;
 use round_robin::RoundRobin;
 use serve::{DnsClient, Resolver};
-pub(crate) use table::{ContainerEndpoints, DnsView, Entry, NameTable};
+pub(crate) use table::{ContainerDnsEntry, ContainerEndpoints, DnsView, NameTable};
 
 /// The engine's DNS resolvers: one per running container on a user-defined network, and a shared one for the
 /// default bridge.
@@ -30,7 +30,7 @@ pub(crate) struct Resolvers {
     table: watch::Sender<NameTable>,
     running: Mutex<BTreeMap<String, AbortHandle>>,
     names: Option<Arc<dyn ServiceNameResolver>>,
-    servers: Arc<HostServers>,
+    servers: Arc<HostNameServers>,
     round_robin: Arc<RoundRobin>,
     bridge_resolver_address: OnceLock<IpAddr>,
     bridge_resolver: OnceLock<AbortHandle>,
@@ -43,14 +43,14 @@ impl Resolvers {
             table: watch::Sender::default(),
             running: Mutex::default(),
             names,
-            servers: Arc::new(HostServers::system()),
+            servers: Arc::new(HostNameServers::system()),
             round_robin: Arc::default(),
             bridge_resolver_address: OnceLock::new(),
             bridge_resolver: OnceLock::new(),
         }
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeMap<String, AbortHandle>> {
+    fn lock_running(&self) -> MutexGuard<'_, BTreeMap<String, AbortHandle>> {
         // Poisoning is harmless: entries are only inserted or removed whole.
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -79,7 +79,7 @@ impl Resolvers {
     /// Starts a container's resolver. Unknown names are forwarded to its DNS servers or the host's.
     pub(crate) fn serve(&self, container: &str, sockets: DnsSockets) {
         let handle = self.spawn_resolver(DnsClient::Container(container.into()), sockets);
-        if let Some(previous) = self.running().insert(container.to_owned(), handle) {
+        if let Some(previous) = self.lock_running().insert(container.to_owned(), handle) {
             previous.abort();
         }
     }
@@ -116,12 +116,12 @@ impl Resolvers {
 
     /// Whether a container has a running resolver.
     pub(crate) fn has_resolver(&self, container: &str) -> bool {
-        self.running().contains_key(container)
+        self.lock_running().contains_key(container)
     }
 
     /// Stops a container's resolver, whose sockets would keep its network namespace alive.
     pub(crate) fn stop(&self, container: &str) {
-        if let Some(handle) = self.running().remove(container) {
+        if let Some(handle) = self.lock_running().remove(container) {
             handle.abort();
         }
     }

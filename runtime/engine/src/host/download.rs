@@ -13,19 +13,19 @@ use tokio::sync::mpsc::Receiver;
 
 /// Progress of a download.
 #[derive(Debug, Default)]
-struct State {
+struct DownloadProgress {
     length: u64,
     result: Option<Result<(), String>>,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
-    state: Mutex<State>,
+struct SharedProgress {
+    state: Mutex<DownloadProgress>,
     changed: Condvar,
 }
 
-impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl SharedProgress {
+    fn lock_state(&self) -> MutexGuard<'_, DownloadProgress> {
         // Poisoning is harmless: the two fields are set independently.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -33,12 +33,12 @@ impl Shared {
 
 /// A download in progress. If it is dropped unfinished, readers get an error.
 #[derive(Debug)]
-pub(crate) struct Download(Arc<Shared>);
+pub(crate) struct Download(Arc<SharedProgress>);
 
 /// Reads a download, blocking for more data until it is complete.
 #[derive(Debug)]
 pub(crate) struct DownloadReader {
-    shared: Arc<Shared>,
+    shared: Arc<SharedProgress>,
     file: File,
     offset: u64,
 }
@@ -46,7 +46,7 @@ pub(crate) struct DownloadReader {
 /// Appends received data to the file.
 #[derive(Debug)]
 pub(crate) struct DownloadWriter {
-    shared: Arc<Shared>,
+    shared: Arc<SharedProgress>,
     file: File,
 }
 
@@ -55,16 +55,20 @@ impl Download {
     /// exceeds `size`. Also returns the resume offset.
     pub(crate) fn open(path: &Path, size: u64) -> io::Result<(Self, DownloadReader, DownloadWriter, u64)> {
         /// Mode of the download file: readable and writable only by its owner.
-        const MODE: u32 = 0o600;
-        let file = OpenOptions::new().append(true).create(true).mode(MODE).open(path)?;
+        const DOWNLOAD_FILE_MODE: u32 = 0o600;
+        let file = OpenOptions::new()
+            .append(true)
+            .create(true)
+            .mode(DOWNLOAD_FILE_MODE)
+            .open(path)?;
         file.lock()?;
         let mut length = file.metadata()?.len();
         if length > size {
             file.set_len(0)?;
             length = 0;
         }
-        let shared = Arc::new(Shared::default());
-        shared.state().length = length;
+        let shared = Arc::new(SharedProgress::default());
+        shared.lock_state().length = length;
         let reader = DownloadReader {
             shared: Arc::clone(&shared),
             file: File::open(path)?,
@@ -79,7 +83,7 @@ impl Download {
 
     /// Marks the download as complete or failed.
     pub(crate) fn finish(&self, result: Result<(), String>) {
-        self.0.state().result.get_or_insert(result);
+        self.0.lock_state().result.get_or_insert(result);
         self.0.changed.notify_all();
     }
 }
@@ -102,7 +106,7 @@ impl DownloadWriter {
             self.file.write_all(&chunk)?;
             unchecked += chunk.len() as u64;
             let length = {
-                let mut state = self.shared.state();
+                let mut state = self.shared.lock_state();
                 state.length += chunk.len() as u64;
                 state.length
             };
@@ -115,7 +119,7 @@ impl DownloadWriter {
 
 impl Read for DownloadReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut state = self.shared.state();
+        let mut state = self.shared.lock_state();
         while state.length <= self.offset {
             match &state.result {
                 Some(Ok(())) => return Ok(0),

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, watch};
 use crate::model::clock;
 use crate::model::container::RunState;
 pub use attributes::log_details_prefix;
-use files::{LogFiles, LogPosition, ReadOutcome, Start};
+use files::{LogFiles, LogPosition, ReadOutcome, ReadStart};
 pub(crate) use forward::forward_log;
 pub(crate) use target::LogTarget;
 use watcher::LogWatcher;
@@ -56,11 +56,11 @@ pub struct LogOptions {
 }
 
 impl LogOptions {
-    fn start_position(&self) -> Start {
+    fn start_position(&self) -> ReadStart {
         match (self.tail, self.since) {
-            (Some(lines), _) => Start::Tail(lines),
-            (None, Some(time)) => Start::Since(time),
-            (None, None) => Start::First,
+            (Some(lines), _) => ReadStart::Tail(lines),
+            (None, Some(time)) => ReadStart::Since(time),
+            (None, None) => ReadStart::First,
         }
     }
 }
@@ -90,16 +90,16 @@ impl From<Batch> for Bytes {
 }
 
 /// Starts reading a log. The channel yields batches of frames and closes at the end.
-pub(crate) fn read(
+pub(crate) fn stream_log(
     path: PathBuf,
     options: LogOptions,
     run: watch::Receiver<RunState>,
 ) -> mpsc::Receiver<io::Result<Bytes>> {
-    read_from(options.start_position(), path, options, run)
+    stream_log_from(options.start_position(), path, options, run)
 }
 
-fn read_from<T: From<Batch> + Send + 'static>(
-    start: Start,
+fn stream_log_from<T: From<Batch> + Send + 'static>(
+    start: ReadStart,
     path: PathBuf,
     options: LogOptions,
     run: watch::Receiver<RunState>,
@@ -115,7 +115,7 @@ fn read_from<T: From<Batch> + Send + 'static>(
 }
 
 async fn stream_log_batches<T: From<Batch>>(
-    start: Start,
+    start: ReadStart,
     path: PathBuf,
     options: LogOptions,
     mut run: watch::Receiver<RunState>,
@@ -123,14 +123,14 @@ async fn stream_log_batches<T: From<Batch>>(
 ) -> io::Result<()> {
     let follow = options.follow;
     let changes = if follow { LogWatcher::new(&path)? } else { None };
-    let Some(mut reader) = blocking(move || LogReader::open(&path, start, options)).await? else {
+    let Some(mut reader) = run_blocking(move || LogReader::open(&path, start, options)).await? else {
         return Ok(());
     };
     loop {
         // Check before reading: once the exit is reported, the log is complete.
         let exited = !run.borrow_and_update().running;
         loop {
-            let (returned, batch) = blocking(move || {
+            let (returned, batch) = run_blocking(move || {
                 let batch = reader.next_batch()?;
                 Ok((reader, batch))
             })
@@ -176,7 +176,7 @@ async fn wait_for_capacity<'a, T>(
             biased;
             permit = sender.reserve() => break permit,
             rotated = changes.next() => if rotated? {
-                reader = blocking(move || {
+                reader = run_blocking(move || {
                     reader.files.retain_new_files()?;
                     Ok(reader)
                 })
@@ -188,7 +188,7 @@ async fn wait_for_capacity<'a, T>(
     Ok(permit.ok().map(|permit| (permit, reader)))
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
@@ -206,7 +206,7 @@ struct LogReader {
 
 impl LogReader {
     /// Opens a log; `None` if nothing was ever logged.
-    fn open(path: &Path, start: Start, options: LogOptions) -> io::Result<Option<Self>> {
+    fn open(path: &Path, start: ReadStart, options: LogOptions) -> io::Result<Option<Self>> {
         let files = LogFiles::open(path, start, options.follow)?;
         Ok(files.map(|files| Self {
             files,
@@ -268,7 +268,7 @@ impl LogReader {
         if lines > 0 {
             let are = if lines == 1 { "line is" } else { "lines are" };
             let text = format!("berth: {lines} {are} missing here: the log removed them before they were read\n");
-            self.frame(Stream::Stderr, clock::now(), &text, &mut out);
+            self.encode_line(Stream::Stderr, clock::now(), &text, &mut out);
         }
         Batch {
             frames: out.into(),
@@ -293,10 +293,10 @@ impl LogReader {
         if !selected || self.options.since.is_some_and(|since| time < since) {
             return;
         }
-        self.frame(stream, time, &record.log, out);
+        self.encode_line(stream, time, &record.log, out);
     }
 
-    fn frame(&self, stream: Stream, time: i64, text: &str, out: &mut Vec<u8>) {
+    fn encode_line(&self, stream: Stream, time: i64, text: &str, out: &mut Vec<u8>) {
         let mut prefix = String::new();
         if self.options.timestamps {
             prefix = clock::render_fixed(time) + " ";

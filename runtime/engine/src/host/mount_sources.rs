@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use berth_exec::Root;
+use berth_exec::RootfsMount;
 use berth_plan::{MountSource, UserMount};
 
 use crate::host::random::new_id;
@@ -22,16 +22,16 @@ pub(crate) fn open_mount_source(
     volumes: &Volumes,
     mount: &UserMount,
     path: &Path,
-) -> Result<Option<(Root, PathBuf)>, Failure> {
+) -> Result<Option<(RootfsMount, PathBuf)>, Failure> {
     let rest = path.strip_prefix(&mount.target).unwrap_or(path);
     let rest = Path::new("/").join(rest);
     let root = match &mount.source {
-        MountSource::Host { path, .. } if path.is_dir() => Root::from_host_path(path)?,
+        MountSource::Host { path, .. } if path.is_dir() => RootfsMount::from_host_path(path)?,
         MountSource::Volume(volume) if volumes.data_dir(&volume.name).is_dir() => {
             // An open descriptor stays usable after the volume is unmounted.
             let holder = new_id();
             volumes.acquire(&volume.name, &holder)?;
-            let root = Root::from_host_path(&volumes.data_dir(&volume.name));
+            let root = RootfsMount::from_host_path(&volumes.data_dir(&volume.name));
             volumes.release(&holder);
             root?
         }

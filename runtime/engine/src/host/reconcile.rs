@@ -8,13 +8,13 @@ use std::time::Duration;
 use berth_exec::NetworkRepairState;
 use berth_wire::failure::chain;
 
-use crate::host::actions::Shared;
+use crate::host::actions::SharedHostState;
 use crate::host::claims::EngineDirectoryLocks;
 
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Spawns the reconcile thread, which runs until the engine is dropped.
-pub(crate) fn spawn(shared: &Arc<Shared>, claims: &Arc<EngineDirectoryLocks>) -> io::Result<()> {
+pub(crate) fn spawn(shared: &Arc<SharedHostState>, claims: &Arc<EngineDirectoryLocks>) -> io::Result<()> {
     let (shared, claims) = (Arc::downgrade(shared), Arc::downgrade(claims));
     thread::Builder::new()
         .name("upkeep".to_owned())
@@ -22,21 +22,21 @@ pub(crate) fn spawn(shared: &Arc<Shared>, claims: &Arc<EngineDirectoryLocks>) ->
         .map(drop)
 }
 
-fn reconcile_loop(shared: &Weak<Shared>, claims: &Weak<EngineDirectoryLocks>) {
+fn reconcile_loop(shared: &Weak<SharedHostState>, claims: &Weak<EngineDirectoryLocks>) {
     let mut last = NetworkRepairState::default();
     let mut last_error = String::new();
     while let Some(shared) = shared.upgrade() {
         shared.launcher.reconcile_networks(&mut last);
         drop(shared);
         if let Some(claims) = claims.upgrade() {
-            renew(&claims, &mut last_error);
+            recreate_deleted_dirs(&claims, &mut last_error);
         }
         thread::park_timeout(RECONCILE_INTERVAL);
     }
 }
 
 /// Recreates deleted directories, logging a repeated error only once.
-fn renew(claims: &EngineDirectoryLocks, last_error: &mut String) {
+fn recreate_deleted_dirs(claims: &EngineDirectoryLocks, last_error: &mut String) {
     match claims.recreate_if_deleted() {
         Ok(true) => tracing::warn!("directories of the engine were deleted and have been recreated"),
         Ok(false) => last_error.clear(),

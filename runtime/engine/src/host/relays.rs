@@ -20,21 +20,21 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The engine's userland port proxies: one for each running container with ports published on IPv6 addresses.
 #[derive(Debug)]
-pub(crate) struct Relays {
+pub(crate) struct PortProxies {
     runtime: Runtime,
     slots: RelaySlots,
-    running: Mutex<BTreeMap<String, Relay>>,
+    running: Mutex<BTreeMap<String, PortProxy>>,
 }
 
 #[derive(Debug)]
-struct Relay {
+struct PortProxy {
     target: Ipv4Addr,
     /// Dropping this sender stops the container's port proxy.
     stop: watch::Sender<()>,
     task: JoinHandle<()>,
 }
 
-impl Relays {
+impl PortProxies {
     pub(crate) fn new(runtime: Runtime) -> Self {
         Self {
             runtime,
@@ -44,11 +44,11 @@ impl Relays {
     }
 
     /// The limits on concurrent connections, shared by all port proxies.
-    pub(crate) fn slots(&self) -> &RelaySlots {
+    pub(crate) fn connection_limits(&self) -> &RelaySlots {
         &self.slots
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeMap<String, Relay>> {
+    fn lock_running(&self) -> MutexGuard<'_, BTreeMap<String, PortProxy>> {
         // Poisoning is harmless: entries are only inserted or removed whole.
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -58,14 +58,14 @@ impl Relays {
         let (stop, stopped) = watch::channel(());
         let task = self.runtime.spawn(serve(target, sockets, self.slots.clone(), stopped));
         // Replacing an entry drops and thereby stops any previous relay.
-        self.running()
-            .insert(container.to_owned(), Relay { target, stop, task });
+        self.lock_running()
+            .insert(container.to_owned(), PortProxy { target, stop, task });
     }
 
     /// Stops a container's relay and frees its ports. Blocks.
     pub(crate) fn stop(&self, container: &str) {
-        let relay = self.running().remove(container);
-        let Some(Relay { stop, task, .. }) = relay else {
+        let relay = self.lock_running().remove(container);
+        let Some(PortProxy { stop, task, .. }) = relay else {
             return;
         };
         drop(stop);
@@ -78,7 +78,7 @@ impl Relays {
     /// Stops a container's relay if it forwards to this address.
     pub(crate) fn stop_if_forwarding_to(&self, container: &str, address: Ipv4Addr) {
         let is_target = self
-            .running()
+            .lock_running()
             .get(container)
             .is_some_and(|relay| relay.target == address);
         if is_target {
@@ -93,7 +93,7 @@ async fn serve(target: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>, slots: RelayS
     for (port, socket) in sockets {
         let (target, slots, stopped) = (SocketAddr::from((target, port)), slots.clone(), stopped.clone());
         all.spawn(async move {
-            if let Err(error) = serve_one(socket, target, &slots, stopped).await {
+            if let Err(error) = proxy_socket(socket, target, &slots, stopped).await {
                 tracing::error!(%target, %error, "cannot relay IPv6 port");
             }
         });
@@ -102,7 +102,7 @@ async fn serve(target: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>, slots: RelayS
     drop(all.join_all().await);
 }
 
-async fn serve_one(
+async fn proxy_socket(
     socket: RelaySocket,
     target: SocketAddr,
     slots: &RelaySlots,
@@ -110,7 +110,7 @@ async fn serve_one(
 ) -> io::Result<()> {
     // Nothing is ever sent; dropping the sender is the stop signal.
     let stopped = async move { while stopped.changed().await.is_ok() {} };
-    relay_port(socket)?.relay_to(target, slots, stopped).await;
+    register_proxy_socket(socket)?.relay_to(target, slots, stopped).await;
     Ok(())
 }
 
@@ -118,7 +118,7 @@ async fn serve_one(
 ///
 /// # Errors
 /// If the socket cannot be registered.
-pub fn relay_port(socket: RelaySocket) -> io::Result<Port> {
+pub fn register_proxy_socket(socket: RelaySocket) -> io::Result<Port> {
     match socket {
         RelaySocket::Tcp(listener) => listener.try_into(),
         RelaySocket::Udp(socket) => socket.try_into(),

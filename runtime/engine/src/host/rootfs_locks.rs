@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use berth_exec::Root;
+use berth_exec::RootfsMount;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 /// The rootfs locks currently in use, by container ID.
@@ -18,7 +18,7 @@ pub(crate) struct RootfsLocks(Mutex<HashMap<String, Arc<RootfsLock>>>);
 struct RootfsLock {
     lock: Arc<RwLock<()>>,
     /// The mount shared by the current readers.
-    root: Mutex<Weak<Root>>,
+    root: Mutex<Weak<RootfsMount>>,
 }
 
 /// Shared lock: the container cannot be started, though a running one may continue or exit.
@@ -36,7 +36,7 @@ pub(crate) struct RootfsWriteGuard {
 }
 
 impl RootfsLocks {
-    fn slot(&self, id: &str) -> Arc<RootfsLock> {
+    fn get_or_create(&self, id: &str) -> Arc<RootfsLock> {
         // Poisoning is harmless: entries are only inserted or removed whole.
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         slots.retain(|_, slot| Arc::strong_count(slot) > 1);
@@ -45,14 +45,14 @@ impl RootfsLocks {
 
     /// Takes the shared lock, waiting for any start in progress. Read the container's state only afterwards.
     pub(crate) async fn lock_shared(&self, id: &str) -> RootfsReadGuard {
-        let slot = self.slot(id);
+        let slot = self.get_or_create(id);
         let guard = Arc::clone(&slot.lock).read_owned().await;
         RootfsReadGuard { slot, _guard: guard }
     }
 
     /// Takes the exclusive lock, waiting for all readers.
     pub(crate) async fn lock_exclusive(&self, id: &str) -> RootfsWriteGuard {
-        let slot = self.slot(id);
+        let slot = self.get_or_create(id);
         let guard = Arc::clone(&slot.lock).write_owned().await;
         RootfsWriteGuard {
             _slot: slot,
@@ -70,7 +70,10 @@ impl RootfsReadGuard {
 
     /// Returns the rootfs handle shared with other readers, or opens one with `open`. A handle taken while
     /// the container was running stays usable after it exits, because it keeps the same layers mounted.
-    pub(crate) fn root<E>(&self, open: impl FnOnce() -> Result<Root, E>) -> Result<Arc<Root>, E> {
+    pub(crate) fn get_or_open_root<E>(
+        &self,
+        open: impl FnOnce() -> Result<RootfsMount, E>,
+    ) -> Result<Arc<RootfsMount>, E> {
         // Poisoning is harmless: at worst the weak reference is dead.
         let mut cached = self.slot.root.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(root) = cached.upgrade() {
@@ -97,9 +100,9 @@ mod tests {
     async fn readers_share_a_root_and_block_a_start() {
         let locks = RootfsLocks::default();
         let (one, two) = (locks.lock_shared("a").await, locks.lock_shared("a").await);
-        let open = || Root::from_host_path(std::path::Path::new("/"));
-        let root = one.root(open).unwrap();
-        assert!(Arc::ptr_eq(&root, &two.root(open).unwrap()), "one mount");
+        let open = || RootfsMount::from_host_path(std::path::Path::new("/"));
+        let root = one.get_or_open_root(open).unwrap();
+        assert!(Arc::ptr_eq(&root, &two.get_or_open_root(open).unwrap()), "one mount");
         assert!(!one.has_waiting_writer());
         let mut start = pin!(locks.lock_exclusive("a"));
         assert!(!is_ready(start.as_mut()));

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use berth_exec::Root;
+use berth_exec::RootfsMount;
 use tokio::runtime::Handle as Runtime;
 
 /// Delay before closing exited containers' rootfs mounts. Each close syncs the disk, so in a batch only the
@@ -13,10 +13,10 @@ use tokio::runtime::Handle as Runtime;
 const CLOSE_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(crate) struct RootfsMounts(Arc<Shared>);
+pub(crate) struct RootfsMounts(Arc<SharedMounts>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct SharedMounts {
     open_roots: Mutex<OpenRoots>,
     closed: Condvar,
 }
@@ -24,8 +24,8 @@ struct Shared {
 /// Open rootfs mounts, keyed by container ID.
 #[derive(Debug, Default)]
 struct OpenRoots {
-    running: HashMap<String, Root>,
-    exited: HashMap<String, Root>,
+    running: HashMap<String, RootfsMount>,
+    exited: HashMap<String, RootfsMount>,
     /// A delayed close of the exited containers' mounts is pending.
     is_close_scheduled: bool,
     /// The container whose rootfs is currently being closed.
@@ -34,7 +34,7 @@ struct OpenRoots {
 
 impl RootfsMounts {
     /// Keeps a running container's rootfs open.
-    pub(crate) fn hold(&self, id: &str, root: Root) {
+    pub(crate) fn keep_open(&self, id: &str, root: RootfsMount) {
         self.0.open_roots().running.insert(id.to_owned(), root);
     }
 
@@ -68,7 +68,7 @@ impl RootfsMounts {
     }
 }
 
-impl Shared {
+impl SharedMounts {
     fn open_roots(&self) -> MutexGuard<'_, OpenRoots> {
         // Poisoning is harmless: entries are only inserted or removed whole.
         self.open_roots.lock().unwrap_or_else(PoisonError::into_inner)
@@ -119,29 +119,29 @@ mod tests {
                 .expect("this test makes mounts: run it as root");
             let layers = Self(directory);
             for name in ["lower", "upper", "work", "top"] {
-                fs::create_dir(layers.at(name)).unwrap();
+                fs::create_dir(layers.subdir_path(name)).unwrap();
             }
             layers
         }
 
-        fn at(&self, name: &str) -> PathBuf {
+        fn subdir_path(&self, name: &str) -> PathBuf {
             self.0.path().join(name)
         }
 
-        fn root(&self) -> Root {
+        fn root(&self) -> RootfsMount {
             let layers = RootLayers {
-                lower: vec![self.at("lower")],
-                upper: self.at("upper"),
-                work: self.at("work"),
+                lower: vec![self.subdir_path("lower")],
+                upper: self.subdir_path("upper"),
+                work: self.subdir_path("work"),
                 volatile: false,
                 label: None,
             };
-            Root::mount(&layers).unwrap()
+            RootfsMount::mount(&layers).unwrap()
         }
 
         /// Whether the layers are not mounted.
         fn are_unmounted(&self) -> bool {
-            let at = |name| self.at(name).display().to_string();
+            let at = |name| self.subdir_path(name).display().to_string();
             let options = format!(
                 "lowerdir={},upperdir={},workdir={},index=on",
                 at("lower"),
@@ -149,7 +149,7 @@ mod tests {
                 at("work")
             );
             let options = CString::new(options).unwrap();
-            let top = self.at("top");
+            let top = self.subdir_path("top");
             match rustix::mount::mount(
                 "overlay",
                 &top,
@@ -175,7 +175,7 @@ mod tests {
     #[tokio::test]
     async fn rootfs_is_closed_shortly_after_exit() {
         let (layers, roots) = (Layers::new(), RootfsMounts::default());
-        roots.hold("a", layers.root());
+        roots.keep_open("a", layers.root());
         roots.schedule_close("b", &Runtime::current());
         tokio::time::sleep(CLOSE_DELAY * 2).await;
         assert!(!layers.are_unmounted(), "a running container's rootfs was closed");
@@ -192,7 +192,7 @@ mod tests {
     async fn close_releases_rootfs_immediately() {
         let (layers, roots) = (Layers::new(), RootfsMounts::default());
         for has_exited in [false, true] {
-            roots.hold("a", layers.root());
+            roots.keep_open("a", layers.root());
             if has_exited {
                 roots.schedule_close("a", &Runtime::current());
             }

@@ -10,18 +10,18 @@ use berth_relay::RelaySlots;
 use tokio::runtime::Handle as Runtime;
 use tokio::task::AbortHandle;
 
-use crate::model::services::Services;
+use crate::model::services::RemoteServices;
 
 /// The service link proxies of all running containers.
 #[derive(Debug)]
 pub(crate) struct ServiceLinks {
     runtime: Runtime,
-    services: Option<Arc<dyn Services>>,
+    services: Option<Arc<dyn RemoteServices>>,
     running: Mutex<BTreeMap<String, Vec<AbortHandle>>>,
 }
 
 impl ServiceLinks {
-    pub(crate) fn new(runtime: Runtime, services: Option<Arc<dyn Services>>) -> Self {
+    pub(crate) fn new(runtime: Runtime, services: Option<Arc<dyn RemoteServices>>) -> Self {
         Self {
             runtime,
             services,
@@ -29,7 +29,7 @@ impl ServiceLinks {
         }
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeMap<String, Vec<AbortHandle>>> {
+    fn lock_running(&self) -> MutexGuard<'_, BTreeMap<String, Vec<AbortHandle>>> {
         // Poisoning is harmless: entries are only inserted or removed whole.
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -62,13 +62,13 @@ impl ServiceLinks {
             self.runtime.spawn(proxy).abort_handle()
         });
         let tasks = tasks.collect();
-        let previous = self.running().insert(container.to_owned(), tasks);
+        let previous = self.lock_running().insert(container.to_owned(), tasks);
         previous.into_iter().flatten().for_each(|proxy| proxy.abort());
     }
 
     /// Stops a container's proxies, whose sockets would keep its network namespace alive.
     pub(crate) fn stop(&self, container: &str) {
-        let proxies = self.running().remove(container);
+        let proxies = self.lock_running().remove(container);
         proxies.into_iter().flatten().for_each(|proxy| proxy.abort());
     }
 }

@@ -65,7 +65,7 @@ mod tests {
     /// The size calculation must not follow a symlink that another thread keeps swapping with a directory.
     #[test]
     fn symlink_swapped_in_during_walk_is_not_followed() {
-        const ROUNDS: usize = 2000;
+        const ITERATIONS: usize = 2000;
         let temp_dir = tempfile::tempdir().expect("a directory");
         let path = |name: &str| temp_dir.path().join(name);
         std::fs::create_dir_all(path("outside")).expect("made");
@@ -82,7 +82,7 @@ mod tests {
                     rustix::fs::renameat_with(CWD, one, CWD, other, exchange).expect("exchanged");
                 }
             });
-            let sizes: Vec<u64> = (0..ROUNDS).map(|_| directory_size(&path("root"))).collect();
+            let sizes: Vec<u64> = (0..ITERATIONS).map(|_| directory_size(&path("root"))).collect();
             stop.store(true, std::sync::atomic::Ordering::Relaxed);
             // Only the symlink's own size may be counted: once, or twice if the walk sees it under both names.
             assert!(

@@ -19,12 +19,12 @@ const PAUSE_EXTENSION: Duration = Duration::from_millis(2);
 /// Tracks container starts in progress, and how much longer background work may be paused for them.
 #[derive(Debug)]
 pub(crate) struct StartTracker {
-    state: Mutex<State>,
+    state: Mutex<PauseState>,
     finished: Condvar,
 }
 
 #[derive(Debug)]
-struct State {
+struct PauseState {
     in_progress: usize,
     /// Background work stays paused until this time, in case another container create or start follows.
     linger_until: Instant,
@@ -41,7 +41,7 @@ pub(crate) struct StartGuard<'a>(&'a StartTracker);
 impl Default for StartTracker {
     fn default() -> Self {
         let now = Instant::now();
-        let state = State {
+        let state = PauseState {
             in_progress: 0,
             linger_until: now,
             is_paused: false,
@@ -55,9 +55,9 @@ impl Default for StartTracker {
     }
 }
 
-impl State {
+impl PauseState {
     /// Updates the remaining pause allowance up to `now`, and decides whether background work should pause.
-    fn advance(&mut self, now: Instant) {
+    fn update_pause_budget(&mut self, now: Instant) {
         let end = match (self.is_paused, self.in_progress) {
             (false, _) => self.since,
             (true, 0) => now.min(self.linger_until).max(self.since),
@@ -81,16 +81,16 @@ impl State {
 }
 
 impl StartTracker {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, PauseState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn begin(&self) -> StartGuard<'_> {
         let mut state = self.state();
         let now = Instant::now();
-        state.advance(now);
+        state.update_pause_budget(now);
         state.in_progress += 1;
-        state.advance(now);
+        state.update_pause_budget(now);
         StartGuard(self)
     }
 }
@@ -99,10 +99,10 @@ impl Drop for StartGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state();
         let now = Instant::now();
-        state.advance(now);
+        state.update_pause_budget(now);
         state.in_progress -= 1;
         state.linger_until = now + PAUSE_EXTENSION;
-        state.advance(now);
+        state.update_pause_budget(now);
         if state.in_progress == 0 {
             self.0.finished.notify_all();
         }
@@ -113,7 +113,7 @@ impl UnpackThrottle for StartTracker {
     fn pause(&self) {
         let mut state = self.state();
         while state.in_progress > 0 || state.is_paused {
-            state.advance(Instant::now());
+            state.update_pause_budget(Instant::now());
             if !state.is_paused {
                 return;
             }
@@ -134,16 +134,19 @@ mod tests {
     #[test]
     fn work_progresses_during_a_hung_start() {
         /// Number of work steps: enough to use up the time for which background work may initially be paused.
-        const STEPS: u32 = 50;
-        const STEP: Duration = Duration::from_millis(2);
+        const WORK_STEP_COUNT: u32 = 50;
+        const WORK_STEP_DURATION: Duration = Duration::from_millis(2);
         let starts = StartTracker::default();
         let _unfinished = starts.begin();
         let started = Instant::now();
-        for _ in 0..STEPS {
+        for _ in 0..WORK_STEP_COUNT {
             starts.pause();
-            thread::sleep(STEP);
+            thread::sleep(WORK_STEP_DURATION);
         }
-        assert!(started.elapsed() > STEP * STEPS * 2, "the work did not pause");
+        assert!(
+            started.elapsed() > WORK_STEP_DURATION * WORK_STEP_COUNT * 2,
+            "the work did not pause"
+        );
     }
 
     #[test]

@@ -70,14 +70,14 @@ pub(crate) struct StuckProcess {
 }
 
 /// The first of these processes that is stuck. May block while the storage is unresponsive.
-pub(crate) fn find(pids: &[u32]) -> Option<StuckProcess> {
+pub(crate) fn find_stuck_process(pids: &[u32]) -> Option<StuckProcess> {
     pids.iter().find_map(|pid| {
         let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
         let mut threads = threads.flatten().map(|thread| thread.path());
         threads.find_map(|thread| {
             let stat = fs::read_to_string(thread.join("stat")).ok()?;
             let name = command_name_if_stuck(&stat)?.to_owned();
-            let file = blocking_file(&thread);
+            let file = find_file_blocking_thread(&thread);
             let pid = *pid;
             Some(StuckProcess { pid, name, file })
         })
@@ -92,7 +92,7 @@ fn command_name_if_stuck(stat: &str) -> Option<&str> {
     after.trim_start().starts_with('D').then_some(name)
 }
 
-fn blocking_file(thread: &Path) -> Option<PathBuf> {
+fn find_file_blocking_thread(thread: &Path) -> Option<PathBuf> {
     let call = fs::read_to_string(thread.join("syscall")).ok()?;
     match parse_syscall(&call)? {
         SyscallTarget::Descriptor(number) => fs::read_link(thread.join("fd").join(number.to_string())).ok(),
@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(command_name_if_stuck("7 (a) D b) D 1 7 7 0"), Some("a) D b"));
         assert_eq!(command_name_if_stuck("7 (D) S 1 7 7 0"), None);
         assert_eq!(command_name_if_stuck(""), None);
-        assert_eq!(find(&[std::process::id(), u32::MAX]), None);
+        assert_eq!(find_stuck_process(&[std::process::id(), u32::MAX]), None);
     }
 
     #[test]

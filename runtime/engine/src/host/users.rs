@@ -14,7 +14,7 @@ use crate::model::error::EngineError;
 pub(crate) fn data_dir(config: &EngineConfig) -> PathBuf {
     match config.users {
         Some(map) => {
-            let (user, group) = map.root();
+            let (user, group) = map.root_host_ids();
             config.data_dir.join(format!("{user}.{group}"))
         }
         None => config.data_dir.clone(),
@@ -23,7 +23,7 @@ pub(crate) fn data_dir(config: &EngineConfig) -> PathBuf {
 
 /// The directory to lock, which is the same for all user mappings. Engines with different mappings would
 /// share the bridge and the keeper (container shim), so only one may run.
-pub(crate) fn lock_dir(config: &EngineConfig) -> &Path {
+pub(crate) fn data_dir_to_lock(config: &EngineConfig) -> &Path {
     let own = config.data_dir.as_path();
     own.parent().filter(|_| config.users.is_some()).unwrap_or(own)
 }

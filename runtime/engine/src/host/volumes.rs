@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::host::sizes::directory_size;
 use crate::model::clock;
 use crate::model::error::{EngineError, Failure};
-pub(crate) use mounted::check as check_options;
+pub(crate) use mounted::validate_options as check_options;
 
 const METADATA_FILE: &str = "volume.json";
 const DATA_DIR: &str = "_data";
@@ -30,7 +30,7 @@ const DATA_DIR: &str = "_data";
 const PRIVATE_MODE: u32 = 0o701;
 
 /// Mode of a volume's root, unless it is populated from an image.
-const DATA_MODE: u32 = 0o755;
+const DATA_DIR_MODE: u32 = 0o755;
 
 /// A volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,7 +113,7 @@ impl Volumes {
     }
 
     /// New volumes belong to this user and group.
-    pub(crate) fn owned_by(mut self, owner: Option<(u32, u32)>) -> Self {
+    pub(crate) fn with_owner(mut self, owner: Option<(u32, u32)>) -> Self {
         self.owner = owner;
         self
     }
@@ -128,28 +128,28 @@ impl Volumes {
         self.root.join(name).join(DATA_DIR)
     }
 
-    fn by_name(&self) -> MutexGuard<'_, BTreeMap<String, Volume>> {
+    fn lock_volume_map(&self) -> MutexGuard<'_, BTreeMap<String, Volume>> {
         // Poisoning is harmless: entries are only inserted or removed whole.
         self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Volume> {
-        self.by_name().get(name).cloned()
+        self.lock_volume_map().get(name).cloned()
     }
 
     /// All volumes, sorted by name.
     pub(crate) fn list(&self) -> Vec<Volume> {
-        self.by_name().values().cloned().collect()
+        self.lock_volume_map().values().cloned().collect()
     }
 
     /// Gets or creates a volume; the flag is true if it was created. The name must already be validated.
-    pub(crate) fn ensure(
+    pub(crate) fn get_or_create(
         &self,
         name: &str,
         (labels, options): (&BTreeMap<String, String>, &BTreeMap<String, String>),
         anonymous: bool,
     ) -> Result<(Volume, bool), Failure> {
-        let mut by_name = self.by_name();
+        let mut by_name = self.lock_volume_map();
         if let Some(volume) = by_name.get(name) {
             return Ok((volume.clone(), false));
         }
@@ -160,7 +160,7 @@ impl Volumes {
             anonymous,
             options: options.clone(),
         };
-        self.write(&volume).map_err(|source| Failure::Volume {
+        self.create_on_disk(&volume).map_err(|source| Failure::Volume {
             name: name.to_owned(),
             doing: "creating it",
             source,
@@ -169,11 +169,11 @@ impl Volumes {
         Ok((volume, true))
     }
 
-    fn write(&self, volume: &Volume) -> io::Result<()> {
+    fn create_on_disk(&self, volume: &Volume) -> io::Result<()> {
         let temp_path = self.temp_path_of(&volume.name);
         berth_images::erase(&temp_path)?;
         create_dir_with_mode(&temp_path, PRIVATE_MODE)?;
-        create_dir_with_mode(&temp_path.join(DATA_DIR), DATA_MODE)?;
+        create_dir_with_mode(&temp_path.join(DATA_DIR), DATA_DIR_MODE)?;
         if let Some((user, group)) = self.owner {
             std::os::unix::fs::chown(temp_path.join(DATA_DIR), Some(user), Some(group))?;
         }
@@ -218,7 +218,7 @@ impl Volumes {
 
     /// Removes a volume without fsync; after a host crash it may reappear, unused.
     pub(crate) fn move_to_trash(&self, name: &str) -> Result<RemovedVolume, Failure> {
-        let mut by_name = self.by_name();
+        let mut by_name = self.lock_volume_map();
         if !by_name.contains_key(name) {
             return Err(Failure::NoSuchVolume(name.to_owned()));
         }
@@ -247,7 +247,7 @@ impl Volumes {
     pub(crate) fn delete_leftovers(&self) {
         let leftovers = std::mem::take(&mut *self.leftovers.lock().unwrap_or_else(PoisonError::into_inner));
         for path in leftovers {
-            if let Err(error) = erase(&path) {
+            if let Err(error) = unmount_and_delete(&path) {
                 tracing::error!(?path, %error, "the files of a removed volume stay until the next start of the engine");
             }
         }
@@ -285,7 +285,7 @@ impl Volumes {
     }
 
     /// After an engine restart, records that `holder` still uses a volume that is already mounted.
-    pub(crate) fn adopt_holder(&self, name: &str, holder: &str) {
+    pub(crate) fn restore_mount_user(&self, name: &str, holder: &str) {
         if self.get(name).is_some_and(|volume| !volume.options.is_empty()) {
             self.mount_users.add(name, holder);
         }
@@ -325,7 +325,7 @@ impl RemovedVolume {
     /// Deletes the files and returns the bytes freed. On failure the next engine start retries.
     pub(crate) fn erase(self) -> u64 {
         let bytes = directory_size(&self.path.join(DATA_DIR));
-        match erase(&self.path) {
+        match unmount_and_delete(&self.path) {
             Ok(()) => bytes,
             Err(error) => {
                 tracing::error!(volume = self.name, %error, "the files of a removed volume stay until the next start of the engine");
@@ -336,7 +336,7 @@ impl RemovedVolume {
 }
 
 /// Deletes a volume's directory, unmounting it first so that mounted data is untouched.
-fn erase(path: &Path) -> io::Result<()> {
+fn unmount_and_delete(path: &Path) -> io::Result<()> {
     mounted::unmount_volume(&path.join(DATA_DIR))?;
     berth_images::erase(path)
 }
@@ -357,8 +357,8 @@ mod tests {
         let volumes = Volumes::open(temp_dir.path()).expect("opened");
         let labels = BTreeMap::from([("a".to_owned(), "b".to_owned())]);
         let none = BTreeMap::new();
-        let (created, new) = volumes.ensure("data", (&labels, &none), false).expect("created");
-        assert!(new && !volumes.ensure("data", (&none, &none), true).expect("there").1);
+        let (created, new) = volumes.get_or_create("data", (&labels, &none), false).expect("created");
+        assert!(new && !volumes.get_or_create("data", (&none, &none), true).expect("there").1);
         fs::write(volumes.data_dir("data").join("file"), "12345").expect("written");
         assert_eq!(volumes.size("data"), 5);
         fs::create_dir(temp_dir.path().join(".half")).expect("a directory");
@@ -368,13 +368,20 @@ mod tests {
         assert!(!temp_dir.path().join(".half").exists());
         // Simulate an engine that stopped before deleting a removed volume's files.
         drop(volumes.remove("data").expect("taken"));
-        volumes.ensure("data", (&labels, &none), false).expect("recreated");
+        volumes
+            .get_or_create("data", (&labels, &none), false)
+            .expect("recreated");
         fs::write(volumes.data_dir("data").join("file"), "12345").expect("written");
         drop(volumes);
         let volumes = Volumes::open(temp_dir.path()).expect("opened again");
         let removed = volumes.remove("data").expect("taken beside the other");
         volumes.delete_leftovers();
-        assert!(volumes.ensure("data", (&labels, &none), false).expect("recreated").1);
+        assert!(
+            volumes
+                .get_or_create("data", (&labels, &none), false)
+                .expect("recreated")
+                .1
+        );
         assert_eq!(removed.erase(), 5);
         let all = volumes.remove_all(&volumes.list());
         assert!(volumes.list().is_empty());

@@ -11,7 +11,7 @@ use crate::model::services::LinkedService;
 pub(crate) const BRIDGE_NETWORK_ID: &str = "6272696467650000000000000000000000000000000000000000000000000001";
 
 /// Name of the default bridge network.
-pub(crate) const BRIDGE: &str = "bridge";
+pub(crate) const BRIDGE_NETWORK_NAME: &str = "bridge";
 
 /// A network that a container joins when it starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub struct Attachment {
     /// The requested MAC address.
     pub mac: Option<[u8; 6]>,
     /// Links (`NAME:ALIAS`), which only this container can resolve.
-    pub links: Vec<TargetAlias>,
+    pub links: Vec<ContainerLink>,
     /// Additional link-local addresses, not managed by IPAM.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link_local: Vec<IpAddr>,
@@ -40,7 +40,7 @@ pub struct Attachment {
 
 /// A link: one container's alias for another. On a user-defined network the target may be created later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TargetAlias {
+pub struct ContainerLink {
     /// The target's ID, or its name if it did not exist yet.
     pub target: String,
     /// The name under which the target is resolved.
@@ -53,8 +53,8 @@ pub struct TargetAlias {
 }
 
 /// The default attachment: the default bridge network.
-pub(crate) fn own_bridge() -> Vec<Attachment> {
-    vec![Attachment::without_options(BRIDGE_NETWORK_ID, BRIDGE)]
+pub(crate) fn default_attachments() -> Vec<Attachment> {
+    vec![Attachment::without_options(BRIDGE_NETWORK_ID, BRIDGE_NETWORK_NAME)]
 }
 
 impl Attachment {

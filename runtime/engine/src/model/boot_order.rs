@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_plan::{Ipc, NamespaceMode};
+use berth_plan::{IpcMode, NamespaceMode};
 
 use crate::model::container::{Container, Status};
 use crate::model::health::HealthStatus;
@@ -94,14 +94,14 @@ pub(crate) fn depends_on_other_containers(container: &Container) -> bool {
             .any(|attachment| !attachment.links.is_empty())
         || spec.network_of.is_some()
         || matches!(spec.processes, NamespaceMode::Container(_))
-        || matches!(spec.ipc, Ipc::Container(_))
+        || matches!(spec.ipc, IpcMode::Container(_))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read(depends_on: &str) -> String {
+    fn describe_dependencies(depends_on: &str) -> String {
         let labels = [(DEPENDS_ON_LABEL, depends_on), (PROJECT_LABEL, "shop")];
         let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let ids = |project: &str, service: &str| match service {
@@ -126,7 +126,7 @@ mod tests {
             ),
             ("gone:service_healthy:false,:", ""),
         ] {
-            assert_eq!(read(label), expected, "{label}");
+            assert_eq!(describe_dependencies(label), expected, "{label}");
         }
         assert!(Dependencies::from_labels(&BTreeMap::new(), |_, _| vec!["x".to_owned()]).is_empty());
     }

@@ -17,11 +17,11 @@ use berth_wire::docker::HostConfig;
 pub(crate) use contexts::parse_context_index;
 pub use contexts::{CONTEXTS_INDEX, NAMED_CONTEXTS_DIR, NamedContext};
 pub use requirements::BuildRequirements;
-pub(crate) use stages::{Base, Stages};
+pub(crate) use stages::{StageBase, Stages};
 pub(crate) use variables::Variables;
 
 /// Label of intermediate build containers. Any that remain after a crash are orphans.
-pub(crate) const STEP_LABEL: &str = "berth.build.step";
+pub(crate) const BUILD_CONTAINER_LABEL: &str = "berth.build.step";
 
 /// The parameters of a build.
 #[derive(Debug, Clone, Default)]
@@ -134,7 +134,7 @@ impl BuildFailure {
 
     /// The failed command's exit code, which clients use as their own.
     #[must_use]
-    pub fn code(&self) -> Option<i64> {
+    pub fn exit_code(&self) -> Option<i64> {
         match self {
             Self::Command { code, .. } => Some(*code),
             Self::NoDockerfile(_)

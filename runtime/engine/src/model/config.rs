@@ -9,8 +9,8 @@ use berth_registry::RegistryOptions;
 
 use crate::model::address_pool::AddressPool;
 use crate::model::error::EngineError;
-use crate::model::services::Services;
-use crate::model::start_gate::StartGate;
+use crate::model::services::RemoteServices;
+use crate::model::start_gate::ClusterStartControl;
 use crate::model::subnet::Subnet;
 
 /// Engine settings. Two engines on one host need different bridge, table and cgroup parent names.
@@ -41,11 +41,11 @@ pub struct EngineConfig {
     /// Registry connection options.
     pub registries: RegistryOptions,
     /// Looks up services on other hosts, so that `--link` can name a service as well as a local container.
-    pub services: Option<Arc<dyn Services>>,
+    pub services: Option<Arc<dyn RemoteServices>>,
     /// Resolver for service names. Without it, containers on the default bridge query the host's DNS servers directly.
     pub names: Option<Arc<dyn ServiceNameResolver>>,
     /// Decides when containers may start after an engine restart.
-    pub gate: Option<Arc<dyn StartGate>>,
+    pub gate: Option<Arc<dyn ClusterStartControl>>,
 }
 
 impl EngineConfig {

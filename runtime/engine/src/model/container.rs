@@ -9,7 +9,7 @@ use berth_plan::{Endpoint, LinkedHost, MountSource, Plan, ServicePort, Spec};
 use berth_wire::docker::{ContainerConfig, HostConfig, PathSet};
 use serde::{Deserialize, Serialize};
 
-use crate::model::attachments::{Attachment, BRIDGE_NETWORK_ID, TargetAlias, own_bridge};
+use crate::model::attachments::{Attachment, BRIDGE_NETWORK_ID, ContainerLink, default_attachments};
 use crate::model::health::Health;
 
 /// Docker's exit code for a container whose exit was not observed.
@@ -35,18 +35,18 @@ pub struct Container {
     /// The runtime spec resolved from `config` and `host_config`.
     pub spec: Spec,
     /// State of the current or last run.
-    pub run: Run,
+    pub run: ContainerRun,
     /// Attached networks, unless the network mode is `none`, `host` or `container:`.
-    #[serde(default = "own_bridge")]
+    #[serde(default = "default_attachments")]
     pub attachments: Vec<Attachment>,
     /// Legacy links on the default bridge.
     #[serde(default)]
-    pub links: Vec<TargetAlias>,
+    pub links: Vec<ContainerLink>,
 }
 
 /// State of a container's current or last run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Run {
+pub struct ContainerRun {
     /// The lifecycle state.
     pub status: Status,
     /// Host PID of the init process; 0 if not running.
@@ -91,17 +91,17 @@ pub struct Run {
     pub(crate) draining: bool,
     /// Set while flap damping keeps the container out of service discovery.
     #[serde(skip)]
-    pub(crate) damped: Option<Damped>,
+    pub(crate) damped: Option<FlappingExclusion>,
 }
 
 /// Why and since when a flapping container has been kept out of service discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Damped {
+pub(crate) struct FlappingExclusion {
     pub(crate) reason: String,
     pub(crate) since: i64,
 }
 
-impl Run {
+impl ContainerRun {
     /// Resets the state for a new run.
     pub(crate) fn begin(&mut self, has_health_check: bool, pid: i64, started_at: i64) {
         self.status = Status::Running;
@@ -191,7 +191,7 @@ pub struct Address {
     /// The MAC address.
     pub mac: String,
     /// The network, by id.
-    #[serde(default = "own_network")]
+    #[serde(default = "default_network_id")]
     pub network: String,
     /// The endpoint ID.
     #[serde(default)]
@@ -204,7 +204,7 @@ pub struct Address {
     pub(crate) host_ip: Option<Ipv4Addr>,
 }
 
-fn own_network() -> String {
+fn default_network_id() -> String {
     BRIDGE_NETWORK_ID.to_owned()
 }
 

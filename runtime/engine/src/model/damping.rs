@@ -23,14 +23,14 @@ const MAX_HOLD_DOWN: Duration = Duration::from_secs(600);
 
 /// Flap damping state of one container.
 #[derive(Debug)]
-pub(crate) struct Damping {
+pub(crate) struct FlapDamping {
     initial: Duration,
     changes: VecDeque<Instant>,
     /// Duration and end time of the container's latest exclusion from service discovery (hold-down).
     last: Option<(Duration, Instant)>,
 }
 
-impl Damping {
+impl FlapDamping {
     /// Damping for a container whose health flaps.
     pub(crate) fn for_health() -> Self {
         Self::new(INITIAL_HOLD_DOWN)
@@ -100,7 +100,7 @@ mod tests {
     fn hold_down_doubles_and_resets() {
         let start = Instant::now();
         let at = |seconds: u64| start + Duration::from_secs(seconds);
-        let mut damping = Damping::for_health();
+        let mut damping = FlapDamping::for_health();
         // Time of each health change, and the expected hold-down in seconds.
         for (second, expected) in [
             (0, None),
@@ -125,7 +125,7 @@ mod tests {
         }
         assert!(!damping.is_hold_down_over(at(1033)));
         assert!(damping.is_hold_down_over(at(1034)));
-        let mut damping = Damping::for_health();
+        let mut damping = FlapDamping::for_health();
         let hold_downs = (1..200).filter_map(|second| damping.record_change(at(second)));
         assert_eq!(hold_downs.max(), Some(MAX_HOLD_DOWN));
     }
@@ -134,7 +134,7 @@ mod tests {
     fn crash_looping_container_needs_minimum_uptime() {
         let start = Instant::now();
         let at = |seconds: u64| start + Duration::from_secs(seconds);
-        let mut damping = Damping::for_exits();
+        let mut damping = FlapDamping::for_exits();
         assert_eq!(damping.restart_timer(at(0)), None);
         let hold_downs: Vec<_> = (0..5).filter_map(|second| damping.record_change(at(second))).collect();
         assert_eq!(hold_downs, [INITIAL_MIN_UPTIME]);

@@ -32,7 +32,7 @@ pub(crate) fn drain_time(labels: &BTreeMap<String, String>) -> Result<Duration, 
 }
 
 /// Counts the open connections to these ports in the text of `/proc/PID/net/tcp`.
-pub(crate) fn open_connections(table: &str, ports: &[u16]) -> usize {
+pub(crate) fn count_open_connections(table: &str, ports: &[u16]) -> usize {
     let open = table.lines().skip(1).filter(|line| {
         let mut columns = line.split_whitespace().skip(1);
         let (local, _, state) = (columns.next(), columns.next(), columns.next());
@@ -71,10 +71,14 @@ mod tests {
                2: 0200000A:0050 0100000A:D5A4 06 00000000:00000000 03:00001770 00000000     0\n\
                3: 0200000A:0050 0100000A:D5A6 08 00000000:00000000 00:00000000 00000000     0\n\
                4: 0200000A:D5A6 0300000A:0050 01 00000000:00000000 00:00000000 00000000     0\n";
-        assert_eq!(open_connections(table, &[80]), 2, "only inbound connections count");
-        assert_eq!(open_connections(table, &[81]), 0);
+        assert_eq!(
+            count_open_connections(table, &[80]),
+            2,
+            "only inbound connections count"
+        );
+        assert_eq!(count_open_connections(table, &[81]), 0);
         for cut in 0..table.len() {
-            open_connections(&table[cut..], &[80]);
+            count_open_connections(&table[cut..], &[80]);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! A container's network endpoints: allocated at start, added and removed while it runs.
 
-use berth_plan::{Endpoint, HostStep, Protocol, PublishedPort, port_steps};
+use berth_plan::{Endpoint, HostStep, Protocol, PublishedPort, port_publishing_steps};
 
 use crate::model::attachments::Attachment;
 use crate::model::container::{Address, Container, NetworkState, PortMapping};
@@ -135,7 +135,8 @@ impl Container {
         let Some(endpoint) = &first.endpoint else {
             return false;
         };
-        plan.host.extend(port_steps(&to_published_ports(ports), endpoint));
+        plan.host
+            .extend(port_publishing_steps(&to_published_ports(ports), endpoint));
         state.ports = ports.to_vec();
         true
     }

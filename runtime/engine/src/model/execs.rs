@@ -145,7 +145,7 @@ impl Execs {
 mod tests {
     use super::*;
 
-    fn exec(id: usize, container: &str) -> Exec {
+    fn test_exec(id: usize, container: &str) -> Exec {
         Exec {
             id: id.to_string(),
             container_id: container.to_owned(),
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn exec_starts_and_exits_once() {
         let mut execs = Execs::default();
-        assert!(execs.insert(exec(1, "a")));
+        assert!(execs.insert(test_exec(1, "a")));
         assert!(execs.mark_started("1") && !execs.mark_started("1") && !execs.mark_started("2"));
         execs.record_pid("1", 7);
         assert_eq!(execs.running_in("a"), ["1"]);
@@ -176,14 +176,14 @@ mod tests {
     fn oldest_idle_exec_is_evicted() {
         let mut execs = Execs::default();
         for id in 0..MAX_EXECS {
-            assert!(execs.insert(exec(id, "a")));
+            assert!(execs.insert(test_exec(id, "a")));
         }
         execs.mark_started("0");
-        assert!(execs.insert(exec(MAX_EXECS, "a")));
+        assert!(execs.insert(test_exec(MAX_EXECS, "a")));
         assert!(execs.find("0").is_some() && execs.find("1").is_none());
         for id in 0..=MAX_EXECS {
             execs.mark_started(&id.to_string());
         }
-        assert!(!execs.insert(exec(MAX_EXECS + 1, "a")));
+        assert!(!execs.insert(test_exec(MAX_EXECS + 1, "a")));
     }
 }

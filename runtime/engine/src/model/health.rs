@@ -43,7 +43,7 @@ const FIRST_PROBE_DELAY: i64 = 250_000_000;
 
 /// A health check with defaults applied. Durations are in nanoseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Check {
+pub(crate) struct HealthCheck {
     /// The probes to run. The health check passes only if all of them succeed.
     pub(crate) probes: Vec<Probe>,
     pub(crate) timeout: i64,
@@ -53,7 +53,7 @@ pub(crate) struct Check {
     retries: i64,
 }
 
-impl Check {
+impl HealthCheck {
     /// Merges Docker's `Healthcheck` with the checks from labels and variables. `None` if there are no probes.
     pub(crate) fn resolve(
         config: Option<&HealthConfig>,
@@ -177,7 +177,7 @@ pub struct Health {
 
 impl Health {
     /// Records the result of a probe started at uptime `age` (nanoseconds). Returns whether the status changed.
-    pub(crate) fn record(&mut self, check: &Check, result: ProbeResult, age: i64) -> bool {
+    pub(crate) fn record(&mut self, check: &HealthCheck, result: ProbeResult, age: i64) -> bool {
         let before = self.status;
         let is_ignored = before == HealthStatus::Starting && check.is_in_grace_period(age);
         if result.exit_code == 0 {
@@ -262,14 +262,14 @@ mod tests {
 
     const SECOND: i64 = clock::NANOS_PER_SECOND;
 
-    fn check(text: &str) -> Option<Check> {
+    fn parse_health_check(text: &str) -> Option<HealthCheck> {
         let config = serde_json::from_str(text).expect("a check");
-        Check::resolve(Some(&config), None, LabelChecks::default())
+        HealthCheck::resolve(Some(&config), None, LabelChecks::default())
     }
 
     #[test]
-    fn commands_and_defaults() {
-        let command = |text: &str| match check(text)?.probes.as_slice() {
+    fn healthcheck_commands_are_parsed_and_defaults_applied() {
+        let command = |text: &str| match parse_health_check(text)?.probes.as_slice() {
             [Probe::Run { command, port: None }] => Some(command.join("|")),
             other => panic!("{other:?}"),
         };
@@ -281,7 +281,7 @@ mod tests {
         for nothing in [r#"{"Test":["NONE"]}"#, "{}", r#"{"Test":["CMD"]}"#, r#"{"Test":["x"]}"#] {
             assert_eq!(command(nothing), None, "{nothing}");
         }
-        let defaults = check(r#"{"Test":["CMD","a"]}"#).expect("a check");
+        let defaults = parse_health_check(r#"{"Test":["CMD","a"]}"#).expect("a check");
         assert_eq!(
             (defaults.interval, defaults.timeout, defaults.retries),
             (DEFAULT_INTERVAL, DEFAULT_TIMEOUT, 3)
@@ -296,7 +296,7 @@ mod tests {
         assert_eq!(defaults.next_probe_delay(&health, DEFAULT_INTERVAL), DEFAULT_INTERVAL);
         health.status = HealthStatus::Unhealthy;
         assert_eq!(defaults.next_probe_delay(&health, 0), DEFAULT_INTERVAL);
-        let slow = check(r#"{"Test":["CMD","a"],"StartPeriod":9,"StartInterval":2,"Interval":5}"#);
+        let slow = parse_health_check(r#"{"Test":["CMD","a"],"StartPeriod":9,"StartInterval":2,"Interval":5}"#);
         let slow = slow.expect("a check");
         let mut health = Health::default();
         assert_eq!(
@@ -339,7 +339,7 @@ mod tests {
             ),
             (None, &[("interval", "1s")], None),
         ] {
-            let check = Check::resolve(config, None, from_labels(labels));
+            let check = HealthCheck::resolve(config, None, from_labels(labels));
             let actual = check.map(|check| (check.probes.len(), check.interval, check.retries));
             assert_eq!(actual, expected, "{labels:?}");
         }
@@ -347,7 +347,8 @@ mod tests {
 
     #[test]
     fn results_change_the_status() {
-        let check = check(r#"{"Test":["CMD","a"],"Retries":2,"StartPeriod":10,"Interval":5}"#).expect("a check");
+        let check =
+            parse_health_check(r#"{"Test":["CMD","a"],"Retries":2,"StartPeriod":10,"Interval":5}"#).expect("a check");
         let mut health = Health::default();
         let mut step = |age: i64, exit_code: i64| {
             let changed = health.record(

@@ -97,7 +97,7 @@ impl fmt::Display for OtherEngine {
 mod tests {
     use super::*;
 
-    fn resources(bridge: &str, table: &str, cgroup_parent: &str, subnet: &str) -> HostResources {
+    fn test_host_resources(bridge: &str, table: &str, cgroup_parent: &str, subnet: &str) -> HostResources {
         HostResources {
             bridge: bridge.to_owned(),
             table: table.to_owned(),
@@ -109,9 +109,9 @@ mod tests {
 
     #[test]
     fn shared_resources_conflict() {
-        let first = resources("berth0", "berth", "berth", "172.29.0.0/16");
+        let first = test_host_resources("berth0", "berth", "berth", "172.29.0.0/16");
         let conflict = |bridge, table, group, subnet, same_network| {
-            let second = resources(bridge, table, group, subnet);
+            let second = test_host_resources(bridge, table, group, subnet);
             second
                 .conflict_with(&first, same_network)
                 .map(|conflict| conflict.resource)
@@ -129,7 +129,7 @@ mod tests {
         assert_eq!(conflict("berth0", "berth", "c1", "172.29.0.0/16", false), None);
         assert_eq!(conflict("berth0", "berth", "berth", "", false), group);
         // There is no conflict with an engine whose resources are unknown.
-        let second = resources("berth0", "berth", "berth", "172.29.0.0/16");
+        let second = test_host_resources("berth0", "berth", "berth", "172.29.0.0/16");
         assert_eq!(second.conflict_with(&HostResources::default(), true), None);
     }
 

@@ -13,10 +13,10 @@ use crate::model::container::{Address, Container, PortMapping, RunState};
 use crate::model::error::{Failure, LaunchFailure, RecordError};
 use crate::model::execs::ExecHandle;
 use crate::model::health::ProbeResult;
-use crate::model::lifecycle::{Grace, Outcome, Ticket};
+use crate::model::lifecycle::{Outcome, StopGracePeriod, Ticket};
 use crate::model::networks::Network;
 
-pub use networks::{ConnectedContainer, NetworkView};
+pub use networks::{ConnectedContainer, NetworkWithContainers};
 pub(crate) use networks::{NetworkCommand, NetworkInput};
 
 /// The reply channel of a command.
@@ -28,7 +28,7 @@ pub(crate) enum Command {
     /// Create a container.
     Create {
         spec: Box<CreateSpec>,
-        reply: Reply<Created>,
+        reply: Reply<CreatedContainer>,
     },
     /// Apply a lifecycle operation to a container.
     Change {
@@ -120,7 +120,7 @@ pub struct AssignedIds {
 
 /// The result of creating a container.
 #[derive(Debug)]
-pub struct Created {
+pub struct CreatedContainer {
     /// The container ID.
     pub id: String,
     /// Warnings about ignored options, worded as in Docker.
@@ -149,14 +149,14 @@ pub enum LifecycleOperation {
         /// The stop signal.
         signal: Option<i32>,
         /// The time until `SIGKILL`.
-        grace: Option<Grace>,
+        grace: Option<StopGracePeriod>,
     },
     /// Restart the container.
     Restart {
         /// The stop signal.
         signal: Option<i32>,
         /// The time until `SIGKILL`.
-        grace: Option<Grace>,
+        grace: Option<StopGracePeriod>,
     },
     /// Send a signal.
     Kill {
@@ -194,7 +194,7 @@ pub(crate) enum Input {
     /// An attempt to start a container has succeeded or failed.
     Launched {
         id: String,
-        result: Result<Launched, LaunchFailure>,
+        result: Result<LaunchedContainer, LaunchFailure>,
     },
     /// An exec's launch has finished, with a PID or a failure exit code.
     ExecLaunched { id: String, result: Result<i64, i64> },
@@ -255,7 +255,7 @@ pub(crate) type PersistedLaunch = (Arc<Container>, Vec<Network>);
 
 /// The PID and start time of a successfully started container.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Launched {
+pub(crate) struct LaunchedContainer {
     pub(crate) pid: i64,
     pub(crate) started_at: i64,
 }

@@ -57,9 +57,17 @@ pub(crate) enum Input {
     /// Start because of the restart policy; a failed start is retried.
     StartByPolicy(Ticket),
     /// Send the stop signal, then `SIGKILL` after the grace period, if it is finite.
-    Stop { ticket: Ticket, signal: i32, grace: Grace },
+    Stop {
+        ticket: Ticket,
+        signal: i32,
+        grace: StopGracePeriod,
+    },
     /// Stop the container if it is running, then start it.
-    Restart { ticket: Ticket, signal: i32, grace: Grace },
+    Restart {
+        ticket: Ticket,
+        signal: i32,
+        grace: StopGracePeriod,
+    },
     /// Send a signal.
     Kill { ticket: Ticket, signal: i32 },
     /// Freeze the container's processes.
@@ -98,7 +106,7 @@ pub(crate) enum Input {
 
 /// How long a stop waits before sending `SIGKILL`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Grace {
+pub enum StopGracePeriod {
     /// Wait this many seconds before sending `SIGKILL`.
     Seconds(u64),
     /// Wait indefinitely and never send `SIGKILL`.
@@ -291,7 +299,7 @@ impl Lifecycle {
             Input::Stop { ticket, signal, grace } => self.stop(ticket, signal, grace, &mut effects),
             Input::Restart { ticket, signal, grace } => self.restart(ticket, signal, grace, &mut effects),
             Input::Kill { ticket, signal } => self.kill(ticket, signal, &mut effects),
-            Input::Drain(request) => return self.drain_first(*request),
+            Input::Drain(request) => return self.stop_after_drain(*request),
             Input::Drained(number) => self.on_drained(number, &mut effects),
             Input::Pause(ticket) => self.pause(ticket, &mut effects),
             Input::Unpause(ticket) => self.unpause(ticket, &mut effects),
@@ -349,7 +357,7 @@ impl Lifecycle {
         self.launch(effects);
     }
 
-    fn stop(&mut self, ticket: Ticket, signal: i32, grace: Grace, effects: &mut Vec<Effect>) {
+    fn stop(&mut self, ticket: Ticket, signal: i32, grace: StopGracePeriod, effects: &mut Vec<Effect>) {
         match self.phase {
             Phase::Starting | Phase::Running => {
                 self.pending_stops.push(ticket);
@@ -374,7 +382,7 @@ impl Lifecycle {
         }
     }
 
-    fn restart(&mut self, ticket: Ticket, signal: i32, grace: Grace, effects: &mut Vec<Effect>) {
+    fn restart(&mut self, ticket: Ticket, signal: i32, grace: StopGracePeriod, effects: &mut Vec<Effect>) {
         match self.phase {
             Phase::Idle | Phase::Waiting => {
                 self.pending_restarts.push(ticket);
@@ -391,18 +399,18 @@ impl Lifecycle {
         }
     }
 
-    fn begin_stop(&mut self, signal: i32, grace: Grace, effects: &mut Vec<Effect>) {
+    fn begin_stop(&mut self, signal: i32, grace: StopGracePeriod, effects: &mut Vec<Effect>) {
         self.restarts.mark_manually_stopped();
         self.restart_after_exit = false;
         let seconds = match grace {
-            Grace::Seconds(seconds) => Some(seconds),
-            Grace::Endless => None,
+            StopGracePeriod::Seconds(seconds) => Some(seconds),
+            StopGracePeriod::Endless => None,
         };
         if self.phase == Phase::Starting {
             self.pending_signals.push((signal, seconds));
         } else if self.drains_first {
             self.pending_signals.push((signal, seconds));
-            self.drain(effects);
+            self.begin_connection_drain(effects);
         } else {
             self.signal(signal, seconds, effects);
         }
@@ -490,7 +498,7 @@ impl Lifecycle {
             }
             Phase::Starting | Phase::Running | Phase::Waiting => {
                 self.pending_removals.push(ticket);
-                self.begin_stop(SIGKILL, Grace::Endless, effects);
+                self.begin_stop(SIGKILL, StopGracePeriod::Endless, effects);
             }
             Phase::Cleaning | Phase::Erasing => self.pending_removals.push(ticket),
             Phase::Gone => effects.push(Effect::Outcome(ticket, Outcome::Done)),
@@ -507,7 +515,7 @@ impl Lifecycle {
         if std::mem::take(&mut self.launch_is_restart) {
             effects.push(Effect::Emit(LifecycleEvent::Restarted));
         }
-        complete_all(&mut self.pending_starts, Outcome::Done, effects);
+        complete_requests(&mut self.pending_starts, Outcome::Done, effects);
         for (signal, grace) in std::mem::take(&mut self.pending_signals) {
             self.signal(signal, grace, effects);
         }
@@ -524,8 +532,8 @@ impl Lifecycle {
         if std::mem::take(&mut self.automatic) && (will_be_removed || !self.schedule_restart(effects)) {
             effects.push(Effect::CancelRestart);
         }
-        complete_all(&mut self.pending_stops, Outcome::Done, effects);
-        complete_all(&mut self.pending_kills, Outcome::Done, effects);
+        complete_requests(&mut self.pending_stops, Outcome::Done, effects);
+        complete_requests(&mut self.pending_kills, Outcome::Done, effects);
         if will_be_removed {
             // Remove first, so that the container is gone when the client sees the error.
             return self.begin_removal(effects);
@@ -554,11 +562,11 @@ impl Lifecycle {
         if !self.pending_stops.is_empty() || !self.pending_restarts.is_empty() {
             effects.push(Effect::Emit(LifecycleEvent::Stopped));
         }
-        complete_all(&mut self.pending_stops, Outcome::Done, effects);
-        complete_all(&mut self.pending_kills, Outcome::Done, effects);
+        complete_requests(&mut self.pending_stops, Outcome::Done, effects);
+        complete_requests(&mut self.pending_kills, Outcome::Done, effects);
         if !self.pending_removals.is_empty() || (self.auto_remove && self.pending_restarts.is_empty()) {
-            complete_all(&mut self.pending_starts, Outcome::BeingRemoved, effects);
-            complete_all(&mut self.pending_restarts, Outcome::BeingRemoved, effects);
+            complete_requests(&mut self.pending_starts, Outcome::BeingRemoved, effects);
+            complete_requests(&mut self.pending_restarts, Outcome::BeingRemoved, effects);
             self.begin_removal(effects);
         } else if !self.pending_starts.is_empty() || !self.pending_restarts.is_empty() || self.restart_after_exit {
             // A restart request means that the container should run, so let the policy retry a failed launch.
@@ -599,13 +607,13 @@ impl Lifecycle {
             Phase::Idle
         };
         self.fail_pending_starts(effects);
-        complete_all(&mut self.pending_removals, outcome, effects);
+        complete_requests(&mut self.pending_removals, outcome, effects);
     }
 
     /// Fails all pending start and restart requests.
     fn fail_pending_starts(&mut self, effects: &mut Vec<Effect>) {
-        complete_all(&mut self.pending_starts, Outcome::LaunchFailed, effects);
-        complete_all(&mut self.pending_restarts, Outcome::LaunchFailed, effects);
+        complete_requests(&mut self.pending_starts, Outcome::LaunchFailed, effects);
+        complete_requests(&mut self.pending_restarts, Outcome::LaunchFailed, effects);
     }
 }
 
@@ -614,7 +622,7 @@ const SIGKILL: i32 = 9;
 /// INT, QUIT, KILL and TERM: sending one also suspends the restart policy.
 const TERMINATING_SIGNALS: [i32; 4] = [2, 3, SIGKILL, 15];
 
-fn complete_all(tickets: &mut Vec<Ticket>, outcome: Outcome, effects: &mut Vec<Effect>) {
+fn complete_requests(tickets: &mut Vec<Ticket>, outcome: Outcome, effects: &mut Vec<Effect>) {
     effects.extend(tickets.drain(..).map(|ticket| Effect::Outcome(ticket, outcome)));
 }
 

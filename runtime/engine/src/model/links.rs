@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use berth_plan::LinkedHost;
 
-use crate::model::attachments::TargetAlias;
+use crate::model::attachments::ContainerLink;
 use crate::model::container::Container;
 use crate::model::services::LinkedService;
 
@@ -16,12 +16,12 @@ const EXCLUDED_VARIABLES: [&str; 2] = ["HOME", "PATH"];
 const MAX_INDIVIDUAL_PORTS: usize = 4096;
 
 /// A link as shown by inspect: `/db:/web/database`.
-pub(crate) fn inspect_format(target: &str, container_name: &str, link: &TargetAlias) -> String {
+pub(crate) fn format_link_for_inspect(target: &str, container_name: &str, link: &ContainerLink) -> String {
     format!("/{target}:/{container_name}/{}", link.alias)
 }
 
 /// The hosts entry for a linked remote service: the alias, and the name if it differs.
-pub(crate) fn service_hosts_entry(link: &TargetAlias, service: &LinkedService) -> LinkedHost {
+pub(crate) fn service_hosts_entry(link: &ContainerLink, service: &LinkedService) -> LinkedHost {
     let mut names = link.alias.clone();
     if link.alias != link.target {
         names = format!("{names} {}", link.target);
@@ -33,7 +33,7 @@ pub(crate) fn service_hosts_entry(link: &TargetAlias, service: &LinkedService) -
 }
 
 /// The hosts entry for a linked container: the alias, its hostname, and its name if that differs from the alias.
-pub(crate) fn container_hosts_entry(link: &TargetAlias, target: &Container, address: Ipv4Addr) -> LinkedHost {
+pub(crate) fn container_hosts_entry(link: &ContainerLink, target: &Container, address: Ipv4Addr) -> LinkedHost {
     let mut names = format!("{} {}", link.alias, target.spec.hostname);
     if link.alias != target.name {
         names = format!("{names} {}", target.name);
@@ -44,7 +44,7 @@ pub(crate) fn container_hosts_entry(link: &TargetAlias, target: &Container, addr
 /// A link's environment variables, in Docker's format and order. `env` is the linked container's environment.
 pub(crate) fn link_environment(
     container_name: &str,
-    link: &TargetAlias,
+    link: &ContainerLink,
     ports: &[Port],
     address: Ipv4Addr,
     env: &[String],

@@ -117,7 +117,7 @@ pub(crate) fn host_config_with_defaults(request: &CreateRequest) -> HostConfig {
 mod tests {
     use super::*;
 
-    fn merged(request: &str, image: &str) -> ContainerConfig {
+    fn merge_json_configs(request: &str, image: &str) -> ContainerConfig {
         let request = serde_json::from_str(request).expect("a request");
         merge_config(
             &request,
@@ -126,7 +126,7 @@ mod tests {
         )
     }
 
-    fn args(args: Option<Words>) -> Vec<String> {
+    fn args_or_empty(args: Option<Words>) -> Vec<String> {
         args.unwrap_or_default().0
     }
 
@@ -134,9 +134,9 @@ mod tests {
     fn the_command_comes_from_the_image_unless_the_request_has_one() {
         let image =
             r#"{"Entrypoint":["/e"],"Cmd":["a","b"],"Env":["PATH=/x","A=image"],"Labels":{"k":"image","i":"1"}}"#;
-        let config = merged(r#"{"Env":["A=own"],"Labels":{"k":"own"}}"#, image);
+        let config = merge_json_configs(r#"{"Env":["A=own"],"Labels":{"k":"own"}}"#, image);
         assert_eq!(
-            (args(config.entrypoint), args(config.cmd)),
+            (args_or_empty(config.entrypoint), args_or_empty(config.cmd)),
             (vec!["/e".into()], vec!["a".into(), "b".into()])
         );
         assert_eq!(config.env, ["A=own", "PATH=/x"]);
@@ -145,21 +145,21 @@ mod tests {
             [("i".into(), "1".into()), ("k".into(), "own".into())]
         );
         assert_eq!(config.hostname, "0123456789ab");
-        let config = merged(r#"{"Cmd":["c"]}"#, image);
+        let config = merge_json_configs(r#"{"Cmd":["c"]}"#, image);
         assert_eq!(
-            (args(config.entrypoint), args(config.cmd)),
+            (args_or_empty(config.entrypoint), args_or_empty(config.cmd)),
             (vec!["/e".into()], vec!["c".into()])
         );
-        let config = merged(r#"{"Entrypoint":["/own"]}"#, image);
+        let config = merge_json_configs(r#"{"Entrypoint":["/own"]}"#, image);
         assert_eq!(
-            (args(config.entrypoint), args(config.cmd)),
+            (args_or_empty(config.entrypoint), args_or_empty(config.cmd)),
             (vec!["/own".into()], vec![])
         );
     }
 
     #[test]
     fn published_ports_are_exposed() {
-        let config = merged(
+        let config = merge_json_configs(
             r#"{"HostConfig":{"PortBindings":{"80/tcp":null}}}"#,
             r#"{"ExposedPorts":{"53/udp":{}}}"#,
         );

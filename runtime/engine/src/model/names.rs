@@ -87,7 +87,7 @@ fn is_full_id(reference: &str) -> bool {
 }
 
 /// Whether a container may have this name (without its slash): two characters at least.
-pub(crate) fn is_valid(name: &str) -> bool {
+pub(crate) fn is_valid_container_name(name: &str) -> bool {
     let mut bytes = name.bytes();
     bytes.next().is_some_and(|byte| byte.is_ascii_alphanumeric())
         && name.len() >= 2
@@ -119,12 +119,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn valid_names() {
+    fn container_names_are_validated() {
         for name in ["ab", "a1", "9x", "web_1.2-3"] {
-            assert!(is_valid(name), "{name}");
+            assert!(is_valid_container_name(name), "{name}");
         }
         for name in ["", "a", "_a", ".a", "-a", "a b", "a/b", "ä1", "/web"] {
-            assert!(!is_valid(name), "{name}");
+            assert!(!is_valid_container_name(name), "{name}");
         }
     }
 
@@ -154,7 +154,7 @@ mod tests {
         let mut names = Names::default();
         for _ in 0..3 {
             let name = names.generate(5);
-            assert!(is_valid(&name));
+            assert!(is_valid_container_name(&name));
             assert_eq!(names.id_by_name(&name), None);
             names.reserve(&name, "x");
         }

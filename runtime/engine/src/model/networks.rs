@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use berth_plan::ipam::{Pool, overlap};
-use berth_plan::{Endpoint, Endpoint6};
+use berth_plan::{Endpoint, Ipv6Endpoint};
 use serde::{Deserialize, Serialize};
 
 use crate::model::address_pool::{AddressPool, TakenSubnets};
-use crate::model::attachments::{Attachment, BRIDGE, BRIDGE_NETWORK_ID};
+use crate::model::attachments::{Attachment, BRIDGE_NETWORK_ID, BRIDGE_NETWORK_NAME};
 use crate::model::container::Address;
 use crate::model::names::SHORT_ID_LEN;
 use crate::model::network_failure::{MAX_NETWORKS, NetworkFailure};
@@ -147,16 +147,16 @@ pub(crate) enum NetworkPhase {
 
 /// A network with its addresses.
 #[derive(Debug)]
-struct Entry {
+struct NetworkEntry {
     network: Network,
     pool: Pool,
     /// The container and endpoint that hold each allocated address.
-    owners: BTreeMap<IpAddr, Owner>,
+    owners: BTreeMap<IpAddr, AddressOwner>,
     phase: NetworkPhase,
 }
 
 #[derive(Debug, Clone)]
-struct Owner {
+struct AddressOwner {
     container: String,
     endpoint_id: String,
 }
@@ -164,12 +164,12 @@ struct Owner {
 /// All networks of an engine.
 #[derive(Debug)]
 pub(crate) struct Networks {
-    by_id: BTreeMap<String, Entry>,
+    by_id: BTreeMap<String, NetworkEntry>,
     pools: Vec<AddressPool>,
     changes: u64,
 }
 
-impl Entry {
+impl NetworkEntry {
     /// Whether this container holds the address, possibly from a previous run still being torn down.
     fn is_held_by(&self, address: IpAddr, container: &str) -> bool {
         let owner = self.owners.get(&address);
@@ -218,7 +218,7 @@ impl Network {
     pub(crate) fn default_bridge(subnet: Subnet, bridge: &str) -> Self {
         Self {
             id: BRIDGE_NETWORK_ID.to_owned(),
-            name: BRIDGE.to_owned(),
+            name: BRIDGE_NETWORK_NAME.to_owned(),
             created: 0,
             labels: BTreeMap::new(),
             options: BTreeMap::from([
@@ -290,7 +290,7 @@ impl Networks {
 
     /// Adds a network.
     pub(crate) fn insert(&mut self, network: Network, phase: NetworkPhase) {
-        let entry = Entry {
+        let entry = NetworkEntry {
             pool: network.new_address_pool(),
             owners: BTreeMap::new(),
             phase,
@@ -358,7 +358,8 @@ impl Networks {
 
     /// Rejects a new network if its name is reserved or taken, or the limit is reached.
     pub(crate) fn check_can_create(&self, name: &str) -> Result<(), NetworkFailure> {
-        if PSEUDO_NETWORKS.iter().any(|(pseudo, _)| *pseudo == name) || ["default", BRIDGE].contains(&name) {
+        if PSEUDO_NETWORKS.iter().any(|(pseudo, _)| *pseudo == name) || ["default", BRIDGE_NETWORK_NAME].contains(&name)
+        {
             return Err(NetworkFailure::PredefinedName(name.to_owned()));
         }
         if self.by_id.values().any(|entry| entry.network.name == name) {
@@ -386,7 +387,7 @@ impl Networks {
     }
 
     /// A subnet that neither a network nor the host uses.
-    pub(crate) fn free_subnet(&self, used: &[(Ipv4Addr, u8)]) -> Option<(Ipv4Addr, u8)> {
+    pub(crate) fn find_free_subnet(&self, used: &[(Ipv4Addr, u8)]) -> Option<(Ipv4Addr, u8)> {
         let own = self.by_id.values().map(|entry| entry.network.subnet);
         let taken = TakenSubnets::new(own.chain(used.iter().copied()));
         let mut subnets = self.pools.iter().flat_map(|pool| pool.subnets(0));
@@ -440,7 +441,7 @@ impl Networks {
             (ipv6, candidate)
         }) {
             None => None,
-            Some((ipv6, Some(candidate))) => Some(Endpoint6 {
+            Some((ipv6, Some(candidate))) => Some(Ipv6Endpoint {
                 address: candidate,
                 prefix_len: ipv6.subnet.1,
                 gateway: ipv6.gateway,
@@ -451,11 +452,11 @@ impl Networks {
             }
         };
         let mac = attachment.mac.unwrap_or_else(|| mac_from_ipv4(address));
-        let owner = Owner {
+        let owner = AddressOwner {
             container: container.to_owned(),
             endpoint_id: endpoint_id.clone(),
         };
-        let ipv6_address = ipv6.as_ref().map(|ipv6: &Endpoint6| IpAddr::V6(ipv6.address));
+        let ipv6_address = ipv6.as_ref().map(|ipv6: &Ipv6Endpoint| IpAddr::V6(ipv6.address));
         for taken in ipv6_address.into_iter().chain([address.into()]) {
             entry.owners.insert(taken, owner.clone());
         }
@@ -486,7 +487,7 @@ impl Networks {
     /// Marks the address of an adopted running container as allocated.
     pub(crate) fn reserve(&mut self, address: &Address, container: &str) {
         if let Some(entry) = self.by_id.get_mut(&address.network) {
-            let owner = Owner {
+            let owner = AddressOwner {
                 container: container.to_owned(),
                 endpoint_id: address.endpoint_id.clone(),
             };

@@ -46,7 +46,7 @@ pub(crate) struct Process {
 
 /// Host data needed to format processes.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Host {
+pub(crate) struct PsHostInfo {
     users: BTreeMap<u32, String>,
     /// Boot time, in Unix seconds.
     booted: u64,
@@ -55,7 +55,7 @@ pub(crate) struct Host {
     memory: u64,
 }
 
-impl Host {
+impl PsHostInfo {
     /// Reads the boot time and user names from the contents of `/proc/stat` and `/etc/passwd`.
     pub(crate) fn new(stat: &str, passwd: &str, memory: u64, now: i64) -> Self {
         let booted = stat.lines().find_map(|line| line.strip_prefix("btime "));
@@ -126,12 +126,12 @@ pub(crate) fn parse(stat: &str, status: &str, arguments: &[u8]) -> Option<Proces
 
 impl Process {
     /// Seconds since the process started.
-    fn age(&self, host: &Host) -> u64 {
+    fn age(&self, host: &PsHostInfo) -> u64 {
         host.now.saturating_sub(host.booted + self.started / TICKS_PER_SECOND)
     }
 
     /// Average CPU usage over the process's lifetime, in thousandths of a CPU.
-    fn cpu_permille(&self, host: &Host) -> u64 {
+    fn cpu_permille(&self, host: &PsHostInfo) -> u64 {
         let lifetime = self.age(host).saturating_mul(TICKS_PER_SECOND);
         self.cpu_time
             .saturating_mul(1000)
@@ -154,7 +154,7 @@ impl Process {
     }
 
     /// The `STAT` column: the state letter and its flags.
-    fn stat_flags(&self) -> String {
+    fn format_stat_column(&self) -> String {
         let mut marks = self.state.to_string();
         let pid = i64::from(self.pid);
         for (flag, set) in [
@@ -177,16 +177,17 @@ impl Process {
 pub(crate) mod tests {
     use super::*;
 
-    const STAT: &str = "41 (a (b) c) S 7 41 41 34816 41 4194304 100 0 0 0 250 50 0 0 20 0 3 0 500 8192000 300 1";
-    const STATUS: &str = "Name:\ta\nUid:\t1000\t1001\t0\t0\nGid:\t5\t6\t0\t0\nVmLck:\t       0 kB\n";
+    const SAMPLE_PROC_STAT: &str =
+        "41 (a (b) c) S 7 41 41 34816 41 4194304 100 0 0 0 250 50 0 0 20 0 3 0 500 8192000 300 1";
+    const SAMPLE_PROC_STATUS: &str = "Name:\ta\nUid:\t1000\t1001\t0\t0\nGid:\t5\t6\t0\t0\nVmLck:\t       0 kB\n";
 
-    pub(super) fn sample() -> Process {
-        parse(STAT, STATUS, b"a\0-x\0y z\0").expect("a process")
+    pub(super) fn sample_process() -> Process {
+        parse(SAMPLE_PROC_STAT, SAMPLE_PROC_STATUS, b"a\0-x\0y z\0").expect("a process")
     }
 
     #[test]
     fn parses_stat_and_status() {
-        let process = sample();
+        let process = sample_process();
         assert_eq!((process.pid, process.parent, process.uid), (41, 7, 1001));
         assert_eq!(
             (process.name.as_str(), process.command.as_str()),
@@ -194,18 +195,22 @@ pub(crate) mod tests {
         );
         assert_eq!((process.cpu_time, process.started, process.threads), (300, 500, 3));
         assert_eq!(process.terminal_name(), "pts/0");
-        assert_eq!(process.stat_flags(), "Ssl+");
-        let none = parse(STAT, STATUS, b"").expect("a process");
+        assert_eq!(process.format_stat_column(), "Ssl+");
+        let none = parse(SAMPLE_PROC_STAT, SAMPLE_PROC_STATUS, b"").expect("a process");
         assert_eq!(none.command, "[a (b) c]");
     }
 
     #[test]
     fn truncated_input_does_not_panic() {
-        for cut in 0..STAT.len() - 2 {
-            if let Some(process) = parse(&STAT[..cut], STATUS, b"\xff\xfe") {
+        for cut in 0..SAMPLE_PROC_STAT.len() - 2 {
+            if let Some(process) = parse(&SAMPLE_PROC_STAT[..cut], SAMPLE_PROC_STATUS, b"\xff\xfe") {
                 assert_eq!(process.pid, 41);
             }
-            parse(&STAT[cut..], &STATUS[cut.min(STATUS.len())..], b"x");
+            parse(
+                &SAMPLE_PROC_STAT[cut..],
+                &SAMPLE_PROC_STATUS[cut.min(SAMPLE_PROC_STATUS.len())..],
+                b"x",
+            );
         }
     }
 }

@@ -9,11 +9,11 @@ pub use berth_wire::registration::{InstanceState, RegisteredPort, Registration, 
 
 /// The result of the last attempt to write the service registrations to the store; `None` if no announcer
 /// task is running to write them.
-pub(crate) type LastAnnounceResult = Option<AnnounceResult>;
+pub(crate) type LastRegistrationWrite = Option<RegistrationWriteResult>;
 
 /// The result of writing a list of service registrations to the store.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct AnnounceResult {
+pub(crate) struct RegistrationWriteResult {
     pub(crate) registrations: Registrations,
     /// The store was unavailable, so the list's changes are not written.
     pub(crate) store_unavailable: bool,
@@ -21,26 +21,26 @@ pub(crate) struct AnnounceResult {
     pub(crate) wait_timed_out: Arc<AtomicBool>,
 }
 
-/// Creates a [`Confirmation`] each time an announcer (the task that writes service registrations to the store) starts.
+/// Creates a [`RegistrationAcker`] each time an announcer (the task that writes service registrations to the store) starts.
 #[derive(Debug, Clone)]
-pub struct Confirmations(pub(crate) Arc<watch::Sender<LastAnnounceResult>>);
+pub struct RegistrationAckChannel(pub(crate) Arc<watch::Sender<LastRegistrationWrite>>);
 
-impl Confirmations {
+impl RegistrationAckChannel {
     /// Returns the handle through which a newly started announcer task reports its writes to the store.
     #[must_use]
-    pub fn attach_announcer(&self) -> Confirmation {
-        Confirmation::new(Arc::clone(&self.0))
+    pub fn create_acker(&self) -> RegistrationAcker {
+        RegistrationAcker::new(Arc::clone(&self.0))
     }
 }
 
 /// Handle through which the announcer task reports that it has written service registrations to the store.
 /// While the handle exists, starts and stops of registered containers briefly wait for that report.
 #[derive(Debug)]
-pub struct Confirmation(Arc<watch::Sender<LastAnnounceResult>>);
+pub struct RegistrationAcker(Arc<watch::Sender<LastRegistrationWrite>>);
 
-impl Confirmation {
-    pub(crate) fn new(confirmed: Arc<watch::Sender<LastAnnounceResult>>) -> Self {
-        confirmed.send_replace(Some(AnnounceResult::default()));
+impl RegistrationAcker {
+    pub(crate) fn new(confirmed: Arc<watch::Sender<LastRegistrationWrite>>) -> Self {
+        confirmed.send_replace(Some(RegistrationWriteResult::default()));
         Self(confirmed)
     }
 
@@ -55,7 +55,7 @@ impl Confirmation {
     }
 
     fn report(&self, registrations: Registrations, store_unavailable: bool) {
-        self.0.send_replace(Some(AnnounceResult {
+        self.0.send_replace(Some(RegistrationWriteResult {
             registrations,
             store_unavailable,
             wait_timed_out: Arc::default(),
@@ -63,7 +63,7 @@ impl Confirmation {
     }
 }
 
-impl Drop for Confirmation {
+impl Drop for RegistrationAcker {
     fn drop(&mut self) {
         self.0.send_replace(None);
     }

@@ -18,7 +18,7 @@ const MAX_SERVICES: u8 = 64;
 const MAX_PORTS: usize = 64;
 
 /// Discovers and proxies remote services.
-pub trait Services: Debug + Send + Sync {
+pub trait RemoteServices: Debug + Send + Sync {
     /// Waits briefly for the list of services to load.
     fn wait_until_loaded(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
 

@@ -12,7 +12,7 @@ pub type StartDecision = Pin<Box<dyn Future<Output = bool> + Send>>;
 
 /// Lets the cluster delay or veto container starts, since containers may have moved to another host while the
 /// engine was down.
-pub trait StartGate: Debug + Send + Sync {
+pub trait ClusterStartControl: Debug + Send + Sync {
     /// Called before the engine starts this container at boot. `None` lets it start immediately.
     fn defer_start(&self, id: &str) -> Option<StartDecision>;
 
@@ -22,7 +22,7 @@ pub trait StartGate: Debug + Send + Sync {
 
     /// Whether the container was scheduled by the cluster. Such a container stays stopped after a manual
     /// stop, even with `--restart always`.
-    fn is_placed(&self, id: &str) -> bool;
+    fn is_cluster_scheduled(&self, id: &str) -> bool;
 
     /// Whether prune must keep a stopped container because it is moving or waiting to start.
     fn is_protected_from_prune(&self, id: &str) -> bool;

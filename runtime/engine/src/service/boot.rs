@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 
 use crate::model::boot_order::{Dependencies, depends_on_other_containers};
 use crate::model::inputs::LifecycleOperation;
-use crate::model::start_gate::StartGate;
+use crate::model::start_gate::ClusterStartControl;
 use crate::service::handle::Handle;
 
 /// How long a container waits for its dependencies at engine startup before it starts anyway, so that an
@@ -25,7 +25,7 @@ const MAX_CONCURRENT_STARTS: usize = 4;
 
 /// Starts the containers, oldest first. Those with dependencies or held by the `StartGate` wait independently
 /// of the rest.
-pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc<dyn StartGate>>) {
+pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc<dyn ClusterStartControl>>) {
     let gate = gate.as_deref();
     let all = handle.list().await.unwrap_or_default();
     let dependencies: BTreeMap<&str, Dependencies> = all
@@ -51,7 +51,8 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
         // A container with links or shared namespaces begins a new batch, so that the older containers it
         // depends on have been started first.
         for batch in unblocked.chunk_by(|_, next| !dependents.contains(next)) {
-            let starts = stream::iter(batch).for_each_concurrent(MAX_CONCURRENT_STARTS, |id| start(&handle, id, gate));
+            let starts = stream::iter(batch)
+                .for_each_concurrent(MAX_CONCURRENT_STARTS, |id| autostart_container(&handle, id, gate));
             starts.await;
         }
     };
@@ -70,13 +71,13 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
                     tracing::warn!(container = id, "dependencies are not ready; starting anyway");
                 }
             }
-            start(handle, id, gate).await;
+            autostart_container(handle, id, gate).await;
         }
     });
     tokio::join!(unblocked, join_all(waiting));
 }
 
-async fn start(handle: &Handle, id: &str, gate: Option<&dyn StartGate>) {
+async fn autostart_container(handle: &Handle, id: &str, gate: Option<&dyn ClusterStartControl>) {
     if let Err(error) = handle
         .apply_lifecycle_operation(id, LifecycleOperation::StartByPolicy)
         .await

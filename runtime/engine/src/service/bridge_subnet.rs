@@ -27,7 +27,7 @@ const LEGACY_SUBNET: Subnet = Subnet {
 
 /// Address pools searched in order for the default bridge's subnet. They avoid the subnets that Docker
 /// allocates first. A /20 is ample: it has four times as many addresses as a Linux bridge can have ports.
-const POOLS: [AddressPool; 2] = [
+const BRIDGE_SUBNET_POOLS: [AddressPool; 2] = [
     AddressPool::new([172, 24, 0, 0], 13, 20),
     AddressPool::new([192, 168, 0, 0], 16, 20),
 ];
@@ -83,17 +83,17 @@ fn select_initial_subnet(config: &EngineConfig, is_lost: bool) -> Result<Subnet,
     }
     let machine = MACHINE_ID_PATHS
         .iter()
-        .find_map(|path| machine_id(&fs::read_to_string(path).ok()?));
+        .find_map(|path| parse_machine_id(&fs::read_to_string(path).ok()?));
     // Without a machine ID, start from a random offset. The subnet is still stable, because it is saved.
-    let start = start_offset(&machine.unwrap_or_else(new_id), &config.bridge);
+    let start = subnet_search_offset(&machine.unwrap_or_else(new_id), &config.bridge);
     let pools = match &config.address_pools[..] {
-        [] => &POOLS[..],
+        [] => &BRIDGE_SUBNET_POOLS[..],
         pools => pools,
     };
     Ok(choose_free_subnet(pools, &taken, start))
 }
 
-fn machine_id(text: &str) -> Option<String> {
+fn parse_machine_id(text: &str) -> Option<String> {
     let id = text.trim();
     let is_valid = id.len() == MACHINE_ID_LEN && id.bytes().all(|digit| digit.is_ascii_hexdigit());
     is_valid.then(|| id.to_owned())
@@ -101,7 +101,7 @@ fn machine_id(text: &str) -> Option<String> {
 
 /// Where the search for a free subnet starts: a hash of the machine ID and the bridge name. Engines on one
 /// host thus start at different offsets and avoid taking a stopped engine's subnet.
-fn start_offset(machine: &str, bridge: &str) -> u64 {
+fn subnet_search_offset(machine: &str, bridge: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     (machine, bridge).hash(&mut hasher);
     hasher.finish()
@@ -137,7 +137,7 @@ mod tests {
     }
 
     fn chosen_subnet(taken: &[UsedSubnet], start: u64) -> String {
-        choose_free_subnet(&POOLS, taken, start).to_string()
+        choose_free_subnet(&BRIDGE_SUBNET_POOLS, taken, start).to_string()
     }
 
     #[test]
@@ -164,20 +164,26 @@ mod tests {
     fn start_offset_depends_on_host_and_bridge() {
         let machines = (0..64_u32).map(|number| format!("{number:032x}"));
         let chosen: BTreeSet<String> = machines
-            .map(|id| chosen_subnet(&[], start_offset(&id, "berth0")))
+            .map(|id| chosen_subnet(&[], subnet_search_offset(&id, "berth0")))
             .collect();
         assert!(chosen.len() > 32, "{chosen:?}");
         let machine = "3d1219c7c4c5404aaa1f6d2a48adfda4";
-        assert_eq!(start_offset(machine, "berth0"), start_offset(machine, "berth0"));
-        assert_ne!(start_offset(machine, "berth0"), start_offset(machine, "berth1"));
+        assert_eq!(
+            subnet_search_offset(machine, "berth0"),
+            subnet_search_offset(machine, "berth0")
+        );
+        assert_ne!(
+            subnet_search_offset(machine, "berth0"),
+            subnet_search_offset(machine, "berth1")
+        );
     }
 
     #[test]
     fn invalid_machine_ids_are_ignored() {
         let id = "3d1219c7c4c5404aaa1f6d2a48adfda4";
-        assert_eq!(machine_id(&format!("{id}\n")).as_deref(), Some(id));
+        assert_eq!(parse_machine_id(&format!("{id}\n")).as_deref(), Some(id));
         for other in ["", "uninitialized\n", "3d12"] {
-            assert_eq!(machine_id(other), None);
+            assert_eq!(parse_machine_id(other), None);
         }
     }
 }

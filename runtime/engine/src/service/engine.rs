@@ -10,12 +10,12 @@ use berth_plan::{HostFeatures, IdMap};
 use berth_registry::Registries;
 use tokio::sync::{mpsc, watch};
 
-use crate::host::actions::{self, Actions, InitProgram, PortAllocator, Shared};
+use crate::host::actions::{self, Actions, InitProgram, PortAllocator, SharedHostState};
 use crate::host::claims::EngineDirectoryLocks;
 use crate::host::directories::Directories;
 use crate::host::dns::{ContainerAddresses, Resolvers};
 use crate::host::reconcile;
-use crate::host::relays::Relays;
+use crate::host::relays::PortProxies;
 use crate::host::rootfs_locks::RootfsLocks;
 use crate::host::roots::RootfsMounts;
 use crate::host::service_links::ServiceLinks;
@@ -27,7 +27,7 @@ use crate::model::error::EngineError;
 use crate::model::execs::Execs;
 use crate::model::inputs::{Input, LifecycleOperation};
 use crate::model::networks::{Network, Networks};
-use crate::model::registration::{Confirmations, LastAnnounceResult, Registrations};
+use crate::model::registration::{LastRegistrationWrite, RegistrationAckChannel, Registrations};
 use crate::model::subnet::Subnet;
 use crate::service::boot;
 use crate::service::engine_handle::EngineHandle;
@@ -36,9 +36,9 @@ use crate::service::event_loop::{DnsState, EventLoop, PendingReplies, Registrati
 use crate::service::events::Events;
 use crate::service::handle::{Handle, INPUT_QUEUE_CAPACITY};
 use crate::service::records::Records;
-use crate::service::recover::{Recovered, recover};
-use crate::service::restore::restore;
-use crate::service::startup_claims::{StartupClaims, containers_dir};
+use crate::service::recover::{RecoveredEngineState, recover};
+use crate::service::restore::restore_lost_records;
+use crate::service::startup_claims::{ReservedHostResources, containers_dir};
 
 /// The built-in image's name.
 const BUILTIN_IMAGE_NAME: &str = "berth/hello:latest";
@@ -57,7 +57,7 @@ pub enum ShutdownMode {
 pub struct Engine {
     handle: EngineHandle,
     registrations: watch::Receiver<Registrations>,
-    confirmed: Arc<watch::Sender<LastAnnounceResult>>,
+    confirmed: Arc<watch::Sender<LastRegistrationWrite>>,
     event_loop: JoinHandle<()>,
     /// Running containers that have no record.
     orphans: Vec<String>,
@@ -71,7 +71,7 @@ struct PreparedEngine {
     host_info: Arc<HostFeatures>,
     events: Arc<Events>,
     registrations: watch::Receiver<Registrations>,
-    confirmed: Arc<watch::Sender<LastAnnounceResult>>,
+    confirmed: Arc<watch::Sender<LastRegistrationWrite>>,
     to_remove: Vec<String>,
     due: Vec<String>,
     orphans: Vec<String>,
@@ -92,7 +92,7 @@ impl Engine {
         let runtime = tokio::runtime::Handle::current();
         let settings = config.clone();
         let prepared = tokio::task::spawn_blocking(move || {
-            let mut prepared = prepare(&settings, runtime, weak)?;
+            let mut prepared = prepare_engine(&settings, runtime, weak)?;
             // Publish the registrations before anything subscribes: an initially empty list would remove the
             // already running containers from service discovery.
             prepared.event_loop.publish_registrations();
@@ -105,10 +105,10 @@ impl Engine {
             .name("engine-loop".to_owned())
             .spawn(move || event_loop.run(queue))
             .map_err(EngineError::Thread)?;
-        prepared.actions.sweep_volumes();
-        prepared.actions.collect_unused_layers();
-        prepared.actions.follow_deadlines();
-        tokio::spawn(remove_all(handle.clone(), prepared.to_remove));
+        prepared.actions.delete_leftover_volumes();
+        prepared.actions.enable_layer_gc();
+        prepared.actions.spawn_deadline_forwarder();
+        tokio::spawn(force_remove_containers(handle.clone(), prepared.to_remove));
         tokio::spawn(boot::start_all(handle.clone(), prepared.due, config.gate));
         let handle = EngineHandle::new(
             handle,
@@ -148,16 +148,16 @@ impl Engine {
 
     /// The channel on which the announcer task reports that it has written service registrations to the store.
     #[must_use]
-    pub fn confirmations(&self) -> Confirmations {
-        Confirmations(Arc::clone(&self.confirmed))
+    pub fn registration_ack_channel(&self) -> RegistrationAckChannel {
+        RegistrationAckChannel(Arc::clone(&self.confirmed))
     }
 
     /// Stops accepting changes and, depending on `mode`, stops the containers. Clients waiting on them still
     /// see the exits.
     pub async fn close(self, mode: ShutdownMode) -> ClosedEngine {
-        let busy = self.handle.handle.close().await.unwrap_or_default();
+        let busy = self.handle.handle.begin_shutdown().await.unwrap_or_default();
         if mode == ShutdownMode::StopAndTeardown {
-            stop_all(&self.handle.handle, &busy).await;
+            stop_containers(&self.handle.handle, &busy).await;
         }
         let in_use = !busy.is_empty() || self.has_running_orphans().await;
         ClosedEngine {
@@ -169,7 +169,7 @@ impl Engine {
     async fn has_running_orphans(&self) -> bool {
         let (actions, orphans) = (self.handle.actions.clone(), self.orphans.clone());
         let runs = move || orphans.iter().any(|id| actions.check_running(id).is_ok());
-        self.handle.actions.blocking(runs).await.unwrap_or_default()
+        self.handle.actions.run_blocking(runs).await.unwrap_or_default()
     }
 
     /// Stops the engine. Without a running container everything is torn down in either mode.
@@ -203,7 +203,7 @@ impl ClosedEngine {
     }
 }
 
-async fn stop_all(handle: &Handle, ids: &[String]) {
+async fn stop_containers(handle: &Handle, ids: &[String]) {
     let stops = ids.iter().map(|id| async move {
         if let Err(error) = handle
             .apply_lifecycle_operation(
@@ -227,7 +227,7 @@ async fn remove_outdated_builtins(handle: EngineHandle) {
     }
 }
 
-async fn remove_all(handle: Handle, ids: Vec<String>) {
+async fn force_remove_containers(handle: Handle, ids: Vec<String>) {
     for id in ids {
         let removal = LifecycleOperation::Remove {
             force: true,
@@ -255,21 +255,21 @@ fn load_apparmor_profile() {
     }
 }
 
-fn prepare(
+fn prepare_engine(
     config: &EngineConfig,
     runtime: tokio::runtime::Handle,
     inputs: mpsc::WeakSender<Input>,
 ) -> Result<PreparedEngine, EngineError> {
-    let claimed = StartupClaims::acquire(config)?;
+    let claimed = ReservedHostResources::acquire(config)?;
     let (subnet, starts) = (claimed.subnet, Arc::new(StartTracker::default()));
     load_apparmor_profile();
     let (host_info, users) = users::probe_host(config)?;
     let mut records = Records::open(&config.data_dir)?;
     let images = open_images(config, &starts).map_err(EngineError::Images)?;
-    let volumes = Volumes::open(&config.data_dir.join("volumes"))?.owned_by(config.users.map(IdMap::root));
+    let volumes = Volumes::open(&config.data_dir.join("volumes"))?.with_owner(config.users.map(IdMap::root_host_ids));
     let (launcher, adopted, claims) = open_launcher(config, claimed, inputs.clone())?;
     let actions = Actions {
-        shared: Arc::new(Shared {
+        shared: Arc::new(SharedHostState {
             launcher,
             gate: config.gate.clone(),
             with_deadline: std::sync::Mutex::default(),
@@ -282,7 +282,7 @@ fn prepare(
             init: InitProgram::new(config.executable.clone(), config.data_dir.join("init")),
             facts: Arc::clone(&host_info),
             resolvers: Resolvers::new(runtime.clone(), config.names.clone()),
-            relays: Relays::new(runtime.clone()),
+            relays: PortProxies::new(runtime.clone()),
             service_links: ServiceLinks::new(runtime.clone(), config.services.clone()),
             ports: PortAllocator::default(),
             runtime,
@@ -339,8 +339,8 @@ fn recover_previous_state(
     records: &mut Records,
     adopted: Vec<AdoptedContainer>,
     actions: &Actions,
-) -> Result<(Networks, Recovered), EngineError> {
-    restore(records, &actions.shared.directories, &adopted);
+) -> Result<(Networks, RecoveredEngineState), EngineError> {
+    restore_lost_records(records, &actions.shared.directories, &adopted);
     let recorded = records.load_networks()?;
     for network in &recorded {
         actions.restore_network(network);
@@ -356,10 +356,10 @@ fn recover_previous_state(
 
 fn open_launcher(
     config: &EngineConfig,
-    claimed: StartupClaims,
+    claimed: ReservedHostResources,
     inputs: mpsc::WeakSender<Input>,
 ) -> Result<(Launcher, Vec<AdoptedContainer>, Arc<EngineDirectoryLocks>), EngineError> {
-    let StartupClaims {
+    let ReservedHostResources {
         claims,
         subnet,
         resources: holdings,
@@ -386,12 +386,12 @@ fn open_launcher(
             // shim), so no exit is lost.
             drop(inputs.blocking_send(Input::Exited {
                 id,
-                exit: actions::process_exit(&exit),
+                exit: actions::convert_exit_status(&exit),
             }));
         }
     };
     let (launcher, adopted) = Launcher::open(host, lost, on_report).map_err(EngineError::Host)?;
-    claims.write(&config.data_dir, &holdings, &adopted)?;
+    claims.record_ownership(&config.data_dir, &holdings, &adopted)?;
     drop(turn);
     Ok((launcher, adopted, Arc::new(claims)))
 }

@@ -27,18 +27,18 @@ use crate::model::error::Failure;
 use crate::service::events::Events;
 use crate::service::handle::Handle;
 
-pub use commit::Commit;
+pub use commit::ContainerCommitOptions;
 pub use containers::{Containers, ProcessTable};
 pub use execs::{ClaimedExec, Execs};
-pub use files::{Export, Files};
-pub use images::{Images, Import};
+pub use files::{Files, RootfsExport};
+pub use images::{ImageImportOptions, Images};
 use layer_jobs::LayerJobs;
 pub use layer_jobs::LayerStage;
 pub use networks::Networks;
 pub use pull::{PullEvent, PullRequest};
 pub use push::{PushEvent, PushRequest};
 pub use volumes::Volumes;
-pub use wait::{Condition, ExitWaiter};
+pub use wait::{ContainerWaitCondition, ExitWaiter};
 
 /// Sends a progress event. Fails, cancelling the operation, if the receiver is gone.
 pub(crate) async fn send_progress<T>(events: &mpsc::Sender<T>, event: T) -> Result<(), Failure> {
@@ -112,8 +112,8 @@ impl EngineHandle {
 
     /// The limits on concurrent connections through the engine's userland proxies.
     #[must_use]
-    pub fn relay_slots(&self) -> &RelaySlots {
-        self.actions.shared.relays.slots()
+    pub fn proxy_connection_limits(&self) -> &RelaySlots {
+        self.actions.shared.relays.connection_limits()
     }
 
     /// The API for container operations.

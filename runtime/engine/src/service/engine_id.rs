@@ -14,7 +14,7 @@ const ENGINE_ID_FILE: &str = "engine-id";
 pub(crate) fn load_or_create_id(data_dir: &Path) -> String {
     let path = data_dir.join(ENGINE_ID_FILE);
     match fs::read_to_string(&path) {
-        Ok(stored) if is_id(stored.trim()) => return stored.trim().to_owned(),
+        Ok(stored) if has_uuid_format(stored.trim()) => return stored.trim().to_owned(),
         Ok(_) => tracing::warn!(path = %path.display(), "invalid engine ID file; generating a new ID"),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => {
@@ -29,7 +29,7 @@ pub(crate) fn load_or_create_id(data_dir: &Path) -> String {
     id
 }
 
-fn is_id(text: &str) -> bool {
+fn has_uuid_format(text: &str) -> bool {
     text.len() == 36 && text.chars().all(|letter| letter == '-' || letter.is_ascii_hexdigit())
 }
 
@@ -57,7 +57,7 @@ mod tests {
         let temp_dir = tempfile::tempdir().expect("a directory");
         let other = tempfile::tempdir().expect("a directory");
         let id = load_or_create_id(temp_dir.path());
-        assert!(is_id(&id) && id.as_bytes()[14] == b'4', "{id}");
+        assert!(has_uuid_format(&id) && id.as_bytes()[14] == b'4', "{id}");
         assert_eq!(load_or_create_id(temp_dir.path()), id);
         assert_ne!(load_or_create_id(other.path()), id);
         fs::write(temp_dir.path().join(ENGINE_ID_FILE), "").expect("emptied");

@@ -37,14 +37,14 @@ use tokio::sync::{mpsc, watch};
 use crate::host::actions::Actions;
 use crate::host::proc;
 use crate::model::container::{Container, NetworkState, RunState, Status};
-use crate::model::damping::Damping;
+use crate::model::damping::FlapDamping;
 use crate::model::error::{Failure, LaunchFailureKind, RecordError};
 use crate::model::execs::Execs;
 use crate::model::inputs::{Command, Input, ProcessExit, Reply};
 use crate::model::lifecycle::{self, Lifecycle, Outcome, Phase, Ticket};
 use crate::model::names::Names;
 use crate::model::networks::Networks;
-use crate::model::registration::{LastAnnounceResult, Registration, Registrations};
+use crate::model::registration::{LastRegistrationWrite, Registration, Registrations};
 use crate::model::restart::Policy;
 use crate::service::events::Events;
 use crate::service::records::Records;
@@ -68,7 +68,7 @@ pub(crate) struct EventLoop {
     pub(crate) events: Arc<Events>,
     pub(crate) registrations: watch::Sender<Registrations>,
     /// The result of the latest attempt to write the service registrations to the store.
-    pub(crate) confirmed: watch::Receiver<LastAnnounceResult>,
+    pub(crate) confirmed: watch::Receiver<LastRegistrationWrite>,
     pub(crate) waiting: HashMap<Ticket, Reply<Outcome>>,
     /// Replies waiting for the next fsync.
     pub(crate) pending_replies: PendingReplies,
@@ -84,7 +84,7 @@ pub(crate) struct EventLoop {
 
 /// One container in memory.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct ContainerEntry {
     pub(crate) container: Arc<Container>,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) run: watch::Sender<RunState>,
@@ -107,14 +107,14 @@ pub(crate) struct Entry {
     /// The previous run's service discovery registration, kept while the container restarts.
     pub(crate) retained_registration: Option<Arc<Registration>>,
     /// Flap damping for health changes.
-    pub(crate) damping: Damping,
+    pub(crate) damping: FlapDamping,
     /// Flap damping for crash loops.
-    pub(crate) exit_damping: Damping,
+    pub(crate) exit_damping: FlapDamping,
     /// The container's last published service discovery registration.
     pub(crate) listed: Option<Arc<Registration>>,
 }
 
-impl Entry {
+impl ContainerEntry {
     /// Builds the entry from a container's record.
     pub(crate) fn new(container: Container) -> Self {
         let running = container.run.status == Status::Running;
@@ -122,7 +122,7 @@ impl Entry {
         let lifecycle = if running {
             let lifecycle = Lifecycle::running(auto_remove);
             if container.run.paused {
-                lifecycle.frozen()
+                lifecycle.with_paused_state()
             } else {
                 lifecycle
             }
@@ -142,7 +142,7 @@ impl Entry {
         let run_started = Instant::now();
         let pid = u32::try_from(run.pid).ok().filter(|_| running);
         let run_started = pid
-            .and_then(proc::age)
+            .and_then(proc::process_age)
             .and_then(|age| run_started.checked_sub(age))
             .unwrap_or(run_started);
         Self {
@@ -158,8 +158,8 @@ impl Entry {
             probe_generation: 0,
             drops_volumes,
             retained_registration: None,
-            damping: Damping::for_health(),
-            exit_damping: Damping::for_exits(),
+            damping: FlapDamping::for_health(),
+            exit_damping: FlapDamping::for_exits(),
             listed: None,
         }
     }
@@ -177,7 +177,7 @@ impl EventLoop {
         for id in self.containers.keys() {
             self.start_log_forwarding(id);
         }
-        self.flush_or_schedule();
+        self.sync_now_or_schedule();
         while let Some(input) = inputs.blocking_recv() {
             let more = std::iter::from_fn(|| inputs.try_recv().ok());
             for input in std::iter::once(input).chain(more).take(MAX_INPUTS_PER_FLUSH) {
@@ -186,13 +186,13 @@ impl EventLoop {
                 }
                 self.handle_input(input);
             }
-            self.flush_or_schedule();
+            self.sync_now_or_schedule();
         }
         self.final_flush();
     }
 
     fn final_flush(&mut self) {
-        self.flush();
+        self.sync_and_send_replies();
         if let Err(error) = self.records.sync() {
             tracing::error!(%error, "cannot save container state at shutdown");
         }
@@ -201,9 +201,9 @@ impl EventLoop {
     pub(crate) fn handle_input(&mut self, input: Input) {
         match input {
             Input::Command(command) => self.handle_command(command),
-            Input::Exited { id, exit } if !self.containers.contains_key(&id) => self.exec_exited(&id, exit.code),
+            Input::Exited { id, exit } if !self.containers.contains_key(&id) => self.on_exec_exited(&id, exit.code),
             Input::Exited { id, exit } => self.on_exited(&id, exit),
-            Input::ExecLaunched { id, result } => self.exec_launched(&id, result),
+            Input::ExecLaunched { id, result } => self.on_exec_launched(&id, result),
             Input::Planned {
                 id,
                 plan,
@@ -221,7 +221,7 @@ impl EventLoop {
             Input::Launched {
                 id,
                 result: Err(failure),
-            } => self.launch_failed(&id, &failure),
+            } => self.on_launch_failed(&id, &failure),
             Input::LimitsChanged {
                 id,
                 result,
@@ -232,20 +232,20 @@ impl EventLoop {
                 let changed = changed.and_then(|()| self.save_updated_options(&id, &changes, true));
                 self.reply_when_durable(reply, changed);
             }
-            Input::Froze { id, ticket, done } => self.step(&id, lifecycle::Input::Froze { ticket, done }),
-            Input::Thawed { id, ticket, done } => self.step(&id, lifecycle::Input::Thawed { ticket, done }),
+            Input::Froze { id, ticket, done } => self.step_lifecycle(&id, lifecycle::Input::Froze { ticket, done }),
+            Input::Thawed { id, ticket, done } => self.step_lifecycle(&id, lifecycle::Input::Thawed { ticket, done }),
             Input::Cleaned { id } => self.on_cleaned_up(&id),
             Input::Disconnected { addresses } => addresses.iter().for_each(|address| self.networks.release(address)),
             Input::Network(input) => self.handle_network_result(input),
-            Input::Hidden { id, done } => self.on_directory_tombstoned(&id, done),
+            Input::Hidden { id, done } => self.on_dir_renamed_for_deletion(&id, done),
             Input::RecordsDue => {
                 self.records_due = false;
-                self.flush();
+                self.sync_and_send_replies();
             }
             // The engine is shutting down, so the container is not restarted until the engine starts again.
             Input::RestartDue { .. } if self.closed => {}
-            Input::RestartDue { id, number } => self.step(&id, lifecycle::Input::RestartDue(number)),
-            Input::GraceOver { id, number } => self.step(&id, lifecycle::Input::GraceOver(number)),
+            Input::RestartDue { id, number } => self.step_lifecycle(&id, lifecycle::Input::RestartDue(number)),
+            Input::GraceOver { id, number } => self.step_lifecycle(&id, lifecycle::Input::GraceOver(number)),
             Input::Stuck { id, exits, reason } => self.on_process_stuck(&id, exits, reason),
             Input::ReturnOverdue { id, exits } => self.expire_retained_registration(&id, exits),
             Input::ProbeDue { id, number } => self.on_probe_due(&id, number),
@@ -255,7 +255,7 @@ impl EventLoop {
                 execs,
                 probed,
             } => self.on_probe_finished(&id, number, &execs, probed),
-            Input::Drained { id, number } => self.step(&id, lifecycle::Input::Drained(number)),
+            Input::Drained { id, number } => self.step_lifecycle(&id, lifecycle::Input::Drained(number)),
             Input::DampingOver { id } => self.on_damping_expired(&id),
             Input::Halt => {}
         }
@@ -288,10 +288,10 @@ impl EventLoop {
                 moves: sets_networks,
                 reply,
             } => {
-                let configured = self.configure(&reference, &request, sets_networks);
+                let configured = self.replace_host_config(&reference, &request, sets_networks);
                 self.reply_when_durable(reply, configured);
             }
-            Command::Find { reference, reply } => drop(reply.send(self.find(&reference))),
+            Command::Find { reference, reply } => drop(reply.send(self.find_container(&reference))),
             Command::List { reply } => {
                 let mut all: Vec<_> = self
                     .containers
@@ -301,8 +301,8 @@ impl EventLoop {
                 all.sort_by(|one, other| other.created.cmp(&one.created).then_with(|| one.id.cmp(&other.id)));
                 drop(reply.send(Ok(all)));
             }
-            Command::Exec(command) => self.exec_command(command),
-            Command::Network(command) => self.network_command(command),
+            Command::Exec(command) => self.handle_exec_command(command),
+            Command::Network(command) => self.handle_network_command(command),
             Command::Close { reply } => {
                 self.closed = true;
                 let busy = self.containers.values().filter(|entry| match entry.lifecycle.phase() {
@@ -330,7 +330,7 @@ impl EventLoop {
     }
 
     /// Changes a container and its record.
-    fn update(&mut self, id: &str, change: impl FnOnce(&mut Container)) -> Result<(), RecordError> {
+    fn update_and_save(&mut self, id: &str, change: impl FnOnce(&mut Container)) -> Result<(), RecordError> {
         self.update_in_memory(id, change);
         self.records.save(&self.containers[id].container)
     }
@@ -340,11 +340,11 @@ impl EventLoop {
     fn update_without_sync(&mut self, id: &str, change: impl FnOnce(&mut Container)) {
         self.update_in_memory(id, change);
         let noted = self.records.save_without_sync(&self.containers[id].container);
-        self.log_unsaved(id, noted);
+        self.log_save_error(id, noted);
     }
 
     /// Applies a client's change, writing the record first, so that a failure leaves the container unchanged.
-    fn try_update(&mut self, id: &str, change: impl FnOnce(&mut Container)) -> Result<(), RecordError> {
+    fn save_then_update(&mut self, id: &str, change: impl FnOnce(&mut Container)) -> Result<(), RecordError> {
         let Some(entry) = self.containers.get_mut(id) else {
             return Ok(());
         };
@@ -360,7 +360,7 @@ impl EventLoop {
 
     /// Logs a failure to save a container's record. Nothing more is done, because a process's start or exit
     /// cannot be rolled back.
-    fn log_unsaved(&self, id: &str, saved: Result<(), RecordError>) {
+    fn log_save_error(&self, id: &str, saved: Result<(), RecordError>) {
         if let Err(error) = saved {
             tracing::error!(container = id, %error, "container record could not be written");
         }

@@ -22,35 +22,35 @@ pub(crate) type EventFilter = Box<dyn Fn(&EventMessage) -> bool + Send>;
 
 /// Recent events and their subscribers. Publishing never blocks on a subscriber.
 #[derive(Debug, Default)]
-pub struct Events(Mutex<State>);
+pub struct Events(Mutex<HistoryAndSubscribers>);
 
 #[derive(Debug, Default)]
-struct State {
+struct HistoryAndSubscribers {
     /// Recent events, oldest first, replayed to requests with a `since` parameter.
     history: VecDeque<Arc<EventMessage>>,
-    listeners: Vec<Listener>,
+    listeners: Vec<EventSubscriber>,
 }
 
-struct Listener {
+struct EventSubscriber {
     filter: EventFilter,
     sender: mpsc::Sender<Arc<EventMessage>>,
 }
 
-impl fmt::Debug for Listener {
+impl fmt::Debug for EventSubscriber {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Listener").finish_non_exhaustive()
     }
 }
 
 impl Events {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, HistoryAndSubscribers> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Publishes an event with the current time.
     pub(crate) fn publish(&self, kind: &str, action: &str, id: &str, attributes: BTreeMap<String, String>) {
         let event = Arc::new(build_event(kind, action, id, attributes, clock::now()));
-        let mut state = self.state();
+        let mut state = self.lock_state();
         state.listeners.retain(|listener| {
             if !(listener.filter)(&event) {
                 return !listener.sender.is_closed();
@@ -75,17 +75,17 @@ impl Events {
     #[must_use]
     pub fn subscribe(&self, filter: EventFilter) -> (Vec<Arc<EventMessage>>, mpsc::Receiver<Arc<EventMessage>>) {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let history = state.history.iter().filter(|event| filter(event));
         let history = history.cloned().collect();
-        state.listeners.push(Listener { filter, sender });
+        state.listeners.push(EventSubscriber { filter, sender });
         (history, receiver)
     }
 
     /// The number of subscribers.
     #[must_use]
     pub fn subscriber_count(&self) -> usize {
-        let state = self.state();
+        let state = self.lock_state();
         let open = state.listeners.iter();
         open.filter(|listener| !listener.sender.is_closed()).count()
     }

@@ -12,7 +12,8 @@ use crate::model::container::Container;
 use crate::model::error::Failure;
 use crate::model::execs::ExecHandle;
 use crate::model::inputs::{
-    Command, ContainerSnapshot, CreateSpec, Created, ExecCommand, Input, LifecycleOperation, PendingExec, Reply,
+    Command, ContainerSnapshot, CreateSpec, CreatedContainer, ExecCommand, Input, LifecycleOperation, PendingExec,
+    Reply,
 };
 use crate::model::lifecycle::Outcome;
 
@@ -45,7 +46,7 @@ impl Handle {
         response.await.map_err(|_| Failure::Stopping)?
     }
 
-    pub(crate) async fn create(&self, spec: CreateSpec) -> Result<Created, Failure> {
+    pub(crate) async fn create(&self, spec: CreateSpec) -> Result<CreatedContainer, Failure> {
         self.call(|reply| Command::Create {
             spec: Box::new(spec),
             reply,
@@ -125,7 +126,7 @@ impl Handle {
     }
 
     /// Replaces a container's `HostConfig` before a start. With `sets_networks`, also replaces its networks and links.
-    pub(crate) async fn configure(
+    pub(crate) async fn replace_host_config(
         &self,
         reference: &str,
         request: CreateRequest,
@@ -150,7 +151,7 @@ impl Handle {
         drop(self.inputs.send(Input::Halt).await);
     }
 
-    pub(crate) async fn close(&self) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn begin_shutdown(&self) -> Result<Vec<String>, Failure> {
         self.call(|reply| Command::Close { reply }).await
     }
 }

@@ -19,10 +19,10 @@ use journal::Journal;
 use line::{Key, Kind};
 
 /// The record format version. The engine refuses to start on a newer one.
-const VERSION: &str = "2";
+const FORMAT_VERSION: &str = "2";
 
 /// The older format, which is migrated at startup.
-const FIRST_VERSION: &str = "1";
+const LEGACY_FORMAT_VERSION: &str = "1";
 
 /// The version file; plain text, so that people and future versions can read it.
 pub(crate) const VERSION_FILE: &str = "version";
@@ -48,9 +48,9 @@ impl Records {
         let directory = data_dir.join(JOURNAL_DIR);
         let found = read_version(&path)?;
         let is_old = match found.as_deref() {
-            Some(VERSION) => false,
-            Some(FIRST_VERSION) => true,
-            None => first_version::directory(data_dir).exists() && !directory.exists(),
+            Some(FORMAT_VERSION) => false,
+            Some(LEGACY_FORMAT_VERSION) => true,
+            None => first_version::sled_database_dir(data_dir).exists() && !directory.exists(),
             Some(found) => {
                 return Err(RecordError::Version {
                     found: found.chars().take(MAX_VERSION_CHARS).collect(),
@@ -63,8 +63,8 @@ impl Records {
         } else {
             Journal::open(&directory)
         }?;
-        if found.as_deref() != Some(VERSION) {
-            let written = write_atomically(&path, format!("{VERSION}\n").as_bytes());
+        if found.as_deref() != Some(FORMAT_VERSION) {
+            let written = write_atomically(&path, format!("{FORMAT_VERSION}\n").as_bytes());
             written.map_err(|source| RecordError::VersionFile { path, source })?;
         }
         first_version::remove(data_dir);
@@ -100,12 +100,12 @@ impl Records {
 
     /// Whether a container has a record.
     pub(crate) fn has_container(&self, id: &str) -> bool {
-        self.journal.has(&key(Kind::Container, id))
+        self.journal.has(&record_key(Kind::Container, id))
     }
 
     /// Whether a network has a record.
     pub(crate) fn has_network(&self, id: &str) -> bool {
-        self.journal.has(&key(Kind::Network, id))
+        self.journal.has(&record_key(Kind::Network, id))
     }
 
     /// Whether the data directory had no records when the engine started.
@@ -122,33 +122,35 @@ impl Records {
     /// Like `save`, but requests no fsync. Use it for state that a restarted engine can rediscover.
     pub(crate) fn save_without_sync(&mut self, container: &Container) -> Result<(), RecordError> {
         let document = serialize_record(Kind::Container, &container.id, container)?;
-        self.journal.write(key(Kind::Container, &container.id), Some(document))
+        self.journal
+            .write(record_key(Kind::Container, &container.id), Some(document))
     }
 
     /// Saves a change before it takes effect. On failure the caller must not apply it.
     pub(crate) fn try_save(&mut self, container: &Container) -> Result<(), RecordError> {
         let document = serialize_record(Kind::Container, &container.id, container)?;
         self.needs_sync = true;
-        self.journal.try_write(key(Kind::Container, &container.id), document)
+        self.journal
+            .try_write(record_key(Kind::Container, &container.id), document)
     }
 
     /// Saves a network before it is created. On failure the caller must not create it.
     pub(crate) fn save_network(&mut self, network: &Network) -> Result<(), RecordError> {
         let document = serialize_record(Kind::Network, &network.id, network)?;
         self.needs_sync = true;
-        self.journal.try_write(key(Kind::Network, &network.id), document)
+        self.journal.try_write(record_key(Kind::Network, &network.id), document)
     }
 
     /// Deletes a network's record.
     pub(crate) fn remove_network(&mut self, id: &str) -> Result<(), RecordError> {
         self.needs_sync = true;
-        self.journal.write(key(Kind::Network, id), None)
+        self.journal.write(record_key(Kind::Network, id), None)
     }
 
     /// Deletes a container's record.
     pub(crate) fn remove(&mut self, id: &str) -> Result<(), RecordError> {
         self.needs_sync = true;
-        self.journal.write(key(Kind::Container, id), None)
+        self.journal.write(record_key(Kind::Container, id), None)
     }
 
     /// Whether there are writes that require an fsync.
@@ -164,7 +166,7 @@ impl Records {
     }
 }
 
-fn key(kind: Kind, id: &str) -> Key {
+fn record_key(kind: Kind, id: &str) -> Key {
     (kind, id.to_owned())
 }
 
@@ -177,7 +179,7 @@ fn serialize_record(kind: Kind, id: &str, record: &impl Serialize) -> Result<Vec
 
 /// Migrates version 1 records to a new journal. They stay authoritative until the version file is updated.
 fn migrate(data_dir: &Path, directory: &Path) -> Result<Journal, RecordError> {
-    let old = first_version::read(data_dir)?;
+    let old = first_version::read_all_records(data_dir)?;
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             return Err(RecordError::Journal {
@@ -216,7 +218,7 @@ const MAX_VERSION_CHARS: usize = 32;
 mod tests {
     use super::*;
 
-    fn network(id: &str, name: &str) -> Vec<u8> {
+    fn network_json(id: &str, name: &str) -> Vec<u8> {
         format!(r#"{{"id":"{id}","name":"{name}"}}"#).into_bytes()
     }
 
@@ -226,9 +228,9 @@ mod tests {
 
     /// Creates a version 1 data directory.
     fn create_v1_data_dir(data_dir: &Path) {
-        let database = sled::open(first_version::directory(data_dir)).expect("a database");
+        let database = sled::open(first_version::sled_database_dir(data_dir)).expect("a database");
         let networks = database.open_tree("networks").expect("a tree");
-        networks.insert("n", network("n", "net")).expect("written");
+        networks.insert("n", network_json("n", "net")).expect("written");
         database.flush().expect("flushed");
         drop((networks, database));
         fs::write(data_dir.join(VERSION_FILE), "1\n").expect("written");
@@ -256,11 +258,11 @@ mod tests {
         fs::write(data_dir.join("records/snap.00000000000000FF.generating"), "").expect("written");
         // A partial journal, as left by an interrupted migration.
         let mut half = Journal::open(&data_dir.join(JOURNAL_DIR)).expect("opened");
-        half.try_write(key(Kind::Network, "half"), network("half", "half"))
+        half.try_write(record_key(Kind::Network, "half"), network_json("half", "half"))
             .expect("written");
         drop(half);
         let mut records = Records::open(data_dir).expect("opened");
-        assert_eq!(stored_networks(&records), [("n".to_owned(), network("n", "net"))]);
+        assert_eq!(stored_networks(&records), [("n".to_owned(), network_json("n", "net"))]);
         assert!(!data_dir.join("records").exists() && !data_dir.join("reserve").exists());
         records.remove_network("n").expect("removed");
         drop(records);
@@ -289,7 +291,7 @@ mod tests {
         let broken = b"{".to_vec();
         records
             .journal
-            .write(key(Kind::Container, "abc"), Some(broken))
+            .write(record_key(Kind::Container, "abc"), Some(broken))
             .expect("written");
         assert!(records.load().expect("read").is_empty());
         drop(records);

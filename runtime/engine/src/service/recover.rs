@@ -6,21 +6,21 @@ use std::collections::BTreeMap;
 use berth_exec::AdoptedContainer;
 
 use crate::host::actions::Actions;
-use crate::model::build::STEP_LABEL;
+use crate::model::build::BUILD_CONTAINER_LABEL;
 use crate::model::clock;
-use crate::model::container::{Container, NetworkState, Run, Status, UNKNOWN_EXIT_CODE};
+use crate::model::container::{Container, ContainerRun, NetworkState, Status, UNKNOWN_EXIT_CODE};
 use crate::model::error::RecordError;
 use crate::model::inputs::ProcessExit;
 use crate::model::names::Names;
 use crate::model::networks::Networks;
 use crate::model::restart::Policy;
-use crate::service::event_loop::Entry;
+use crate::service::event_loop::ContainerEntry;
 use crate::service::records::Records;
 
 /// The event loop's initial state.
 #[derive(Debug, Default)]
-pub(crate) struct Recovered {
-    pub(crate) containers: BTreeMap<String, Entry>,
+pub(crate) struct RecoveredEngineState {
+    pub(crate) containers: BTreeMap<String, ContainerEntry>,
     pub(crate) names: Names,
     /// Containers to remove: auto-remove ones that exited, and interrupted removals.
     pub(crate) to_remove: Vec<String>,
@@ -37,22 +37,22 @@ pub(crate) fn recover(
     adopted: Vec<AdoptedContainer>,
     actions: &Actions,
     networks: &mut Networks,
-) -> Result<Recovered, RecordError> {
+) -> Result<RecoveredEngineState, RecordError> {
     let mut adopted: BTreeMap<String, AdoptedContainer> = adopted
         .into_iter()
         .map(|adopted| (adopted.id.clone(), adopted))
         .collect();
-    let mut recovered = Recovered::default();
-    let mut removed = actions.shared.directories.hidden_ids();
+    let mut recovered = RecoveredEngineState::default();
+    let mut removed = actions.shared.directories.pending_delete_ids();
     let is_keeper_new = actions.shared.launcher.has_new_keeper();
     for mut container in records.load()? {
         let before = container.run.clone();
         // The launch plan is saved before every start, so a container without one should not be running.
-        // Leave its process to `handle_strays`.
+        // Leave its process to `handle_unmatched_processes`.
         let process = before.plan.as_ref().and_then(|_| adopted.remove(&container.id));
         if before.plan.is_some() {
             for (volume, _) in container.volumes() {
-                actions.shared.volumes.adopt_holder(volume, &container.id);
+                actions.shared.volumes.restore_mount_user(volume, &container.id);
             }
         }
         let was_running = before.status == Status::Running || (before.launching && is_keeper_new);
@@ -65,8 +65,8 @@ pub(crate) fn recover(
             }
             RecoveredRun::Exited(ended) => mark_exited(&mut container, ended, actions),
             RecoveredRun::Leftover => {
-                actions.clean_blocking(&container);
-                container.run = Run {
+                actions.clean_up_blocking(&container);
+                container.run = ContainerRun {
                     place: None,
                     plan: None,
                     launching: false,
@@ -85,7 +85,7 @@ pub(crate) fn recover(
         }
         let stopped = container.run.status != Status::Running;
         let is_half_removed = removed.remove(&container.id);
-        let is_step = container.config.labels.contains_key(STEP_LABEL);
+        let is_step = container.config.labels.contains_key(BUILD_CONTAINER_LABEL);
         let auto_remove = container.host_config.auto_remove;
         if is_step || stopped && (is_half_removed || must_remove(container.run.status, auto_remove, &before)) {
             recovered.to_remove.push(container.id.clone());
@@ -93,15 +93,15 @@ pub(crate) fn recover(
             recovered.due.push(container.id.clone());
         }
         recovered.names.reserve(&container.name, &container.id);
-        let mut entry = Entry::new(container);
+        let mut entry = ContainerEntry::new(container);
         entry.is_due = recovered.due.last() == Some(&entry.container.id);
         recovered.containers.insert(entry.container.id.clone(), entry);
     }
     // Finish deleting directories that were renamed for removal and whose container record is already gone.
     for id in removed {
-        actions.erase(&id, false);
+        actions.delete_container_dir(&id, false);
     }
-    handle_strays(adopted, actions, &mut recovered);
+    handle_unmatched_processes(adopted, actions, &mut recovered);
     Ok(recovered)
 }
 
@@ -110,7 +110,7 @@ fn starts_at_boot(container: &Container, ran: bool, actions: &Actions) -> bool {
     let (run, policy) = (&container.run, Policy::from_api(&container.host_config.restart_policy));
     let gate = actions.shared.gate.as_ref();
     if run.held {
-        let is_placed = gate.is_some_and(|gate| gate.is_placed(&container.id));
+        let is_placed = gate.is_some_and(|gate| gate.is_cluster_scheduled(&container.id));
         return !is_placed && run.started_at != 0 && policy.starts_with_engine(true, ran, run.exit_code);
     }
     let resumes = || {
@@ -121,7 +121,11 @@ fn starts_at_boot(container: &Container, ran: bool, actions: &Actions) -> bool {
 }
 
 /// Handles processes that the keeper (container shim) reports but that match no container record.
-fn handle_strays(adopted: BTreeMap<String, AdoptedContainer>, actions: &Actions, recovered: &mut Recovered) {
+fn handle_unmatched_processes(
+    adopted: BTreeMap<String, AdoptedContainer>,
+    actions: &Actions,
+    recovered: &mut RecoveredEngineState,
+) {
     for stray in adopted.into_values() {
         if stray.parent_container.is_some() {
             // An exec: let it run until it or its container exits, though clients can no longer query it.
@@ -131,7 +135,7 @@ fn handle_strays(adopted: BTreeMap<String, AdoptedContainer>, actions: &Actions,
                 container = stray.id,
                 "killing a container that should no longer be running"
             );
-            actions.kill_stray(&stray.id, stray.exit.is_none());
+            actions.kill_unknown_container(&stray.id, stray.exit.is_none());
         } else {
             // A lost record is no reason to kill the container.
             tracing::warn!(
@@ -147,7 +151,7 @@ fn handle_strays(adopted: BTreeMap<String, AdoptedContainer>, actions: &Actions,
 
 /// Whether a stopped container must be removed at startup: its removal was interrupted, or it has `--rm` and
 /// a start was attempted.
-fn must_remove(status: Status, auto_remove: bool, before: &Run) -> bool {
+fn must_remove(status: Status, auto_remove: bool, before: &ContainerRun) -> bool {
     let was_started = before.plan.is_some() || before.started_at != 0 || !before.error.is_empty();
     status == Status::Removing || (auto_remove && was_started)
 }
@@ -178,18 +182,18 @@ fn classify_run(was_running: bool, planned: bool, adopted: Option<&AdoptedContai
         (Some(adopted), true) => match &adopted.exit {
             None => RecoveredRun::Running {
                 pid: i64::from(adopted.pid),
-                started_at: clock::nanos(adopted.started_at),
+                started_at: clock::unix_nanos(adopted.started_at),
             },
             Some(exit) => {
                 let ProcessExit {
                     code,
                     oom_killed,
                     finished_at,
-                } = crate::host::actions::process_exit(exit);
+                } = crate::host::actions::convert_exit_status(exit);
                 RecoveredRun::Exited(Some(ExitRecord {
                     code,
                     oom_killed,
-                    started_at: clock::nanos(adopted.started_at),
+                    started_at: clock::unix_nanos(adopted.started_at),
                     finished_at,
                 }))
             }
@@ -216,7 +220,7 @@ fn adopt_running(container: &mut Container, pid: i64, started_at: i64, actions: 
     let on_user_network = addresses().any(|address| !address.is_default_bridge());
     let run = &container.run;
     if let Some(plan) = &run.plan {
-        actions.readopt(&container.id, plan);
+        actions.restore_published_ports(&container.id, plan);
         let ports = run.place.as_ref().map(|network_state| network_state.ports.as_slice());
         actions.start_port_proxies(container, ports.unwrap_or_default());
     }
@@ -230,7 +234,7 @@ fn adopt_running(container: &mut Container, pid: i64, started_at: i64, actions: 
 }
 
 fn mark_exited(container: &mut Container, exit: Option<ExitRecord>, actions: &Actions) {
-    actions.clean_blocking(container);
+    actions.clean_up_blocking(container);
     let launching = container.run.launching;
     let exit = exit.unwrap_or_else(|| {
         let now = clock::now();
@@ -241,7 +245,7 @@ fn mark_exited(container: &mut Container, exit: Option<ExitRecord>, actions: &Ac
             finished_at: now,
         }
     });
-    container.run = Run {
+    container.run = ContainerRun {
         status: Status::Exited,
         pid: 0,
         exit_code: exit.code,
@@ -270,12 +274,12 @@ fn mark_exited(container: &mut Container, exit: Option<ExitRecord>, actions: &Ac
 mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
-    use berth_exec::Exit;
+    use berth_exec::ContainerExit;
 
     use super::*;
     use crate::model::checks::LabelChecks;
 
-    fn adopted(exit: Option<Exit>) -> AdoptedContainer {
+    fn adopted_container(exit: Option<ContainerExit>) -> AdoptedContainer {
         AdoptedContainer {
             id: "a".to_owned(),
             pid: 7,
@@ -287,7 +291,7 @@ mod tests {
 
     #[test]
     fn runs_are_classified_from_record_and_keeper() {
-        let exit = || Exit {
+        let exit = || ContainerExit {
             code: 3,
             signal: None,
             oom_killed: true,
@@ -304,14 +308,14 @@ mod tests {
             finished_at: 6 * clock::NANOS_PER_SECOND,
         };
         assert_eq!(classify_run(false, false, None), RecoveredRun::Untouched);
-        assert_eq!(classify_run(true, true, Some(&adopted(None))), runs);
+        assert_eq!(classify_run(true, true, Some(&adopted_container(None))), runs);
         assert_eq!(
-            classify_run(false, true, Some(&adopted(None))),
+            classify_run(false, true, Some(&adopted_container(None))),
             runs,
             "a crash during the launch"
         );
         assert_eq!(
-            classify_run(true, true, Some(&adopted(Some(exit())))),
+            classify_run(true, true, Some(&adopted_container(Some(exit())))),
             RecoveredRun::Exited(Some(ended))
         );
         assert_eq!(classify_run(true, true, None), RecoveredRun::Exited(None));
@@ -320,16 +324,16 @@ mod tests {
 
     #[test]
     fn auto_remove_is_completed_after_engine_restart() {
-        let created = Run::default();
+        let created = ContainerRun::default();
         assert!(!must_remove(Status::Created, true, &created), "it waits for its start");
-        let cleaned = Run {
+        let cleaned = ContainerRun {
             status: Status::Exited,
             started_at: 1,
-            ..Run::default()
+            ..ContainerRun::default()
         };
-        let failed = Run {
+        let failed = ContainerRun {
             error: "no such command".to_owned(),
-            ..Run::default()
+            ..ContainerRun::default()
         };
         for before in [&cleaned, &failed] {
             assert!(must_remove(before.status, true, before));
@@ -345,17 +349,17 @@ mod tests {
         let ended = || {
             let mut health = crate::model::health::Health::default();
             health.stop();
-            Run {
+            ContainerRun {
                 status: Status::Exited,
                 exit_code: 3,
                 error: "the last one".to_owned(),
                 held: true,
                 health: Some(health),
-                ..Run::default()
+                ..ContainerRun::default()
             }
         };
         let mut run = ended();
-        let checked = crate::model::health::Check::resolve(Some(&check), None, LabelChecks::default());
+        let checked = crate::model::health::HealthCheck::resolve(Some(&check), None, LabelChecks::default());
         run.begin(checked.is_some(), 7, 5);
         assert_eq!((run.status, run.pid, run.started_at), (Status::Running, 7, 5));
         assert_eq!((run.exit_code, run.error.as_str(), run.held), (0, "", false));

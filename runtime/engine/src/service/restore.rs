@@ -10,12 +10,12 @@ use crate::model::container::{Status, UNKNOWN_EXIT_CODE};
 use crate::service::records::Records;
 
 /// Restores the records and networks of running containers, and of all containers if no records existed at all.
-pub(crate) fn restore(records: &mut Records, directories: &Directories, adopted: &[AdoptedContainer]) {
+pub(crate) fn restore_lost_records(records: &mut Records, directories: &Directories, adopted: &[AdoptedContainer]) {
     let running = adopted.iter().filter(|adopted| adopted.parent_container.is_none());
     let running: BTreeSet<&str> = running.map(|adopted| adopted.id.as_str()).collect();
-    for id in directories.visible_ids() {
+    for id in directories.existing_container_ids() {
         let is_lost = !records.has_container(&id) && (records.is_newly_created() || running.contains(id.as_str()));
-        let Some(copy) = is_lost.then(|| directories.record_backup(&id)).flatten() else {
+        let Some(copy) = is_lost.then(|| directories.read_record_backup(&id)).flatten() else {
             continue;
         };
         let (mut container, networks) = copy;
@@ -50,9 +50,9 @@ mod tests {
     use std::time::UNIX_EPOCH;
 
     use super::*;
-    use crate::model::container::{Container, Run};
+    use crate::model::container::{Container, ContainerRun};
 
-    fn container(id: &str) -> Container {
+    fn test_container(id: &str) -> Container {
         let image = berth_wire::docker::ImageConfig::default();
         let request = r#"{"Image":"app","Cmd":["true"]}"#;
         let request: berth_wire::docker::CreateRequest = serde_json::from_str(request).unwrap();
@@ -67,7 +67,7 @@ mod tests {
             config: request.config,
             host_config: request.host_config,
             spec,
-            run: Run::default(),
+            run: ContainerRun::default(),
             attachments: Vec::new(),
             links: Vec::new(),
         }
@@ -79,7 +79,7 @@ mod tests {
         let directories = Directories::new(temp_dir.path().join("containers"));
         for id in ["runs", "rests"] {
             fs::create_dir_all(directories.path_of(id)).unwrap();
-            directories.write_record_backup(&container(id), &[]).unwrap();
+            directories.write_record_backup(&test_container(id), &[]).unwrap();
         }
         // Containers created by older engine versions have no backup of their record.
         fs::create_dir_all(directories.path_of("old")).unwrap();
@@ -92,7 +92,7 @@ mod tests {
         };
         let restored = || {
             let mut records = Records::open(temp_dir.path()).unwrap();
-            restore(&mut records, &directories, std::slice::from_ref(&adopted));
+            restore_lost_records(&mut records, &directories, std::slice::from_ref(&adopted));
             let all = records.load().unwrap().into_iter();
             all.map(|container| container.id).collect::<Vec<_>>()
         };

@@ -14,7 +14,7 @@ use crate::model::subnet::Subnet;
 use crate::service::bridge_subnet::bridge_subnet;
 
 /// The resources that an engine claims before it changes the host.
-pub(crate) struct StartupClaims {
+pub(crate) struct ReservedHostResources {
     pub(crate) claims: EngineDirectoryLocks,
     pub(crate) subnet: Subnet,
     pub(crate) resources: HostResources,
@@ -25,12 +25,12 @@ pub(crate) struct StartupClaims {
     pub(crate) startup_lock: StartupLock,
 }
 
-impl StartupClaims {
+impl ReservedHostResources {
     /// Locks the directories and selects a subnet. A conflict with another engine is an error that names the resource.
     pub(crate) fn acquire(config: &EngineConfig) -> Result<Self, EngineError> {
         create_directory(&config.data_dir, 0o710)?;
         create_directory(&containers_dir(config), 0o710)?;
-        let data = DirectoryLock::take(users::lock_dir(config))?;
+        let data = DirectoryLock::take(users::data_dir_to_lock(config))?;
         let startup_lock = StartupLock::acquire()?;
         let keepers = berth_exec::running_keepers();
         let requested = config.run_dir.join("keeper");

@@ -49,15 +49,15 @@ pub(super) fn inherit_cpuset(path: &Path) -> Result<(), ExecError> {
         let Some(parent) = path.parent() else {
             continue;
         };
-        write(&file, read(&parent.join(name))?.trim())?;
+        write_control_file(&file, read(&parent.join(name))?.trim())?;
         // Have the kernel copy the cpuset to future child cgroups.
-        write(&path.join("cgroup.clone_children"), "1")?;
+        write_control_file(&path.join("cgroup.clone_children"), "1")?;
     }
     Ok(())
 }
 
 /// Writes a value to a control file in a single `write`.
-pub(super) fn write(path: &Path, value: &str) -> Result<(), ExecError> {
+pub(super) fn write_control_file(path: &Path, value: &str) -> Result<(), ExecError> {
     let failed = ExecError::path("writing", path);
     let open = OpenOptions::new().write(true).open(path);
     open.and_then(|mut file| file.write_all(value.as_bytes()))
@@ -100,7 +100,7 @@ fn remove(path: &Path, depth: usize) -> io::Result<()> {
     match fs::remove_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy && depth > 0 => {
-            let children = children(path);
+            let children = list_child_cgroups(path);
             if children.is_empty() {
                 return Err(error);
             }
@@ -113,7 +113,7 @@ fn remove(path: &Path, depth: usize) -> io::Result<()> {
     }
 }
 
-fn children(path: &Path) -> Vec<PathBuf> {
+fn list_child_cgroups(path: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
     let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
     directories.map(|entry| entry.path()).collect()
@@ -127,7 +127,7 @@ pub(crate) fn list_pids(path: &Path) -> Vec<u32> {
         let here = read_pids(&path.join("cgroup.procs"));
         found.extend(here.iter().map(|pid| pid.as_raw_nonzero().get().cast_unsigned()));
         if depth > 0 {
-            left.extend(children(&path).into_iter().map(|child| (child, depth - 1)));
+            left.extend(list_child_cgroups(&path).into_iter().map(|child| (child, depth - 1)));
         }
     }
     found
@@ -136,7 +136,7 @@ pub(crate) fn list_pids(path: &Path) -> Vec<u32> {
 /// Kills the processes in a cgroup and its descendants. Best effort: the caller retries.
 fn kill(path: &Path, depth: usize) {
     // Frozen processes die only once thawed. Only the v1 freezer hierarchy has this file.
-    let _ = write(&path.join("freezer.state"), "THAWED");
+    let _ = write_control_file(&path.join("freezer.state"), "THAWED");
     // cgroup v2 can kill all processes at once.
     if fs::write(path.join("cgroup.kill"), "1").is_ok() {
         return;
@@ -152,7 +152,7 @@ fn kill(path: &Path, depth: usize) {
         }
     }
     if depth > 0 {
-        for child in children(path) {
+        for child in list_child_cgroups(path) {
             kill(&child, depth - 1);
         }
     }
@@ -168,7 +168,7 @@ fn read_pids(list: &Path) -> Vec<Pid> {
 pub(crate) fn remove_parent_cgroup(path: &Path) -> Result<(), ExecError> {
     match fs::remove_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::ResourceBusy && !children(path).is_empty() => {
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy && !list_child_cgroups(path).is_empty() => {
             tracing::warn!(path = %path.display(), "not removing the cgroup: it has child cgroups");
             Ok(())
         }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::io::Errno;
 
-use super::cgroup::write;
+use super::cgroup::write_control_file;
 use crate::error::ExecError;
 
 /// Name of the child cgroup into which the root cgroup's processes are moved, as when Berth itself runs in a
@@ -31,9 +31,9 @@ pub(super) fn enable_controllers(file: &Path, wanted: &str) -> Result<(), ExecEr
         if is_enabled(token.trim_start_matches('+')) {
             continue;
         }
-        let outcome = match write(file, token) {
-            Err(error) if has_errno(&error, Errno::BUSY) && is_root(file) => {
-                move_processes_to_leaf(file).and_then(|()| write(file, token))
+        let outcome = match write_control_file(file, token) {
+            Err(error) if has_errno(&error, Errno::BUSY) && is_in_root_cgroup(file) => {
+                move_processes_to_leaf(file).and_then(|()| write_control_file(file, token))
             }
             result => result,
         };
@@ -55,7 +55,7 @@ fn has_errno(error: &ExecError, errno: Errno) -> bool {
 
 /// Whether the file belongs to the topmost visible cgroup. Processes in any other cgroup were put there
 /// deliberately and must not be moved.
-fn is_root(file: &Path) -> bool {
+fn is_in_root_cgroup(file: &Path) -> bool {
     let above = file.parent().and_then(Path::parent);
     above.is_some_and(|above| !above.join(CGROUP_PROCS).exists())
 }
@@ -85,7 +85,7 @@ pub(crate) fn move_to_cgroup(group: &Path, pid: u32) -> Result<(), ExecError> {
 
 fn add_process(group: &Path, pid: &str) -> Result<(), ExecError> {
     fs::create_dir_all(group).map_err(ExecError::path("creating cgroup", group))?;
-    match write(&group.join(CGROUP_PROCS), pid) {
+    match write_control_file(&group.join(CGROUP_PROCS), pid) {
         // The process has already exited.
         Err(error) if has_errno(&error, Errno::SRCH) => Ok(()),
         result => result,

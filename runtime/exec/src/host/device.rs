@@ -8,13 +8,13 @@ use std::path::Path;
 use berth_plan::{DeviceKind, DeviceRule};
 
 use crate::error::ExecError;
-use crate::sys::{self, Instruction};
+use crate::sys::{self, BpfInstruction};
 
 /// Maximum device rules per container. More are not useful, and the BPF verifier would reject the program.
 const MAX_RULES: usize = 256;
 
 pub(super) fn write_rules(directory: &Path, rules: &[DeviceRule]) -> Result<(), ExecError> {
-    super::cgroup::write(&directory.join("devices.deny"), "a")?;
+    super::cgroup::write_control_file(&directory.join("devices.deny"), "a")?;
     let path = directory.join("devices.allow");
     let write = || -> std::io::Result<()> {
         let mut file = OpenOptions::new().write(true).open(&path)?;
@@ -57,24 +57,24 @@ pub(super) fn attach_program(directory: &Path, rules: &[DeviceRule]) -> Result<(
 
 /// Builds the eBPF device filter. Registers: `r1` context, `r2` device type, `r3` access, `r4` major, `r5`
 /// minor, `r6` scratch.
-fn build_device_filter(rules: &[DeviceRule]) -> Vec<Instruction> {
-    const LOAD_WORD: u8 = 0x61;
-    const AND: u8 = 0x54;
-    const SHIFT_RIGHT: u8 = 0x74;
-    let load = |into: u8, offset: i16| instruction(LOAD_WORD, into | 1 << 4, offset, 0);
+fn build_device_filter(rules: &[DeviceRule]) -> Vec<BpfInstruction> {
+    const BPF_LOAD_U32: u8 = 0x61;
+    const BPF_AND_IMM: u8 = 0x54;
+    const BPF_RSH_IMM: u8 = 0x74;
+    let load = |into: u8, offset: i16| instruction(BPF_LOAD_U32, into | 1 << 4, offset, 0);
     let mut program = vec![
         load(2, 0),
         load(3, 0),
         load(4, 4),
         load(5, 8),
-        instruction(AND, 2, 0, 0xffff),
-        instruction(SHIFT_RIGHT, 3, 0, 16),
+        instruction(BPF_AND_IMM, 2, 0, 0xffff),
+        instruction(BPF_RSH_IMM, 3, 0, 16),
     ];
     for rule in rules {
         let mut compare = rule_match_instructions(rule);
         let (verdict, count) = (return_verdict(1), compare.len());
         for (index, instruction) in compare.iter_mut().enumerate() {
-            if instruction.code == JUMP_NOT_EQUAL {
+            if instruction.code == BPF_JNE_IMM {
                 // Jump past this rule's return instructions.
                 instruction.offset = i16::try_from(count - index - 1 + verdict.len()).unwrap_or(i16::MAX);
             }
@@ -87,31 +87,35 @@ fn build_device_filter(rules: &[DeviceRule]) -> Vec<Instruction> {
 }
 
 /// BPF opcode that jumps if the low 32 bits differ from a constant. Used to skip to the next rule.
-const JUMP_NOT_EQUAL: u8 = 0x56;
+const BPF_JNE_IMM: u8 = 0x56;
 
-fn rule_match_instructions(rule: &DeviceRule) -> Vec<Instruction> {
-    const MOVE_REGISTER: u8 = 0xbc;
-    const AND: u8 = 0x54;
-    const BLOCK: i32 = 1;
-    const CHARACTER: i32 = 2;
-    const MKNOD: i32 = 1;
-    const READ: i32 = 2;
-    const WRITE: i32 = 4;
+fn rule_match_instructions(rule: &DeviceRule) -> Vec<BpfInstruction> {
+    const BPF_MOV_REG: u8 = 0xbc;
+    const BPF_AND_IMM: u8 = 0x54;
+    const BPF_DEVCG_DEV_BLOCK: i32 = 1;
+    const BPF_DEVCG_DEV_CHAR: i32 = 2;
+    const BPF_DEVCG_ACC_MKNOD: i32 = 1;
+    const BPF_DEVCG_ACC_READ: i32 = 2;
+    const BPF_DEVCG_ACC_WRITE: i32 = 4;
     let kind = match rule.kind {
-        DeviceKind::Block => BLOCK,
-        DeviceKind::Character => CHARACTER,
+        DeviceKind::Block => BPF_DEVCG_DEV_BLOCK,
+        DeviceKind::Character => BPF_DEVCG_DEV_CHAR,
     };
-    let mut denied = MKNOD | READ | WRITE;
-    for (given, bit) in [(rule.mknod, MKNOD), (rule.read, READ), (rule.write, WRITE)] {
+    let mut denied = BPF_DEVCG_ACC_MKNOD | BPF_DEVCG_ACC_READ | BPF_DEVCG_ACC_WRITE;
+    for (given, bit) in [
+        (rule.mknod, BPF_DEVCG_ACC_MKNOD),
+        (rule.read, BPF_DEVCG_ACC_READ),
+        (rule.write, BPF_DEVCG_ACC_WRITE),
+    ] {
         if given {
             denied &= !bit;
         }
     }
-    let differs = |register: u8, value: i32| instruction(JUMP_NOT_EQUAL, register, 0, value);
+    let differs = |register: u8, value: i32| instruction(BPF_JNE_IMM, register, 0, value);
     let mut compare = vec![
         differs(2, kind),
-        instruction(MOVE_REGISTER, 6 | 3 << 4, 0, 0),
-        instruction(AND, 6, 0, denied),
+        instruction(BPF_MOV_REG, 6 | 3 << 4, 0, 0),
+        instruction(BPF_AND_IMM, 6, 0, denied),
         differs(6, 0),
     ];
     compare.extend(rule.major.map(|major| differs(4, major.cast_signed())));
@@ -119,14 +123,14 @@ fn rule_match_instructions(rule: &DeviceRule) -> Vec<Instruction> {
     compare
 }
 
-fn return_verdict(verdict: i32) -> [Instruction; 2] {
-    const MOVE: u8 = 0xb7;
-    const EXIT: u8 = 0x95;
-    [instruction(MOVE, 0, 0, verdict), instruction(EXIT, 0, 0, 0)]
+fn return_verdict(verdict: i32) -> [BpfInstruction; 2] {
+    const BPF_MOV_IMM: u8 = 0xb7;
+    const BPF_EXIT: u8 = 0x95;
+    [instruction(BPF_MOV_IMM, 0, 0, verdict), instruction(BPF_EXIT, 0, 0, 0)]
 }
 
-fn instruction(code: u8, registers: u8, offset: i16, immediate: i32) -> Instruction {
-    Instruction {
+fn instruction(code: u8, registers: u8, offset: i16, immediate: i32) -> BpfInstruction {
+    BpfInstruction {
         code,
         registers,
         offset,

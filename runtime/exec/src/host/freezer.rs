@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use berth_plan::CgroupLayout;
 
-use super::cgroup::write;
+use super::cgroup::write_control_file;
 use crate::error::ExecError;
 
 /// How long processes may take to freeze; each stops when it next enters the kernel. On timeout the cgroup is
@@ -92,8 +92,10 @@ impl Freezer {
 
     fn set_frozen(&self, on: bool) -> Result<(), ExecError> {
         match self {
-            Self::V1(directory) => write(&directory.join("freezer.state"), if on { "FROZEN" } else { "THAWED" }),
-            Self::V2(directory) => write(&directory.join("cgroup.freeze"), if on { "1" } else { "0" }),
+            Self::V1(directory) => {
+                write_control_file(&directory.join("freezer.state"), if on { "FROZEN" } else { "THAWED" })
+            }
+            Self::V2(directory) => write_control_file(&directory.join("cgroup.freeze"), if on { "1" } else { "0" }),
         }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct NewNamespaces {
     gate: OwnedFd,
 }
 
-type Worker = io::Result<JoinHandle<Result<(), NetworkError>>>;
+type NetworkSetupThread = io::Result<JoinHandle<Result<(), NetworkError>>>;
 
 /// A network namespace being created, with a bridge endpoint or with only `lo`. Only this process holds it,
 /// so a crash leaks nothing. Dropping it before it is finished tears it down.
@@ -28,7 +28,7 @@ type Worker = io::Result<JoinHandle<Result<(), NetworkError>>>;
 pub struct PendingNetwork {
     endpoint: Option<Endpoint>,
     users: Option<IdMap>,
-    worker: Option<Worker>,
+    worker: Option<NetworkSetupThread>,
     /// Delivers the namespaces early, before the interface is attached.
     receiver: Receiver<io::Result<NewNamespaces>>,
     namespaces: Option<NewNamespaces>,
@@ -44,7 +44,7 @@ impl PendingNetwork {
         Self {
             endpoint,
             users,
-            worker: Some(builder.spawn(move || create(wanted.as_ref(), users, &sender))),
+            worker: Some(builder.spawn(move || create_network_namespace(wanted.as_ref(), users, &sender))),
             receiver,
             namespaces: None,
         }
@@ -89,7 +89,7 @@ impl PendingNetwork {
     }
 }
 
-fn create(
+fn create_network_namespace(
     endpoint: Option<&Endpoint>,
     users: Option<IdMap>,
     sender: &SyncSender<io::Result<NewNamespaces>>,
@@ -102,7 +102,7 @@ fn create(
         // The send cannot fail, because the receiver outlives this thread.
         drop(sender.send(network.map(|network| NewNamespaces { network, users, gate })));
     })?;
-    opener.open();
+    opener.signal_ready();
     Ok(())
 }
 
@@ -110,7 +110,7 @@ fn namespace_error() -> impl FnOnce(io::Error) -> NetworkError {
     NetworkError::kernel("working in a network namespace")
 }
 
-fn join_worker(worker: Worker) -> Result<(), NetworkError> {
+fn join_worker(worker: NetworkSetupThread) -> Result<(), NetworkError> {
     let outcome = worker.map_err(namespace_error())?.join();
     outcome.unwrap_or_else(|_| Err(namespace_error()(io::Error::other("the thread panicked"))))
 }
@@ -122,7 +122,7 @@ impl Drop for PendingNetwork {
             return;
         };
         // Remove the interface now, because its address may be reused soon.
-        if let Err(error) = netlink::disconnect(&endpoint.host_interface) {
+        if let Err(error) = netlink::delete_veth_pair(&endpoint.host_interface) {
             tracing::error!(interface = endpoint.host_interface, %error, "an unused network interface could not be removed");
         }
     }

@@ -110,7 +110,7 @@ mod tests {
 
     use super::*;
 
-    fn label_of(path: &Path) -> Option<String> {
+    fn read_selinux_label(path: &Path) -> Option<String> {
         let mut label = [0; 64];
         let length = rustix::fs::lgetxattr(path, SELINUX_XATTR, &mut label[..]).ok()?;
         String::from_utf8(label[..length].to_vec()).ok()
@@ -131,14 +131,18 @@ mod tests {
         symlink(inside.path(), &link).unwrap();
         relabel(&link, "u:o:t:s0:c1,c2").unwrap();
         for name in ["", "a", "a/b", "a/b/file", "a/away", "gone", "pipe"] {
-            assert_eq!(label_of(&at(name)).as_deref(), Some("u:o:t:s0:c1,c2"), "{name:?}");
+            assert_eq!(
+                read_selinux_label(&at(name)).as_deref(),
+                Some("u:o:t:s0:c1,c2"),
+                "{name:?}"
+            );
         }
         for path in [outside.path().to_owned(), outside.path().join("file"), link] {
-            assert_eq!(label_of(&path), None, "{}", path.display());
+            assert_eq!(read_selinux_label(&path), None, "{}", path.display());
         }
         relabel(&at("a/b/file"), "u:o:t:s0").unwrap();
-        assert_eq!(label_of(&at("a/b/file")).as_deref(), Some("u:o:t:s0"));
-        assert_eq!(label_of(&at("a/b")).as_deref(), Some("u:o:t:s0:c1,c2"));
+        assert_eq!(read_selinux_label(&at("a/b/file")).as_deref(), Some("u:o:t:s0"));
+        assert_eq!(read_selinux_label(&at("a/b")).as_deref(), Some("u:o:t:s0:c1,c2"));
     }
 
     #[test]
@@ -170,6 +174,6 @@ mod tests {
                 .contains("too long")
         );
         relabel(&dir.path().join("d"), "u:o:t").unwrap();
-        assert_eq!(label_of(&path).as_deref(), Some("u:o:t"));
+        assert_eq!(read_selinux_label(&path).as_deref(), Some("u:o:t"));
     }
 }

@@ -8,7 +8,7 @@ use berth_plan::CgroupLayout;
 
 /// Memory limits of at least this many bytes mean "unlimited". cgroup v1 rounds its unlimited value to the
 /// page size, so it cannot be matched exactly.
-const NO_LIMIT: u64 = 1 << 60;
+const UNLIMITED_MEMORY_THRESHOLD: u64 = 1 << 60;
 
 /// Nanoseconds per `cpuacct.stat` tick: `USER_HZ` is 100 on all supported architectures.
 const NANOS_PER_TICK: u64 = 10_000_000;
@@ -80,7 +80,7 @@ pub struct IoCount {
 }
 
 /// Reads all counters of a cgroup, given its path relative to the cgroup mount.
-pub(crate) fn read(layout: &CgroupLayout, directory: &Path) -> Usage {
+pub(crate) fn read_cgroup_usage(layout: &CgroupLayout, directory: &Path) -> Usage {
     match layout {
         CgroupLayout::V1 { .. } => {
             let file = |controller: &str, name: &str| {
@@ -120,7 +120,7 @@ fn read_v1(file: &dyn Fn(&str, &str) -> String) -> Usage {
             usage: one("memory", "memory.usage_in_bytes").unwrap_or_default(),
             max_usage: one("memory", "memory.max_usage_in_bytes"),
             failures: one("memory", "memory.failcnt"),
-            limit: one("memory", "memory.limit_in_bytes").filter(|limit| *limit < NO_LIMIT),
+            limit: one("memory", "memory.limit_in_bytes").filter(|limit| *limit < UNLIMITED_MEMORY_THRESHOLD),
             stats: parse_pairs(&file("memory", "memory.stat")),
         },
         pids: one("pids", "pids.current").unwrap_or_default(),

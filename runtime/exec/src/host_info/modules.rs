@@ -34,7 +34,7 @@ const DEFAULT_FILE_CONTEXT: &str = "system_u:object_r:container_file_t:s0";
 /// Maximum bytes read from an AppArmor or SELinux status or configuration file.
 const MAX_FILE_BYTES: u64 = 4 * 1024 * 1024;
 
-fn read(path: &Path) -> Option<String> {
+fn read_small_file(path: &Path) -> Option<String> {
     use std::io::Read;
     let mut text = String::new();
     let file = fs::File::open(path).ok()?;
@@ -43,7 +43,7 @@ fn read(path: &Path) -> Option<String> {
 }
 
 /// Whether a security module is in the active list. Returns `fallback` if the list is missing or empty.
-fn is_active(active: Option<&str>, name: &str, fallback: bool) -> bool {
+fn is_lsm_active(active: Option<&str>, name: &str, fallback: bool) -> bool {
     match active {
         Some(list) if !list.trim().is_empty() => list.trim().split(',').any(|module| module == name),
         _ => fallback,
@@ -52,11 +52,11 @@ fn is_active(active: Option<&str>, name: &str, fallback: bool) -> bool {
 
 /// Returns the loaded AppArmor profiles, or `None` if AppArmor is disabled.
 #[must_use]
-pub fn apparmor() -> Option<AppArmor> {
-    let enabled = read(Path::new(APPARMOR_ENABLED_PATH)).is_some_and(|text| text.trim() == "Y");
-    let active = read(Path::new(ACTIVE_LSM_PATH));
-    (enabled && is_active(active.as_deref(), "apparmor", true)).then(|| AppArmor {
-        profiles: parse_profile_names(&read(Path::new(APPARMOR_PROFILES_PATH)).unwrap_or_default()),
+pub fn detect_apparmor() -> Option<AppArmor> {
+    let enabled = read_small_file(Path::new(APPARMOR_ENABLED_PATH)).is_some_and(|text| text.trim() == "Y");
+    let active = read_small_file(Path::new(ACTIVE_LSM_PATH));
+    (enabled && is_lsm_active(active.as_deref(), "apparmor", true)).then(|| AppArmor {
+        profiles: parse_profile_names(&read_small_file(Path::new(APPARMOR_PROFILES_PATH)).unwrap_or_default()),
     })
 }
 
@@ -69,9 +69,9 @@ fn parse_profile_names(text: &str) -> BTreeSet<String> {
 /// Returns the SELinux policy's container contexts, or `None` if SELinux is disabled.
 pub(super) fn detect_selinux() -> Option<Selinux> {
     let root = Path::new(SELINUXFS_PATH);
-    let active = read(Path::new(ACTIVE_LSM_PATH));
+    let active = read_small_file(Path::new(ACTIVE_LSM_PATH));
     let mounted = root.join("enforce").exists();
-    if !mounted || !is_active(active.as_deref(), "selinux", mounted) {
+    if !mounted || !is_lsm_active(active.as_deref(), "selinux", mounted) {
         return None;
     }
     // The write fails if the context is not valid in the loaded policy.
@@ -81,15 +81,15 @@ pub(super) fn detect_selinux() -> Option<Selinux> {
 
 fn contexts_file() -> Option<String> {
     let old = || {
-        let config = read(Path::new(SELINUX_CONFIG_PATH))?;
+        let config = read_small_file(Path::new(SELINUX_CONFIG_PATH))?;
         let policy = parse_key_values(&config)
             .find(|(key, _)| *key == "SELINUXTYPE")?
             .1
             .to_owned();
         let path: PathBuf = Path::new(SELINUX_POLICY_DIR).join(policy).join(LEGACY_CONTEXTS_PATH);
-        read(&path)
+        read_small_file(&path)
     };
-    read(Path::new(CONTEXTS_PATH)).or_else(old)
+    read_small_file(Path::new(CONTEXTS_PATH)).or_else(old)
 }
 
 /// Parses `key = "value"` lines; `#` and `;` start comments.
@@ -121,8 +121,8 @@ mod tests {
     #[test]
     fn detects_active_security_modules() {
         let list = "lockdown,capability,apparmor\n";
-        assert!(is_active(Some(list), "apparmor", false) && !is_active(Some(list), "selinux", true));
-        assert!(is_active(None, "selinux", true) && !is_active(Some(""), "selinux", false));
+        assert!(is_lsm_active(Some(list), "apparmor", false) && !is_lsm_active(Some(list), "selinux", true));
+        assert!(is_lsm_active(None, "selinux", true) && !is_lsm_active(Some(""), "selinux", false));
     }
 
     #[test]
@@ -160,6 +160,6 @@ mod tests {
     #[test]
     fn detection_on_this_host_does_not_panic() {
         // Must succeed whichever security modules the host has.
-        let (_, _) = (apparmor(), detect_selinux());
+        let (_, _) = (detect_apparmor(), detect_selinux());
     }
 }

@@ -3,7 +3,7 @@
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-use berth_plan::Stdin;
+use berth_plan::StdinMode;
 use rustix::event::epoll::EventFlags;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socketpair};
@@ -11,7 +11,7 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, 
 use super::Keeper;
 use super::container::{Container, Phase};
 use super::descriptors::move_to_high_fd;
-use super::poller::{Source, Token};
+use super::poller::{EventSource, Token};
 use crate::log::{Stream, frame_header};
 
 /// Maximum attached clients across all containers; further ones are rejected.
@@ -94,7 +94,7 @@ impl Keeper {
         self.next_client += 1;
         let token = self
             .poller
-            .watch(ours.as_fd(), Source::Client(number), EventFlags::empty())?;
+            .watch(ours.as_fd(), EventSource::Client(number), EventFlags::empty())?;
         let client = Client {
             id: id.to_owned(),
             socket: ours,
@@ -178,7 +178,7 @@ impl Keeper {
             Ok((0, _)) => {
                 client.input_closed = true;
                 client.half_closed = Some(Instant::now());
-                let (id, once) = (client.id.clone(), input.kind == Stdin::Once);
+                let (id, once) = (client.id.clone(), input.kind == StdinMode::Once);
                 if once {
                     self.close_input(&id);
                 } else {
@@ -272,7 +272,7 @@ impl Keeper {
         let once = |container: &Container| {
             let runs = matches!(container.phase, Phase::Starting { .. } | Phase::Running);
             let input = container.input.as_ref();
-            runs && input.is_some_and(|input| input.kind == Stdin::Once)
+            runs && input.is_some_and(|input| input.kind == StdinMode::Once)
         };
         let feeds_stdin = client.stdin && !client.draining;
         if feeds_stdin && self.containers.get(&client.id).is_some_and(once) {

@@ -4,7 +4,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use berth_plan::Stdin;
+use berth_plan::StdinMode;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, getpgid, kill_process_group};
 
@@ -12,7 +12,7 @@ use super::log_file::LogFile;
 use super::poller::{Poller, Token};
 use crate::log::{LineSplitter, Stream};
 use crate::protocol::{ExitRecord, StartFailure};
-use crate::reap::{self, Status};
+use crate::reap::{self, ProcessExitStatus};
 use crate::sys;
 
 const SIGKILL: i32 = 9;
@@ -61,13 +61,13 @@ impl WatchedFd {
 
 /// A container's stdout or stderr.
 #[derive(Debug)]
-pub(super) struct Output {
+pub(super) struct OutputPipe {
     /// `None` after EOF.
     pub(super) pipe: Option<WatchedFd>,
     pub(super) lines: LineSplitter,
 }
 
-impl Output {
+impl OutputPipe {
     pub(super) fn new(stream: Stream, pipe: Option<WatchedFd>) -> Self {
         Self {
             pipe,
@@ -78,9 +78,9 @@ impl Output {
 
 /// The container's stdin.
 #[derive(Debug)]
-pub(super) struct Input {
+pub(super) struct StdinPipe {
     pub(super) pipe: WatchedFd,
-    pub(super) kind: Stdin,
+    pub(super) kind: StdinMode,
     /// Input that did not fit in the pipe. At most one chunk, because clients are not read meanwhile.
     pub(super) pending: Vec<u8>,
     /// Close stdin once the pending input is written.
@@ -95,10 +95,10 @@ pub(super) struct Container {
     /// The pidfd, or `None` once the process has been reaped.
     pub(super) process: Option<WatchedFd>,
     /// Stdout and stderr, in that order.
-    pub(super) outputs: [Output; 2],
-    pub(super) input: Option<Input>,
+    pub(super) outputs: [OutputPipe; 2],
+    pub(super) input: Option<StdinPipe>,
     /// The stdin mode, applied once stdin is connected.
-    pub(super) stdin: Stdin,
+    pub(super) stdin: StdinMode,
     /// Whether the process has a TTY. `terminal` holds the PTY master while it runs.
     pub(super) has_terminal: bool,
     pub(super) terminal: Option<OwnedFd>,
@@ -123,7 +123,7 @@ impl Container {
         self.process.is_some()
     }
 
-    pub(super) fn output(&mut self, stream: Stream) -> &mut Output {
+    pub(super) fn output(&mut self, stream: Stream) -> &mut OutputPipe {
         let [stdout, stderr] = &mut self.outputs;
         match stream {
             Stream::Stdout => stdout,
@@ -200,7 +200,7 @@ impl Container {
         let _ = poll(&mut fds, Some(&EXIT_TIMEOUT));
     }
 
-    pub(super) fn reap(&self) -> Option<Status> {
+    pub(super) fn reap(&self) -> Option<ProcessExitStatus> {
         reap::reap(&self.process.as_ref()?.fd)
     }
 
@@ -237,10 +237,10 @@ impl Container {
             return false;
         };
         log.append(records);
-        log.has_unreported_loss()
+        log.has_unreported_dropped_lines()
     }
 
     pub(super) fn was_oom_killed(&self) -> bool {
-        reap::oom_kills(self.oom_counter.as_deref()) > self.oom_before
+        reap::read_oom_kill_count(self.oom_counter.as_deref()) > self.oom_before
     }
 }

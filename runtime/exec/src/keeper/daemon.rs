@@ -9,7 +9,7 @@ use rustix::net::{RecvFlags, SendFlags, SocketFlags, accept_with};
 
 use super::Keeper;
 use super::container::{Container, Phase};
-use super::poller::{Source, Token};
+use super::poller::{EventSource, Token};
 use crate::channel;
 use crate::protocol::{KeeperCommand, MAX_MESSAGE_BYTES, Message, Request, Response, VERSION, decode, encode};
 use crate::run_step::window_size;
@@ -42,7 +42,7 @@ impl Keeper {
         }
         self.notify_daemon(&Message::Replaced);
         self.disconnect_daemon();
-        if let Ok(token) = self.poller.watch_input(socket.as_fd(), Source::Daemon) {
+        if let Ok(token) = self.poller.watch_readable(socket.as_fd(), EventSource::Daemon) {
             self.daemon = Some(Daemon {
                 socket,
                 token,
@@ -137,7 +137,7 @@ impl Keeper {
                 Ok(None) | Err(_) => self.respond(number, Response::TooManyClients),
             },
             KeeperCommand::Resize { id, rows, columns } => {
-                let response = self.resize(&id, rows, columns);
+                let response = self.resize_terminal(&id, rows, columns);
                 self.respond(number, response);
             }
             KeeperCommand::End => self.shut_down(),
@@ -172,7 +172,7 @@ impl Keeper {
         }
     }
 
-    fn resize(&self, id: &str, rows: u16, columns: u16) -> Response {
+    fn resize_terminal(&self, id: &str, rows: u16, columns: u16) -> Response {
         let Some(container) = self.containers.get(id).filter(|container| container.is_alive()) else {
             return Response::NotRunning;
         };
@@ -204,7 +204,7 @@ impl Keeper {
     }
 
     fn respond_with_fd(&mut self, number: u64, response: Response, descriptor: Option<OwnedFd>) {
-        self.send(
+        self.send_to_daemon(
             encode(&Message::Response {
                 number,
                 answer: response,
@@ -215,10 +215,10 @@ impl Keeper {
 
     /// Notifies the daemon if it is connected. Otherwise the next daemon gets the state in its handshake.
     pub(super) fn notify_daemon(&mut self, message: &Message) {
-        self.send(encode(message), None);
+        self.send_to_daemon(encode(message), None);
     }
 
-    fn send(&mut self, bytes: Vec<u8>, descriptor: Option<OwnedFd>) {
+    fn send_to_daemon(&mut self, bytes: Vec<u8>, descriptor: Option<OwnedFd>) {
         let Some(daemon) = &mut self.daemon else {
             return;
         };

@@ -6,7 +6,7 @@ use rustix::event::epoll::EventFlags;
 use rustix::io::Errno;
 
 use super::Keeper;
-use super::poller::Source;
+use super::poller::EventSource;
 
 impl Keeper {
     /// Writes as much pending input as the pipe accepts, and resumes reading from clients once all is written.
@@ -37,7 +37,7 @@ impl Keeper {
         } else if input.pending.is_empty() {
             input.pipe.unwatch(&mut self.poller);
         } else if input.pipe.token.is_none() {
-            let source = Source::Input(id.to_owned());
+            let source = EventSource::Input(id.to_owned());
             match self.poller.watch(input.pipe.fd.as_fd(), source, EventFlags::OUT) {
                 Ok(token) => input.pipe.token = Some(token),
                 Err(_) => container.drop_input(&mut self.poller),

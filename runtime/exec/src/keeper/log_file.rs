@@ -12,10 +12,10 @@ use rustix::fs::OFlags;
 use rustix::io::Errno;
 
 use super::descriptors::move_to_high_fd;
-use crate::log::{LineCount, LineSplitter, Stream, count_newlines, rfc3339};
+use crate::log::{LineCount, LineSplitter, Stream, count_newlines, format_rfc3339};
 
 /// The permission bits of a new log.
-const MODE: u32 = 0o640;
+const LOG_FILE_MODE: u32 = 0o640;
 
 /// How often to retry logging the notice that lines were dropped, while the container writes nothing. Each
 /// attempt can be slow on a full disk.
@@ -92,13 +92,13 @@ impl LogFile {
     }
 
     /// Whether lines were dropped and the log has no notice of it yet.
-    pub(super) fn has_unreported_loss(&self) -> bool {
+    pub(super) fn has_unreported_dropped_lines(&self) -> bool {
         self.lost.is_some()
     }
 
     /// Retries logging the notice that lines were dropped, unless that was tried recently. Returns false
     /// while the notice is still unwritten.
-    pub(super) fn retry_loss_notice(&mut self, now: Instant) -> bool {
+    pub(super) fn retry_dropped_lines_notice(&mut self, now: Instant) -> bool {
         if self
             .lost
             .as_ref()
@@ -107,14 +107,14 @@ impl LogFile {
             return false;
         }
         // If the log file has been deleted, there is no need to report the dropped lines in it.
-        self.write_loss_notice() || self.file.metadata().is_ok_and(|found| found.nlink() == 0)
+        self.write_dropped_lines_notice() || self.file.metadata().is_ok_and(|found| found.nlink() == 0)
     }
 
     fn write(&mut self, records: &[u8]) {
         if records.is_empty() {
             return;
         }
-        if self.write_loss_notice() {
+        if self.write_dropped_lines_notice() {
             self.lost = self.write_records(records).err();
         } else if let Some(lost) = &mut self.lost {
             lost.lines += count_newlines(records);
@@ -122,14 +122,14 @@ impl LogFile {
     }
 
     /// Writes a record that says how many lines were dropped. Returns false if the write fails.
-    fn write_loss_notice(&mut self) -> bool {
+    fn write_dropped_lines_notice(&mut self) -> bool {
         let Some(mut lost) = self.lost.take() else {
             return true;
         };
         let (are, reason) = (if lost.lines == 1 { "line is" } else { "lines are" }, &lost.reason);
         let text = format!("berth: {} {are} missing here: {reason}\n", lost.lines);
         let mut record = Vec::new();
-        LineSplitter::new(Stream::Stderr).push(text.as_bytes(), &rfc3339(SystemTime::now()), &mut record);
+        LineSplitter::new(Stream::Stderr).push(text.as_bytes(), &format_rfc3339(SystemTime::now()), &mut record);
         let written = self.write_records(&record).is_ok();
         if !written {
             lost.last_attempt = Instant::now();
@@ -140,10 +140,14 @@ impl LogFile {
 
     /// Writes as many records as fit. The error counts the lost records, including a partly written one.
     fn write_records(&mut self, records: &[u8]) -> Result<(), LostLines> {
-        let (end, mut result) = if self.torn { self.write_some(b"\n") } else { (0, Ok(())) };
+        let (end, mut result) = if self.torn {
+            self.write_until_error(b"\n")
+        } else {
+            (0, Ok(()))
+        };
         let mut written = 0;
         if result.is_ok() {
-            (written, result) = self.write_some(records);
+            (written, result) = self.write_until_error(records);
         }
         let (whole, rest) = records.split_at(written);
         self.torn = whole.last().map_or(self.torn && end == 0, |last| *last != b'\n');
@@ -159,7 +163,7 @@ impl LogFile {
     }
 
     /// Returns the number of bytes written, and the error if the write was short.
-    fn write_some(&mut self, bytes: &[u8]) -> (usize, io::Result<()>) {
+    fn write_until_error(&mut self, bytes: &[u8]) -> (usize, io::Result<()>) {
         let mut written = 0;
         while written < bytes.len() {
             match self.file.write(&bytes[written..]) {
@@ -220,7 +224,7 @@ impl Drop for LogFile {
 
 fn open(path: &Path) -> std::io::Result<File> {
     let mut options = OpenOptions::new();
-    options.read(true).append(true).create(true).mode(MODE);
+    options.read(true).append(true).create(true).mode(LOG_FILE_MODE);
     // A FIFO or device at this path must not block the event loop.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
     let file = options.custom_flags(flags.bits().cast_signed()).open(path)?;
@@ -236,7 +240,7 @@ fn rotated_path(path: &Path, number: u32) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::lines_before;
+    use crate::log::lines_in_earlier_files;
 
     fn read_log_files(path: &Path) -> Vec<String> {
         let files = std::iter::once(path.to_owned()).chain((1..9).map(|number| rotated_path(path, number)));
@@ -244,7 +248,7 @@ mod tests {
     }
 
     /// Returns a file's lines, with JSON records reduced to their `log` field.
-    fn messages(path: &Path) -> Vec<String> {
+    fn read_log_messages(path: &Path) -> Vec<String> {
         let message = |line: &str| {
             let record: serde_json::Value = serde_json::from_str(line).ok()?;
             Some(record.get("log")?.as_str()?.to_owned())
@@ -264,22 +268,28 @@ mod tests {
         log.file = File::options().write(true).open("/dev/full").unwrap();
         log.append(b"2\n3\n");
         log.append(b"4\n");
-        assert!(log.has_unreported_loss() && !log.retry_loss_notice(Instant::now() + NOTICE_RETRY_INTERVAL));
+        assert!(
+            log.has_unreported_dropped_lines()
+                && !log.retry_dropped_lines_notice(Instant::now() + NOTICE_RETRY_INTERVAL)
+        );
         log.file = open(&path).unwrap();
         assert!(
-            !log.retry_loss_notice(Instant::now()),
+            !log.retry_dropped_lines_notice(Instant::now()),
             "the retry interval has not elapsed"
         );
         log.append(b"5\n");
-        assert!(!log.has_unreported_loss());
+        assert!(!log.has_unreported_dropped_lines());
         let missing = "berth: 3 lines are missing here: No space left on device (os error 28)\n";
-        assert_eq!(messages(&path), ["1", missing, "5"]);
+        assert_eq!(read_log_messages(&path), ["1", missing, "5"]);
         // The notice about dropped lines must be written even if the container produces no more output.
         log.file = File::options().write(true).open("/dev/full").unwrap();
         log.append(b"6\n");
         log.file = open(&path).unwrap();
-        assert!(log.retry_loss_notice(Instant::now() + NOTICE_RETRY_INTERVAL) && messages(&path).len() == 4);
-        assert!(messages(&path)[3].contains("1 line is missing here"));
+        assert!(
+            log.retry_dropped_lines_notice(Instant::now() + NOTICE_RETRY_INTERVAL)
+                && read_log_messages(&path).len() == 4
+        );
+        assert!(read_log_messages(&path)[3].contains("1 line is missing here"));
     }
 
     #[test]
@@ -289,7 +299,7 @@ mod tests {
         fs::write(&path, "whole\ncu").unwrap();
         let mut log = LogFile::open(&path, None).unwrap();
         log.append(b"1\n");
-        assert_eq!(messages(&path), ["whole", "cu", "1"]);
+        assert_eq!(read_log_messages(&path), ["whole", "cu", "1"]);
         // This pipe accepts one page and is then full.
         let (_reader, writer) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::NONBLOCK).unwrap();
         let space = rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();
@@ -303,7 +313,7 @@ mod tests {
     fn each_file_records_preceding_line_count() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        let before = |number| lines_before(&File::open(rotated_path(&path, number)).unwrap());
+        let before = |number| lines_in_earlier_files(&File::open(rotated_path(&path, number)).unwrap());
         let limit = Some(LogLimit {
             max_size: 4,
             max_files: 3,
@@ -317,7 +327,7 @@ mod tests {
         // Simulate a keeper that died before saving the line count.
         fs::write(&path, "6\n7\n").unwrap();
         LogFile::open(&path, limit).unwrap().append(b"8\n9\n");
-        assert_eq!(lines_before(&File::open(&path).unwrap()), Some(8));
+        assert_eq!(lines_in_earlier_files(&File::open(&path).unwrap()), Some(8));
     }
 
     #[test]

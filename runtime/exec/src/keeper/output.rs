@@ -7,8 +7,8 @@ use rustix::event::epoll::EventFlags;
 use rustix::io::Errno;
 
 use super::Keeper;
-use super::poller::Source;
-use crate::log::{Stream, rfc3339};
+use super::poller::EventSource;
+use crate::log::{Stream, format_rfc3339};
 
 /// Maximum chunks read after a container exits; more than a pipe holds. Limited because an outside process
 /// that holds the pipe could write forever.
@@ -42,7 +42,7 @@ impl Keeper {
         };
         let bytes = &self.buffer[..count];
         let mut records = Vec::new();
-        let time = rfc3339(SystemTime::now());
+        let time = format_rfc3339(SystemTime::now());
         container.output(stream).lines.push(bytes, &time, &mut records);
         self.has_deadlines |= container.append_to_log(&records);
         self.broadcast_output(id, stream, count);
@@ -60,7 +60,7 @@ impl Keeper {
         };
         pipe.unwatch(&mut self.poller);
         let mut records = Vec::new();
-        output.lines.finish(&rfc3339(SystemTime::now()), &mut records);
+        output.lines.finish(&format_rfc3339(SystemTime::now()), &mut records);
         self.has_deadlines |= container.append_to_log(&records);
     }
 
@@ -93,7 +93,7 @@ impl Keeper {
             match (full, pipe.token) {
                 (true, Some(_)) => pipe.unwatch(&mut self.poller),
                 (false, None) => {
-                    let source = Source::Output(id.to_owned(), stream);
+                    let source = EventSource::Output(id.to_owned(), stream);
                     // If epoll is out of memory, this is retried when a client next reads a chunk.
                     pipe.token = self.poller.watch(pipe.fd.as_fd(), source, EventFlags::IN).ok();
                 }

@@ -16,7 +16,7 @@ const MAX_EVENTS: usize = 64;
 
 /// The source of an epoll event.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum EventSource {
     Listener,
     Daemon,
     /// The channel on which a container setup process reports success or failure.
@@ -38,7 +38,7 @@ pub(super) struct Token(u64);
 pub(super) struct Poller {
     epoll: OwnedFd,
     /// Tokens are never reused, so a stale event matches no source.
-    sources: HashMap<u64, Source>,
+    sources: HashMap<u64, EventSource>,
     next: u64,
 }
 
@@ -51,10 +51,10 @@ impl Poller {
         })
     }
 
-    pub(super) fn watch(&mut self, fd: BorrowedFd<'_>, source: Source, flags: EventFlags) -> Result<Token, Errno> {
+    pub(super) fn watch(&mut self, fd: BorrowedFd<'_>, source: EventSource, flags: EventFlags) -> Result<Token, Errno> {
         let number = self.next;
         self.next += 1;
-        let flags = if matches!(source, Source::Process(_) | Source::Helper(_)) {
+        let flags = if matches!(source, EventSource::Process(_) | EventSource::Helper(_)) {
             // Edge-triggered: a traced process that exits cannot be reaped until its tracer releases it,
             // which raises another event. Level-triggered polling would spin.
             flags | EventFlags::ET
@@ -66,7 +66,7 @@ impl Poller {
         Ok(Token(number))
     }
 
-    pub(super) fn watch_input(&mut self, fd: BorrowedFd<'_>, source: Source) -> Result<Token, Errno> {
+    pub(super) fn watch_readable(&mut self, fd: BorrowedFd<'_>, source: EventSource) -> Result<Token, Errno> {
         self.watch(fd, source, EventFlags::IN)
     }
 
@@ -83,7 +83,7 @@ impl Poller {
     }
 
     /// Waits for events. Returns an empty list on timeout.
-    pub(super) fn wait(&mut self, timeout: Option<Duration>) -> Result<Vec<(Source, EventFlags)>, Errno> {
+    pub(super) fn wait(&mut self, timeout: Option<Duration>) -> Result<Vec<(EventSource, EventFlags)>, Errno> {
         let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
         let mut events = Vec::with_capacity(MAX_EVENTS);
         match epoll::wait(&self.epoll, spare_capacity(&mut events), timeout.as_ref()) {

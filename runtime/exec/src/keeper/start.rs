@@ -5,7 +5,7 @@ use std::io::{Read, Seek};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant, SystemTime};
 
-use berth_plan::{Plan, Stdin};
+use berth_plan::{Plan, StdinMode};
 use rustix::event::epoll::EventFlags;
 use rustix::fs::{Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
@@ -13,16 +13,16 @@ use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, socketpair}
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, PidfdFlags, WaitId, WaitIdOptions, pidfd_open, waitid};
 
-use super::container::{Container, Input, Output, Phase, WatchedFd};
+use super::container::{Container, OutputPipe, Phase, StdinPipe, WatchedFd};
 use super::descriptors::move_to_high_fd;
 use super::log_file::LogFile;
-use super::poller::{Poller, Source};
-use super::{Keeper, since_boot};
+use super::poller::{EventSource, Poller};
+use super::{Keeper, time_since_boot};
 use crate::channel::{self, ReceivedMessage};
 use crate::log::{self, Stream};
-use crate::prepare::{PlanInputs, PrepareError, PreparedPlan, own_namespaces, prepare};
+use crate::prepare::{PlanInputs, PrepareError, PreparedPlan, own_namespaces, prepare_launch_plan};
 use crate::protocol::{
-    KeeperStep, MAX_ID_BYTES, MAX_STAGE_MESSAGE_BYTES, Response, StageMessage, StartFailure, decode_stage_message,
+    KeeperStep, MAX_ID_BYTES, MAX_SETUP_MESSAGE_BYTES, Response, SetupStatusMessage, StartFailure, decode_setup_status,
 };
 use crate::reexec::{self, Reexec};
 use crate::stage::{self, SetupInputs};
@@ -59,8 +59,8 @@ impl Keeper {
         if plan.id.is_empty() || plan.id.len() > MAX_ID_BYTES {
             return Err(StartFailure::invalid_plan("the id is empty or too long"));
         }
-        self.reap_forgotten(&plan.id);
-        if deadline.is_some_and(|deadline| deadline <= since_boot()) {
+        self.reap_discarded_container(&plan.id);
+        if deadline.is_some_and(|deadline| deadline <= time_since_boot()) {
             return Err(StartFailure::invalid_plan("its deadline has passed"));
         }
         if self.containers.contains_key(&plan.id) {
@@ -72,13 +72,13 @@ impl Keeper {
             )));
         }
         if let Some(inside) = plan.exec_target() {
-            inputs.container = Some(self.pidfd_of(inside)?);
+            inputs.container = Some(self.container_pidfd(inside)?);
         }
         if let Some(Some(other)) = plan.user_namespace() {
-            inputs.users = Some(self.pidfd_of(other)?);
+            inputs.users = Some(self.container_pidfd(other)?);
         }
         for (kind, other) in reexec::joined_namespaces(&plan) {
-            inputs.joined.push((kind, self.pidfd_of(other)?));
+            inputs.joined.push((kind, self.container_pidfd(other)?));
         }
         if inputs.gate.is_some() && reexec::may_be_traced(&plan) {
             return Err(StartFailure::invalid_plan(
@@ -88,9 +88,9 @@ impl Keeper {
         let reexec = reexec::may_be_traced(&plan).then(|| Reexec::new(plan_file.as_fd(), &inputs, self.open_files));
         let reexec = reexec
             .transpose()
-            .map_err(|errno| keeper_failed(KeeperStep::Clone, errno))?;
-        let prepared = prepare(&plan, inputs).map_err(prepare_failure)?;
-        let mut container = self.spawn_stage(number, &plan, prepared, reexec)?;
+            .map_err(|errno| keeper_step_failure(KeeperStep::Clone, errno))?;
+        let prepared = prepare_launch_plan(&plan, inputs).map_err(prepare_error_to_failure)?;
+        let mut container = self.spawn_setup_process(number, &plan, prepared, reexec)?;
         container.kill_deadline = deadline;
         let id = plan.id;
         let has_stdin = container.input.is_some();
@@ -103,7 +103,7 @@ impl Keeper {
     }
 
     /// Waits for a discarded, dying container to exit, so that its ID can be reused.
-    fn reap_forgotten(&mut self, id: &str) {
+    fn reap_discarded_container(&mut self, id: &str) {
         if let Some(dying) = self.containers.get(id).filter(|container| container.forgotten) {
             dying.wait_for_exit();
             self.on_process_exit(id);
@@ -111,33 +111,33 @@ impl Keeper {
     }
 
     /// Returns a pidfd for a running container's main process.
-    fn pidfd_of(&self, id: &str) -> Result<OwnedFd, StartFailure> {
+    fn container_pidfd(&self, id: &str) -> Result<OwnedFd, StartFailure> {
         let container = self.containers.get(id);
         let runs =
             |container: &&Container| matches!(container.phase, Phase::Running) && container.parent_container.is_none();
         let process = container.filter(runs).and_then(|container| container.process.as_ref());
         let not_running = || StartFailure::NotRunning { id: id.to_owned() };
         let copy = process.ok_or_else(not_running)?.fd.try_clone();
-        copy.map_err(copy_failed)
+        copy.map_err(fd_dup_failure)
     }
 
     /// Spawns the container setup process (the child before exec) and creates the state that tracks it.
-    fn spawn_stage(
+    fn spawn_setup_process(
         &mut self,
         number: u64,
         plan: &Plan,
         prepared: PreparedPlan,
         reexec: Option<Reexec>,
     ) -> Result<Container, StartFailure> {
-        let failed = |doing: KeeperStep| move |errno: Errno| keeper_failed(doing, errno);
+        let failed = |doing: KeeperStep| move |errno: Errno| keeper_step_failure(doing, errno);
         let log = open_log(plan).map_err(failed(KeeperStep::Log))?;
         let has_terminal = plan.has_terminal();
-        let streams = create_stdio_pipes(plan.stdin, has_terminal, plan.root_on_host());
-        let Streams { ours, theirs } = streams.map_err(failed(KeeperStep::Streams))?;
-        let (report, stage_report) = report_socket().map_err(failed(KeeperStep::Streams))?;
-        let cgroup = initial_cgroup(plan).map_err(failed(KeeperStep::BirthCgroup))?;
+        let streams = create_stdio_pipes(plan.stdin, has_terminal, plan.root_host_ids());
+        let StdioPipes { ours, theirs } = streams.map_err(failed(KeeperStep::Streams))?;
+        let (report, stage_report) = create_status_socket_pair().map_err(failed(KeeperStep::Streams))?;
+        let cgroup = open_initial_cgroup(plan).map_err(failed(KeeperStep::BirthCgroup))?;
         let [stdin, stdout, stderr] = theirs;
-        let namespaces = clone_namespaces(plan);
+        let namespaces = namespace_clone_flags(plan);
         let is_final_process = !prepared.forks_again();
         let launch = SetupInputs {
             prepared,
@@ -167,7 +167,7 @@ impl Keeper {
             // Kill and reap the process rather than leave it unsupervised.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
             let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED);
-            keeper_failed(KeeperStep::Clone, errno)
+            keeper_step_failure(KeeperStep::Clone, errno)
         })?;
         let [stdout, stderr] = watched.outputs;
         Ok(Container {
@@ -182,8 +182,11 @@ impl Keeper {
                 deadline: Instant::now() + START_TIMEOUT,
             },
             process: Some(watched.process),
-            outputs: [Output::new(Stream::Stdout, stdout), Output::new(Stream::Stderr, stderr)],
-            input: watched.input.map(|pipe| new_input(pipe, plan.stdin)),
+            outputs: [
+                OutputPipe::new(Stream::Stdout, stdout),
+                OutputPipe::new(Stream::Stderr, stderr),
+            ],
+            input: watched.input.map(|pipe| new_stdin_pipe_state(pipe, plan.stdin)),
             stdin: plan.stdin,
             has_terminal,
             terminal: None,
@@ -191,7 +194,7 @@ impl Keeper {
             log,
             failed: None,
             forgotten: false,
-            oom_before: crate::reap::oom_kills(plan.oom_counter.as_deref()),
+            oom_before: crate::reap::read_oom_kill_count(plan.oom_counter.as_deref()),
             oom_counter: plan.oom_counter.clone(),
             kill_deadline: None,
             watchdog: None,
@@ -200,17 +203,17 @@ impl Keeper {
 
     /// Reads the container setup process's progress and error messages. The socket closes when that process
     /// execs the command.
-    pub(super) fn read_report(&mut self, id: &str) {
-        let mut buffer = [0; MAX_STAGE_MESSAGE_BYTES];
+    pub(super) fn read_setup_status(&mut self, id: &str) {
+        let mut buffer = [0; MAX_SETUP_MESSAGE_BYTES];
         for _ in 0..MAX_MESSAGES_PER_POLL {
-            let Some(Phase::Starting { report, .. }) = self.phase_of(id) else {
+            let Some(Phase::Starting { report, .. }) = self.container_phase_mut(id) else {
                 return;
             };
             match channel::receive_from(report.fd.as_fd(), &mut buffer, RecvFlags::DONTWAIT) {
                 Ok(message) if message.length == 0 => return self.finish_start(id),
                 Ok(message) => {
-                    let decoded = decode_stage_message(&buffer[..message.length]);
-                    if self.on_stage_message(id, decoded, message).is_none() {
+                    let decoded = decode_setup_status(&buffer[..message.length]);
+                    if self.on_setup_status_message(id, decoded, message).is_none() {
                         return self.finish_start(id);
                     }
                 }
@@ -220,14 +223,19 @@ impl Keeper {
         }
     }
 
-    fn phase_of(&mut self, id: &str) -> Option<&mut Phase> {
+    fn container_phase_mut(&mut self, id: &str) -> Option<&mut Phase> {
         Some(&mut self.containers.get_mut(id)?.phase)
     }
 
     /// Handles a message from the container setup process. Returns `None` if it is invalid or cannot be
     /// handled; the process is then treated as killed. Once it is inside a container, other processes there
     /// can forge its messages, so later messages cannot register new processes or terminals.
-    fn on_stage_message(&mut self, id: &str, decoded: Option<StageMessage>, message: ReceivedMessage) -> Option<()> {
+    fn on_setup_status_message(
+        &mut self,
+        id: &str,
+        decoded: Option<SetupStatusMessage>,
+        message: ReceivedMessage,
+    ) -> Option<()> {
         let container = self.containers.get_mut(id)?;
         let Phase::Starting {
             ready,
@@ -244,13 +252,13 @@ impl Keeper {
             return Some(());
         }
         match decoded? {
-            StageMessage::Ready if born => *ready = true,
-            StageMessage::Failed { step, errno } => *fault = Some((step, errno)),
-            StageMessage::Entered(pid) if !born => self.track_forked_process(id, pid)?,
-            StageMessage::Terminal if !has_terminal => {
+            SetupStatusMessage::Ready if born => *ready = true,
+            SetupStatusMessage::Failed { step, errno } => *fault = Some((step, errno)),
+            SetupStatusMessage::Entered(pid) if !born => self.track_forked_process(id, pid)?,
+            SetupStatusMessage::Terminal if !has_terminal => {
                 self.take_terminal(id, message.descriptors.into_iter().next()?).ok()?;
             }
-            StageMessage::Ready | StageMessage::Entered(_) | StageMessage::Terminal => return None,
+            SetupStatusMessage::Ready | SetupStatusMessage::Entered(_) | SetupStatusMessage::Terminal => return None,
         }
         Some(())
     }
@@ -261,8 +269,8 @@ impl Keeper {
         let pid = Pid::from_raw(pid)?;
         // A child's PID cannot be reused until it is reaped, and only this event loop reaps.
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).ok();
-        let source = || Source::Process(id.to_owned());
-        let process = pidfd.and_then(|pidfd| watch(&mut self.poller, pidfd, source()).ok());
+        let source = || EventSource::Process(id.to_owned());
+        let process = pidfd.and_then(|pidfd| register_readable_fd(&mut self.poller, pidfd, source()).ok());
         let Some(process) = process else {
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
             let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED);
@@ -282,7 +290,7 @@ impl Keeper {
         self.next_helper += 1;
         helper.token = self
             .poller
-            .watch(helper.fd.as_fd(), Source::Helper(number), EventFlags::IN)
+            .watch(helper.fd.as_fd(), EventSource::Helper(number), EventFlags::IN)
             .ok();
         self.helpers.insert(number, helper);
         Some(())
@@ -295,10 +303,10 @@ impl Keeper {
             return Err(Errno::INVAL);
         };
         rustix::fs::fcntl_setfl(&master, OFlags::NONBLOCK)?;
-        let source = Source::Output(id.to_owned(), Stream::Stdout);
-        container.outputs[0].pipe = Some(watch(&mut self.poller, copy()?, source)?);
-        if container.stdin != Stdin::Null {
-            container.input = Some(new_input(copy()?, container.stdin));
+        let source = EventSource::Output(id.to_owned(), Stream::Stdout);
+        container.outputs[0].pipe = Some(register_readable_fd(&mut self.poller, copy()?, source)?);
+        if container.stdin != StdinMode::Null {
+            container.input = Some(new_stdin_pipe_state(copy()?, container.stdin));
         }
         container.terminal = Some(move_to_high_fd(master));
         self.update_client_interests(id);
@@ -358,7 +366,7 @@ fn open_log(plan: &Plan) -> Result<Option<LogFile>, Errno> {
 }
 
 /// The namespaces that `clone` creates for the container setup process.
-fn clone_namespaces(plan: &Plan) -> Namespaces {
+fn namespace_clone_flags(plan: &Plan) -> Namespaces {
     if plan.exec_target().is_some() || plan.user_namespace().is_some() {
         return Namespaces::NONE;
     }
@@ -367,7 +375,7 @@ fn clone_namespaces(plan: &Plan) -> Namespaces {
 
 /// Both ends of a container's stdio pipes: the keeper's (parent) and the container's (child).
 #[derive(Debug, Default)]
-struct Streams {
+struct StdioPipes {
     ours: KeeperStreams,
     theirs: [Option<OwnedFd>; 3],
 }
@@ -398,23 +406,31 @@ impl SpawnedProcess {
         let id = || id.to_owned();
         let outputs = match self.streams.outputs {
             Some((stdout, stderr)) => [
-                Some(watch(poller, stdout, Source::Output(id(), Stream::Stdout))?),
-                Some(watch(poller, stderr, Source::Output(id(), Stream::Stderr))?),
+                Some(register_readable_fd(
+                    poller,
+                    stdout,
+                    EventSource::Output(id(), Stream::Stdout),
+                )?),
+                Some(register_readable_fd(
+                    poller,
+                    stderr,
+                    EventSource::Output(id(), Stream::Stderr),
+                )?),
             ],
             None => [None, None],
         };
         let pidfd = pidfd_open(self.pid, PidfdFlags::empty())?;
         Ok(WatchedProcess {
-            process: watch(poller, pidfd, Source::Process(id()))?,
-            report: watch(poller, self.report, Source::Report(id()))?,
+            process: register_readable_fd(poller, pidfd, EventSource::Process(id()))?,
+            report: register_readable_fd(poller, self.report, EventSource::Report(id()))?,
             input: self.streams.input,
             outputs,
         })
     }
 }
 
-fn new_input(pipe: OwnedFd, kind: Stdin) -> Input {
-    Input {
+fn new_stdin_pipe_state(pipe: OwnedFd, kind: StdinMode) -> StdinPipe {
+    StdinPipe {
         pipe: WatchedFd {
             fd: move_to_high_fd(pipe),
             token: None,
@@ -427,9 +443,9 @@ fn new_input(pipe: OwnedFd, kind: Stdin) -> Input {
 
 /// Creates the stdio pipes, unless the container will have a terminal. `owner` is the container's root user,
 /// which must own the pipes to reopen them through `/proc` or chown them to other users.
-fn create_stdio_pipes(stdin: Stdin, has_terminal: bool, owner: Option<(u32, u32)>) -> Result<Streams, Errno> {
+fn create_stdio_pipes(stdin: StdinMode, has_terminal: bool, owner: Option<(u32, u32)>) -> Result<StdioPipes, Errno> {
     if has_terminal {
-        return Ok(Streams::default());
+        return Ok(StdioPipes::default());
     }
     let (stdin, input) = input_pipe(stdin)?;
     let (out, stdout) = output_pipe()?;
@@ -440,7 +456,7 @@ fn create_stdio_pipes(stdin: Stdin, has_terminal: bool, owner: Option<(u32, u32)
             rustix::fs::fchown(stream, Some(Uid::from_raw(user)), Some(Gid::from_raw(group)))?;
         }
     }
-    Ok(Streams {
+    Ok(StdioPipes {
         ours: KeeperStreams {
             input,
             outputs: Some((out, err)),
@@ -451,7 +467,7 @@ fn create_stdio_pipes(stdin: Stdin, has_terminal: bool, owner: Option<(u32, u32)
 
 /// Creates the socket pair on which the container setup process reports its status, with `SO_PASSCRED` so
 /// that the keeper can identify each sender.
-fn report_socket() -> Result<(OwnedFd, OwnedFd), Errno> {
+fn create_status_socket_pair() -> Result<(OwnedFd, OwnedFd), Errno> {
     let (ours, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
     rustix::net::sockopt::set_socket_passcred(&ours, true)?;
     Ok((ours, theirs))
@@ -472,7 +488,7 @@ fn read_plan(descriptors: Vec<OwnedFd>, is_gated: bool) -> Result<StartRequest, 
         return Err(StartFailure::invalid_plan("the plan is missing"));
     };
     Ok(StartRequest {
-        plan: parse_plan(plan_file.try_clone().map_err(copy_failed)?)?,
+        plan: parse_plan(plan_file.try_clone().map_err(fd_dup_failure)?)?,
         plan_file,
         inputs: PlanInputs {
             gate,
@@ -493,7 +509,7 @@ pub(crate) fn parse_plan(file: OwnedFd) -> Result<Plan, StartFailure> {
     let read = file
         .rewind()
         .and_then(|()| file.take(MAX_PLAN_BYTES + 1).read_to_end(&mut bytes));
-    read.map_err(|error| keeper_failed(KeeperStep::Plan, Errno::from_io_error(&error).unwrap_or(Errno::IO)))?;
+    read.map_err(|error| keeper_step_failure(KeeperStep::Plan, Errno::from_io_error(&error).unwrap_or(Errno::IO)))?;
     if u64::try_from(bytes.len()).is_ok_and(|length| length > MAX_PLAN_BYTES) {
         return Err(StartFailure::invalid_plan("the plan is too long"));
     }
@@ -501,18 +517,18 @@ pub(crate) fn parse_plan(file: OwnedFd) -> Result<Plan, StartFailure> {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the signature of a mapping")]
-fn copy_failed(error: std::io::Error) -> StartFailure {
-    keeper_failed(KeeperStep::Clone, Errno::from_io_error(&error).unwrap_or(Errno::IO))
+fn fd_dup_failure(error: std::io::Error) -> StartFailure {
+    keeper_step_failure(KeeperStep::Clone, Errno::from_io_error(&error).unwrap_or(Errno::IO))
 }
 
-fn keeper_failed(doing: KeeperStep, errno: Errno) -> StartFailure {
+fn keeper_step_failure(doing: KeeperStep, errno: Errno) -> StartFailure {
     StartFailure::Keeper {
         doing,
         errno: errno.raw_os_error(),
     }
 }
 
-fn prepare_failure(error: PrepareError) -> StartFailure {
+fn prepare_error_to_failure(error: PrepareError) -> StartFailure {
     match error {
         PrepareError::Plan(reason) => StartFailure::invalid_plan(reason),
         PrepareError::Step(step, reason) => StartFailure::Malformed {
@@ -533,10 +549,10 @@ fn output_pipe() -> Result<(OwnedFd, OwnedFd), Errno> {
     Ok((ours, theirs))
 }
 
-fn input_pipe(kind: Stdin) -> Result<(Option<OwnedFd>, Option<OwnedFd>), Errno> {
+fn input_pipe(kind: StdinMode) -> Result<(Option<OwnedFd>, Option<OwnedFd>), Errno> {
     match kind {
-        Stdin::Null => Ok((None, None)),
-        Stdin::Once | Stdin::Open => {
+        StdinMode::Null => Ok((None, None)),
+        StdinMode::Once | StdinMode::Open => {
             let (theirs, ours) = pipe_with(PipeFlags::CLOEXEC)?;
             rustix::fs::fcntl_setfl(&ours, OFlags::NONBLOCK)?;
             Ok((Some(theirs), Some(ours)))
@@ -544,14 +560,14 @@ fn input_pipe(kind: Stdin) -> Result<(Option<OwnedFd>, Option<OwnedFd>), Errno> 
     }
 }
 
-fn watch(poller: &mut Poller, fd: OwnedFd, source: Source) -> Result<WatchedFd, Errno> {
+fn register_readable_fd(poller: &mut Poller, fd: OwnedFd, source: EventSource) -> Result<WatchedFd, Errno> {
     let fd = move_to_high_fd(fd);
     let token = poller.watch(fd.as_fd(), source, EventFlags::IN)?;
     Ok(WatchedFd { fd, token: Some(token) })
 }
 
 /// Opens the cgroup for `CLONE_INTO_CGROUP`, if the plan names one.
-fn initial_cgroup(plan: &Plan) -> Result<Option<OwnedFd>, Errno> {
+fn open_initial_cgroup(plan: &Plan) -> Result<Option<OwnedFd>, Errno> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let open = |path| rustix::fs::open(path, flags, Mode::empty());
     plan.born_in.as_ref().map(open).transpose()

@@ -1,5 +1,5 @@
 //! Cgroup operations on running containers: freezing, limit updates, usage and process lists. A cgroup is
-//! identified by its path relative to the cgroup mount; see [`berth_plan::cgroup_of`].
+//! identified by its path relative to the cgroup mount; see [`berth_plan::container_cgroup_path`].
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ impl Launcher {
     /// # Errors
     /// When the cgroup does not exist, or [`ExecError::NotFrozen`] if a process does not stop; all then keep running.
     pub fn freeze(&self, group: &Path) -> Result<(), ExecError> {
-        freezer(group)?.freeze()
+        freezer_for_cgroup(group)?.freeze()
     }
 
     /// Resumes a frozen container.
@@ -25,13 +25,15 @@ impl Launcher {
     /// # Errors
     /// When the cgroup does not exist.
     pub fn thaw(&self, group: &Path) -> Result<(), ExecError> {
-        freezer(group)?.thaw()
+        freezer_for_cgroup(group)?.thaw()
     }
 
     /// Whether a container is frozen; false if its cgroup does not exist.
     #[must_use]
     pub fn is_frozen(&self, group: &Path) -> bool {
-        freezer(group).and_then(|freezer| freezer.is_frozen()).unwrap_or(false)
+        freezer_for_cgroup(group)
+            .and_then(|freezer| freezer.is_frozen())
+            .unwrap_or(false)
     }
 
     /// Writes updated resource limits, in order.
@@ -39,7 +41,7 @@ impl Launcher {
     /// # Errors
     /// Names the control file whose write failed; earlier writes stay in effect.
     pub fn set_limits(&self, steps: &[HostStep]) -> Result<(), ExecError> {
-        host::run_steps(steps, &self.published, None)
+        host::run_setup_steps(steps, &self.published, None)
             .map(drop)
             .map_err(|failed| failed.source)
     }
@@ -126,6 +128,6 @@ pub(super) fn keeper_cgroups(parent: &str) -> Result<Vec<PathBuf>, ExecError> {
     })
 }
 
-fn freezer(group: &Path) -> Result<Freezer, ExecError> {
+fn freezer_for_cgroup(group: &Path) -> Result<Freezer, ExecError> {
     Freezer::for_cgroup(&cgroup_layout()?, group)
 }

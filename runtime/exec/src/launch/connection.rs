@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{RecvFlags, SendFlags, Shutdown, shutdown};
 
-use super::{Exit, KeeperEvent, exit_from_record, lock};
+use super::{ContainerExit, KeeperEvent, exit_from_record, lock};
 use crate::channel;
 use crate::error::ExecError;
 use crate::protocol::{
@@ -109,12 +109,12 @@ impl Connection {
     }
 
     /// Registers a container whose exit must be reported.
-    pub(super) fn track(&self, id: &str) {
+    pub(super) fn track_container(&self, id: &str) {
         lock(&self.running).insert(id.to_owned());
     }
 
     /// Unregisters a container that failed to start.
-    pub(super) fn untrack(&self, id: &str) {
+    pub(super) fn untrack_container(&self, id: &str) {
         lock(&self.running).remove(id);
     }
 
@@ -217,7 +217,7 @@ impl Connection {
         }
         tracing::error!(containers = running.len(), "lost the connection to the keeper");
         for id in running {
-            let unknown_exit = Exit {
+            let unknown_exit = ContainerExit {
                 code: UNKNOWN_EXIT_CODE,
                 signal: None,
                 oom_killed: false,

@@ -56,7 +56,7 @@ fn exec_error(name: &str, errno: i32) -> LaunchError {
 
 #[cfg(test)]
 mod tests {
-    use berth_plan::{Command, PLAN_VERSION, Stdin};
+    use berth_plan::{Command, PLAN_VERSION, StdinMode};
 
     use super::*;
 
@@ -67,7 +67,7 @@ mod tests {
             id: "a".to_owned(),
             log_path: None,
             log_limit: None,
-            stdin: Stdin::Null,
+            stdin: StdinMode::Null,
             born_in: None,
             oom_counter: None,
             host: vec![],

@@ -109,7 +109,7 @@ impl KeeperProcess {
     fn start(&mut self, socket_dir: &SocketDirectory, executable: &Path) -> Result<OwnedFd, ExecError> {
         self.reap();
         let listener = socket_dir.listen()?;
-        let program = sealed_copy(executable).map_err(ExecError::path("copying", executable))?;
+        let program = copy_to_sealed_memfd(executable).map_err(ExecError::path("copying", executable))?;
         let path = format!("/proc/self/fd/{}", program.as_raw_fd());
         let child = Command::new(&path)
             .arg0(OsStr::from_bytes(PROCESS_NAME.to_bytes()))
@@ -194,7 +194,7 @@ impl SocketDirectory {
 
     fn connect_to(&self, address: Result<SocketAddrUnix, Errno>) -> Result<Option<OwnedFd>, ExecError> {
         let failed = || ExecError::path("connecting to", &self.path);
-        let socket = socket().map_err(failed())?;
+        let socket = create_seqpacket_socket().map_err(failed())?;
         let connected = address.and_then(|address| connect(&socket, &address));
         match connected {
             Err(Errno::NOENT | Errno::CONNREFUSED) => return Ok(None),
@@ -215,7 +215,7 @@ impl SocketDirectory {
             Err(Errno::NOENT) => {}
             result => result.map_err(failed())?,
         }
-        let listener = socket().map_err(failed())?;
+        let listener = create_seqpacket_socket().map_err(failed())?;
         self.address()
             .and_then(|address| bind(&listener, &address))
             .map_err(failed())?;
@@ -224,7 +224,7 @@ impl SocketDirectory {
     }
 }
 
-fn socket() -> Result<OwnedFd, Errno> {
+fn create_seqpacket_socket() -> Result<OwnedFd, Errno> {
     socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)
 }
 
@@ -237,7 +237,7 @@ fn open_shared_test_executable(executable: &File) -> Option<File> {
 }
 
 /// Copies the executable into a sealed memfd, so that a container cannot overwrite the keeper's binary.
-fn sealed_copy(executable: &Path) -> io::Result<OwnedFd> {
+fn copy_to_sealed_memfd(executable: &Path) -> io::Result<OwnedFd> {
     let mut source = File::open(executable)?;
     if let Some(shared) = open_shared_test_executable(&source) {
         return Ok(shared.into());

@@ -10,7 +10,7 @@ use crate::endpoint_registry::NetnsOwner;
 use crate::error::ExecError;
 use crate::firewall;
 use crate::netlink::{self, HostSubnets, InterfaceMonitor, LinkSnapshot, NetworkError, PortState};
-use crate::nft::{self, ForwardingGuards, NetworkConfig};
+use crate::nft::{self, ForwardingFilterTables, NetworkConfig};
 
 /// The host network state at the last check. The first check treats everything as changed.
 #[derive(Debug, Default)]
@@ -92,16 +92,16 @@ impl Launcher {
             return;
         }
         if last.interfaces_changed() {
-            let connected = self.reconnect(&networks);
+            let connected = self.repair_bridges_and_veths(&networks);
             last.warn_once("containers are cut off from their networks", connected);
         }
-        if nft::generation().ok() != last.ruleset_generation {
+        if nft::read_ruleset_generation().ok() != last.ruleset_generation {
             let restored = self.restore_rules(&networks).map_err(ExecError::from);
             last.warn_once("cannot restore forwarding of published ports", restored);
             let admitted = firewall::allow_networks(&self.config.table, &networks).map_err(ExecError::from);
             last.warn_once("the host's firewall may drop packets of containers", admitted);
             // Read the nftables generation ID again, so that our own repairs are not mistaken for an external change.
-            last.ruleset_generation = nft::generation().ok();
+            last.ruleset_generation = nft::read_ruleset_generation().ok();
         }
     }
 
@@ -109,7 +109,7 @@ impl Launcher {
     /// anything was missing.
     pub fn repair_networks(&self) -> bool {
         let networks = lock(&self.networks);
-        let connected = self.reconnect(&networks);
+        let connected = self.repair_bridges_and_veths(&networks);
         let restored = self.restore_rules(&networks).map_err(ExecError::from);
         let log_failure = |outcome: Result<bool, ExecError>| {
             outcome.unwrap_or_else(|error| {
@@ -121,7 +121,7 @@ impl Launcher {
     }
 
     /// Recreates missing bridges and reattaches detached containers.
-    fn reconnect(&self, networks: &[NetworkConfig]) -> Result<bool, ExecError> {
+    fn repair_bridges_and_veths(&self, networks: &[NetworkConfig]) -> Result<bool, ExecError> {
         // List the endpoints before reading the links, so that a missing link really means that it was deleted.
         let attachments = self.endpoints.all();
         let endpoints = attachments.iter().flat_map(|(_, plugged)| &plugged.endpoints);
@@ -183,13 +183,13 @@ impl Launcher {
         endpoint: &berth_plan::Endpoint,
     ) -> Result<(), ExecError> {
         match inside {
-            NetnsOwner::Engine(namespace) => Ok(netlink::join(namespace.as_fd(), endpoint)?),
+            NetnsOwner::Engine(namespace) => Ok(netlink::add_veth_to_namespace(namespace.as_fd(), endpoint)?),
             NetnsOwner::Container(pid) => {
                 let ended = |_| ExecError::NotRunning { id: id.to_owned() };
-                let namespace = netlink::namespace_of(*pid).map_err(ended)?;
+                let namespace = netlink::open_process_netns(*pid).map_err(ended)?;
                 // Guard against PID reuse: the PID is valid as long as the keeper still has the container.
-                self.signal(id, super::NO_SIGNAL)?;
-                Ok(netlink::join(namespace.as_fd(), endpoint)?)
+                self.signal(id, super::LIVENESS_PROBE_SIGNAL)?;
+                Ok(netlink::add_veth_to_namespace(namespace.as_fd(), endpoint)?)
             }
         }
     }
@@ -202,7 +202,7 @@ impl Launcher {
             nft::ensure_networks(table, networks)?;
             lock(&self.guards).restore()?;
         }
-        let found = ForwardingGuards::find()?;
+        let found = ForwardingFilterTables::find()?;
         let mut guards = lock(&self.guards);
         if *guards != found {
             found.save(&self.config.run_dir);

@@ -18,7 +18,7 @@ use crate::netlink;
 use crate::nft::{self, NetworkConfig};
 use crate::ports::RelaySocket;
 use crate::published_ports::PublishedRange;
-use crate::service_sockets::{ServiceSocket, open_services};
+use crate::service_sockets::{ServiceSocket, open_service_sockets};
 
 impl Launcher {
     /// Creates a network's bridge, if missing, and its nftables rules.
@@ -92,9 +92,9 @@ impl Launcher {
     /// # Errors
     /// When the container has exited or a system call fails.
     pub fn connect_endpoint(&self, id: &str, pid: u32, endpoint: &Endpoint) -> Result<(), ExecError> {
-        let namespace = netlink::namespace_of(pid)?;
+        let namespace = netlink::open_process_netns(pid)?;
         self.flush_stale_flows(endpoint.addresses());
-        netlink::join(namespace.as_fd(), endpoint)?;
+        netlink::add_veth_to_namespace(namespace.as_fd(), endpoint)?;
         self.endpoints.add(id, pid, endpoint.clone());
         Ok(())
     }
@@ -123,7 +123,7 @@ impl Launcher {
     /// When a netlink request fails.
     pub fn close_bridge_resolver(&self, host_interface: &str) -> Result<(), ExecError> {
         self.endpoints.remove(host_interface);
-        Ok(netlink::disconnect(host_interface)?)
+        Ok(netlink::delete_veth_pair(host_interface)?)
     }
 
     /// Removes an endpoint and its published ports from a running container. A missing endpoint is ignored.
@@ -136,7 +136,7 @@ impl Launcher {
         let addresses: Vec<_> = endpoint.addresses().collect();
         self.endpoints.remove_endpoint(endpoint);
         self.published.unpublish_addresses(&addresses)?;
-        netlink::disconnect(&endpoint.host_interface)?;
+        netlink::delete_veth_pair(&endpoint.host_interface)?;
         addresses.into_iter().for_each(conntrack::flush_flows);
         Ok(())
     }
@@ -192,7 +192,7 @@ impl Launcher {
     /// reserved by bound sockets.
     #[must_use]
     pub fn is_in_published_range(&self, protocol: &str, address: IpAddr, port: u16) -> bool {
-        self.published.is_in_range(protocol, address, port)
+        self.published.is_in_published_range(protocol, address, port)
     }
 
     /// Releases a container's port reservations after its ports were unpublished.
@@ -211,7 +211,7 @@ impl Launcher {
         endpoint: &Endpoint,
         still_runs: impl FnOnce() -> Result<(), ExecError>,
     ) -> Result<(), ExecError> {
-        let namespace = netlink::namespace_of(pid)?;
+        let namespace = netlink::open_process_netns(pid)?;
         still_runs()?;
         Ok(netlink::set_default_route(namespace.as_fd(), endpoint)?)
     }
@@ -221,7 +221,7 @@ impl Launcher {
     /// # Errors
     /// When the container has exited or a system call fails.
     pub fn reopen_dns_sockets(&self, pid: u32) -> Result<DnsSockets, ExecError> {
-        let namespace = netlink::namespace_of(pid)?;
+        let namespace = netlink::open_process_netns(pid)?;
         Ok(open_dns_sockets(namespace.as_fd())?)
     }
 
@@ -229,19 +229,19 @@ impl Launcher {
     ///
     /// # Errors
     /// When the container has exited or a system call fails.
-    pub fn reopen_services(&self, pid: u32, ports: &[ServicePort]) -> Result<Vec<ServiceSocket>, ExecError> {
-        let namespace = netlink::namespace_of(pid)?;
-        Ok(open_services(namespace.as_fd(), ports)?)
+    pub fn reopen_service_sockets(&self, pid: u32, ports: &[ServicePort]) -> Result<Vec<ServiceSocket>, ExecError> {
+        let namespace = netlink::open_process_netns(pid)?;
+        Ok(open_service_sockets(namespace.as_fd(), ports)?)
     }
 
     /// Takes the linked-service sockets of a newly started container. Later calls return nothing.
-    pub fn take_services(&self, id: &str) -> Vec<ServiceSocket> {
+    pub fn take_service_sockets(&self, id: &str) -> Vec<ServiceSocket> {
         lock(&self.services).remove(id).unwrap_or_default()
     }
 
     /// Takes the sockets and addresses of a container's published IPv6 ports, for the userspace relay. Later
     /// calls return nothing. A port stays reserved until its socket is closed.
-    pub fn take_relays(&self, id: &str) -> Vec<(SocketAddr, RelaySocket)> {
+    pub fn take_ipv6_proxy_sockets(&self, id: &str) -> Vec<(SocketAddr, RelaySocket)> {
         let mut relays = Vec::new();
         if let Some(ports) = lock(&self.ports).get_mut(id) {
             for port in ports.extract_if(.., |port| port.address().is_ipv6()) {

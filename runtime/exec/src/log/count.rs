@@ -64,7 +64,7 @@ impl LineCount {
 /// The number of log lines before this file. `None` if not recorded, because the keeper was older or the file
 /// system could not store the attribute.
 #[must_use]
-pub fn lines_before(file: &File) -> Option<u64> {
+pub fn lines_in_earlier_files(file: &File) -> Option<u64> {
     read_xattr(file).first().copied()
 }
 

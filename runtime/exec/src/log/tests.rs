@@ -69,8 +69,8 @@ fn formats_rfc3339_timestamps() {
         (1_735_689_599_999_999_999, "2024-12-31T23:59:59.999999999Z"),
         (4_107_542_400_000_000_001, "2100-03-01T00:00:00.000000001Z"),
     ] {
-        assert_eq!(rfc3339(from_nanos(nanos)), text);
-        assert_eq!(super::to_unix_nanos(from_nanos(nanos)), nanos);
+        assert_eq!(format_rfc3339(time_from_unix_nanos(nanos)), text);
+        assert_eq!(super::to_unix_nanos(time_from_unix_nanos(nanos)), nanos);
     }
 }
 

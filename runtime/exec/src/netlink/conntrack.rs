@@ -6,7 +6,7 @@ use std::io;
 use std::net::IpAddr;
 
 use super::error::NetworkError;
-use super::message::{Message, attribute};
+use super::message::{Message, find_attribute};
 use super::socket::{Family, Socket};
 
 const IPCTNL_MSG_CT_GET: u16 = (1 << 8) | 1;
@@ -72,7 +72,7 @@ pub fn flush_flows(address: IpAddr) -> Result<(), NetworkError> {
 
 /// Up to this many ports are flushed without first checking which have conntrack entries. Each flush scans
 /// the whole table.
-const MAX_UNCHECKED_PORTS: usize = 16;
+const MAX_PORTS_FLUSHED_WITHOUT_DUMP: usize = 16;
 
 /// Deletes the UDP conntrack entries for these host ports. Flows that started before a port was published
 /// would otherwise keep bypassing DNAT.
@@ -81,7 +81,7 @@ const MAX_UNCHECKED_PORTS: usize = 16;
 /// When the kernel lacks conntrack or the request fails.
 pub(crate) fn flush_udp_flows(ports: &BTreeSet<u16>, ipv6: bool) -> Result<(), NetworkError> {
     let mut ports = Cow::Borrowed(ports);
-    if ports.len() > MAX_UNCHECKED_PORTS {
+    if ports.len() > MAX_PORTS_FLUSHED_WITHOUT_DUMP {
         let used = ports_with_flows(ipv6)?;
         ports = Cow::Owned(ports.intersection(&used).copied().collect());
     }
@@ -95,10 +95,10 @@ fn ports_with_flows(ipv6: bool) -> Result<BTreeSet<u16>, NetworkError> {
     let family = if ipv6 { AF_INET6 } else { AF_INET };
     let flows = socket.dump(|| Message::new(IPCTNL_MSG_CT_GET, 0).fixed_header(&[family, 0, 0, 0]));
     let port = |payload: &[u8]| {
-        let tuple = attribute(payload.get(4..)?, CTA_TUPLE_ORIG)?;
-        let protocol = attribute(tuple, CTA_TUPLE_PROTO)?;
-        let port = attribute(protocol, CTA_PROTO_DST_PORT)?.try_into().ok()?;
-        (attribute(protocol, CTA_PROTO_NUM)? == [IPPROTO_UDP]).then_some(u16::from_be_bytes(port))
+        let tuple = find_attribute(payload.get(4..)?, CTA_TUPLE_ORIG)?;
+        let protocol = find_attribute(tuple, CTA_TUPLE_PROTO)?;
+        let port = find_attribute(protocol, CTA_PROTO_DST_PORT)?.try_into().ok()?;
+        (find_attribute(protocol, CTA_PROTO_NUM)? == [IPPROTO_UDP]).then_some(u16::from_be_bytes(port))
     };
     let flows = flows.map_err(failed())?;
     Ok(flows.iter().filter_map(|flow| port(&flow.payload)).collect())

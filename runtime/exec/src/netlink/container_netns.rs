@@ -16,14 +16,15 @@ use super::message::Message;
 use super::socket::{Family, Socket};
 use super::sysctl::Sysctls;
 use super::{
-    Endpoint, Link, add_port, bridge_netfilter_enabled, check_interface, interface_index, link_by_name, route, route6,
+    Endpoint, Link, bridge_netfilter_enabled, check_interface, create_or_replace_veth, interface_index, link_by_name,
+    route, route6,
 };
 
 /// Opens a process's network namespace, which must not be the host's.
 ///
 /// # Errors
 /// When the process does not exist or uses the host's network namespace.
-pub fn namespace_of(pid: u32) -> Result<OwnedFd, NetworkError> {
+pub fn open_process_netns(pid: u32) -> Result<OwnedFd, NetworkError> {
     let failed = || NetworkError::kernel(format!("opening the network namespace of process {pid}"));
     let file = File::open(format!("/proc/{pid}/ns/net")).map_err(failed())?;
     let found = file.metadata().map_err(failed())?;
@@ -40,12 +41,12 @@ pub fn namespace_of(pid: u32) -> Result<OwnedFd, NetworkError> {
 ///
 /// # Errors
 /// When the bridge does not exist or a system call fails; nothing is left behind.
-pub fn join(namespace: BorrowedFd<'_>, endpoint: &Endpoint) -> Result<(), NetworkError> {
+pub fn add_veth_to_namespace(namespace: BorrowedFd<'_>, endpoint: &Endpoint) -> Result<(), NetworkError> {
     let veth = VethSetup::prepare_on_host(endpoint)?;
     let joined = in_namespace(namespace, || veth.attach(namespace));
     joined.inspect_err(|_| {
         // Remove the partly configured veth pair, if it was created.
-        drop(super::disconnect(&endpoint.host_interface));
+        drop(super::delete_veth_pair(&endpoint.host_interface));
     })
 }
 
@@ -58,7 +59,7 @@ pub fn set_default_route(namespace: BorrowedFd<'_>, endpoint: &Endpoint) -> Resu
         let failed = || NetworkError::kernel("changing the default route of the container");
         let mut inside = Socket::open(Family::Route).map_err(failed())?;
         let interface = interface_index(&mut inside, &endpoint.interface)?;
-        send_steps(&mut inside, default_route_steps(endpoint, interface))
+        send_request_batch(&mut inside, default_route_requests(endpoint, interface))
     })
 }
 
@@ -67,11 +68,11 @@ pub fn set_default_route(namespace: BorrowedFd<'_>, endpoint: &Endpoint) -> Resu
 static CONFIG_LOCK: Mutex<()> = Mutex::new(());
 
 /// Takes the lock that serialises network changes.
-pub(super) fn lock_config() -> MutexGuard<'static, ()> {
+pub(super) fn lock_network_changes() -> MutexGuard<'static, ()> {
     CONFIG_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn connect_error() -> impl FnOnce(io::Error) -> NetworkError {
+fn bridge_attach_error() -> impl FnOnce(io::Error) -> NetworkError {
     NetworkError::kernel("connecting the container to its bridge")
 }
 
@@ -90,7 +91,7 @@ impl<'a> VethSetup<'a> {
         check_interface(&endpoint.bridge)?;
         check_interface(&endpoint.host_interface)?;
         check_interface(&endpoint.interface)?;
-        let mut host = Socket::open(Family::Route).map_err(connect_error())?;
+        let mut host = Socket::open(Family::Route).map_err(bridge_attach_error())?;
         Ok(Self {
             bridge: link_by_name(&mut host, &endpoint.bridge)?,
             hairpin: bridge_netfilter_enabled()?,
@@ -101,12 +102,12 @@ impl<'a> VethSetup<'a> {
 
     /// Creates the veth pair and configures the container's end. Must be called from inside the namespace.
     pub(super) fn attach(mut self, namespace: BorrowedFd<'_>) -> Result<(), NetworkError> {
-        let inside = &mut Socket::open(Family::Route).map_err(connect_error())?;
-        let guard = lock_config();
+        let inside = &mut Socket::open(Family::Route).map_err(bridge_attach_error())?;
+        let guard = lock_network_changes();
         let endpoint = self.endpoint;
         let host = &mut self.host;
         let name = &endpoint.interface;
-        let (port, interface) = match add_port(host, endpoint, &self.bridge, namespace)? {
+        let (port, interface) = match create_or_replace_veth(host, endpoint, &self.bridge, namespace)? {
             Some(indices) => indices,
             None => (
                 interface_index(host, &endpoint.host_interface)?,
@@ -115,7 +116,7 @@ impl<'a> VethSetup<'a> {
         };
         // Fails harmlessly on a kernel without IPv6.
         drop(route::disable_ipv6_addr_gen(host, port));
-        route::enslave(host, port, self.bridge.index).map_err(connect_error())?;
+        route::enslave(host, port, self.bridge.index).map_err(bridge_attach_error())?;
         configure_port(host, port, endpoint, self.hairpin)?;
         let settings = Sysctls::for_new_namespace();
         if endpoint.ipv6.is_some() {
@@ -126,10 +127,10 @@ impl<'a> VethSetup<'a> {
         } else {
             settings.set_if_exists(&format!("net/ipv6/conf/{name}/disable_ipv6"), "1")?;
         }
-        let routes = endpoint.routed.then(|| default_route_steps(endpoint, interface));
-        send_steps(
+        let routes = endpoint.routed.then(|| default_route_requests(endpoint, interface));
+        send_request_batch(
             inside,
-            interface_steps(endpoint, interface).chain(routes.into_iter().flatten()),
+            interface_setup_requests(endpoint, interface).chain(routes.into_iter().flatten()),
         )?;
         drop(guard);
         // Wait for carrier, so that the container's first packet is not lost.
@@ -146,22 +147,22 @@ pub(super) fn configure_port(
     endpoint: &Endpoint,
     hairpin: bool,
 ) -> Result<(), NetworkError> {
-    route::add_fdb_entry(host, port, endpoint.mac).map_err(connect_error())?;
+    route::add_fdb_entry(host, port, endpoint.mac).map_err(bridge_attach_error())?;
     if hairpin || endpoint.isolated {
-        route::set_bridge_port_flags(host, port, hairpin, endpoint.isolated).map_err(connect_error())?;
+        route::set_bridge_port_flags(host, port, hairpin, endpoint.isolated).map_err(bridge_attach_error())?;
     }
     Ok(())
 }
 
 /// Prefix lengths of link-local addresses.
-const LINK_LOCAL_PREFIX: u8 = 16;
-const LINK_LOCAL_PREFIX6: u8 = 64;
+const IPV4_LINK_LOCAL_PREFIX_LEN: u8 = 16;
+const IPV6_LINK_LOCAL_PREFIX_LEN: u8 = 64;
 
 /// A netlink message with a description for error reporting.
-type Step = (&'static str, Message);
+type LabeledNetlinkRequest = (&'static str, Message);
 
 /// The messages that assign the interface's addresses and bring it up.
-fn interface_steps(endpoint: &Endpoint, interface: u32) -> impl Iterator<Item = Step> {
+fn interface_setup_requests(endpoint: &Endpoint, interface: u32) -> impl Iterator<Item = LabeledNetlinkRequest> {
     let address = route::add_address_message(interface, endpoint.address, endpoint.prefix_len);
     let ipv6 = endpoint.ipv6.as_ref().map(|ipv6| {
         let address = route6::add_address_message(interface, ipv6.address, ipv6.prefix_len);
@@ -170,10 +171,10 @@ fn interface_steps(endpoint: &Endpoint, interface: u32) -> impl Iterator<Item = 
     // Add IPv6 link-local addresses only if IPv6 is enabled.
     let local = endpoint.link_local.iter().filter_map(move |address| {
         let message = match address {
-            IpAddr::V4(address) => route::add_address_message(interface, *address, LINK_LOCAL_PREFIX),
+            IpAddr::V4(address) => route::add_address_message(interface, *address, IPV4_LINK_LOCAL_PREFIX_LEN),
             IpAddr::V6(address) => {
                 endpoint.ipv6.as_ref()?;
-                route6::add_address_message(interface, *address, LINK_LOCAL_PREFIX6)
+                route6::add_address_message(interface, *address, IPV6_LINK_LOCAL_PREFIX_LEN)
             }
         };
         Some(("giving the container a link-local address", message))
@@ -197,17 +198,20 @@ fn interface_steps(endpoint: &Endpoint, interface: u32) -> impl Iterator<Item = 
     announced.into_iter().chain(steps).chain(ipv6).chain(local)
 }
 
-fn default_route_steps(endpoint: &Endpoint, interface: u32) -> impl Iterator<Item = Step> {
-    const OPERATION: &str = "changing the default route of the container";
+fn default_route_requests(endpoint: &Endpoint, interface: u32) -> impl Iterator<Item = LabeledNetlinkRequest> {
+    const ERROR_CONTEXT: &str = "changing the default route of the container";
     let ipv6 = endpoint.ipv6.as_ref();
-    let ipv6 = ipv6.map(|ipv6| (OPERATION, route6::default_route(ipv6.gateway, interface)));
-    [(OPERATION, route::default_route(endpoint.gateway, interface))]
+    let ipv6 = ipv6.map(|ipv6| (ERROR_CONTEXT, route6::default_route_message(ipv6.gateway, interface)));
+    [(ERROR_CONTEXT, route::default_route_message(endpoint.gateway, interface))]
         .into_iter()
         .chain(ipv6)
 }
 
 /// Sends the netlink messages as one batch.
-fn send_steps(inside: &mut Socket, steps: impl Iterator<Item = Step>) -> Result<(), NetworkError> {
+fn send_request_batch(
+    inside: &mut Socket,
+    steps: impl Iterator<Item = LabeledNetlinkRequest>,
+) -> Result<(), NetworkError> {
     let (doing, messages): (Vec<_>, Vec<_>) = steps.unzip();
     inside
         .send_requests(messages)

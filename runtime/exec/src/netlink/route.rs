@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use super::message::{Message, attribute, read_string, read_u32};
+use super::message::{Message, find_attribute, read_string, read_u32};
 pub(super) use super::route_lookup::RTM_NEWROUTE;
 use super::socket::{Reply, Socket};
 
@@ -64,7 +64,7 @@ const RTPROT_BOOT: u8 = 3;
 const RTN_UNICAST: u8 = 1;
 
 /// The index of `lo` in every network namespace.
-pub(crate) const LOOPBACK: u32 = 1;
+pub(crate) const LOOPBACK_IFINDEX: u32 = 1;
 
 /// A network interface's attributes.
 #[derive(Debug, PartialEq, Eq)]
@@ -152,7 +152,7 @@ fn parse_veth_indices(reply: &Reply) -> Option<(u32, u32)> {
     if reply.kind != RTM_NEWLINK {
         return None;
     }
-    let peer = attribute(reply.payload.get(16..)?, IFLA_LINK)?;
+    let peer = find_attribute(reply.payload.get(16..)?, IFLA_LINK)?;
     Some((read_u32(&reply.payload, 4)?, read_u32(peer, 0)?))
 }
 
@@ -252,7 +252,7 @@ pub(crate) fn is_operational(socket: &mut Socket, index: u32) -> io::Result<bool
     let replies = socket.get(Message::new(RTM_GETLINK, 0).fixed_header(&ifinfomsg_header(0, index, 0)))?;
     let state = replies
         .iter()
-        .find_map(|reply| attribute(reply.payload.get(16..)?, IFLA_OPERSTATE)?.first());
+        .find_map(|reply| find_attribute(reply.payload.get(16..)?, IFLA_OPERSTATE)?.first());
     Ok(state.is_none_or(|state| *state == IF_OPER_UP))
 }
 
@@ -265,7 +265,7 @@ pub(crate) fn bridge_ports(socket: &mut Socket) -> io::Result<Vec<Link>> {
 
 /// Lists all network interfaces.
 #[cfg(test)]
-pub(crate) fn links(socket: &mut Socket) -> io::Result<Vec<Link>> {
+pub(crate) fn list_links(socket: &mut Socket) -> io::Result<Vec<Link>> {
     let replies = socket.dump(|| Message::new(RTM_GETLINK, 0).fixed_header(&ifinfomsg_header(0, 0, 0)))?;
     Ok(replies.iter().filter_map(read_link).collect())
 }
@@ -275,14 +275,14 @@ fn read_link(reply: &Reply) -> Option<Link> {
         return None;
     }
     let parts = reply.payload.get(16..)?;
-    let kind = attribute(parts, IFLA_LINKINFO).and_then(|info| attribute(info, IFLA_INFO_KIND));
+    let kind = find_attribute(parts, IFLA_LINKINFO).and_then(|info| find_attribute(info, IFLA_INFO_KIND));
     Some(Link {
         index: read_u32(&reply.payload, 4)?,
-        name: read_string(attribute(parts, IFLA_IFNAME)?),
+        name: read_string(find_attribute(parts, IFLA_IFNAME)?),
         kind: kind.map(read_string).unwrap_or_default(),
-        mac: attribute(parts, IFLA_ADDRESS).unwrap_or_default().to_vec(),
-        mtu: read_u32(attribute(parts, IFLA_MTU)?, 0)?,
-        master: attribute(parts, IFLA_MASTER).and_then(|master| read_u32(master, 0)),
+        mac: find_attribute(parts, IFLA_ADDRESS).unwrap_or_default().to_vec(),
+        mtu: read_u32(find_attribute(parts, IFLA_MTU)?, 0)?,
+        master: find_attribute(parts, IFLA_MASTER).and_then(|master| read_u32(master, 0)),
         is_up: read_u32(&reply.payload, 8)? & IFF_UP != 0,
     })
 }
@@ -326,7 +326,7 @@ pub(crate) fn remove_address(socket: &mut Socket, index: u32, address: IpAddr, p
 }
 
 /// The IPv4 addresses of all interfaces.
-pub(crate) fn addresses(socket: &mut Socket) -> io::Result<Vec<LinkAddress>> {
+pub(crate) fn list_ipv4_addresses(socket: &mut Socket) -> io::Result<Vec<LinkAddress>> {
     let replies = socket.dump(|| Message::new(RTM_GETADDR, 0).fixed_header(&[AF_INET, 0, 0, 0, 0, 0, 0, 0]))?;
     Ok(replies.iter().filter_map(read_address).collect())
 }
@@ -336,8 +336,8 @@ pub(super) fn read_address(reply: &Reply) -> Option<LinkAddress> {
         return None;
     }
     let parts = reply.payload.get(8..)?;
-    let octets: [u8; 4] = attribute(parts, IFA_LOCAL)
-        .or_else(|| attribute(parts, IFA_ADDRESS))?
+    let octets: [u8; 4] = find_attribute(parts, IFA_LOCAL)
+        .or_else(|| find_attribute(parts, IFA_ADDRESS))?
         .try_into()
         .ok()?;
     Some(LinkAddress {
@@ -348,7 +348,7 @@ pub(super) fn read_address(reply: &Reply) -> Option<LinkAddress> {
 }
 
 /// Builds the message that sets or replaces the default route via `gateway`.
-pub(crate) fn default_route(gateway: Ipv4Addr, index: u32) -> Message {
+pub(crate) fn default_route_message(gateway: Ipv4Addr, index: u32) -> Message {
     let fixed = [AF_INET, 0, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_UNICAST, 0, 0, 0, 0];
     Message::new(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE)
         .fixed_header(&fixed)

@@ -36,7 +36,7 @@ pub(crate) fn add_address_message(index: u32, address: Ipv6Addr, prefix_len: u8)
 }
 
 /// Builds the message that sets or replaces the default route via `gateway`.
-pub(crate) fn default_route(gateway: Ipv6Addr, index: u32) -> Message {
+pub(crate) fn default_route_message(gateway: Ipv6Addr, index: u32) -> Message {
     let fixed = [
         AF_INET6,
         0,

@@ -4,7 +4,7 @@ use std::io;
 use std::net::Ipv4Addr;
 
 use super::error::NetworkError;
-use super::message::{Message, attribute, read_u32};
+use super::message::{Message, find_attribute, read_u32};
 use super::route::{self, IFF_UP, LinkAddress, RTA_OIF, RTM_DELLINK, RTM_NEWLINK, RTM_NEWROUTE};
 use super::route_lookup::{RTA_DST, RTM_GETROUTE};
 use super::socket::{Family, InterfaceMonitor, Reply, Socket};
@@ -84,14 +84,14 @@ impl SubnetCache {
         let routes = socket.dump(|| Message::new(RTM_GETROUTE, 0).fixed_header(&fixed))?;
         Ok(Self {
             changes,
-            addresses: route::addresses(&mut socket)?,
+            addresses: route::list_ipv4_addresses(&mut socket)?,
             routes: routes.iter().filter_map(read_route).collect(),
         })
     }
 
     /// Applies pending additions. Returns `None` if anything may have been removed.
     fn apply_changes(mut self) -> Option<Self> {
-        for change in self.changes.take()? {
+        for change in self.changes.take_notifications()? {
             if let Some(address) = route::read_address(&change) {
                 push_unique(&mut self.addresses, address);
             } else if let Some(route) = read_route(&change) {
@@ -126,7 +126,7 @@ pub fn subnet_of_bridge(name: &str) -> Result<Option<UsedSubnet>, NetworkError> 
     let Some(link) = route::link_by_name(&mut socket, name).map_err(failed())? else {
         return Ok(None);
     };
-    let addresses = route::addresses(&mut socket).map_err(failed())?;
+    let addresses = route::list_ipv4_addresses(&mut socket).map_err(failed())?;
     let mut own = addresses.iter().filter(|found| found.index == link.index);
     // Berth's bridges have a MAC derived from their IP address.
     let marked = own.find(|found| link.kind == "bridge" && link.mac == bridge_mac(found.address));
@@ -141,16 +141,16 @@ fn read_route(reply: &Reply) -> Option<Route> {
         return None;
     }
     let parts = reply.payload.get(12..)?;
-    let table = attribute(parts, RTA_TABLE).and_then(|table| read_u32(table, 0));
+    let table = find_attribute(parts, RTA_TABLE).and_then(|table| read_u32(table, 0));
     if table != Some(RT_TABLE_MAIN) {
         return None;
     }
-    let octets: [u8; 4] = attribute(parts, RTA_DST)?.try_into().ok()?;
+    let octets: [u8; 4] = find_attribute(parts, RTA_DST)?.try_into().ok()?;
     Some(Route {
         destination: UsedSubnet {
             address: Ipv4Addr::from(octets),
             prefix_len: *reply.payload.get(1)?,
         },
-        link: attribute(parts, RTA_OIF).and_then(|link| read_u32(link, 0)),
+        link: find_attribute(parts, RTA_OIF).and_then(|link| read_u32(link, 0)),
     })
 }

@@ -18,8 +18,8 @@ use nix::sched::{CloneFlags, setns, unshare};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 
 use super::{
-    BridgeConfig, Endpoint, Family, Message, NetworkError, Protocol, Socket, connect, container_netns, disconnect,
-    ensure_bridge, flush_flows, remove_bridge, route, set_up_namespace, sysctl,
+    BridgeConfig, Endpoint, Family, Message, NetworkError, Protocol, Socket, container_netns, create_bridged_namespace,
+    delete_veth_pair, ensure_bridge, flush_flows, remove_bridge, route, set_up_namespace, sysctl,
 };
 use crate::nft::{self, PortForward};
 
@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait before concluding that a packet was dropped; enough for delivery on a busy machine.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(400);
 
-fn bridge() -> BridgeConfig {
+fn test_bridge_config() -> BridgeConfig {
     BridgeConfig {
         name: "berthtest0".to_owned(),
         address: Ipv4Addr::new(172, 29, 0, 1),
@@ -38,7 +38,7 @@ fn bridge() -> BridgeConfig {
     }
 }
 
-fn endpoint(bridge: &BridgeConfig, last: u8) -> Endpoint {
+fn test_endpoint(bridge: &BridgeConfig, last: u8) -> Endpoint {
     let [a, b, c, _] = bridge.address.octets();
     Endpoint {
         bridge: bridge.name.clone(),
@@ -61,7 +61,7 @@ fn in_host_netns(test: impl FnOnce() + Send) {
         let host = scope.spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET).expect("these tests need root");
             let mut socket = Socket::open(Family::Route).unwrap();
-            route::set_link_up(&mut socket, route::LOOPBACK).unwrap();
+            route::set_link_up(&mut socket, route::LOOPBACK_IFINDEX).unwrap();
             sysctl::set("net/ipv4/ip_forward", "0").unwrap();
             test();
         });
@@ -88,7 +88,7 @@ fn run_in_netns<T: Send>(namespace: &OwnedFd, work: impl FnOnce() -> T + Send) -
 }
 
 /// Starts a server that replies to each connection with the client's address.
-fn serve(namespace: &OwnedFd, port: u16) {
+fn spawn_peer_address_server(namespace: &OwnedFd, port: u16) {
     let namespace = namespace.try_clone().unwrap();
     let (ready, is_ready) = mpsc::channel();
     thread::spawn(move || {
@@ -105,7 +105,7 @@ fn serve(namespace: &OwnedFd, port: u16) {
 }
 
 /// Connects to the server and returns the source address that it saw.
-fn observed_source(address: Ipv4Addr, port: u16) -> std::io::Result<String> {
+fn source_ip_seen_by_server(address: Ipv4Addr, port: u16) -> std::io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(SocketAddrV4::new(address, port)), TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     let mut text = String::new();
@@ -117,7 +117,12 @@ fn is_unreachable(address: Ipv4Addr, port: u16) -> bool {
     TcpStream::connect_timeout(&SocketAddr::V4(SocketAddrV4::new(address, port)), UNREACHABLE_TIMEOUT).is_err()
 }
 
-fn port_forward(host_address: impl Into<IpAddr>, host_port: u16, address: impl Into<IpAddr>, port: u16) -> PortForward {
+fn tcp_port_forward(
+    host_address: impl Into<IpAddr>,
+    host_port: u16,
+    address: impl Into<IpAddr>,
+    port: u16,
+) -> PortForward {
     PortForward {
         protocol: Protocol::Tcp,
         host_address: host_address.into(),
@@ -129,7 +134,7 @@ fn port_forward(host_address: impl Into<IpAddr>, host_port: u16, address: impl I
 
 fn interfaces() -> Vec<String> {
     let mut socket = Socket::open(Family::Route).unwrap();
-    let links = route::links(&mut socket).unwrap();
+    let links = route::list_links(&mut socket).unwrap();
     links
         .into_iter()
         .filter(|link| matches!(link.kind.as_str(), "bridge" | "veth"))
@@ -142,42 +147,42 @@ fn published_port_is_reachable_from_host_and_containers() {
     for bridged_packets_pass_netfilter in ["0", "1"] {
         in_host_netns(|| {
             sysctl::set_if_exists("net/bridge/bridge-nf-call-iptables", bridged_packets_pass_netfilter).unwrap();
-            let bridge = bridge();
+            let bridge = test_bridge_config();
             ensure_bridge(&bridge).unwrap();
             nft::ensure_table(TABLE, &bridge).unwrap();
-            let web = endpoint(&bridge, 2);
-            let namespace = connect(&web).unwrap();
-            let other = connect(&endpoint(&bridge, 3)).unwrap();
-            serve(&namespace, 80);
-            let port = port_forward(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80);
+            let web = test_endpoint(&bridge, 2);
+            let namespace = create_bridged_namespace(&web).unwrap();
+            let other = create_bridged_namespace(&test_endpoint(&bridge, 3)).unwrap();
+            spawn_peer_address_server(&namespace, 80);
+            let port = tcp_port_forward(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80);
             nft::publish(TABLE, &[port]).unwrap();
 
             let gateway = bridge.address;
             assert_eq!(
-                observed_source(web.address, 80).unwrap(),
+                source_ip_seen_by_server(web.address, 80).unwrap(),
                 "172.29.0.1",
                 "host to container"
             );
             assert_eq!(
-                observed_source(Ipv4Addr::LOCALHOST, 8000).unwrap(),
+                source_ip_seen_by_server(Ipv4Addr::LOCALHOST, 8000).unwrap(),
                 "172.29.0.1",
                 "host by localhost"
             );
             assert_eq!(
-                observed_source(Ipv4Addr::new(127, 1, 2, 3), 8000).unwrap(),
+                source_ip_seen_by_server(Ipv4Addr::new(127, 1, 2, 3), 8000).unwrap(),
                 "172.29.0.1",
                 "host by 127/8"
             );
             assert_eq!(
-                observed_source(gateway, 8000).unwrap(),
+                source_ip_seen_by_server(gateway, 8000).unwrap(),
                 "172.29.0.1",
                 "host by the bridge's address"
             );
-            let direct = run_in_netns(&other, || observed_source(web.address, 80)).unwrap();
+            let direct = run_in_netns(&other, || source_ip_seen_by_server(web.address, 80)).unwrap();
             assert_eq!(direct, "172.29.0.3", "container to container");
-            let by_host = run_in_netns(&other, || observed_source(gateway, 8000)).unwrap();
+            let by_host = run_in_netns(&other, || source_ip_seen_by_server(gateway, 8000)).unwrap();
             assert_eq!(by_host, "172.29.0.1", "container to container by the host");
-            let itself = run_in_netns(&namespace, || observed_source(gateway, 8000)).unwrap();
+            let itself = run_in_netns(&namespace, || source_ip_seen_by_server(gateway, 8000)).unwrap();
             assert_eq!(itself, "172.29.0.1", "container to itself by the host");
 
             nft::unpublish(TABLE, &[port]).unwrap();
@@ -190,24 +195,24 @@ fn published_port_is_reachable_from_host_and_containers() {
 #[test]
 fn port_is_published_only_on_its_host_address() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         ensure_bridge(&bridge).unwrap();
         nft::ensure_table(TABLE, &bridge).unwrap();
-        let web = endpoint(&bridge, 2);
-        let namespace = connect(&web).unwrap();
-        serve(&namespace, 80);
-        serve(&namespace, 81);
-        let local = port_forward(Ipv4Addr::LOCALHOST, 8000, web.address, 80);
+        let web = test_endpoint(&bridge, 2);
+        let namespace = create_bridged_namespace(&web).unwrap();
+        spawn_peer_address_server(&namespace, 80);
+        spawn_peer_address_server(&namespace, 81);
+        let local = tcp_port_forward(Ipv4Addr::LOCALHOST, 8000, web.address, 80);
         nft::publish(TABLE, &[local]).unwrap();
-        observed_source(Ipv4Addr::LOCALHOST, 8000).unwrap();
+        source_ip_seen_by_server(Ipv4Addr::LOCALHOST, 8000).unwrap();
         assert!(is_unreachable(bridge.address, 8000));
-        let everywhere = port_forward(Ipv4Addr::UNSPECIFIED, 8001, web.address, 81);
+        let everywhere = tcp_port_forward(Ipv4Addr::UNSPECIFIED, 8001, web.address, 81);
         nft::publish(TABLE, &[local, everywhere]).unwrap();
         assert_eq!(nft::list_published(TABLE).unwrap(), [everywhere, local]);
-        observed_source(bridge.address, 8001).unwrap();
+        source_ip_seen_by_server(bridge.address, 8001).unwrap();
 
-        let conflicting = port_forward(Ipv4Addr::LOCALHOST, 8000, Ipv4Addr::new(172, 29, 0, 9), 80);
-        let fresh = port_forward(Ipv4Addr::LOCALHOST, 8002, Ipv4Addr::new(172, 29, 0, 9), 80);
+        let conflicting = tcp_port_forward(Ipv4Addr::LOCALHOST, 8000, Ipv4Addr::new(172, 29, 0, 9), 80);
+        let fresh = tcp_port_forward(Ipv4Addr::LOCALHOST, 8002, Ipv4Addr::new(172, 29, 0, 9), 80);
         let error = nft::publish(TABLE, &[fresh, conflicting]).unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -235,7 +240,7 @@ fn port_is_published_only_on_its_host_address() {
 #[test]
 fn external_hosts_reach_only_published_ports() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         ensure_bridge(&bridge).unwrap();
         nft::ensure_table(TABLE, &bridge).unwrap();
         let uplink = BridgeConfig {
@@ -245,18 +250,18 @@ fn external_hosts_reach_only_published_ports() {
             mtu: None,
         };
         ensure_bridge(&uplink).unwrap();
-        let neighbour = endpoint(&uplink, 2);
-        let outside = connect(&neighbour).unwrap();
-        let web = endpoint(&bridge, 2);
-        let namespace = connect(&web).unwrap();
-        serve(&namespace, 80);
-        serve(&outside, 80);
-        nft::publish(TABLE, &[port_forward(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80)]).unwrap();
+        let neighbour = test_endpoint(&uplink, 2);
+        let outside = create_bridged_namespace(&neighbour).unwrap();
+        let web = test_endpoint(&bridge, 2);
+        let namespace = create_bridged_namespace(&web).unwrap();
+        spawn_peer_address_server(&namespace, 80);
+        spawn_peer_address_server(&outside, 80);
+        nft::publish(TABLE, &[tcp_port_forward(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80)]).unwrap();
 
-        let seen = run_in_netns(&outside, || observed_source(uplink.address, 8000)).unwrap();
+        let seen = run_in_netns(&outside, || source_ip_seen_by_server(uplink.address, 8000)).unwrap();
         assert_eq!(seen, "198.51.100.2", "the source is kept");
         assert!(run_in_netns(&outside, || is_unreachable(web.address, 80)));
-        let seen = run_in_netns(&namespace, || observed_source(neighbour.address, 80)).unwrap();
+        let seen = run_in_netns(&namespace, || source_ip_seen_by_server(neighbour.address, 80)).unwrap();
         assert_eq!(seen, "198.51.100.1", "the container's address is masqueraded");
     });
 }
@@ -264,7 +269,7 @@ fn external_hosts_reach_only_published_ports() {
 #[test]
 fn network_without_masquerade_keeps_source_address() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         ensure_bridge(&bridge).unwrap();
         let network = nft::NetworkConfig {
             masquerade: false,
@@ -278,11 +283,14 @@ fn network_without_masquerade_keeps_source_address() {
             mtu: None,
         };
         ensure_bridge(&uplink).unwrap();
-        let (web, neighbour) = (endpoint(&bridge, 2), endpoint(&uplink, 2));
-        let (namespace, outside) = (connect(&web).unwrap(), connect(&neighbour).unwrap());
-        serve(&namespace, 80);
-        serve(&outside, 80);
-        let seen = run_in_netns(&namespace, || observed_source(neighbour.address, 80)).unwrap();
+        let (web, neighbour) = (test_endpoint(&bridge, 2), test_endpoint(&uplink, 2));
+        let (namespace, outside) = (
+            create_bridged_namespace(&web).unwrap(),
+            create_bridged_namespace(&neighbour).unwrap(),
+        );
+        spawn_peer_address_server(&namespace, 80);
+        spawn_peer_address_server(&outside, 80);
+        let seen = run_in_netns(&namespace, || source_ip_seen_by_server(neighbour.address, 80)).unwrap();
         assert_eq!(
             seen,
             web.address.to_string(),
@@ -298,15 +306,15 @@ fn network_without_masquerade_keeps_source_address() {
 #[test]
 fn containers_cannot_reach_host_loopback() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         ensure_bridge(&bridge).unwrap();
         nft::ensure_table(TABLE, &bridge).unwrap();
-        let namespace = connect(&endpoint(&bridge, 2)).unwrap();
+        let namespace = create_bridged_namespace(&test_endpoint(&bridge, 2)).unwrap();
         // Without its own 127.0.0.1 the container sends packets for it to the host.
         run_in_netns(&namespace, || {
             let delete_address = Message::new(21, 0)
                 .fixed_header(&[2, 8, 0, 0])
-                .fixed_header(&route::LOOPBACK.to_ne_bytes())
+                .fixed_header(&route::LOOPBACK_IFINDEX.to_ne_bytes())
                 .attribute(2, &Ipv4Addr::LOCALHOST.octets());
             let mut socket = Socket::open(Family::Route).unwrap();
             socket.request(delete_address).unwrap();
@@ -325,11 +333,14 @@ fn containers_cannot_reach_host_loopback() {
 #[test]
 fn udp_port_moves_to_new_container_after_conntrack_flush() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         ensure_bridge(&bridge).unwrap();
         nft::ensure_table(TABLE, &bridge).unwrap();
-        let (first, second) = (endpoint(&bridge, 2), endpoint(&bridge, 3));
-        let namespaces = [connect(&first).unwrap(), connect(&second).unwrap()];
+        let (first, second) = (test_endpoint(&bridge, 2), test_endpoint(&bridge, 3));
+        let namespaces = [
+            create_bridged_namespace(&first).unwrap(),
+            create_bridged_namespace(&second).unwrap(),
+        ];
         let receivers = namespaces.each_ref().map(|namespace| {
             let socket = run_in_netns(namespace, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53)).unwrap());
             socket.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -340,7 +351,7 @@ fn udp_port_moves_to_new_container_after_conntrack_flush() {
         for (endpoint, receiver) in [&first, &second].into_iter().zip(&receivers) {
             let port = PortForward {
                 protocol: Protocol::Udp,
-                ..port_forward(Ipv4Addr::UNSPECIFIED, 5300, endpoint.address, 53)
+                ..tcp_port_forward(Ipv4Addr::UNSPECIFIED, 5300, endpoint.address, 53)
             };
             nft::publish(TABLE, &[port]).unwrap();
             client.send_to(b"hello", (Ipv4Addr::LOCALHOST, 5300)).unwrap();
@@ -356,17 +367,17 @@ fn udp_port_moves_to_new_container_after_conntrack_flush() {
 #[test]
 fn publishing_udp_port_redirects_existing_flow() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         ensure_bridge(&bridge).unwrap();
         nft::ensure_table(TABLE, &bridge).unwrap();
-        let endpoint = endpoint(&bridge, 2);
-        let namespace = connect(&endpoint).unwrap();
+        let endpoint = test_endpoint(&bridge, 2);
+        let namespace = create_bridged_namespace(&endpoint).unwrap();
         let receiver = run_in_netns(&namespace, || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 53)).unwrap());
         receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
         let client = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = PortForward {
             protocol: Protocol::Udp,
-            ..port_forward(Ipv4Addr::UNSPECIFIED, 5300, endpoint.address, 53)
+            ..tcp_port_forward(Ipv4Addr::UNSPECIFIED, 5300, endpoint.address, 53)
         };
         // With many ports, only those with conntrack entries are flushed.
         let more = (5290..5310).map(|host_port| PortForward { host_port, ..port });
@@ -385,7 +396,7 @@ fn publishing_udp_port_redirects_existing_flow() {
 #[test]
 fn default_gateway_is_reachable_except_from_internal_networks() {
     in_host_netns(|| {
-        let own = bridge();
+        let own = test_bridge_config();
         let [open, closed] = [31, 32].map(|network: u8| BridgeConfig {
             name: format!("berthtest{network}"),
             address: Ipv4Addr::new(172, network, 0, 1),
@@ -408,7 +419,7 @@ fn default_gateway_is_reachable_except_from_internal_networks() {
         let host = TcpListener::bind((own.address, 0)).unwrap();
         let port = host.local_addr().unwrap().port();
         let reaches = |bridge: &BridgeConfig| {
-            let namespace = connect(&endpoint(bridge, 2)).unwrap();
+            let namespace = create_bridged_namespace(&test_endpoint(bridge, 2)).unwrap();
             run_in_netns(&namespace, || !is_unreachable(own.address, port))
         };
         assert_eq!([&own, &open, &closed].map(reaches), [true, true, false]);
@@ -425,12 +436,12 @@ fn default_gateway_is_reachable_except_from_internal_networks() {
 #[test]
 fn the_first_packet_of_a_container_arrives() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         ensure_bridge(&bridge).unwrap();
         let host = UdpSocket::bind((bridge.address, 0)).unwrap();
         host.set_read_timeout(Some(TIMEOUT)).unwrap();
         for last in 2..=100 {
-            let namespace = connect(&endpoint(&bridge, last)).unwrap();
+            let namespace = create_bridged_namespace(&test_endpoint(&bridge, last)).unwrap();
             run_in_netns(&namespace, || {
                 // Disable ARP retries, which would hide the loss of the first ARP request.
                 sysctl::set("net/ipv4/neigh/eth0/mcast_solicit", "1").unwrap();
@@ -445,23 +456,27 @@ fn the_first_packet_of_a_container_arrives() {
 }
 
 /// The MTUs of the container's interface and of the bridge.
-fn mtus(bridge: &BridgeConfig) -> (u32, u32) {
-    let namespace = connect(&endpoint(bridge, 2)).unwrap();
+fn container_and_bridge_mtus(bridge: &BridgeConfig) -> (u32, u32) {
+    let namespace = create_bridged_namespace(&test_endpoint(bridge, 2)).unwrap();
     let mtu = |name: &str| {
         let link = route::link_by_name(&mut Socket::open(Family::Route).unwrap(), name);
         link.unwrap().unwrap().mtu
     };
     let found = (run_in_netns(&namespace, || mtu("eth0")), mtu(&bridge.name));
-    disconnect(&endpoint(bridge, 2).host_interface).unwrap();
+    delete_veth_pair(&test_endpoint(bridge, 2).host_interface).unwrap();
     found
 }
 
 #[test]
 fn mtu_follows_default_route() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         ensure_bridge(&bridge).unwrap();
-        assert_eq!(mtus(&bridge), (1500, 1500), "without a default route");
+        assert_eq!(
+            container_and_bridge_mtus(&bridge),
+            (1500, 1500),
+            "without a default route"
+        );
         // Simulate a cloud uplink with a smaller MTU and the default route.
         let uplink = BridgeConfig {
             name: "cloud".to_owned(),
@@ -473,32 +488,32 @@ fn mtu_follows_default_route() {
         let mut socket = Socket::open(Family::Route).unwrap();
         let out = super::interface_index(&mut socket, &uplink.name).unwrap();
         socket
-            .request(route::default_route(Ipv4Addr::new(10, 9, 8, 1), out))
+            .request(route::default_route_message(Ipv4Addr::new(10, 9, 8, 1), out))
             .unwrap();
         ensure_bridge(&bridge).unwrap();
-        assert_eq!(mtus(&bridge), (1450, 1450));
+        assert_eq!(container_and_bridge_mtus(&bridge), (1450, 1450));
         let chosen = BridgeConfig {
             mtu: Some(1280),
             ..bridge
         };
         ensure_bridge(&chosen).unwrap();
-        assert_eq!(mtus(&chosen), (1280, 1280));
+        assert_eq!(container_and_bridge_mtus(&chosen), (1280, 1280));
     });
 }
 
 #[test]
 fn teardown_removes_interfaces_and_table() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         for _ in 0..2 {
             ensure_bridge(&bridge).unwrap();
             nft::ensure_table(TABLE, &bridge).unwrap();
         }
         assert_eq!(sysctl::get("net/ipv4/ip_forward").unwrap().unwrap(), "1");
-        let namespace = connect(&endpoint(&bridge, 2)).unwrap();
+        let namespace = create_bridged_namespace(&test_endpoint(&bridge, 2)).unwrap();
         assert_eq!(interfaces().len(), 2);
-        disconnect(&endpoint(&bridge, 2).host_interface).unwrap();
-        disconnect(&endpoint(&bridge, 2).host_interface).unwrap();
+        delete_veth_pair(&test_endpoint(&bridge, 2).host_interface).unwrap();
+        delete_veth_pair(&test_endpoint(&bridge, 2).host_interface).unwrap();
         drop(namespace);
         for _ in 0..2 {
             nft::remove_table(TABLE).unwrap();
@@ -520,7 +535,7 @@ fn teardown_removes_interfaces_and_table() {
 #[test]
 fn engines_share_a_host() {
     in_host_netns(|| {
-        let one = bridge();
+        let one = test_bridge_config();
         let two = BridgeConfig {
             name: "berthtest1".to_owned(),
             address: Ipv4Addr::new(172, 30, 0, 1),
@@ -531,20 +546,31 @@ fn engines_share_a_host() {
             ensure_bridge(bridge).unwrap();
             nft::ensure_table(table, bridge).unwrap();
         }
-        let (first, second) = (endpoint(&one, 2), endpoint(&two, 2));
-        let namespaces = [connect(&first).unwrap(), connect(&second).unwrap()];
-        serve(&namespaces[0], 80);
-        serve(&namespaces[1], 80);
-        nft::publish("one", &[port_forward(Ipv4Addr::UNSPECIFIED, 8000, first.address, 80)]).unwrap();
-        nft::publish("two", &[port_forward(Ipv4Addr::UNSPECIFIED, 8001, second.address, 80)]).unwrap();
-        observed_source(Ipv4Addr::LOCALHOST, 8000).unwrap();
-        observed_source(Ipv4Addr::LOCALHOST, 8001).unwrap();
+        let (first, second) = (test_endpoint(&one, 2), test_endpoint(&two, 2));
+        let namespaces = [
+            create_bridged_namespace(&first).unwrap(),
+            create_bridged_namespace(&second).unwrap(),
+        ];
+        spawn_peer_address_server(&namespaces[0], 80);
+        spawn_peer_address_server(&namespaces[1], 80);
+        nft::publish(
+            "one",
+            &[tcp_port_forward(Ipv4Addr::UNSPECIFIED, 8000, first.address, 80)],
+        )
+        .unwrap();
+        nft::publish(
+            "two",
+            &[tcp_port_forward(Ipv4Addr::UNSPECIFIED, 8001, second.address, 80)],
+        )
+        .unwrap();
+        source_ip_seen_by_server(Ipv4Addr::LOCALHOST, 8000).unwrap();
+        source_ip_seen_by_server(Ipv4Addr::LOCALHOST, 8001).unwrap();
         assert!(run_in_netns(&namespaces[0], || is_unreachable(second.address, 80)));
-        let by_host = run_in_netns(&namespaces[0], || observed_source(one.address, 8001)).unwrap();
+        let by_host = run_in_netns(&namespaces[0], || source_ip_seen_by_server(one.address, 8001)).unwrap();
         assert_eq!(by_host, "172.30.0.1", "a published port of the other engine");
 
         nft::remove_table("one").unwrap();
-        observed_source(Ipv4Addr::LOCALHOST, 8001).unwrap();
+        source_ip_seen_by_server(Ipv4Addr::LOCALHOST, 8001).unwrap();
         nft::remove_table("two").unwrap();
     });
 }
@@ -552,12 +578,12 @@ fn engines_share_a_host() {
 #[test]
 fn external_bridge_is_not_removed() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         let mut socket = Socket::open(Family::Route).unwrap();
         route::add_bridge(&mut socket, &bridge.name, [0x0a, 1, 2, 3, 4, 5]).unwrap();
         assert!(!ensure_bridge(&bridge).unwrap());
         let addresses = |socket: &mut Socket| {
-            let mut all = route::addresses(socket).unwrap();
+            let mut all = route::list_ipv4_addresses(socket).unwrap();
             all.retain(|found| found.address == bridge.address);
             all.len()
         };
@@ -586,7 +612,7 @@ fn new_bridge_is_removed_when_setup_fails() {
         mount_change(c"/", own).unwrap();
         let target = c"/proc/sys/net/ipv4/conf";
         mount(c"none", target, c"tmpfs", MountFlags::RDONLY, None).unwrap();
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         ensure_bridge(&bridge).unwrap_err();
         let mut socket = Socket::open(Family::Route).unwrap();
         assert_eq!(route::link_by_name(&mut socket, &bridge.name).unwrap(), None);
@@ -600,14 +626,14 @@ fn new_bridge_is_removed_when_setup_fails() {
 #[test]
 fn restart_replaces_stale_veth() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         ensure_bridge(&bridge).unwrap();
-        let before = connect(&endpoint(&bridge, 2)).unwrap();
-        let mut again = endpoint(&bridge, 3);
-        again.host_interface = endpoint(&bridge, 2).host_interface;
-        let after = connect(&again).unwrap();
-        serve(&after, 80);
-        assert_eq!(observed_source(again.address, 80).unwrap(), "172.29.0.1");
+        let before = create_bridged_namespace(&test_endpoint(&bridge, 2)).unwrap();
+        let mut again = test_endpoint(&bridge, 3);
+        again.host_interface = test_endpoint(&bridge, 2).host_interface;
+        let after = create_bridged_namespace(&again).unwrap();
+        spawn_peer_address_server(&after, 80);
+        assert_eq!(source_ip_seen_by_server(again.address, 80).unwrap(), "172.29.0.1");
         drop(before);
     });
 }
@@ -615,7 +641,7 @@ fn restart_replaces_stale_veth() {
 #[test]
 fn conflicting_bridges_and_tables_are_rejected() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         ensure_bridge(&bridge).unwrap();
         let moved = BridgeConfig {
             address: Ipv4Addr::new(172, 28, 0, 1),
@@ -670,8 +696,8 @@ fn conflicting_bridges_and_tables_are_rejected() {
 fn container_without_network_has_only_loopback() {
     in_host_netns(|| {
         let namespace = loopback_only_namespace().unwrap();
-        serve(&namespace, 80);
-        let seen = run_in_netns(&namespace, || observed_source(Ipv4Addr::LOCALHOST, 80)).unwrap();
+        spawn_peer_address_server(&namespace, 80);
+        let seen = run_in_netns(&namespace, || source_ip_seen_by_server(Ipv4Addr::LOCALHOST, 80)).unwrap();
         assert_eq!(seen, "127.0.0.1");
         assert!(run_in_netns(&namespace, || {
             UdpSocket::bind("0.0.0.0:0").unwrap().connect("192.0.2.1:1").is_err()

@@ -42,7 +42,7 @@ impl LinkSnapshot {
         }
         Ok(Self {
             links,
-            addresses: route::addresses(&mut host).map_err(failed())?,
+            addresses: route::list_ipv4_addresses(&mut host).map_err(failed())?,
             host,
         })
     }

@@ -3,10 +3,10 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use super::sets::Set;
-use crate::netlink::{Message, mask};
+use crate::netlink::{Message, ipv4_netmask};
 
 /// Register 1, 16 bytes; the verdict has register 0.
-const REGISTER: u32 = 1;
+const NFT_REG_1: u32 = 1;
 
 /// The 32-bit registers that alias register 1.
 const REG32_00: u32 = 8;
@@ -17,23 +17,23 @@ const REG32_02: u32 = 10;
 const REG32_04: u32 = 12;
 const REG32_05: u32 = 13;
 
-const EXPRESSION: u16 = 1;
-const EXPRESSION_NAME: u16 = 1;
-const EXPRESSION_DATA: u16 = 2;
-const DATA_VALUE: u16 = 1;
-const DATA_VERDICT: u16 = 2;
-const VERDICT_CODE: u16 = 1;
+const NFTA_LIST_ELEM: u16 = 1;
+const NFTA_EXPR_NAME: u16 = 1;
+const NFTA_EXPR_DATA: u16 = 2;
+const NFTA_DATA_VALUE: u16 = 1;
+const NFTA_DATA_VERDICT: u16 = 2;
+const NFTA_VERDICT_CODE: u16 = 1;
 
 /// Interface names and link types are compared as zero-padded 16-byte values.
-const NAME_BYTES: usize = 16;
+const INTERFACE_NAME_BYTES: usize = 16;
 
 /// A link type that no interface has. Comparing with `!= "none"` matches exactly the virtual interfaces,
 /// because physical devices have no link type and never match. An empty string is not used, because `nft`
 /// could not reload a saved ruleset containing it.
-const NO_KIND: &str = "none";
+const NONEXISTENT_LINK_KIND: &str = "none";
 
-const NETWORK_HEADER: u32 = 1;
-const TRANSPORT_HEADER: u32 = 2;
+const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
+const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
 const SOURCE_OFFSET: u32 = 12;
 const DESTINATION_OFFSET: u32 = 16;
 const SOURCE_OFFSET6: u32 = 8;
@@ -51,18 +51,18 @@ const META_OIFKIND: u32 = 27;
 const CT_STATE: u32 = 0;
 const CT_STATUS: u32 = 2;
 const STATE_ESTABLISHED_OR_RELATED: u32 = 0b110;
-const STATUS_DESTINATION_TRANSLATED: u32 = 1 << 5;
+const CT_STATUS_DNAT: u32 = 1 << 5;
 
-const FIB_RESULT_TYPE: u32 = 3;
-const FIB_DESTINATION: u32 = 2;
-const ROUTE_LOCAL: u32 = 2;
+const NFT_FIB_RESULT_ADDRTYPE: u32 = 3;
+const NFTA_FIB_F_DADDR: u32 = 2;
+const RTN_LOCAL: u32 = 2;
 
 const NFPROTO_IPV4: u8 = 2;
 const NFPROTO_IPV6: u8 = 10;
-const NAT_DESTINATION: u32 = 1;
+const NFT_NAT_DNAT: u32 = 1;
 
-const EQUAL: u32 = 0;
-const NOT_EQUAL: u32 = 1;
+const NFT_CMP_EQ: u32 = 0;
+const NFT_CMP_NEQ: u32 = 1;
 
 /// A match or action in a rule; it may encode to several nftables expressions.
 #[derive(Debug, Clone)]
@@ -118,11 +118,11 @@ pub(super) enum Prefix {
 
 impl Prefix {
     /// A full IPv6 address.
-    pub(super) const ADDRESS6: Self = Self::V6(128);
+    pub(super) const SINGLE_IPV6_ADDRESS: Self = Self::V6(128);
 
     fn mask(self) -> Vec<u8> {
         match self {
-            Self::V4(length) => mask(length).to_be_bytes().to_vec(),
+            Self::V4(length) => ipv4_netmask(length).to_be_bytes().to_vec(),
             Self::V6(length) => (!u128::MAX.unbounded_shr(length.into())).to_be_bytes().to_vec(),
         }
     }
@@ -177,8 +177,8 @@ impl Field {
             Self::Destination(prefix @ Prefix::V4(_)) => (DESTINATION_OFFSET, prefix),
             Self::Destination(prefix @ Prefix::V6(_)) => (DESTINATION_OFFSET6, prefix),
         };
-        let list = load_payload(list, NETWORK_HEADER, offset, self.size_bytes(), register);
-        if prefix == Prefix::ADDRESS6 {
+        let list = load_payload(list, NFT_PAYLOAD_NETWORK_HEADER, offset, self.size_bytes(), register);
+        if prefix == Prefix::SINGLE_IPV6_ADDRESS {
             return list;
         }
         bitwise_and(list, register, &prefix.mask())
@@ -197,8 +197,8 @@ pub(super) enum Comparison {
 impl Comparison {
     fn operation(self) -> u32 {
         match self {
-            Self::Is => EQUAL,
-            Self::IsNot => NOT_EQUAL,
+            Self::Is => NFT_CMP_EQ,
+            Self::IsNot => NFT_CMP_NEQ,
         }
     }
 }
@@ -207,65 +207,70 @@ impl Expression {
     /// Appends the expression to a rule's expression list.
     pub(super) fn encode(&self, list: Message) -> Message {
         match self {
-            Self::Ipv4 => compare(load_meta(list, META_NFPROTO, REGISTER), EQUAL, &[NFPROTO_IPV4]),
-            Self::Ipv6 => compare(load_meta(list, META_NFPROTO, REGISTER), EQUAL, &[NFPROTO_IPV6]),
+            Self::Ipv4 => append_comparison(load_meta(list, META_NFPROTO, NFT_REG_1), NFT_CMP_EQ, &[NFPROTO_IPV4]),
+            Self::Ipv6 => append_comparison(load_meta(list, META_NFPROTO, NFT_REG_1), NFT_CMP_EQ, &[NFPROTO_IPV6]),
             Self::InputInterface(name, test) => compare_name(list, META_IIFNAME, name, *test),
             Self::In(fields, set) => set_lookup(list, fields, *set, Comparison::Is),
             Self::NotIn(fields, set) => set_lookup(list, fields, *set, Comparison::IsNot),
-            Self::InputIsVirtual => compare_name(list, META_IIFKIND, NO_KIND, Comparison::IsNot),
-            Self::OutputIsVirtual => compare_name(list, META_OIFKIND, NO_KIND, Comparison::IsNot),
+            Self::InputIsVirtual => compare_name(list, META_IIFKIND, NONEXISTENT_LINK_KIND, Comparison::IsNot),
+            Self::OutputIsVirtual => compare_name(list, META_OIFKIND, NONEXISTENT_LINK_KIND, Comparison::IsNot),
             Self::From(network, mask) => match_subnet(list, SOURCE_OFFSET, *network, *mask),
             Self::To(network, mask) => match_subnet(list, DESTINATION_OFFSET, *network, *mask),
             Self::To6(network, length, test) => {
                 let prefix = Prefix::V6(*length);
-                let list = Field::Destination(prefix).load(list, REGISTER);
-                compare(list, test.operation(), &prefix.network_address((*network).into()))
+                let list = Field::Destination(prefix).load(list, NFT_REG_1);
+                append_comparison(list, test.operation(), &prefix.network_address((*network).into()))
             }
             Self::ToHost => {
                 let list = append_expression(list, "fib", |fib| {
                     append_u32(
-                        append_u32(append_u32(fib, 1, REGISTER), 2, FIB_RESULT_TYPE),
+                        append_u32(append_u32(fib, 1, NFT_REG_1), 2, NFT_FIB_RESULT_ADDRTYPE),
                         3,
-                        FIB_DESTINATION,
+                        NFTA_FIB_F_DADDR,
                     )
                 });
-                compare(list, EQUAL, &ROUTE_LOCAL.to_ne_bytes())
+                append_comparison(list, NFT_CMP_EQ, &RTN_LOCAL.to_ne_bytes())
             }
             Self::Established => match_conntrack(list, CT_STATE, STATE_ESTABLISHED_OR_RELATED),
-            Self::Translated => match_conntrack(list, CT_STATUS, STATUS_DESTINATION_TRANSLATED),
+            Self::Translated => match_conntrack(list, CT_STATUS, CT_STATUS_DNAT),
             Self::DnatByPort(map) => {
-                let list = load_meta(list, META_L4PROTO, REGISTER);
-                let list = load_payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_01);
+                let list = load_meta(list, META_L4PROTO, NFT_REG_1);
+                let list = load_payload(list, NFT_PAYLOAD_TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_01);
                 dnat_via_map(list, map, NFPROTO_IPV4)
             }
             Self::DnatByAddress(map) => {
-                let list = load_payload(list, NETWORK_HEADER, DESTINATION_OFFSET, 4, REGISTER);
+                let list = load_payload(list, NFT_PAYLOAD_NETWORK_HEADER, DESTINATION_OFFSET, 4, NFT_REG_1);
                 let list = load_meta(list, META_L4PROTO, REG32_01);
-                let list = load_payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_02);
+                let list = load_payload(list, NFT_PAYLOAD_TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_02);
                 dnat_via_map(list, map, NFPROTO_IPV4)
             }
             Self::DnatByPort6(map) => {
-                let list = load_meta(list, META_L4PROTO, REGISTER);
-                let list = load_payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_01);
+                let list = load_meta(list, META_L4PROTO, NFT_REG_1);
+                let list = load_payload(list, NFT_PAYLOAD_TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_01);
                 dnat_via_map(list, map, NFPROTO_IPV6)
             }
             Self::DnatByAddress6(map) => {
-                let list = load_payload(list, NETWORK_HEADER, DESTINATION_OFFSET6, IPV6_BYTES, REGISTER);
+                let list = load_payload(
+                    list,
+                    NFT_PAYLOAD_NETWORK_HEADER,
+                    DESTINATION_OFFSET6,
+                    IPV6_BYTES,
+                    NFT_REG_1,
+                );
                 let list = load_meta(list, META_L4PROTO, REG32_04);
-                let list = load_payload(list, TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_05);
+                let list = load_payload(list, NFT_PAYLOAD_TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, REG32_05);
                 dnat_via_map(list, map, NFPROTO_IPV6)
             }
             Self::Masquerade => append_expression(list, "masq", |masquerade| masquerade),
-            Self::Accept => verdict(list, 1),
-            Self::Drop => verdict(list, 0),
+            Self::Accept => append_verdict(list, 1),
+            Self::Drop => append_verdict(list, 0),
         }
     }
 }
 
 fn append_expression(list: Message, name: &str, fill: impl FnOnce(Message) -> Message) -> Message {
-    list.nested(EXPRESSION, |one| {
-        one.string_attribute(EXPRESSION_NAME, name)
-            .nested(EXPRESSION_DATA, fill)
+    list.nested(NFTA_LIST_ELEM, |one| {
+        one.string_attribute(NFTA_EXPR_NAME, name).nested(NFTA_EXPR_DATA, fill)
     })
 }
 
@@ -288,9 +293,10 @@ fn load_payload(list: Message, base: u32, offset: u32, length: u32, register: u3
     })
 }
 
-fn compare(list: Message, operation: u32, value: &[u8]) -> Message {
+fn append_comparison(list: Message, operation: u32, value: &[u8]) -> Message {
     append_expression(list, "cmp", |compare| {
-        append_u32(append_u32(compare, 1, REGISTER), 2, operation).nested(3, |data| data.attribute(DATA_VALUE, value))
+        append_u32(append_u32(compare, 1, NFT_REG_1), 2, operation)
+            .nested(3, |data| data.attribute(NFTA_DATA_VALUE, value))
     })
 }
 
@@ -298,30 +304,30 @@ fn bitwise_and(list: Message, register: u32, mask: &[u8]) -> Message {
     let length = u32::try_from(mask.len()).unwrap_or_default();
     append_expression(list, "bitwise", |bitwise| {
         append_u32(append_u32(append_u32(bitwise, 1, register), 2, register), 3, length)
-            .nested(4, |data| data.attribute(DATA_VALUE, mask))
-            .nested(5, |data| data.attribute(DATA_VALUE, &vec![0; mask.len()]))
+            .nested(4, |data| data.attribute(NFTA_DATA_VALUE, mask))
+            .nested(5, |data| data.attribute(NFTA_DATA_VALUE, &vec![0; mask.len()]))
     })
 }
 
 /// An interface name, zero-padded as in a register.
-pub(super) fn padded_interface_name(name: &str) -> [u8; NAME_BYTES] {
-    let mut value = [0; NAME_BYTES];
-    let length = name.len().min(NAME_BYTES - 1);
+pub(super) fn padded_interface_name(name: &str) -> [u8; INTERFACE_NAME_BYTES] {
+    let mut value = [0; INTERFACE_NAME_BYTES];
+    let length = name.len().min(INTERFACE_NAME_BYTES - 1);
     value[..length].copy_from_slice(&name.as_bytes()[..length]);
     value
 }
 
 fn compare_name(list: Message, key: u32, name: &str, test: Comparison) -> Message {
-    compare(
-        load_meta(list, key, REGISTER),
+    append_comparison(
+        load_meta(list, key, NFT_REG_1),
         test.operation(),
         &padded_interface_name(name),
     )
 }
 
 fn match_subnet(list: Message, offset: u32, network: [u8; 4], mask: u32) -> Message {
-    let list = load_payload(list, NETWORK_HEADER, offset, 4, REGISTER);
-    compare(bitwise_and(list, REGISTER, &mask.to_be_bytes()), EQUAL, &network)
+    let list = load_payload(list, NFT_PAYLOAD_NETWORK_HEADER, offset, 4, NFT_REG_1);
+    append_comparison(bitwise_and(list, NFT_REG_1, &mask.to_be_bytes()), NFT_CMP_EQ, &network)
 }
 
 fn set_lookup(mut list: Message, fields: &[Field], set: Set, test: Comparison) -> Message {
@@ -331,31 +337,33 @@ fn set_lookup(mut list: Message, fields: &[Field], set: Set, test: Comparison) -
         register += field.size_bytes() / 4;
     }
     append_expression(list, "lookup", |lookup| {
-        let lookup = append_u32(lookup.string_attribute(1, &set.name()), 2, REGISTER);
+        let lookup = append_u32(lookup.string_attribute(1, &set.name()), 2, NFT_REG_1);
         append_u32(lookup, 5, u32::from(test == Comparison::IsNot))
     })
 }
 
 fn match_conntrack(list: Message, key: u32, bits: u32) -> Message {
-    let list = append_expression(list, "ct", |ct| append_u32(append_u32(ct, 2, key), 1, REGISTER));
-    compare(bitwise_and(list, REGISTER, &bits.to_ne_bytes()), NOT_EQUAL, &[0; 4])
+    let list = append_expression(list, "ct", |ct| append_u32(append_u32(ct, 2, key), 1, NFT_REG_1));
+    append_comparison(bitwise_and(list, NFT_REG_1, &bits.to_ne_bytes()), NFT_CMP_NEQ, &[0; 4])
 }
 
 fn dnat_via_map(list: Message, map: &str, family: u8) -> Message {
     let port = if family == NFPROTO_IPV6 { REG32_04 } else { REG32_01 };
     let list = append_expression(list, "lookup", |lookup| {
-        append_u32(append_u32(lookup.string_attribute(1, map), 2, REGISTER), 3, REGISTER)
+        append_u32(append_u32(lookup.string_attribute(1, map), 2, NFT_REG_1), 3, NFT_REG_1)
     });
     append_expression(list, "nat", |nat| {
-        let nat = append_u32(append_u32(nat, 1, NAT_DESTINATION), 2, u32::from(family));
-        append_u32(append_u32(nat, 3, REGISTER), 5, port)
+        let nat = append_u32(append_u32(nat, 1, NFT_NAT_DNAT), 2, u32::from(family));
+        append_u32(append_u32(nat, 3, NFT_REG_1), 5, port)
     })
 }
 
-fn verdict(list: Message, code: u32) -> Message {
+fn append_verdict(list: Message, code: u32) -> Message {
     append_expression(list, "immediate", |immediate| {
         append_u32(immediate, 1, 0).nested(2, |data| {
-            data.nested(DATA_VERDICT, |verdict| append_u32(verdict, VERDICT_CODE, code))
+            data.nested(NFTA_DATA_VERDICT, |verdict| {
+                append_u32(verdict, NFTA_VERDICT_CODE, code)
+            })
         })
     })
 }

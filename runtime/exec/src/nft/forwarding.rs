@@ -5,12 +5,12 @@ use std::fs;
 use std::path::Path;
 
 use super::expression::Expression;
-use super::transaction::{Hook, Transaction, open, our_tables};
+use super::transaction::{Hook, Transaction, open_netfilter_socket, our_tables};
 use crate::netlink::{NetworkError, Socket, get_setting, set_setting};
 
 /// The forwarding sysctl of one IP family, and the nftables table that blocks routing between physical interfaces.
 #[derive(Debug)]
-pub(super) struct Forwarding {
+pub(super) struct IpForwardingConfig {
     setting: &'static str,
     /// Name of the nftables table that blocks routing between physical interfaces, created when an engine
     /// enables forwarding. All engines on the host share it, and like the sysctl it stays until reboot.
@@ -18,13 +18,13 @@ pub(super) struct Forwarding {
     family: Expression,
 }
 
-pub(super) const IPV4: Forwarding = Forwarding {
+pub(super) const IPV4_FORWARDING: IpForwardingConfig = IpForwardingConfig {
     setting: "net/ipv4/ip_forward",
     guard: "berth_forwarding",
     family: Expression::Ipv4,
 };
 
-pub(super) const IPV6: Forwarding = Forwarding {
+pub(super) const IPV6_FORWARDING: IpForwardingConfig = IpForwardingConfig {
     setting: "net/ipv6/conf/all/forwarding",
     guard: "berth_forwarding6",
     family: Expression::Ipv6,
@@ -33,7 +33,7 @@ pub(super) const IPV6: Forwarding = Forwarding {
 /// The directory of per-interface IPv6 sysctls.
 const IPV6_CONF_DIR: &str = "/proc/sys/net/ipv6/conf";
 
-const FORWARD: Hook = Hook {
+const FORWARD_HOOK: Hook = Hook {
     kind: "filter",
     number: 2,
     priority: 0,
@@ -51,15 +51,15 @@ const NETNS_PATH: &str = "/proc/thread-self/ns/net";
 
 /// The nftables tables that restrict IP forwarding enabled by Berth.
 #[derive(Debug, Default)]
-pub(crate) struct ForwardingGuards(Vec<&'static Forwarding>);
+pub(crate) struct ForwardingFilterTables(Vec<&'static IpForwardingConfig>);
 
-impl PartialEq for ForwardingGuards {
+impl PartialEq for ForwardingFilterTables {
     fn eq(&self, other: &Self) -> bool {
         self.names().eq(other.names())
     }
 }
 
-impl ForwardingGuards {
+impl ForwardingFilterTables {
     fn names(&self) -> impl Iterator<Item = &'static str> {
         self.0.iter().map(|forwarding| forwarding.guard)
     }
@@ -85,16 +85,18 @@ impl ForwardingGuards {
             return Self::default();
         }
         let kept: Vec<&str> = lines.collect();
-        let is_on =
-            |forwarding: &&Forwarding| get_setting(forwarding.setting).is_ok_and(|found| found.as_deref() == Some("1"));
-        let both = [&IPV4, &IPV6].into_iter().filter(is_on);
+        let is_on = |forwarding: &&IpForwardingConfig| {
+            get_setting(forwarding.setting).is_ok_and(|found| found.as_deref() == Some("1"))
+        };
+        let both = [&IPV4_FORWARDING, &IPV6_FORWARDING].into_iter().filter(is_on);
         Self(both.filter(|forwarding| kept.contains(&forwarding.guard)).collect())
     }
 
     /// Lists Berth's existing nftables tables that restrict IP forwarding.
     pub(crate) fn find() -> Result<Self, NetworkError> {
-        let listed = our_tables(&mut open()?).map_err(NetworkError::kernel("listing the nftables tables"))?;
-        let both = [&IPV4, &IPV6].into_iter();
+        let listed =
+            our_tables(&mut open_netfilter_socket()?).map_err(NetworkError::kernel("listing the nftables tables"))?;
+        let both = [&IPV4_FORWARDING, &IPV6_FORWARDING].into_iter();
         Ok(Self(
             both.filter(|forwarding| listed.iter().any(|table| table == forwarding.guard))
                 .collect(),
@@ -103,10 +105,10 @@ impl ForwardingGuards {
 
     /// Recreates the nftables tables that restrict IP forwarding after a ruleset flush, since forwarding is still on.
     pub(crate) fn restore(&self) -> Result<(), NetworkError> {
-        let mut socket = open()?;
+        let mut socket = open_netfilter_socket()?;
         self.0
             .iter()
-            .try_for_each(|forwarding| create_guard(&mut socket, forwarding))
+            .try_for_each(|forwarding| create_forwarding_filter(&mut socket, forwarding))
     }
 }
 
@@ -119,30 +121,30 @@ fn boot_and_netns_id() -> Option<String> {
 
 /// Enables forwarding permanently, since other software may come to rely on it. If it was off, a guard table
 /// keeps blocking traffic between physical interfaces; bridge and tunnel traffic is left to other rules.
-pub(super) fn enable(socket: &mut Socket, forwarding: &Forwarding) -> Result<(), NetworkError> {
+pub(super) fn enable_ip_forwarding(socket: &mut Socket, forwarding: &IpForwardingConfig) -> Result<(), NetworkError> {
     let listed = our_tables(socket).map_err(NetworkError::kernel("listing the nftables tables"))?;
     let guarded = listed.iter().any(|table| table == forwarding.guard);
     let is_on = get_setting(forwarding.setting)?.as_deref() == Some("1");
     if is_on && !guarded {
         return Ok(());
     }
-    create_guard(socket, forwarding)?;
+    create_forwarding_filter(socket, forwarding)?;
     if is_on {
         return Ok(());
     }
-    if forwarding.setting == IPV6.setting {
+    if forwarding.setting == IPV6_FORWARDING.setting {
         keep_accepting_ra()?;
     }
     set_setting(forwarding.setting, "1")
 }
 
-fn create_guard(socket: &mut Socket, forwarding: &Forwarding) -> Result<(), NetworkError> {
+fn create_forwarding_filter(socket: &mut Socket, forwarding: &IpForwardingConfig) -> Result<(), NetworkError> {
     let mut guard = Transaction::new(forwarding.guard);
     guard.ensure_table();
     // A physical device has no link type, so it matches neither accept rule.
     guard.replace_chain(
         "forward",
-        FORWARD,
+        FORWARD_HOOK,
         &[
             vec![Expression::InputIsVirtual, Expression::Accept],
             vec![Expression::OutputIsVirtual, Expression::Accept],

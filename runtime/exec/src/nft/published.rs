@@ -14,7 +14,7 @@ const TYPE_ADDRESS: u32 = 7;
 const TYPE_ADDRESS6: u32 = 8;
 const TYPE_PROTOCOL: u32 = 12;
 const TYPE_PORT: u32 = 13;
-const TYPE_BITS: u32 = 6;
+const BITS_PER_TYPE_ID: u32 = 6;
 
 /// Each field of a key or value is padded to a multiple of this many bytes.
 const FIELD_ALIGN: usize = 4;
@@ -23,9 +23,9 @@ const FIELD_ALIGN: usize = 4;
 pub(super) const WILDCARD_MAP: Map = Map {
     name: "published",
     id: 1,
-    key_type: (TYPE_PROTOCOL << TYPE_BITS) | TYPE_PORT,
+    key_type: (TYPE_PROTOCOL << BITS_PER_TYPE_ID) | TYPE_PORT,
     key_bytes: 8,
-    data_type: (TYPE_ADDRESS << TYPE_BITS) | TYPE_PORT,
+    data_type: (TYPE_ADDRESS << BITS_PER_TYPE_ID) | TYPE_PORT,
     data_bytes: 8,
 };
 
@@ -33,7 +33,7 @@ pub(super) const WILDCARD_MAP: Map = Map {
 pub(super) const ADDRESS_MAP: Map = Map {
     name: "published_at",
     id: 2,
-    key_type: (((TYPE_ADDRESS << TYPE_BITS) | TYPE_PROTOCOL) << TYPE_BITS) | TYPE_PORT,
+    key_type: (((TYPE_ADDRESS << BITS_PER_TYPE_ID) | TYPE_PROTOCOL) << BITS_PER_TYPE_ID) | TYPE_PORT,
     key_bytes: 12,
     data_type: WILDCARD_MAP.data_type,
     data_bytes: 8,
@@ -43,7 +43,7 @@ pub(super) const ADDRESS_MAP: Map = Map {
 pub(super) const WILDCARD_MAP6: Map = Map {
     name: "published6",
     id: 3,
-    data_type: (TYPE_ADDRESS6 << TYPE_BITS) | TYPE_PORT,
+    data_type: (TYPE_ADDRESS6 << BITS_PER_TYPE_ID) | TYPE_PORT,
     data_bytes: 20,
     ..WILDCARD_MAP
 };
@@ -52,14 +52,14 @@ pub(super) const WILDCARD_MAP6: Map = Map {
 pub(super) const ADDRESS_MAP6: Map = Map {
     name: "published6_at",
     id: 4,
-    key_type: (((TYPE_ADDRESS6 << TYPE_BITS) | TYPE_PROTOCOL) << TYPE_BITS) | TYPE_PORT,
+    key_type: (((TYPE_ADDRESS6 << BITS_PER_TYPE_ID) | TYPE_PROTOCOL) << BITS_PER_TYPE_ID) | TYPE_PORT,
     key_bytes: 24,
     data_type: WILDCARD_MAP6.data_type,
     data_bytes: 20,
 };
 
 /// All port maps. The IPv6 maps exist only if a network has IPv6.
-pub(super) const MAPS: [&Map; 4] = [&WILDCARD_MAP, &ADDRESS_MAP, &WILDCARD_MAP6, &ADDRESS_MAP6];
+pub(super) const PORT_MAPS: [&Map; 4] = [&WILDCARD_MAP, &ADDRESS_MAP, &WILDCARD_MAP6, &ADDRESS_MAP6];
 
 /// A published port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,7 +78,7 @@ pub struct PortForward {
 
 impl PortForward {
     /// The nftables map that holds this port mapping.
-    pub(super) fn map(&self) -> &'static Map {
+    pub(super) fn nft_map(&self) -> &'static Map {
         match (self.host_address, self.host_address.is_unspecified()) {
             (IpAddr::V4(_), true) => &WILDCARD_MAP,
             (IpAddr::V4(_), false) => &ADDRESS_MAP,
@@ -177,7 +177,7 @@ mod tests {
                     port: 80,
                 };
                 let element = published.map_element();
-                assert_eq!(published.map().name, map.name);
+                assert_eq!(published.nft_map().name, map.name);
                 assert_eq!(element.key.len(), usize::try_from(map.key_bytes).unwrap());
                 assert_eq!(element.data.len(), usize::try_from(map.data_bytes).unwrap());
                 assert_eq!(PortForward::from_map_element(&element), Some(published));

@@ -3,10 +3,10 @@
 
 use std::net::Ipv4Addr;
 
-use super::OUTPUT;
+use super::OUTPUT_HOOK;
 use super::expression::Expression::{DnatByAddress, Ipv4};
 use super::published::{ADDRESS_MAP, PortForward};
-use super::transaction::{Transaction, open};
+use super::transaction::{Transaction, open_netfilter_socket};
 use crate::netlink::{NetworkError, Protocol};
 
 /// The table names. A container with `CAP_NET_ADMIN` can modify these tables.
@@ -38,14 +38,14 @@ pub(crate) fn redirect_services(ports: &[PortForward]) -> Result<(), NetworkErro
 }
 
 fn replace_redirects(table: &str, ports: &[PortForward], doing: &'static str) -> Result<(), NetworkError> {
-    let mut socket = open()?;
+    let mut socket = open_netfilter_socket()?;
     let mut transaction = Transaction::new(table);
     transaction.ensure_table();
     transaction.delete_table();
     transaction.ensure_table();
     transaction.ensure_map(&ADDRESS_MAP);
-    transaction.replace_chain("outgoing", OUTPUT, &[vec![Ipv4, DnatByAddress(ADDRESS_MAP.name)]]);
+    transaction.replace_chain("outgoing", OUTPUT_HOOK, &[vec![Ipv4, DnatByAddress(ADDRESS_MAP.name)]]);
     let elements: Vec<_> = ports.iter().map(PortForward::map_element).collect();
-    transaction.add(&ADDRESS_MAP, &elements);
+    transaction.add_map_elements(&ADDRESS_MAP, &elements);
     transaction.commit(&mut socket).map_err(NetworkError::kernel(doing))
 }

@@ -17,32 +17,32 @@ use super::expression::{Comparison, Expression, Prefix};
 use super::published::{ADDRESS_MAP, ADDRESS_MAP6, WILDCARD_MAP, WILDCARD_MAP6};
 use super::sets::{self, Set};
 use super::transaction::Hook;
-use super::{FORWARD, OUTPUT, POSTROUTING, PREROUTING, RAW};
-use crate::netlink::mask;
+use super::{FORWARD_HOOK, OUTPUT_HOOK, POSTROUTING_HOOK, PREROUTING_HOOK, RAW_PREROUTING_HOOK};
+use crate::netlink::ipv4_netmask;
 
 const LOOPBACK: &str = "lo";
 const LOOPBACK_NETWORK: [u8; 4] = [127, 0, 0, 0];
-const LOOPBACK_PREFIX: u8 = 8;
+const LOOPBACK_PREFIX_LEN: u8 = 8;
 
-const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
-const LINK_LOCAL_PREFIX: u8 = 10;
+const LINK_LOCAL_NETWORK: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
+const LINK_LOCAL_PREFIX_LEN: u8 = 10;
 
 type Rules = Vec<Vec<Expression>>;
 
 /// All chains of the table. The first network is the default network.
-pub(super) fn chains(networks: &[NetworkConfig]) -> [(&'static str, Hook, Rules); 5] {
-    let prefixes = sets::prefixes(networks);
+pub(super) fn build_chains(networks: &[NetworkConfig]) -> [(&'static str, Hook, Rules); 5] {
+    let prefixes = sets::distinct_prefix_lengths(networks);
     let translation = dnat_rules(has_ipv6(networks));
     let mut chains = [
-        ("raw", RAW, vec![protect_loopback_rule()]),
-        ("incoming", PREROUTING, translation.clone()),
-        ("outgoing", OUTPUT, translation),
-        ("leaving", POSTROUTING, Vec::new()),
-        ("forward", FORWARD, Vec::new()),
+        ("raw", RAW_PREROUTING_HOOK, vec![protect_loopback_rule()]),
+        ("incoming", PREROUTING_HOOK, translation.clone()),
+        ("outgoing", OUTPUT_HOOK, translation),
+        ("leaving", POSTROUTING_HOOK, Vec::new()),
+        ("forward", FORWARD_HOOK, Vec::new()),
     ];
     if let (Some(own), [(.., raw), _, _, (.., leaving), (.., forward)]) = (networks.first(), &mut chains) {
         raw.extend(block_direct_access(own, &prefixes));
-        *leaving = masquerade(&prefixes);
+        *leaving = masquerade_rules(&prefixes);
         *forward = isolation_rules();
     }
     chains
@@ -65,7 +65,7 @@ fn protect_loopback_rule() -> Vec<Expression> {
     vec![
         Ipv4,
         InputInterface(LOOPBACK.to_owned(), Comparison::IsNot),
-        To(LOOPBACK_NETWORK, mask(LOOPBACK_PREFIX)),
+        To(LOOPBACK_NETWORK, ipv4_netmask(LOOPBACK_PREFIX_LEN)),
         Drop,
     ]
 }
@@ -88,7 +88,7 @@ fn block_direct_access(default_network: &NetworkConfig, prefixes: &BTreeSet<Pref
         ];
         if matches!(prefix, Prefix::V6(_)) {
             // Exempt the gateway address, which belongs to the host.
-            rule.push(NotIn(vec![Destination(Prefix::ADDRESS6)], Set::Gateways6));
+            rule.push(NotIn(vec![Destination(Prefix::SINGLE_IPV6_ADDRESS)], Set::Gateways6));
         }
         rule.push(Drop);
         rules.push(rule);
@@ -107,7 +107,7 @@ fn dnat_rules(has_ipv6: bool) -> Rules {
             Ipv6,
             ToHost,
             To6(Ipv6Addr::LOCALHOST, 128, Comparison::IsNot),
-            To6(LINK_LOCAL, LINK_LOCAL_PREFIX, Comparison::IsNot),
+            To6(LINK_LOCAL_NETWORK, LINK_LOCAL_PREFIX_LEN, Comparison::IsNot),
             translate,
         ]
     };
@@ -118,10 +118,10 @@ fn dnat_rules(has_ipv6: bool) -> Rules {
 }
 
 /// Masquerades packets whose source address the receiver could not reply to.
-fn masquerade(prefixes: &BTreeSet<Prefix>) -> Rules {
+fn masquerade_rules(prefixes: &BTreeSet<Prefix>) -> Rules {
     let mut rules = vec![vec![
         Ipv4,
-        From(LOOPBACK_NETWORK, mask(LOOPBACK_PREFIX)),
+        From(LOOPBACK_NETWORK, ipv4_netmask(LOOPBACK_PREFIX_LEN)),
         In(vec![Field::Out], Set::Bridges),
         Masquerade,
     ]];

@@ -54,7 +54,7 @@ impl Set {
         match self {
             Self::Bridges | Self::Internal | Self::Open => vec![Field::In],
             Self::SameBridge => vec![Field::In, Field::Out],
-            Self::Gateways6 => vec![Field::Destination(Prefix::ADDRESS6)],
+            Self::Gateways6 => vec![Field::Destination(Prefix::SINGLE_IPV6_ADDRESS)],
             Self::Hidden(prefix) | Self::Masqueraded(prefix) => vec![Field::Source(prefix)],
             Self::OnBridge(prefix) => vec![Field::Source(prefix), Field::In],
             Self::SameSubnet(prefix) => vec![Field::Source(prefix), Field::Destination(prefix)],
@@ -72,7 +72,7 @@ fn gateway_addresses(network: &NetworkConfig) -> impl Iterator<Item = (IpAddr, P
 }
 
 /// The distinct prefix lengths of the networks' subnets.
-pub(super) fn prefixes(networks: &[NetworkConfig]) -> BTreeSet<Prefix> {
+pub(super) fn distinct_prefix_lengths(networks: &[NetworkConfig]) -> BTreeSet<Prefix> {
     networks
         .iter()
         .flat_map(gateway_addresses)
@@ -81,7 +81,7 @@ pub(super) fn prefixes(networks: &[NetworkConfig]) -> BTreeSet<Prefix> {
 }
 
 /// The keys of every set that these networks' rules use. Some sets may be empty.
-pub(super) fn elements(networks: &[NetworkConfig]) -> BTreeMap<Set, BTreeSet<Vec<u8>>> {
+pub(super) fn elements_for_networks(networks: &[NetworkConfig]) -> BTreeMap<Set, BTreeSet<Vec<u8>>> {
     let mut sets: BTreeMap<Set, BTreeSet<Vec<u8>>> = BTreeMap::new();
     let mut add = |set, parts: &[&[u8]], belongs: bool| {
         sets.entry(set).or_default().extend(belongs.then(|| parts.concat()));

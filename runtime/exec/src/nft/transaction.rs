@@ -4,24 +4,24 @@ use std::io;
 
 use super::expression::{Expression, Field};
 use super::sets::Set;
-use crate::netlink::{Family, Message, NetworkError, Socket, attribute, read_string};
+use crate::netlink::{Family, Message, NetworkError, Socket, find_attribute, read_string};
 
-const SUBSYSTEM: u16 = 10 << 8;
+const NFT_MESSAGE_TYPE_BASE: u16 = 10 << 8;
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
 
-const NEW_TABLE: u16 = SUBSYSTEM;
-const GET_TABLE: u16 = SUBSYSTEM | 1;
-const DELETE_TABLE: u16 = SUBSYSTEM | 2;
-const NEW_CHAIN: u16 = SUBSYSTEM | 3;
-const NEW_RULE: u16 = SUBSYSTEM | 6;
-const GET_RULES: u16 = SUBSYSTEM | 7;
-const DELETE_RULE: u16 = SUBSYSTEM | 8;
-const NEW_SET: u16 = SUBSYSTEM | 9;
-const NEW_ELEMENTS: u16 = SUBSYSTEM | 12;
-const GET_ELEMENTS: u16 = SUBSYSTEM | 13;
-const DELETE_ELEMENTS: u16 = SUBSYSTEM | 14;
-const GET_GENERATION: u16 = SUBSYSTEM | 16;
+const NEW_TABLE: u16 = NFT_MESSAGE_TYPE_BASE;
+const GET_TABLE: u16 = NFT_MESSAGE_TYPE_BASE | 1;
+const DELETE_TABLE: u16 = NFT_MESSAGE_TYPE_BASE | 2;
+const NEW_CHAIN: u16 = NFT_MESSAGE_TYPE_BASE | 3;
+const NEW_RULE: u16 = NFT_MESSAGE_TYPE_BASE | 6;
+const GET_RULES: u16 = NFT_MESSAGE_TYPE_BASE | 7;
+const DELETE_RULE: u16 = NFT_MESSAGE_TYPE_BASE | 8;
+const NEW_SET: u16 = NFT_MESSAGE_TYPE_BASE | 9;
+const NEW_ELEMENTS: u16 = NFT_MESSAGE_TYPE_BASE | 12;
+const GET_ELEMENTS: u16 = NFT_MESSAGE_TYPE_BASE | 13;
+const DELETE_ELEMENTS: u16 = NFT_MESSAGE_TYPE_BASE | 14;
+const GET_GENERATION: u16 = NFT_MESSAGE_TYPE_BASE | 16;
 
 const NLM_F_CREATE: u16 = 0x400;
 const NLM_F_APPEND: u16 = 0x800;
@@ -32,11 +32,11 @@ const INET: u8 = 1;
 const TABLE_NAME: u16 = 1;
 const TABLE_USERDATA: u16 = 6;
 
-const ELEMENT: u16 = 1;
-const ELEMENT_KEY: u16 = 1;
-const ELEMENT_DATA: u16 = 2;
-const ELEMENTS: u16 = 3;
-const VALUE: u16 = 1;
+const NFTA_LIST_ELEM: u16 = 1;
+const NFTA_SET_ELEM_KEY: u16 = 1;
+const NFTA_SET_ELEM_DATA: u16 = 2;
+const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
+const NFTA_DATA_VALUE: u16 = 1;
 
 /// The comment that marks a table as Berth's, encoded as type 0, length, text.
 const OWNER_MARKER: &[u8] = b"\x00\x06berth\x00";
@@ -98,7 +98,7 @@ impl Transaction {
 
     /// Creates a table without Berth's marker.
     #[cfg(test)]
-    pub(super) fn foreign_table(&mut self) {
+    pub(super) fn create_foreign_table(&mut self) {
         let message = self.message(NEW_TABLE, NLM_F_CREATE);
         self.messages.push(message);
     }
@@ -112,9 +112,9 @@ impl Transaction {
     /// Creates the map if it does not exist.
     pub(super) fn ensure_map(&mut self, map: &Map) {
         /// The `NFT_SET_MAP` flag.
-        const MAP: u32 = 8;
+        const NFT_SET_MAP_FLAG: u32 = 8;
         let numbers = [
-            (3, MAP),
+            (3, NFT_SET_MAP_FLAG),
             (4, map.key_type),
             (5, map.key_bytes),
             (6, map.data_type),
@@ -131,7 +131,7 @@ impl Transaction {
     /// Creates the set, or flushes it if it exists.
     pub(super) fn create_or_flush_set(&mut self, set: Set) {
         /// User data (type 0, length, value) that marks the keys as host byte order for `nft`.
-        const HOST_ORDER: [&[u8]; 2] = [&[0, 4], &1_u32.to_ne_bytes()];
+        const HOST_BYTE_ORDER_USERDATA: [&[u8]; 2] = [&[0, 4], &1_u32.to_ne_bytes()];
         /// Set IDs start above the map IDs.
         const FIRST_SET_ID: u32 = 100;
         let (name, key) = (set.name(), set.key_fields());
@@ -148,7 +148,7 @@ impl Transaction {
             message = message.attribute(kind, &value.to_be_bytes());
         }
         if key == [Field::In] {
-            message = message.attribute(13, &HOST_ORDER.concat());
+            message = message.attribute(13, &HOST_BYTE_ORDER_USERDATA.concat());
         }
         self.messages.push(message);
         self.messages
@@ -159,7 +159,7 @@ impl Transaction {
     pub(super) fn add_keys(&mut self, set: Set, keys: impl IntoIterator<Item = Vec<u8>>) {
         let keys: Vec<Vec<u8>> = keys.into_iter().collect();
         self.push_element_messages(NEW_ELEMENTS, NLM_F_CREATE, &set.name(), &keys, |one, key| {
-            one.nested(ELEMENT_KEY, |part| part.attribute(VALUE, key))
+            one.nested(NFTA_SET_ELEM_KEY, |part| part.attribute(NFTA_DATA_VALUE, key))
         });
     }
 
@@ -192,17 +192,19 @@ impl Transaction {
     }
 
     /// Adds map elements. Fails if a key exists with a different value.
-    pub(super) fn add(&mut self, map: &Map, elements: &[Element]) {
+    pub(super) fn add_map_elements(&mut self, map: &Map, elements: &[Element]) {
         self.push_element_messages(NEW_ELEMENTS, NLM_F_CREATE, map.name, elements, |one, element| {
-            one.nested(ELEMENT_KEY, |key| key.attribute(VALUE, &element.key))
-                .nested(ELEMENT_DATA, |data| data.attribute(VALUE, &element.data))
+            one.nested(NFTA_SET_ELEM_KEY, |key| key.attribute(NFTA_DATA_VALUE, &element.key))
+                .nested(NFTA_SET_ELEM_DATA, |data| {
+                    data.attribute(NFTA_DATA_VALUE, &element.data)
+                })
         });
     }
 
     /// Removes map elements, which must exist.
-    pub(super) fn remove(&mut self, map: &Map, elements: &[Element]) {
+    pub(super) fn remove_map_elements(&mut self, map: &Map, elements: &[Element]) {
         self.push_element_messages(DELETE_ELEMENTS, 0, map.name, elements, |one, element| {
-            one.nested(ELEMENT_KEY, |key| key.attribute(VALUE, &element.key))
+            one.nested(NFTA_SET_ELEM_KEY, |key| key.attribute(NFTA_DATA_VALUE, &element.key))
         });
     }
 
@@ -217,20 +219,20 @@ impl Transaction {
         /// An element list must fit in a 64 KiB attribute; each element takes about 60 bytes.
         const MAX_ELEMENTS_PER_MESSAGE: usize = 256;
         for batch in elements.chunks(MAX_ELEMENTS_PER_MESSAGE) {
-            let message = self
-                .message(kind, flags)
-                .string_attribute(2, set)
-                .nested(ELEMENTS, |list| {
-                    batch
-                        .iter()
-                        .fold(list, |list, element| list.nested(ELEMENT, |one| put(one, element)))
-                });
+            let message =
+                self.message(kind, flags)
+                    .string_attribute(2, set)
+                    .nested(NFTA_SET_ELEM_LIST_ELEMENTS, |list| {
+                        batch.iter().fold(list, |list, element| {
+                            list.nested(NFTA_LIST_ELEM, |one| put(one, element))
+                        })
+                    });
             self.messages.push(message);
         }
     }
 
     fn message(&self, kind: u16, flags: u16) -> Message {
-        message(kind, flags, &self.table)
+        new_table_message(kind, flags, &self.table)
     }
 
     /// Sends the batch to the kernel.
@@ -239,18 +241,18 @@ impl Transaction {
             return Ok(());
         }
         let frame = |kind| Message::new(kind, 0).fixed_header(&[0, 0, 0, 10]);
-        socket.batch(frame(BATCH_BEGIN), self.messages, frame(BATCH_END))
+        socket.send_nftables_batch(frame(BATCH_BEGIN), self.messages, frame(BATCH_END))
     }
 }
 
-fn message(kind: u16, flags: u16, table: &str) -> Message {
+fn new_table_message(kind: u16, flags: u16, table: &str) -> Message {
     Message::new(kind, flags)
         .fixed_header(&[INET, 0, 0, 0])
         .string_attribute(1, table)
 }
 
 /// Opens a socket for nftables.
-pub(super) fn open() -> Result<Socket, NetworkError> {
+pub(super) fn open_netfilter_socket() -> Result<Socket, NetworkError> {
     Socket::open(Family::Netfilter).map_err(NetworkError::kernel("talking to nftables"))
 }
 
@@ -267,7 +269,7 @@ pub(super) enum TableOwner {
 
 /// Looks up whether an nftables table exists and whether Berth created it.
 pub(super) fn table_owner(socket: &mut Socket, table: &str) -> io::Result<TableOwner> {
-    let replies = match socket.get(message(GET_TABLE, 0, table)) {
+    let replies = match socket.get(new_table_message(GET_TABLE, 0, table)) {
         Ok(replies) => replies,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(TableOwner::Missing),
         Err(error) => return Err(error),
@@ -300,19 +302,19 @@ pub(super) fn has_iptables_filter_table(socket: &mut Socket, family: u8) -> io::
 }
 
 /// The raw netlink rules of any table, or `None` if it does not exist.
-pub(super) fn rules(socket: &mut Socket, table: &str) -> io::Result<Option<Vec<Vec<u8>>>> {
-    match socket.get(message(GET_TABLE, 0, table)) {
+pub(super) fn dump_table_rules(socket: &mut Socket, table: &str) -> io::Result<Option<Vec<Vec<u8>>>> {
+    match socket.get(new_table_message(GET_TABLE, 0, table)) {
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     }
-    let rules = socket.dump(|| message(GET_RULES, 0, table))?;
+    let rules = socket.dump(|| new_table_message(GET_RULES, 0, table))?;
     Ok(Some(rules.into_iter().map(|rule| rule.payload).collect()))
 }
 
 /// Counts a table's rules; 0 if it does not exist.
 pub(super) fn count_rules(socket: &mut Socket, table: &str) -> io::Result<usize> {
-    match socket.dump(|| message(GET_RULES, 0, table)) {
+    match socket.dump(|| new_table_message(GET_RULES, 0, table)) {
         Ok(rules) => Ok(rules.len()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
         Err(error) => Err(error),
@@ -320,31 +322,36 @@ pub(super) fn count_rules(socket: &mut Socket, table: &str) -> io::Result<usize>
 }
 
 /// The ruleset generation ID, which changes with every nftables update by any program.
-pub(super) fn generation(socket: &mut Socket) -> io::Result<Option<u32>> {
+pub(super) fn read_ruleset_generation(socket: &mut Socket) -> io::Result<Option<u32>> {
     let replies = socket.get(Message::new(GET_GENERATION, 0).fixed_header(&[0; 4]))?;
-    let number = replies.first().and_then(|reply| attribute(reply.payload.get(4..)?, 1));
+    let number = replies
+        .first()
+        .and_then(|reply| find_attribute(reply.payload.get(4..)?, 1));
     Ok(number.and_then(|bytes| Some(u32::from_be_bytes(bytes.try_into().ok()?))))
 }
 
 /// The table's name, if it has Berth's marker.
 fn berth_table_name(payload: &[u8]) -> Option<String> {
     let parts = payload.get(4..)?;
-    (attribute(parts, TABLE_USERDATA)? == OWNER_MARKER).then_some(())?;
-    attribute(parts, TABLE_NAME).map(read_string)
+    (find_attribute(parts, TABLE_USERDATA)? == OWNER_MARKER).then_some(())?;
+    find_attribute(parts, TABLE_NAME).map(read_string)
 }
 
 /// The elements of a set or a map.
 pub(super) fn list_elements(socket: &mut Socket, table: &str, set: &str) -> io::Result<Vec<Element>> {
-    let replies = socket.dump(|| message(GET_ELEMENTS, 0, table).string_attribute(2, set))?;
+    let replies = socket.dump(|| new_table_message(GET_ELEMENTS, 0, table).string_attribute(2, set))?;
     let mut found = Vec::new();
     for reply in &replies {
-        let list = reply.payload.get(4..).and_then(|parts| attribute(parts, ELEMENTS));
+        let list = reply
+            .payload
+            .get(4..)
+            .and_then(|parts| find_attribute(parts, NFTA_SET_ELEM_LIST_ELEMENTS));
         for (kind, element) in crate::netlink::attributes(list.unwrap_or_default()) {
-            let part = |wanted| attribute(element, wanted).and_then(|part| attribute(part, VALUE));
-            if let (ELEMENT, Some(key)) = (kind, part(ELEMENT_KEY)) {
+            let part = |wanted| find_attribute(element, wanted).and_then(|part| find_attribute(part, NFTA_DATA_VALUE));
+            if let (NFTA_LIST_ELEM, Some(key)) = (kind, part(NFTA_SET_ELEM_KEY)) {
                 found.push(Element {
                     key: key.to_vec(),
-                    data: part(ELEMENT_DATA).unwrap_or_default().to_vec(),
+                    data: part(NFTA_SET_ELEM_DATA).unwrap_or_default().to_vec(),
                 });
             }
         }

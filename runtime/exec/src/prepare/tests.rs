@@ -2,13 +2,13 @@
 
 use super::*;
 
-fn plan(stage: Vec<StageStep>) -> Plan {
+fn plan_from_steps(stage: Vec<StageStep>) -> Plan {
     Plan {
         version: PLAN_VERSION,
         id: "a".to_owned(),
         log_path: None,
         log_limit: None,
-        stdin: berth_plan::Stdin::Null,
+        stdin: berth_plan::StdinMode::Null,
         born_in: None,
         oom_counter: None,
         host: Vec::new(),
@@ -23,7 +23,7 @@ fn plan_with(step: StageStep) -> Plan {
         argv: vec!["true".to_owned()],
         env: vec![],
     });
-    plan(vec![
+    plan_from_steps(vec![
         StageStep::PrivateMounts,
         StageStep::AttachRoot,
         StageStep::PivotRoot,
@@ -32,7 +32,7 @@ fn plan_with(step: StageStep) -> Plan {
     ])
 }
 
-fn inputs(plan: &Plan) -> PlanInputs {
+fn dummy_plan_inputs(plan: &Plan) -> PlanInputs {
     let root = || std::fs::File::open("/").unwrap().into();
     let enters = plan.exec_target().is_some();
     PlanInputs {
@@ -46,7 +46,7 @@ fn inputs(plan: &Plan) -> PlanInputs {
 }
 
 fn prepared_step_count(plan: &Plan) -> Result<usize, String> {
-    match prepare(plan, inputs(plan)) {
+    match prepare_launch_plan(plan, dummy_plan_inputs(plan)) {
         Ok(prepared) => Ok(prepared.steps.len()),
         Err(PrepareError::Plan(reason)) => Err(reason.to_owned()),
         Err(PrepareError::Step(step, reason)) => Err(format!("{step}: {reason}")),
@@ -63,7 +63,7 @@ fn plan_order_version_and_length_are_validated() {
     let mut no_end = plan_with(StageStep::NoNewPrivileges);
     no_end.stage.pop();
     prepared_step_count(&no_end).unwrap_err();
-    prepared_step_count(&plan(vec![])).unwrap_err();
+    prepared_step_count(&plan_from_steps(vec![])).unwrap_err();
     let mut newer = plan_with(StageStep::NoNewPrivileges);
     newer.version += 1;
     prepared_step_count(&newer).unwrap_err();
@@ -76,7 +76,7 @@ fn plan_order_version_and_length_are_validated() {
 #[test]
 fn invalid_step_is_reported_by_index() {
     let path = || "relative".into();
-    let name = || "x".repeat(NAME_LIMIT + 1);
+    let name = || "x".repeat(MAX_UTS_NAME_BYTES + 1);
     let credentials = |uid, gid| {
         StageStep::Credentials(Credentials {
             uid,
@@ -186,7 +186,7 @@ fn user_namespace_plan_forks_at_most_once() {
         let shown = format!("{first:?} {last:?}");
         plan.stage.splice(4..4, last);
         plan.stage.splice(0..0, first);
-        let found = prepare(&plan, inputs(&plan));
+        let found = prepare_launch_plan(&plan, dummy_plan_inputs(&plan));
         if let Ok(prepared) = &found {
             let namespaces = prepared.steps.iter().find_map(|step| {
                 if let PreparedStep::EnterUsers { namespaces, .. } = step {
@@ -234,7 +234,7 @@ fn exec_plan_cannot_modify_container() {
         vec![enter(), umask(), bounding(), fork(), exec()],
         vec![enter(), umask(), fork(), bounding(), exec()],
     ] {
-        assert_eq!(prepared_step_count(&plan(stage)), Ok(5));
+        assert_eq!(prepared_step_count(&plan_from_steps(stage)), Ok(5));
     }
     for stage in [
         vec![enter(), umask(), fork()],
@@ -260,6 +260,6 @@ fn exec_plan_cannot_modify_container() {
             exec(),
         ],
     ] {
-        prepared_step_count(&plan(stage)).unwrap_err();
+        prepared_step_count(&plan_from_steps(stage)).unwrap_err();
     }
 }

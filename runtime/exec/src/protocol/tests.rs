@@ -104,17 +104,23 @@ fn messages_round_trip() {
 }
 
 #[test]
-fn decodes_stage_messages() {
-    let failed = StageMessage::Failed { step: 7, errno: 13 };
-    assert_eq!(decode_stage_message(&encode_fault(7, 13)), Some(failed));
+fn decodes_setup_status_messages() {
+    let failed = SetupStatusMessage::Failed { step: 7, errno: 13 };
+    assert_eq!(decode_setup_status(&encode_step_failure(7, 13)), Some(failed));
     assert_eq!(
-        decode_stage_message(&encode_forked_pid(-2)),
-        Some(StageMessage::Entered(-2))
+        decode_setup_status(&encode_forked_pid(-2)),
+        Some(SetupStatusMessage::Entered(-2))
     );
-    assert_eq!(decode_stage_message(&READY), Some(StageMessage::Ready));
-    assert_eq!(decode_stage_message(&TERMINAL), Some(StageMessage::Terminal));
-    assert_eq!(decode_stage_message(&[]), None);
-    assert_eq!(decode_stage_message(&[0; 5]), None);
+    assert_eq!(
+        decode_setup_status(&SETUP_READY_MESSAGE),
+        Some(SetupStatusMessage::Ready)
+    );
+    assert_eq!(
+        decode_setup_status(&PTY_MASTER_MESSAGE),
+        Some(SetupStatusMessage::Terminal)
+    );
+    assert_eq!(decode_setup_status(&[]), None);
+    assert_eq!(decode_setup_status(&[0; 5]), None);
 }
 
 proptest! {
@@ -122,7 +128,7 @@ proptest! {
     fn random_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = decode::<Request>(&bytes);
         let _ = decode::<Message>(&bytes);
-        let _ = decode_stage_message(&bytes);
+        let _ = decode_setup_status(&bytes);
     }
 
     #[test]

@@ -26,21 +26,21 @@ const PROC_FD_DIR: &str = "/proc/self/fd";
 const MAX_OPTIONS_BYTES: usize = 4096;
 
 /// Mounts the overlay with `mount(2)`. With `users`, the lower layers are ID-mapped.
-pub(crate) fn mount_by_options(layers: &RootLayers, users: Option<&UserRemap>) -> Result<OwnedFd, Errno> {
+pub(crate) fn mount_with_legacy_api(layers: &RootLayers, users: Option<&UserRemap>) -> Result<OwnedFd, Errno> {
     thread::scope(|scope| scope.spawn(|| mount_in_private_namespace(layers, users)).join()).unwrap_or(Err(Errno::IO))
 }
 
 fn mount_in_private_namespace(layers: &RootLayers, users: Option<&UserRemap>) -> Result<OwnedFd, Errno> {
-    sys::unshare(Namespaces::MOUNTS)?;
+    sys::unshare(Namespaces::MOUNT_ONLY)?;
     mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
     let lower = layers.lower.iter().map(|layer| {
         if let Some(users) = users {
             idmap_layer(layer, users)?;
         }
-        open(layer)
+        open_layer_dir(layer)
     });
     let lower = lower.collect::<Result<Vec<_>, _>>()?;
-    let (upper, work) = (open(&layers.upper)?, open(&layers.work)?);
+    let (upper, work) = (open_layer_dir(&layers.upper)?, open_layer_dir(&layers.work)?);
     let options = format_mount_options(layers, &lower, &upper, &work);
     if options.len() >= MAX_OPTIONS_BYTES {
         return Err(Errno::TOOBIG);
@@ -60,7 +60,7 @@ fn idmap_layer(layer: &Path, users: &UserRemap) -> Result<(), Errno> {
     move_mount(idmapped.as_fd(), "", CWD, layer, flags)
 }
 
-fn open(layer: &Path) -> Result<OwnedFd, Errno> {
+fn open_layer_dir(layer: &Path) -> Result<OwnedFd, Errno> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     rustix::fs::open(layer, flags, Mode::empty())
 }
@@ -91,18 +91,18 @@ mod tests {
     use std::fs;
     use std::path::PathBuf;
 
-    use super::super::Root;
+    use super::super::RootfsMount;
     use super::*;
 
     /// The maximum number of layers in an image.
-    const LAYERS: usize = 127;
+    const MAX_IMAGE_LAYERS: usize = 127;
 
     #[test]
     fn many_layers_with_long_and_odd_names() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         let layer = |number: usize| path(&format!("{number}:{},", "x".repeat(100)));
-        let lower: Vec<PathBuf> = (0..LAYERS).map(layer).collect();
+        let lower: Vec<PathBuf> = (0..MAX_IMAGE_LAYERS).map(layer).collect();
         for (number, layer) in lower.iter().enumerate() {
             fs::create_dir_all(layer.join("etc")).unwrap();
             fs::write(layer.join("etc/passwd"), format!("layer {number}")).unwrap();
@@ -117,9 +117,9 @@ mod tests {
         };
         fs::create_dir(&layers.upper).unwrap();
         fs::create_dir(&layers.work).unwrap();
-        let root = Root::from_fd(mount_by_options(&layers, None).unwrap());
+        let root = RootfsMount::from_fd(mount_with_legacy_api(&layers, None).unwrap());
         assert_eq!(root.account_files().unwrap().passwd, "layer 0");
-        for number in 0..LAYERS {
+        for number in 0..MAX_IMAGE_LAYERS {
             let name = PathBuf::from(format!("/only{number}"));
             assert!(root.open_directory(&name).unwrap().is_some(), "{}", name.display());
         }

@@ -13,10 +13,10 @@ use std::ptr;
 use rustix::io::Errno;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
-use super::{Namespaces, STAGE_FAILED, check_syscall_result, exit_now, last_error};
+use super::{EXIT_SETUP_FAILED, Namespaces, check_syscall_result, exit_now, last_error};
 
 /// `CLONE_INTO_CGROUP`, which the libc crate truncates to 32 bits.
-const INTO_CGROUP: u64 = 1 << 33;
+const CLONE_INTO_CGROUP_FLAG: u64 = 1 << 33;
 
 /// The child's stack size. Only touched pages use memory.
 const STACK_BYTES: usize = 2 << 20;
@@ -102,7 +102,7 @@ impl Fork<'_> {
         let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
         arguments.flags = self.namespaces.0 | u64::from(libc::CLONE_PARENT.cast_unsigned());
         if let Some(cgroup) = cgroup {
-            arguments.flags |= INTO_CGROUP;
+            arguments.flags |= CLONE_INTO_CGROUP_FLAG;
             arguments.cgroup = cgroup.cast_unsigned().into();
         }
         let size = size_of_val(&arguments);
@@ -110,7 +110,7 @@ impl Fork<'_> {
         let pid = check_syscall_result(unsafe { libc::syscall(libc::SYS_clone3, ptr::from_ref(&arguments), size) })?;
         if pid == 0 {
             (self.child)();
-            exit_now(STAGE_FAILED);
+            exit_now(EXIT_SETUP_FAILED);
         }
         let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
         pid.ok_or(Errno::INVAL)

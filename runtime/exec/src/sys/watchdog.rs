@@ -11,7 +11,7 @@ use rustix::io::{Errno, retry_on_intr};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
-use super::{check_syscall_result, close_from, dup_to, exit_now, signal_process, static_fd};
+use super::{borrow_static_fd, check_syscall_result, close_from, dup_to, exit_now, signal_process};
 
 /// The write end of the watchdog's pipe. When it closes, the container is killed.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ impl Watchdog {
         let Some(child) = fork()? else {
             // Double-fork, so that the keeper need not reap the watchdog.
             match fork() {
-                Ok(None) => exit_now(watch(reader.as_fd(), container).map_or(1, |()| 0)),
+                Ok(None) => exit_now(kill_container_on_pipe_close(reader.as_fd(), container).map_or(1, |()| 0)),
                 forked => exit_now(i32::from(forked.is_err())),
             }
         };
@@ -47,14 +47,14 @@ fn fork() -> Result<Option<Pid>, Errno> {
     check_syscall_result(pid.into()).map(|_| Pid::from_raw(pid))
 }
 
-fn watch(pipe: BorrowedFd<'_>, container: BorrowedFd<'_>) -> Result<(), Errno> {
+fn kill_container_on_pipe_close(pipe: BorrowedFd<'_>, container: BorrowedFd<'_>) -> Result<(), Errno> {
     dup_to(pipe, 0)?;
     dup_to(container, 1)?;
     close_from(2)?;
     // Change session and name, so that `pkill berth` and signals to the keeper's process group miss the watchdog.
     rustix::process::setsid()?;
     rustix::thread::set_name(c"fence")?;
-    let (pipe, container) = (static_fd(0), static_fd(1));
+    let (pipe, container) = (borrow_static_fd(0), borrow_static_fd(1));
     let mut events = [
         PollFd::new(&pipe, PollFlags::IN),
         PollFd::new(&container, PollFlags::IN),

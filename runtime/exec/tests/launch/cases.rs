@@ -9,26 +9,26 @@ use std::time::Duration;
 
 use berth_exec::{ExecError, LaunchError};
 use berth_plan::{
-    Credentials, DeviceControl, DeviceKind, DeviceRule, HostMount, HostStep, MountFlags, Plan, StageStep, Stdin,
+    Credentials, DeviceKind, DeviceRule, DeviceRuleBackend, HostMount, HostStep, MountFlags, Plan, StageStep, StdinMode,
 };
 
 use crate::exec_processes;
-use crate::fixture::{LaunchFixture, TIMEOUT, address, leftovers, wait_for};
+use crate::fixture::{LaunchFixture, TIMEOUT, list_host_resources, test_subnet_address, wait_for};
 use crate::recovery;
 use crate::start_scaling;
 
 type Case = fn(&LaunchFixture);
 
-pub(crate) const ALL: [(&str, Case); 32] = [
+pub(crate) const TEST_CASES: [(&str, Case); 32] = [
     ("output_reaches_the_log", output_reaches_the_log),
     ("exits", exit_codes_and_signals_are_reported),
     ("container_has_own_namespaces", container_has_own_namespaces),
     ("kernel_paths_are_masked", kernel_paths_are_masked),
     ("no_host_fds_are_inherited", no_host_fds_are_inherited),
-    ("credentials_and_capabilities", credentials_and_capabilities),
-    ("system_call_filter", system_call_filter),
-    ("cgroup_v2", cgroup_v2),
-    ("binds", binds),
+    ("credentials_and_capabilities", credentials_and_capabilities_are_applied),
+    ("system_call_filter", seccomp_filter_blocks_syscall),
+    ("cgroup_v2", cgroup_v2_filters_devices_and_kills),
+    ("binds", bind_mounts_expose_host_files),
     (
         "sysctl_bypasses_mount_over_proc_sys",
         sysctl_bypasses_mount_over_proc_sys,
@@ -44,13 +44,19 @@ pub(crate) const ALL: [(&str, Case); 32] = [
     ),
     ("input_once", stdin_once_closes_with_first_client),
     ("input_stays_open", input_stays_open),
-    ("a_slow_reader_holds_up_only_its_container", slow_reader),
-    ("a_reader_that_pauses_loses_nothing", reader_that_pauses),
+    (
+        "a_slow_reader_holds_up_only_its_container",
+        slow_reader_blocks_only_its_container,
+    ),
+    (
+        "a_reader_that_pauses_loses_nothing",
+        stalled_reader_blocks_output_without_loss,
+    ),
     ("attached_before_the_start", attach_before_start),
     ("the_keeper_outlives_the_daemon", keeper_outlives_daemon),
-    ("a_keeper_that_dies_is_replaced", keeper_dies),
-    ("bridge", bridge),
-    ("published_port", published_port),
+    ("a_keeper_that_dies_is_replaced", dead_keeper_is_replaced),
+    ("bridge", container_reaches_host_over_bridge),
+    ("published_port", published_port_is_reachable),
     (
         "reconnects_after_keeper_socket_is_deleted",
         recovery::reconnects_after_keeper_socket_is_deleted,
@@ -68,8 +74,8 @@ pub(crate) const ALL: [(&str, Case); 32] = [
         "fork_does_not_copy_other_containers_fds",
         start_scaling::fork_does_not_copy_other_containers_fds,
     ),
-    ("out_of_memory", out_of_memory),
-    ("terminals", exec_processes::terminals),
+    ("out_of_memory", oom_kill_is_reported),
+    ("terminals", exec_processes::tty_supports_input_and_resize),
     ("exec_runs_inside_container", exec_processes::exec_runs_inside_container),
     ("every_exec_gets_a_response", exec_processes::every_exec_gets_a_response),
     (
@@ -108,13 +114,13 @@ fn exit_codes_and_signals_are_reported(world: &LaunchFixture) {
     // PID 1 ignores signals for which it has no handler.
     world.with_launcher(|launcher| launcher.signal("sleeper", 15)).unwrap();
     world.with_launcher(|launcher| launcher.signal("sleeper", 9)).unwrap();
-    let exit = world.exit_of("sleeper");
+    let exit = world.wait_for_exit("sleeper");
     assert_eq!((exit.code, exit.signal), (137, Some(9)));
     let error = world
         .with_launcher(|launcher| launcher.signal("sleeper", 9))
         .unwrap_err();
     assert!(matches!(error, ExecError::NotRunning { .. }), "{error}");
-    world.finish(&plan);
+    world.clean_up_container(&plan);
 }
 
 fn container_has_own_namespaces(world: &LaunchFixture) {
@@ -175,7 +181,7 @@ fn no_host_fds_are_inherited(world: &LaunchFixture) {
     assert!(log.contains("\n0\n1\n2\n"), "{log}");
 }
 
-fn credentials_and_capabilities(world: &LaunchFixture) {
+fn credentials_and_capabilities_are_applied(world: &LaunchFixture) {
     let show = [
         "sh",
         "-c",
@@ -221,7 +227,7 @@ fn credentials_and_capabilities(world: &LaunchFixture) {
     assert!(log.ends_with("ok\n"), "{log}");
 }
 
-fn system_call_filter(world: &LaunchFixture) {
+fn seccomp_filter_blocks_syscall(world: &LaunchFixture) {
     if !cfg!(target_arch = "x86_64") {
         println!("skipped: the filter of system_call_filter is for x86_64");
         return;
@@ -255,7 +261,7 @@ fn cgroup2_mount_point() -> Option<std::path::PathBuf> {
 }
 
 /// Covers `CLONE_INTO_CGROUP`, the BPF device filter and `cgroup.kill`.
-fn cgroup_v2(world: &LaunchFixture) {
+fn cgroup_v2_filters_devices_and_kills(world: &LaunchFixture) {
     let Some(unified) = cgroup2_mount_point() else {
         println!("skipped: cgroup_v2 needs cgroup2 to be mounted");
         return;
@@ -275,7 +281,7 @@ fn cgroup_v2(world: &LaunchFixture) {
     });
     plan.host.push(HostStep::DeviceRules {
         path: own.clone(),
-        by: DeviceControl::V2Program,
+        by: DeviceRuleBackend::V2Program,
         rules: vec![DeviceRule {
             kind: DeviceKind::Character,
             major: Some(1),
@@ -313,11 +319,11 @@ fn cgroup_v2(world: &LaunchFixture) {
     assert!(list.lines().count() > 0, "the process started in the cgroup");
     world.with_launcher(|launcher| launcher.cleanup(&plan)).unwrap();
     assert!(!own.exists());
-    assert_eq!(world.exit_of("two").code, 137);
-    world.finish(&plan);
+    assert_eq!(world.wait_for_exit("two").code, 137);
+    world.clean_up_container(&plan);
 }
 
-fn bind(source: PathBuf, target: &str, read_only: bool) -> StageStep {
+fn bind_mount_step(source: PathBuf, target: &str, read_only: bool) -> StageStep {
     StageStep::Bind(HostMount {
         source,
         target: target.into(),
@@ -331,7 +337,7 @@ fn bind(source: PathBuf, target: &str, read_only: bool) -> StageStep {
     })
 }
 
-fn binds(world: &LaunchFixture) {
+fn bind_mounts_expose_host_files(world: &LaunchFixture) {
     let source = world.directory.join("volume");
     fs::create_dir(&source).unwrap();
     fs::write(source.join("file"), "content").unwrap();
@@ -348,8 +354,10 @@ fn binds(world: &LaunchFixture) {
         .iter()
         .position(|step| *step == StageStep::PivotRoot)
         .unwrap();
-    plan.stage.insert(index, bind(source.join("file"), "/etc/one", false));
-    plan.stage.insert(index, bind(source.clone(), "/mnt/a", true));
+    plan.stage
+        .insert(index, bind_mount_step(source.join("file"), "/etc/one", false));
+    plan.stage
+        .insert(index, bind_mount_step(source.clone(), "/mnt/a", true));
     let (_, log) = world.run_plan(&plan);
     assert!(
         log.contains("contentcontent") && log.contains("Read-only file system"),
@@ -372,7 +380,8 @@ fn sysctl_bypasses_mount_over_proc_sys(world: &LaunchFixture) {
         }
     }
     let pivot = plan.stage.iter().position(|step| *step == StageStep::PivotRoot);
-    plan.stage.insert(pivot.unwrap(), bind(volume, "/proc/sys", false));
+    plan.stage
+        .insert(pivot.unwrap(), bind_mount_step(volume, "/proc/sys", false));
     let started = world.start(&plan).unwrap();
     let seen = thread::spawn(move || {
         let network = fs::File::open(format!("/proc/{}/ns/net", started.pid)).unwrap();
@@ -383,12 +392,12 @@ fn sysctl_bypasses_mount_over_proc_sys(world: &LaunchFixture) {
     assert_eq!(seen.join().unwrap(), "77\n");
     assert_eq!(fs::read_to_string(&file).unwrap(), "hidden");
     world.with_launcher(|launcher| launcher.signal("settings", 9)).unwrap();
-    world.exit_of("settings");
-    world.finish(&plan);
+    world.wait_for_exit("settings");
+    world.clean_up_container(&plan);
 }
 
 fn account_files_cannot_escape_root(world: &LaunchFixture) {
-    let root = world.root("accounts");
+    let root = world.mount_rootfs("accounts");
     let accounts = root.account_files().unwrap();
     assert_eq!(
         (accounts.passwd.as_str(), accounts.group.as_str()),
@@ -400,7 +409,7 @@ fn missing_or_non_executable_command_fails(world: &LaunchFixture) {
     let start = |command: &str| {
         let plan = world.plan("never", &[command]);
         let error = world.start(&plan).unwrap_err();
-        world.finish(&plan);
+        world.clean_up_container(&plan);
         error
     };
     let error = start("nope");
@@ -420,16 +429,18 @@ fn missing_or_non_executable_command_fails(world: &LaunchFixture) {
 
 fn failed_step_is_reported_and_rolled_back(world: &LaunchFixture) {
     world.run("before", &["true"]);
-    let before = leftovers();
+    let before = list_host_resources();
     let fail = |change: fn(&mut Plan)| {
         let mut plan = world.plan("fails", &["true"]);
-        world.connect(&mut plan, 9, Some((39_471, 80)));
+        world.add_bridge_endpoint(&mut plan, 9, Some((39_471, 80)));
         change(&mut plan);
         let error = world.start(&plan).unwrap_err();
         let table = berth_exec::nft::list_published(&world.tag).unwrap();
         assert!(table.is_empty(), "{table:?}");
         TcpListener::bind("0.0.0.0:39471").expect("the port is free again");
-        wait_for("mounts, cgroups and interfaces to be gone", || leftovers() == before);
+        wait_for("mounts, cgroups and interfaces to be gone", || {
+            list_host_resources() == before
+        });
         error
     };
     let error = fail(|plan| {
@@ -487,7 +498,7 @@ fn failed_step_is_reported_and_rolled_back(world: &LaunchFixture) {
     assert!(matches!(error, LaunchError::Malformed { .. }), "{error:?}");
 }
 
-fn with_input(world: &LaunchFixture, id: &str, stdin: Stdin, command: &[&str]) -> Plan {
+fn launch_plan_with_stdin(world: &LaunchFixture, id: &str, stdin: StdinMode, command: &[&str]) -> Plan {
     let mut plan = world.plan(id, command);
     plan.stdin = stdin;
     plan.stage.retain(|step| *step != StageStep::NullInput);
@@ -507,17 +518,17 @@ fn read_frame(socket: &mut impl Read) -> Option<(u8, String)> {
 }
 
 fn stdin_once_closes_with_first_client(world: &LaunchFixture) {
-    let plan = with_input(world, "once", Stdin::Once, &["cat"]);
+    let plan = launch_plan_with_stdin(world, "once", StdinMode::Once, &["cat"]);
     world.start(&plan).unwrap();
     let mut client = world.attach("once", true);
     client.write_all(b"hello\n").unwrap();
     assert_eq!(read_frame(&mut client), Some((1, "hello\n".to_owned())));
     client.shutdown(Shutdown::Write).unwrap();
     assert_eq!(read_frame(&mut client), None);
-    assert_eq!(world.exit_of("once").code, 0);
-    world.finish(&plan);
+    assert_eq!(world.wait_for_exit("once").code, 0);
+    world.clean_up_container(&plan);
     // Stream far more data than the pipe and socket buffers hold, through stdin and stdout at once.
-    let plan = with_input(world, "much", Stdin::Once, &["cat"]);
+    let plan = launch_plan_with_stdin(world, "much", StdinMode::Once, &["cat"]);
     world.start(&plan).unwrap();
     let mut client = world.attach("much", true);
     let mut writer = client.try_clone().unwrap();
@@ -532,12 +543,12 @@ fn stdin_once_closes_with_first_client(world: &LaunchFixture) {
     }
     feeder.join().unwrap();
     assert_eq!(got, wanted);
-    assert_eq!(world.exit_of("much").code, 0);
-    world.finish(&plan);
+    assert_eq!(world.wait_for_exit("much").code, 0);
+    world.clean_up_container(&plan);
 }
 
 fn input_stays_open(world: &LaunchFixture) {
-    let plan = with_input(world, "open", Stdin::Open, &["cat"]);
+    let plan = launch_plan_with_stdin(world, "open", StdinMode::Open, &["cat"]);
     world.start(&plan).unwrap();
     let mut first = world.attach("open", true);
     first.write_all(b"a\n").unwrap();
@@ -550,11 +561,11 @@ fn input_stays_open(world: &LaunchFixture) {
     assert_eq!(read_frame(&mut second), Some((1, "b\n".to_owned())));
     second.shutdown(Shutdown::Write).unwrap();
     assert_eq!(read_frame(&mut second), None);
-    assert_eq!(world.exit_of("open").code, 0);
-    world.finish(&plan);
+    assert_eq!(world.wait_for_exit("open").code, 0);
+    world.clean_up_container(&plan);
 }
 
-fn slow_reader(world: &LaunchFixture) {
+fn slow_reader_blocks_only_its_container(world: &LaunchFixture) {
     let script = "i=0; while [ $i -lt 100000 ]; do echo 0123456789 0123456789 0123456789; i=$((i+1)); done";
     let plan = world.plan("flood", &["sh", "-c", script]);
     world.start(&plan).unwrap();
@@ -566,8 +577,8 @@ fn slow_reader(world: &LaunchFixture) {
         got += content.len();
     }
     assert!(got > 1_000_000, "{got}");
-    assert_eq!(world.exit_of("flood").code, 0);
-    world.finish(&plan);
+    assert_eq!(world.wait_for_exit("flood").code, 0);
+    world.clean_up_container(&plan);
     assert_eq!(world.log("flood").len(), 33 * 100_000);
 }
 
@@ -591,7 +602,7 @@ fn wait_until_blocked(world: &LaunchFixture, id: &str) -> usize {
     logged
 }
 
-fn reader_that_pauses(world: &LaunchFixture) {
+fn stalled_reader_blocks_output_without_loss(world: &LaunchFixture) {
     let plan = world.plan("held", &["sh", "-c", &noisy_script("exec sleep 1000")]);
     world.start(&plan).unwrap();
     let client = world.attach("held", false);
@@ -600,8 +611,8 @@ fn reader_that_pauses(world: &LaunchFixture) {
     drop(client);
     wait_for("the rest of the output", || world.log("held").len() == 33 * NOISE_LINES);
     world.with_launcher(|launcher| launcher.signal("held", 9)).unwrap();
-    world.exit_of("held");
-    world.finish(&plan);
+    world.wait_for_exit("held");
+    world.clean_up_container(&plan);
     // The client still gets all output after the process has exited and been forgotten.
     let plan = world.plan("killed", &["sh", "-c", &noisy_script("true")]);
     // Attach before the start, to receive the first line too.
@@ -609,21 +620,21 @@ fn reader_that_pauses(world: &LaunchFixture) {
     world.start(&plan).unwrap();
     wait_until_blocked(world, "killed");
     world.with_launcher(|launcher| launcher.signal("killed", 9)).unwrap();
-    world.exit_of("killed");
+    world.wait_for_exit("killed");
     let logged = world.log("killed").len();
-    world.finish(&plan);
+    world.clean_up_container(&plan);
     world
         .with_launcher(|launcher| launcher.forget_container("killed"))
         .unwrap();
     // The old client does not block a new process with the same ID.
     world.start(&plan).unwrap();
-    assert_eq!(world.exit_of("killed").code, 0);
+    assert_eq!(world.wait_for_exit("killed").code, 0);
     let mut got = 0;
     while let Some((_, content)) = read_frame(&mut client) {
         got += content.len();
     }
     assert_eq!(got, logged);
-    world.finish(&plan);
+    world.clean_up_container(&plan);
 }
 
 fn attach_before_start(world: &LaunchFixture) {
@@ -632,8 +643,8 @@ fn attach_before_start(world: &LaunchFixture) {
     world.start(&plan).unwrap();
     assert_eq!(read_frame(&mut client), Some((1, "hi\n".to_owned())));
     assert_eq!(read_frame(&mut client), None);
-    world.exit_of("later");
-    world.finish(&plan);
+    world.wait_for_exit("later");
+    world.clean_up_container(&plan);
     let mut never = world.attach("never", false);
     world
         .with_launcher(|launcher| launcher.forget_container("never"))
@@ -648,15 +659,15 @@ fn keeper_outlives_daemon(world: &LaunchFixture) {
     );
     let started = world.start(&runs).unwrap();
     world.start(&ends).unwrap();
-    world.crash();
+    world.simulate_daemon_crash();
     let size = || world.log("runs").len();
     let before = size();
     wait_for("the log to grow without a daemon", || size() > before + 12);
-    let mut adopted = world.open();
+    let mut adopted = world.open_launcher();
     wait_for("the exit to be known", || {
         if adopted.iter().all(|one| one.id != "ends" || one.exit.is_none()) {
-            world.crash();
-            adopted = world.open();
+            world.simulate_daemon_crash();
+            adopted = world.open_launcher();
         }
         adopted.iter().any(|one| one.id == "ends" && one.exit.is_some())
     });
@@ -671,19 +682,19 @@ fn keeper_outlives_daemon(world: &LaunchFixture) {
         }
     }
     world.with_launcher(|launcher| launcher.restore_ports(&runs)).unwrap();
-    world.finish(&ends);
+    world.clean_up_container(&ends);
     world.with_launcher(|launcher| launcher.signal("runs", 9)).unwrap();
-    assert_eq!(world.exit_of("runs").code, 137);
+    assert_eq!(world.wait_for_exit("runs").code, 137);
     // The exit was not acknowledged with `forget`, so the next daemon receives it again.
-    world.crash();
-    let adopted = world.open();
+    world.simulate_daemon_crash();
+    let adopted = world.open_launcher();
     assert!(adopted.len() == 1 && adopted[0].exit.as_ref().unwrap().code == 137);
-    world.finish(&runs);
-    world.crash();
-    assert!(world.open().is_empty());
+    world.clean_up_container(&runs);
+    world.simulate_daemon_crash();
+    assert!(world.open_launcher().is_empty());
 }
 
-fn keeper_dies(world: &LaunchFixture) {
+fn dead_keeper_is_replaced(world: &LaunchFixture) {
     let plan = world.plan("orphan", &["sleep", "100"]);
     let started = world.start(&plan).unwrap();
     let status = fs::read_to_string(format!("/proc/{}/status", started.pid)).unwrap();
@@ -697,22 +708,22 @@ fn keeper_dies(world: &LaunchFixture) {
     let pid = nix::unistd::Pid::from_raw(parent.parse().unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
     // The exit status is unknown. Cleanup kills the container before its record is dropped.
-    assert_eq!(world.exit_of("orphan").code, 255);
-    world.finish(&plan);
+    assert_eq!(world.wait_for_exit("orphan").code, 255);
+    world.clean_up_container(&plan);
     // The orphan's new parent may not have reaped it yet.
     let status = fs::read_to_string(format!("/proc/{}/status", started.pid)).unwrap_or_default();
     assert!(status.is_empty() || status.contains("State:\tZ"), "{status}");
     assert_eq!(world.run("next", &["echo", "on"]).1, "on\n");
 }
 
-fn bridge(world: &LaunchFixture) {
-    let gateway = address(1);
+fn container_reaches_host_over_bridge(world: &LaunchFixture) {
+    let gateway = test_subnet_address(1);
     let listener = TcpListener::bind((gateway, 0)).unwrap();
     listener.set_nonblocking(true).unwrap();
     let port = listener.local_addr().unwrap().port();
     let script = format!("ping -c 1 -W 5 {gateway} && echo question | nc -w 5 {gateway} {port}");
     let mut plan = world.plan("net", &["sh", "-c", &script]);
-    let address = world.connect(&mut plan, 2, None);
+    let address = world.add_bridge_endpoint(&mut plan, 2, None);
     world.start(&plan).unwrap();
     let mut accepted = None;
     wait_for("the container's connection", || {
@@ -728,16 +739,16 @@ fn bridge(world: &LaunchFixture) {
     assert_eq!(&text, b"question\n");
     stream.write_all(b"answer\n").unwrap();
     drop(stream);
-    assert_eq!(world.exit_of("net").code, 0);
+    assert_eq!(world.wait_for_exit("net").code, 0);
     assert!(world.log("net").contains(" 0% packet loss"), "{}", world.log("net"));
-    world.finish(&plan);
+    world.clean_up_container(&plan);
 }
 
-fn published_port(world: &LaunchFixture) {
+fn published_port_is_reachable(world: &LaunchFixture) {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let plan = {
         let mut plan = world.plan("web", &["sh", "-c", "while true; do echo served | nc -l -p 80; done"]);
-        world.connect(&mut plan, 3, Some((port, 80)));
+        world.add_bridge_endpoint(&mut plan, 3, Some((port, 80)));
         plan
     };
     world.start(&plan).unwrap();
@@ -751,24 +762,24 @@ fn published_port(world: &LaunchFixture) {
     };
     wait_for("a response", || fetch().as_deref() == Some("served\n"));
     let mut second = world.plan("second", &["true"]);
-    world.connect(&mut second, 4, Some((port, 80)));
+    world.add_bridge_endpoint(&mut second, 4, Some((port, 80)));
     let error = world.start(&second).unwrap_err();
     let cause = std::error::Error::source(&error).unwrap().to_string();
     assert!(cause.ends_with("failed: port is already allocated"), "{cause}");
     // The published port still works after a daemon restart.
-    world.crash();
-    assert_eq!(world.open().len(), 1);
+    world.simulate_daemon_crash();
+    assert_eq!(world.open_launcher().len(), 1);
     world.with_launcher(|launcher| launcher.restore_ports(&plan)).unwrap();
     TcpListener::bind(("0.0.0.0", port)).unwrap_err();
     wait_for("a response", || fetch().as_deref() == Some("served\n"));
     // Clean up without stopping the container first.
-    world.finish(&plan);
-    assert_eq!(world.exit_of("web").code, 137);
+    world.clean_up_container(&plan);
+    assert_eq!(world.wait_for_exit("web").code, 137);
     assert!(TcpStream::connect(("127.0.0.1", port)).is_err());
 }
 
-fn out_of_memory(world: &LaunchFixture) {
-    let Some(tree) = world.tree("memory") else {
+fn oom_kill_is_reported(world: &LaunchFixture) {
+    let Some(tree) = world.engine_cgroup_dir("memory") else {
         println!("skipped: out_of_memory needs the memory controller of version 1");
         return;
     };
@@ -785,7 +796,7 @@ fn out_of_memory(world: &LaunchFixture) {
     let plan = world.plan("killed", &["sh", "-c", "kill -9 $$; sleep 100"]);
     world.start(&plan).unwrap();
     world.with_launcher(|launcher| launcher.signal("killed", 9)).unwrap();
-    let exit = world.exit_of("killed");
+    let exit = world.wait_for_exit("killed");
     assert!(exit.code == 137 && !exit.oom_killed);
-    world.finish(&plan);
+    world.clean_up_container(&plan);
 }

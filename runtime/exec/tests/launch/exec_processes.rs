@@ -6,9 +6,11 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use berth_exec::{AttachStreams, ExecError, LaunchError};
-use berth_plan::{Credentials, MountFlags, MountOption, NewMount, PLAN_VERSION, Plan, StageStep, Stdin, TerminalSize};
+use berth_plan::{
+    Credentials, MountFlags, MountOption, NewMount, PLAN_VERSION, Plan, StageStep, StdinMode, TerminalSize,
+};
 
-use crate::fixture::{CAPABILITIES, LaunchFixture, TIMEOUT, exec, wait_for};
+use crate::fixture::{DEFAULT_CAPABILITIES, LaunchFixture, TIMEOUT, exec_command_step, wait_for};
 
 /// Reads until the output contains `wanted`.
 fn read_until(client: &mut UnixStream, wanted: &str) -> String {
@@ -40,7 +42,7 @@ fn with_terminal(mut plan: Plan) -> Plan {
     let position = |wanted: fn(&StageStep) -> bool| plan.stage.iter().position(wanted);
     let pivot = position(|step| *step == StageStep::PivotRoot).unwrap();
     let null = position(|step| *step == StageStep::NullInput).unwrap();
-    plan.stage[null] = terminal(true);
+    plan.stage[null] = terminal_setup_step(true);
     let pts = NewMount {
         kind: "devpts".to_owned(),
         source: "devpts".to_owned(),
@@ -50,11 +52,11 @@ fn with_terminal(mut plan: Plan) -> Plan {
         options: vec![MountOption::flag("newinstance"), MountOption::new("ptmxmode", "0666")],
     };
     plan.stage.insert(pivot, StageStep::Mount(pts));
-    plan.stdin = Stdin::Open;
+    plan.stdin = StdinMode::Open;
     plan
 }
 
-fn terminal(console: bool) -> StageStep {
+fn terminal_setup_step(console: bool) -> StageStep {
     StageStep::Terminal {
         size: TerminalSize { rows: 20, columns: 30 },
         console,
@@ -84,25 +86,27 @@ pub(crate) fn exec_plan(world: &LaunchFixture, id: &str, inside: &str, command: 
             path: "/home/here".into(),
             existing: true,
         },
-        StageStep::DropBounding { keep: CAPABILITIES },
+        StageStep::DropBounding {
+            keep: DEFAULT_CAPABILITIES,
+        },
         StageStep::Credentials(Credentials {
             uid: 0,
             gid: 0,
             groups: vec![0],
         }),
         StageStep::Capabilities {
-            permitted: CAPABILITIES,
-            effective: CAPABILITIES,
+            permitted: DEFAULT_CAPABILITIES,
+            effective: DEFAULT_CAPABILITIES,
         },
         StageStep::BeBorn,
-        exec(command),
+        exec_command_step(command),
     ]);
     Plan {
         version: PLAN_VERSION,
         id: id.to_owned(),
         log_path: None,
         log_limit: None,
-        stdin: Stdin::Null,
+        stdin: StdinMode::Null,
         born_in: None,
         oom_counter: None,
         host: Vec::new(),
@@ -110,7 +114,7 @@ pub(crate) fn exec_plan(world: &LaunchFixture, id: &str, inside: &str, command: 
     }
 }
 
-pub(crate) fn terminals(world: &LaunchFixture) {
+pub(crate) fn tty_supports_input_and_resize(world: &LaunchFixture) {
     let mut client = attach_raw(world, "tty");
     let plan = with_terminal(world.plan("tty", &["sh"]));
     world.start(&plan).unwrap();
@@ -123,9 +127,9 @@ pub(crate) fn terminals(world: &LaunchFixture) {
         .unwrap();
     let text = read_until(&mut client, "console\r\n");
     assert!(text.contains("5 6\r\n") && text.contains("/dev/pts/0"), "{text}");
-    assert_eq!(world.exit_of("tty").code, 4);
+    assert_eq!(world.wait_for_exit("tty").code, 4);
     assert!(world.log("tty").contains("20 30\r\n"));
-    world.finish(&plan);
+    world.clean_up_container(&plan);
     let none = world
         .with_launcher(|launcher| launcher.resize("tty", 1, 1))
         .unwrap_err();
@@ -149,7 +153,7 @@ pub(crate) fn exec_runs_inside_container(world: &LaunchFixture) {
     for expected in ["9\n", "/home/here\n", "CapBnd:\t00000000a80425fb\n"] {
         assert!(text.contains(expected), "{expected:?} in {text:?}");
     }
-    assert_eq!(world.exit_of("more").code, 6);
+    assert_eq!(world.wait_for_exit("more").code, 6);
     world
         .with_launcher(|launcher| launcher.forget_container("more"))
         .unwrap();
@@ -174,7 +178,7 @@ pub(crate) fn exec_runs_inside_container(world: &LaunchFixture) {
         .with_launcher(|launcher| launcher.exec(&no_container))
         .unwrap_err();
     world.with_launcher(|launcher| launcher.signal("base", 9)).unwrap();
-    assert_eq!(world.exit_of("base").code, 137);
+    assert_eq!(world.wait_for_exit("base").code, 137);
     let error = world.with_launcher(|launcher| launcher.exec(&missing)).unwrap_err();
     assert!(
         matches!(
@@ -183,7 +187,7 @@ pub(crate) fn exec_runs_inside_container(world: &LaunchFixture) {
         ),
         "{error}"
     );
-    world.finish(&plan);
+    world.clean_up_container(&plan);
 }
 
 /// The number of concurrent exec threads, and of execs per thread.
@@ -236,8 +240,8 @@ pub(crate) fn every_exec_gets_a_response(world: &LaunchFixture) {
         world.with_launcher(|launcher| launcher.forget_container(&id)).unwrap();
     }
     world.with_launcher(|launcher| launcher.signal("base", 9)).unwrap();
-    assert_eq!(world.exit_of("base").code, 137);
-    world.finish(&plan);
+    assert_eq!(world.wait_for_exit("base").code, 137);
+    world.clean_up_container(&plan);
 }
 
 pub(crate) fn exec_dies_with_its_container(world: &LaunchFixture) {
@@ -246,8 +250,8 @@ pub(crate) fn exec_dies_with_its_container(world: &LaunchFixture) {
     let more = exec_plan(world, "more", "base", &["sleep", "100"]);
     let started = world.with_launcher(|launcher| launcher.exec(&more)).unwrap();
     // A restarted daemon learns which container the exec belongs to.
-    world.crash();
-    let adopted = world.open();
+    world.simulate_daemon_crash();
+    let adopted = world.open_launcher();
     let found = adopted.iter().find(|one| one.id == "more").expect("known");
     assert_eq!(
         (found.pid, found.parent_container.as_deref()),
@@ -255,19 +259,19 @@ pub(crate) fn exec_dies_with_its_container(world: &LaunchFixture) {
     );
     world.with_launcher(|launcher| launcher.signal("base", 9)).unwrap();
     // A container's exit is reported after that of its exec processes.
-    assert_eq!(world.exit_of("more").code, 137);
-    assert_eq!(world.exit_of("base").code, 137);
+    assert_eq!(world.wait_for_exit("more").code, 137);
+    assert_eq!(world.wait_for_exit("base").code, 137);
     world
         .with_launcher(|launcher| launcher.forget_container("more"))
         .unwrap();
-    world.finish(&plan);
+    world.clean_up_container(&plan);
     wait_for("the process to be gone", || {
         fs::metadata(format!("/proc/{}", started.pid)).is_err()
     });
 }
 
 /// Measures the time until an exec is running, and until its exit is reported.
-pub(crate) fn measure(world: &LaunchFixture, rounds: u8) -> Vec<(Duration, Duration)> {
+pub(crate) fn measure_exec_latency(world: &LaunchFixture, rounds: u8) -> Vec<(Duration, Duration)> {
     let plan = world.plan("base", &["sleep", "100"]);
     world.start(&plan).unwrap();
     let times = (0..rounds).map(|round| {
@@ -276,14 +280,14 @@ pub(crate) fn measure(world: &LaunchFixture, rounds: u8) -> Vec<(Duration, Durat
         let start_time = Instant::now();
         world.with_launcher(|launcher| launcher.exec(&more)).unwrap();
         let started = start_time.elapsed();
-        world.exit_of(&id);
+        world.wait_for_exit(&id);
         let ended = start_time.elapsed();
         world.with_launcher(|launcher| launcher.forget_container(&id)).unwrap();
         (started, ended)
     });
     let times = times.collect();
     world.with_launcher(|launcher| launcher.signal("base", 9)).unwrap();
-    world.exit_of("base");
-    world.finish(&plan);
+    world.wait_for_exit("base");
+    world.clean_up_container(&plan);
     times
 }

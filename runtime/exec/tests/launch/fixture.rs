@@ -11,26 +11,26 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use berth_exec::{
-    AdoptedContainer, AttachStreams, BridgeConfig, Exit, HostConfig, KeeperEvent, LaunchError, Launcher, Root,
-    RootLayers, Started,
+    AdoptedContainer, AttachStreams, BridgeConfig, ContainerExit, HostConfig, KeeperEvent, LaunchError, Launcher,
+    RootLayers, RootfsMount, StartedProcess,
 };
 use berth_plan::{
-    CgroupLayout, Command, Credentials, DeviceControl, DeviceKind, DeviceRule, Endpoint, HostStep, MountFlags,
-    MountOption, NewMount, Node, PLAN_VERSION, Plan, Protocol, StageStep, Stdin,
+    CgroupLayout, Command, Credentials, DeviceKind, DeviceNode, DeviceRule, DeviceRuleBackend, Endpoint, HostStep,
+    MountFlags, MountOption, NewMount, PLAN_VERSION, Plan, Protocol, StageStep, StdinMode,
 };
 
 /// Timeout for every wait in these tests.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-const APPLETS: [&str; 13] = [
+const BUSYBOX_APPLETS: [&str; 13] = [
     "sh", "mkdir", "cat", "echo", "sleep", "true", "nc", "ping", "hostname", "ls", "id", "grep", "readlink",
 ];
 
 /// Docker's default capability set.
-pub(crate) const CAPABILITIES: u64 = 0xa804_25fb;
+pub(crate) const DEFAULT_CAPABILITIES: u64 = 0xa804_25fb;
 
 /// An address in a /24 of 10.224.0.0/13 chosen by PID, to avoid other test runs and their leftovers.
-pub(crate) fn address(last: u8) -> Ipv4Addr {
+pub(crate) fn test_subnet_address(last: u8) -> Ipv4Addr {
     let slot = std::process::id().wrapping_mul(131) % 2048;
     let [_, _, high, low] = slot.to_be_bytes();
     Ipv4Addr::new(10, 224 + high, low, last)
@@ -56,8 +56,8 @@ pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Lists the host resources that this process's containers could leak: mounts, cgroups, interfaces and published ports.
-pub(crate) fn leftovers() -> BTreeSet<String> {
-    let tag = tag();
+pub(crate) fn list_host_resources() -> BTreeSet<String> {
+    let tag = resource_name_prefix();
     let mut found = BTreeSet::new();
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let ours = mounts.lines().filter(|line| line.contains(&tag));
@@ -79,7 +79,7 @@ pub(crate) fn leftovers() -> BTreeSet<String> {
 }
 
 /// A name prefix that distinguishes this process's resources from those of concurrent tests.
-fn tag() -> String {
+fn resource_name_prefix() -> String {
     format!("bx{}", std::process::id())
 }
 
@@ -98,7 +98,7 @@ fn cgroup_mounts() -> Vec<(String, PathBuf)> {
 
 impl LaunchFixture {
     pub(crate) fn new() -> Self {
-        let tag = tag();
+        let tag = resource_name_prefix();
         let directory = tempfile::Builder::new().prefix(&tag).tempdir().unwrap().keep();
         let mut builder = fs::DirBuilder::new();
         builder.mode(0o700).create(directory.join("run")).unwrap();
@@ -116,7 +116,7 @@ impl LaunchFixture {
 
     /// Opens the first launcher. [`LaunchFixture::tear_down`] cleans up even if this fails.
     pub(crate) fn set_up(&self) {
-        assert!(self.open().is_empty(), "a new keeper has no containers");
+        assert!(self.open_launcher().is_empty(), "a new keeper has no containers");
     }
 
     pub(crate) fn config(&self) -> HostConfig {
@@ -125,7 +125,7 @@ impl LaunchFixture {
             executable: std::env::current_exe().unwrap(),
             bridge: BridgeConfig {
                 name: self.tag.clone(),
-                address: address(1),
+                address: test_subnet_address(1),
                 prefix_len: 24,
                 mtu: None,
             },
@@ -135,7 +135,7 @@ impl LaunchFixture {
     }
 
     /// Opens a launcher, replacing the previous one.
-    pub(crate) fn open(&self) -> Vec<AdoptedContainer> {
+    pub(crate) fn open_launcher(&self) -> Vec<AdoptedContainer> {
         let (sender, receiver) = channel();
         let on_report = move |report| drop(sender.send(report));
         let config = self.config();
@@ -151,7 +151,7 @@ impl LaunchFixture {
         self.launcher.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn crash(&self) {
+    pub(crate) fn simulate_daemon_crash(&self) {
         drop(self.lock_launcher().take());
     }
 
@@ -162,7 +162,7 @@ impl LaunchFixture {
     /// Removes all host resources, even after a failure.
     pub(crate) fn tear_down(&self) {
         if self.lock_launcher().is_none() {
-            self.open();
+            self.open_launcher();
         }
         let mut guard = self.lock_launcher();
         let launcher = guard.take().unwrap();
@@ -176,7 +176,7 @@ impl LaunchFixture {
         ended.unwrap();
     }
 
-    pub(crate) fn root(&self, id: &str) -> Root {
+    pub(crate) fn mount_rootfs(&self, id: &str) -> RootfsMount {
         let dir = self.directory.join(id);
         let layers = RootLayers {
             lower: vec![self.directory.join("image")],
@@ -187,11 +187,11 @@ impl LaunchFixture {
         };
         fs::create_dir_all(&layers.upper).unwrap();
         fs::create_dir_all(&layers.work).unwrap();
-        Root::mount(&layers).unwrap()
+        RootfsMount::mount(&layers).unwrap()
     }
 
-    pub(crate) fn start(&self, plan: &Plan) -> Result<Started, LaunchError> {
-        let root = self.root(&plan.id);
+    pub(crate) fn start(&self, plan: &Plan) -> Result<StartedProcess, LaunchError> {
+        let root = self.mount_rootfs(&plan.id);
         self.cleanups
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -200,20 +200,20 @@ impl LaunchFixture {
     }
 
     /// Waits for the next exit event, which must be for this container.
-    pub(crate) fn exit_of(&self, wanted: &str) -> Exit {
+    pub(crate) fn wait_for_exit(&self, wanted: &str) -> ContainerExit {
         let (id, exit) = self.next_exit();
         assert_eq!(id, wanted);
         exit
     }
 
-    pub(crate) fn next_exit(&self) -> (String, Exit) {
+    pub(crate) fn next_exit(&self) -> (String, ContainerExit) {
         let reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         let KeeperEvent::Exited { id, exit } = reports.recv_timeout(TIMEOUT).expect("the exit is reported");
         (id, exit)
     }
 
     /// Frees a container's host resources and drops its record from the launcher.
-    pub(crate) fn finish(&self, plan: &Plan) {
+    pub(crate) fn clean_up_container(&self, plan: &Plan) {
         self.with_launcher(|launcher| {
             launcher.cleanup(plan).unwrap();
             launcher.cleanup(plan).unwrap();
@@ -222,14 +222,14 @@ impl LaunchFixture {
     }
 
     /// Runs a container to completion; returns its exit status and output.
-    pub(crate) fn run(&self, id: &str, command: &[&str]) -> (Exit, String) {
+    pub(crate) fn run(&self, id: &str, command: &[&str]) -> (ContainerExit, String) {
         self.run_plan(&self.plan(id, command))
     }
 
-    pub(crate) fn run_plan(&self, plan: &Plan) -> (Exit, String) {
+    pub(crate) fn run_plan(&self, plan: &Plan) -> (ContainerExit, String) {
         self.start(plan).unwrap();
-        let exit = self.exit_of(&plan.id);
-        self.finish(plan);
+        let exit = self.wait_for_exit(&plan.id);
+        self.clean_up_container(plan);
         (exit, self.log(&plan.id))
     }
 
@@ -265,16 +265,18 @@ impl LaunchFixture {
             id: id.to_owned(),
             log_path: Some(self.directory.join(format!("{id}.log"))),
             log_limit: None,
-            stdin: Stdin::Null,
+            stdin: StdinMode::Null,
             born_in: None,
-            oom_counter: self.tree("memory").map(|tree| tree.join(id).join("memory.oom_control")),
+            oom_counter: self
+                .engine_cgroup_dir("memory")
+                .map(|tree| tree.join(id).join("memory.oom_control")),
             host: self.host_steps(id),
-            stage: self.stage_steps(id, command),
+            stage: self.container_setup_steps(id, command),
         }
     }
 
     /// The engine's cgroup directory for a controller.
-    pub(crate) fn tree(&self, controller: &str) -> Option<PathBuf> {
+    pub(crate) fn engine_cgroup_dir(&self, controller: &str) -> Option<PathBuf> {
         let found = self
             .trees
             .iter()
@@ -299,7 +301,7 @@ impl LaunchFixture {
             if name == "devices" {
                 steps.push(HostStep::DeviceRules {
                     path: own,
-                    by: DeviceControl::V1Files,
+                    by: DeviceRuleBackend::V1Files,
                     rules: device_rules(),
                 });
             }
@@ -308,7 +310,7 @@ impl LaunchFixture {
         steps
     }
 
-    fn stage_steps(&self, id: &str, command: &[&str]) -> Vec<StageStep> {
+    fn container_setup_steps(&self, id: &str, command: &[&str]) -> Vec<StageStep> {
         let mut steps = vec![StageStep::EnterNetwork];
         steps.extend(self.trees.iter().map(|(_, mount)| StageStep::JoinCgroup {
             tasks: mount.join(&self.tag).join(id).join("tasks"),
@@ -318,7 +320,7 @@ impl LaunchFixture {
             StageStep::PrivateMounts,
             StageStep::AttachRoot,
         ]);
-        steps.extend(mounts());
+        steps.extend(standard_mount_steps());
         steps.extend([
             StageStep::PivotRoot,
             StageStep::NullInput,
@@ -352,24 +354,26 @@ impl LaunchFixture {
                 existing: false,
             },
             StageStep::OwnStreams { uid: 1000 },
-            StageStep::DropBounding { keep: CAPABILITIES },
+            StageStep::DropBounding {
+                keep: DEFAULT_CAPABILITIES,
+            },
             StageStep::Credentials(Credentials {
                 uid: 0,
                 gid: 0,
                 groups: vec![0, 10],
             }),
             StageStep::Capabilities {
-                permitted: CAPABILITIES,
-                effective: CAPABILITIES,
+                permitted: DEFAULT_CAPABILITIES,
+                effective: DEFAULT_CAPABILITIES,
             },
-            exec(command),
+            exec_command_step(command),
         ]);
         steps
     }
 
     /// Adds a bridge endpoint and, optionally, a published port to a plan.
-    pub(crate) fn connect(&self, plan: &mut Plan, last: u8, publish: Option<(u16, u16)>) -> Ipv4Addr {
-        let address = address(last);
+    pub(crate) fn add_bridge_endpoint(&self, plan: &mut Plan, last: u8, publish: Option<(u16, u16)>) -> Ipv4Addr {
+        let address = test_subnet_address(last);
         let [a, b, c, d] = address.octets();
         plan.host.retain(|step| *step != HostStep::LonelyNetwork);
         if let Some((host_port, _)) = publish {
@@ -385,7 +389,7 @@ impl LaunchFixture {
                 host_interface: format!("bx{}v{last}", std::process::id()),
                 address,
                 prefix_len: 24,
-                gateway: self::address(1),
+                gateway: self::test_subnet_address(1),
                 mac: [2, 0x42, a, b, c, d],
                 interface: "eth0".to_owned(),
                 routed: true,
@@ -421,7 +425,7 @@ fn device_rules() -> Vec<DeviceRule> {
         .to_vec()
 }
 
-fn mounts() -> Vec<StageStep> {
+fn standard_mount_steps() -> Vec<StageStep> {
     let system = MountFlags {
         nosuid: true,
         nodev: true,
@@ -451,7 +455,7 @@ fn mounts() -> Vec<StageStep> {
         })
     };
     let node = |path: &str, minor| {
-        StageStep::MakeNode(Node {
+        StageStep::MakeNode(DeviceNode {
             path: path.into(),
             mode: 0o666,
             major: 1,
@@ -474,7 +478,7 @@ fn mounts() -> Vec<StageStep> {
     ]
 }
 
-pub(crate) fn exec(command: &[&str]) -> StageStep {
+pub(crate) fn exec_command_step(command: &[&str]) -> StageStep {
     let name = command[0];
     let candidates = if name.contains('/') {
         vec![name.to_owned()]
@@ -493,7 +497,7 @@ fn build_image(image: &Path) {
         fs::create_dir_all(image.join(directory)).unwrap();
     }
     fs::copy("/bin/busybox", image.join("bin/busybox")).unwrap();
-    for applet in APPLETS {
+    for applet in BUSYBOX_APPLETS {
         symlink("busybox", image.join("bin").join(applet)).unwrap();
     }
     fs::write(image.join("etc/passwd"), "root:x:0:0::/:/bin/sh\n").unwrap();

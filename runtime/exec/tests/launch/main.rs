@@ -31,12 +31,12 @@ fn main() -> ExitCode {
         berth_exec::keeper::run();
     }
     if first.as_deref() == Some("--measure") {
-        speed::measure();
+        speed::benchmark_start_latency();
         return ExitCode::SUCCESS;
     }
-    let trials = cases::ALL.map(|(name, case)| {
+    let trials = cases::TEST_CASES.map(|(name, case)| {
         Trial::test(name, move || {
-            run(case);
+            run_test_case(case);
             Ok(())
         })
     });
@@ -47,19 +47,21 @@ fn main() -> ExitCode {
 }
 
 /// Runs a case and cleans up, even if it fails.
-fn run(case: fn(&LaunchFixture)) {
+fn run_test_case(case: fn(&LaunchFixture)) {
     assert!(
         nix::unistd::geteuid().is_root() && Path::new(BUSYBOX).exists(),
         "this test needs root and {BUSYBOX}"
     );
-    let before = fixture::leftovers();
+    let before = fixture::list_host_resources();
     let world = LaunchFixture::new();
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         world.set_up();
         case(&world);
     }));
     world.tear_down();
-    fixture::wait_for("nothing to be left on the host", || fixture::leftovers() == before);
+    fixture::wait_for("nothing to be left on the host", || {
+        fixture::list_host_resources() == before
+    });
     if let Err(panic) = outcome {
         std::panic::resume_unwind(panic);
     }

@@ -32,16 +32,16 @@ pub(crate) fn reconnects_after_keeper_socket_is_deleted(world: &LaunchFixture) {
     let started = world.start(&plan).unwrap();
     let run_dir = world.directory.join("run");
     for _ in 0..2 {
-        world.crash();
+        world.simulate_daemon_crash();
         fs::remove_dir_all(&run_dir).unwrap();
         fs::DirBuilder::new().mode(0o700).create(&run_dir).unwrap();
-        let adopted = world.open();
+        let adopted = world.open_launcher();
         assert_eq!(adopted.len(), 1);
         assert_eq!((adopted[0].pid, &adopted[0].exit), (started.pid, &None));
     }
     world.with_launcher(|launcher| launcher.signal("runs", 9)).unwrap();
-    assert_eq!(world.exit_of("runs").code, 137);
-    world.finish(&plan);
+    assert_eq!(world.wait_for_exit("runs").code, 137);
+    world.clean_up_container(&plan);
 }
 
 pub(crate) fn deleted_network_is_restored(world: &LaunchFixture) {
@@ -50,7 +50,7 @@ pub(crate) fn deleted_network_is_restored(world: &LaunchFixture) {
     let mut plans = Vec::new();
     for (name, last) in [("one", 3), ("two", 4)] {
         let (mut plan, port) = (world.plan(name, &serve), free());
-        world.connect(&mut plan, last, Some((port, 80)));
+        world.add_bridge_endpoint(&mut plan, last, Some((port, 80)));
         plans.push((plan, port));
     }
     let (one, port) = &plans[0];
@@ -87,12 +87,12 @@ pub(crate) fn deleted_network_is_restored(world: &LaunchFixture) {
     world.start(two).unwrap();
     wait_for("both responses", || port_responds(*port) && port_responds(*other));
     // The port of a removed container is not restored.
-    world.finish(two);
-    assert_eq!(world.exit_of("two").code, 137);
+    world.clean_up_container(two);
+    assert_eq!(world.wait_for_exit("two").code, 137);
     run_command("nft", &table);
     assert!(world.with_launcher(|launcher| launcher.repair_networks()));
     assert!(port_responds(*port) && !port_responds(*other));
     assert_eq!(berth_exec::nft::list_published(tag).unwrap().len(), 1);
-    world.finish(one);
-    assert_eq!(world.exit_of("one").code, 137);
+    world.clean_up_container(one);
+    assert_eq!(world.wait_for_exit("one").code, 137);
 }

@@ -9,10 +9,12 @@ use crate::fixture::LaunchFixture;
 
 const ROUNDS: u8 = 50;
 
-pub(crate) fn measure() {
+pub(crate) fn benchmark_start_latency() {
     let world = LaunchFixture::new();
     world.set_up();
-    let (started, ended): (Vec<_>, Vec<_>) = crate::exec_processes::measure(&world, ROUNDS).into_iter().unzip();
+    let (started, ended): (Vec<_>, Vec<_>) = crate::exec_processes::measure_exec_latency(&world, ROUNDS)
+        .into_iter()
+        .unzip();
     println!("exec: start {:?}, end {:?}", median(&started), median(&ended));
     world.tear_down();
     for network in [false, true] {
@@ -23,10 +25,10 @@ pub(crate) fn measure() {
         for round in 0..ROUNDS {
             let mut plan = world.plan(&format!("speed{round}"), &["true"]);
             if network {
-                world.connect(&mut plan, round + 2, None);
+                world.add_bridge_endpoint(&mut plan, round + 2, None);
             }
             let start_time = Instant::now();
-            let mounted = world.root(&plan.id);
+            let mounted = world.mount_rootfs(&plan.id);
             root.push(start_time.elapsed());
             if network {
                 connect.push(time_network(&plan));
@@ -37,7 +39,7 @@ pub(crate) fn measure() {
                 .unwrap();
             start.push(start_time.elapsed());
             let start_time = Instant::now();
-            world.exit_of(&plan.id);
+            world.wait_for_exit(&plan.id);
             end.push(start_time.elapsed());
             let start_time = Instant::now();
             world.with_launcher(|launcher| {
@@ -91,7 +93,7 @@ fn time_network(plan: &Plan) -> Duration {
         link_local: Vec::new(),
     };
     let start_time = Instant::now();
-    let namespace = netlink::connect(&endpoint).unwrap();
+    let namespace = netlink::create_bridged_namespace(&endpoint).unwrap();
     let time = start_time.elapsed();
     drop(namespace);
     time

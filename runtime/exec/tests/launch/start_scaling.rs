@@ -7,14 +7,14 @@ use std::net::Ipv4Addr;
 use berth_exec::LaunchError;
 use berth_plan::{HostStep, StageStep};
 
-use crate::fixture::{LaunchFixture, leftovers, wait_for};
+use crate::fixture::{LaunchFixture, list_host_resources, wait_for};
 
 /// The container's network interface must exist even if the command uses it immediately.
 pub(crate) fn container_setup_waits_for_network_interface(world: &LaunchFixture) {
     for last in 2..12 {
         let command = ["cat", "/proc/sys/net/ipv4/conf/eth0/arp_ignore"];
         let mut plan = world.plan(&format!("gated{last}"), &command);
-        world.connect(&mut plan, last, None);
+        world.add_bridge_endpoint(&mut plan, last, None);
         for step in &mut plan.stage {
             if let StageStep::Sysctl { name, value } = step {
                 (*name, *value) = ("net/ipv4/conf/eth0/arp_ignore".to_owned(), "1".to_owned());
@@ -28,9 +28,9 @@ pub(crate) fn container_setup_waits_for_network_interface(world: &LaunchFixture)
 /// request was sent to the keeper (container shim).
 pub(crate) fn no_command_runs_without_its_network(world: &LaunchFixture) {
     world.run("before", &["true"]);
-    let before = leftovers();
+    let before = list_host_resources();
     let mut plan = world.plan("astray", &["echo", "ran"]);
-    world.connect(&mut plan, 2, None);
+    world.add_bridge_endpoint(&mut plan, 2, None);
     plan.stage.retain(|step| !matches!(step, StageStep::Sysctl { .. }));
     for step in &mut plan.host {
         if let HostStep::Network { endpoint } = step {
@@ -43,7 +43,9 @@ pub(crate) fn no_command_runs_without_its_network(world: &LaunchFixture) {
     };
     assert!(source.to_string().starts_with("changing the default route"), "{source}");
     assert_eq!(world.log("astray"), "");
-    wait_for("mounts, cgroups and interfaces to be gone", || leftovers() == before);
+    wait_for("mounts, cgroups and interfaces to be gone", || {
+        list_host_resources() == before
+    });
 }
 
 /// A descriptor table never shrinks, so `FDSize` shows how many descriptors were copied.
@@ -58,7 +60,7 @@ pub(crate) fn fork_does_not_copy_other_containers_fds(world: &LaunchFixture) {
     }
     for plan in &plans {
         world.with_launcher(|launcher| launcher.signal(&plan.id, 9)).unwrap();
-        assert_eq!(world.exit_of(&plan.id).code, 137);
-        world.finish(plan);
+        assert_eq!(world.wait_for_exit(&plan.id).code, 137);
+        world.clean_up_container(plan);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::io::Read;
 
-use super::{Archive, BAD_RECORD, BLOCK_BYTES, Records, parse_decimal, parse_unsigned};
+use super::{Archive, BLOCK_BYTES, INVALID_PAX_RECORD_ERROR, PaxRecords, parse_decimal, parse_unsigned};
 use crate::error::ArchiveError;
 
 /// Maximum data segments in a sparse file.
@@ -16,14 +16,14 @@ const BAD_SPARSE_MAP: ArchiveError = ArchiveError::Header("invalid sparse file m
 
 /// The layout of a sparse file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Sparse {
+pub(crate) struct SparseMap {
     /// The file offset and length of each data segment.
     pub(crate) parts: Vec<(u64, u64)>,
     /// The length of the whole file.
     pub(crate) length: u64,
 }
 
-impl Sparse {
+impl SparseMap {
     fn push(&mut self, offset: u64, length: u64) -> Result<(), ArchiveError> {
         if self.parts.len() == MAX_SEGMENTS {
             return Err(ArchiveError::Limit(format!("{MAX_SEGMENTS} parts of a sparse file")));
@@ -53,22 +53,22 @@ impl Sparse {
 pub(super) enum PaxSparse {
     NotSparse,
     /// The records contain the sparse map.
-    Parts(Sparse),
+    Parts(SparseMap),
     /// The records give only the file size; the sparse map precedes the content.
     InContent(u64),
 }
 
-fn find_pax_record<'a>(records: &'a Records, name: &str) -> Option<&'a Vec<u8>> {
+fn find_pax_record<'a>(records: &'a PaxRecords, name: &str) -> Option<&'a Vec<u8>> {
     let mut records = records.iter();
     records.find(|(key, _)| key == name.as_bytes()).map(|(_, value)| value)
 }
 
 /// The real name of a sparse file, which replaces the placeholder that older readers see.
-pub(super) fn real_file_name(records: &Records) -> Option<&Vec<u8>> {
+pub(super) fn real_file_name(records: &PaxRecords) -> Option<&Vec<u8>> {
     find_pax_record(records, "GNU.sparse.name")
 }
 
-pub(super) fn from_pax_records(records: &Records) -> Result<PaxSparse, ArchiveError> {
+pub(super) fn from_pax_records(records: &PaxRecords) -> Result<PaxSparse, ArchiveError> {
     if !records.iter().any(|(key, _)| key.starts_with(b"GNU.sparse.")) {
         return Ok(PaxSparse::NotSparse);
     }
@@ -80,19 +80,19 @@ pub(super) fn from_pax_records(records: &Records) -> Result<PaxSparse, ArchiveEr
     if number("GNU.sparse.major")? == Some(1) && number("GNU.sparse.minor")? == Some(0) {
         return number("GNU.sparse.realsize")?
             .map(PaxSparse::InContent)
-            .ok_or(BAD_RECORD);
+            .ok_or(INVALID_PAX_RECORD_ERROR);
     }
     let (Some(map), Some(length)) = (find_pax_record(records, "GNU.sparse.map"), number("GNU.sparse.size")?) else {
         return Err(ArchiveError::Header("unknown sparse file format"));
     };
-    let mut sparse = Sparse {
+    let mut sparse = SparseMap {
         length,
-        ..Sparse::default()
+        ..SparseMap::default()
     };
     let numbers: Result<Vec<u64>, _> = map.split(|byte| *byte == b',').map(parse_decimal).collect();
     for pair in numbers?.chunks(2) {
         let [offset, length] = pair else {
-            return Err(BAD_RECORD);
+            return Err(INVALID_PAX_RECORD_ERROR);
         };
         sparse.push(*offset, *length)?;
     }
@@ -101,10 +101,10 @@ pub(super) fn from_pax_records(records: &Records) -> Result<PaxSparse, ArchiveEr
 
 impl<R: Read> Archive<R> {
     /// Reads the sparse map that precedes the content: one decimal number per line, padded to a block.
-    pub(super) fn read_sparse_map_from_content(&mut self, length: u64) -> Result<Sparse, ArchiveError> {
-        let mut sparse = Sparse {
+    pub(super) fn read_sparse_map_from_content(&mut self, length: u64) -> Result<SparseMap, ArchiveError> {
+        let mut sparse = SparseMap {
             length,
-            ..Sparse::default()
+            ..SparseMap::default()
         };
         let mut numbers: Vec<u64> = Vec::new();
         let mut line = Vec::new();
@@ -128,16 +128,19 @@ impl<R: Read> Archive<R> {
                 }
             }
             if line.len() > BLOCK_BYTES {
-                return Err(BAD_RECORD);
+                return Err(INVALID_PAX_RECORD_ERROR);
             }
         }
     }
 
     /// Reads the sparse map from an old GNU header and its continuation blocks.
-    pub(super) fn read_sparse_map_from_headers(&mut self, header: &[u8; BLOCK_BYTES]) -> Result<Sparse, ArchiveError> {
-        let mut sparse = Sparse {
+    pub(super) fn read_sparse_map_from_headers(
+        &mut self,
+        header: &[u8; BLOCK_BYTES],
+    ) -> Result<SparseMap, ArchiveError> {
+        let mut sparse = SparseMap {
             length: parse_unsigned(&header[483..495])?,
-            ..Sparse::default()
+            ..SparseMap::default()
         };
         parse_map_entries(&mut sparse, &header[386..482])?;
         let mut is_extended = header[482] != 0;
@@ -150,7 +153,7 @@ impl<R: Read> Archive<R> {
     }
 }
 
-fn parse_map_entries(sparse: &mut Sparse, bytes: &[u8]) -> Result<(), ArchiveError> {
+fn parse_map_entries(sparse: &mut SparseMap, bytes: &[u8]) -> Result<(), ArchiveError> {
     for part in bytes.chunks_exact(MAP_ENTRY_BYTES) {
         if part.iter().all(|byte| *byte == 0) {
             break;

@@ -15,7 +15,7 @@ const DEFAULT_LIBRARY_DIRS: [&str; 4] = ["/lib", "/lib64", "/usr/lib", "/usr/lib
 const MAX_INTERPRETER_PATH_BYTES: u64 = 4096;
 
 /// Maximum ELF program headers; a real executable has about fifteen.
-const HEADER_LIMIT: u16 = 64;
+const MAX_ELF_PROGRAM_HEADERS: u16 = 64;
 
 const PT_INTERP: u32 = 3;
 
@@ -53,10 +53,10 @@ impl Libraries {
         let (Some(directory), Some(name)) = (library.parent(), library.file_name()) else {
             return Ok(());
         };
-        let stem = stem(name);
+        let stem = library_name_stem(name);
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
-            let is_other_name = entry.file_name() != name && self::stem(&entry.file_name()) == stem;
+            let is_other_name = entry.file_name() != name && self::library_name_stem(&entry.file_name()) == stem;
             if is_other_name
                 && entry.file_type()?.is_symlink()
                 && fs::canonicalize(entry.path()).is_ok_and(|target| target == library)
@@ -83,7 +83,7 @@ impl Libraries {
 }
 
 /// The part of a file name before `.so`.
-fn stem(name: &OsStr) -> Option<Vec<u8>> {
+fn library_name_stem(name: &OsStr) -> Option<Vec<u8>> {
     let name = name.as_bytes();
     let end = name.windows(3).position(|part| part == b".so")?;
     Some(name[..end].to_vec())
@@ -118,7 +118,7 @@ pub(super) fn read_elf_interpreter(executable: &Path) -> io::Result<Option<PathB
     }
     let half = |at: usize| u16::from_ne_bytes([header[at], header[at + 1]]);
     let (start, entry_size, count) = (read_u64(&header, 32), half(54), half(56));
-    if count > HEADER_LIMIT || entry_size < 56 {
+    if count > MAX_ELF_PROGRAM_HEADERS || entry_size < 56 {
         return Err(invalid("an executable with damaged program headers"));
     }
     for number in 0..u64::from(count) {

@@ -8,11 +8,11 @@ use std::slice;
 use crate::error::ImageError;
 use crate::store::{ImageStore, RemoveImageOptions};
 
-const NAME: &str = "berth/hello:latest";
+const IMAGE_NAME: &str = "berth/hello:latest";
 
-fn open(dir: &Path, executable: &Path) -> ImageStore {
+fn open_store_with_builtin(dir: &Path, executable: &Path) -> ImageStore {
     let store = ImageStore::open(&dir.join("images")).unwrap();
-    store.with_builtin(executable, NAME).unwrap()
+    store.with_builtin(executable, IMAGE_NAME).unwrap()
 }
 
 #[test]
@@ -20,20 +20,23 @@ fn built_lazily_once_per_executable() {
     let dir = tempfile::tempdir().unwrap();
     let executable = dir.path().join("program");
     fs::copy(std::env::current_exe().unwrap(), &executable).unwrap();
-    let store = open(dir.path(), &executable);
+    let store = open_store_with_builtin(dir.path(), &executable);
     assert!(matches!(store.resolve("other"), Err(ImageError::NotFound(_))));
     assert_eq!(fs::read_dir(dir.path().join("images/configs")).unwrap().count(), 0);
     let first = store.resolve("berth/hello").unwrap();
-    assert_eq!(first.names, [NAME]);
+    assert_eq!(first.names, [IMAGE_NAME]);
     assert_eq!(first.config.cmd.as_ref().unwrap().0, ["/bin/berth", "__hello"]);
     assert!(first.config.exposed_ports.contains_key("80/tcp"));
     drop(store);
-    assert_eq!(open(dir.path(), &executable).list().unwrap(), slice::from_ref(&first));
+    assert_eq!(
+        open_store_with_builtin(dir.path(), &executable).list().unwrap(),
+        slice::from_ref(&first)
+    );
     let mut changed = fs::read(&executable).unwrap();
     changed.push(0);
     fs::write(&executable, changed).unwrap();
-    let store = open(dir.path(), &executable);
-    let second = store.resolve(NAME).unwrap();
+    let store = open_store_with_builtin(dir.path(), &executable);
+    let second = store.resolve(IMAGE_NAME).unwrap();
     assert_ne!(second.id, first.id);
     let outdated: Vec<String> = store
         .outdated_builtins()
@@ -43,11 +46,15 @@ fn built_lazily_once_per_executable() {
         .collect();
     assert_eq!(outdated, [first.id]);
     // Once removed, the image is not rebuilt until the store is reopened.
-    store.remove(NAME, RemoveImageOptions::default(), |_| None).unwrap();
-    assert!(matches!(store.resolve(NAME), Err(ImageError::NotFound(_))));
+    store
+        .remove(IMAGE_NAME, RemoveImageOptions::default(), |_| None)
+        .unwrap();
+    assert!(matches!(store.resolve(IMAGE_NAME), Err(ImageError::NotFound(_))));
     drop(store);
-    let again = open(dir.path(), &executable).resolve(NAME).unwrap();
-    assert_eq!(again.names, [NAME]);
+    let again = open_store_with_builtin(dir.path(), &executable)
+        .resolve(IMAGE_NAME)
+        .unwrap();
+    assert_eq!(again.names, [IMAGE_NAME]);
 }
 
 #[test]
@@ -57,26 +64,34 @@ fn user_image_with_same_name_is_kept() {
     let mut archive = tar::Builder::new(Vec::new());
     archive.append_dir("etc", dir.path()).unwrap();
     let archive = archive.into_inner().unwrap();
-    let store = open(dir.path(), &own);
-    let other = store.import(archive.as_slice(), Some(NAME), &[], "").unwrap();
-    assert_eq!(store.resolve(NAME).unwrap().id, other.id);
+    let store = open_store_with_builtin(dir.path(), &own);
+    let other = store.import(archive.as_slice(), Some(IMAGE_NAME), &[], "").unwrap();
+    assert_eq!(store.resolve(IMAGE_NAME).unwrap().id, other.id);
     drop(store);
-    assert_eq!(open(dir.path(), &own).resolve(NAME).unwrap().id, other.id);
+    assert_eq!(
+        open_store_with_builtin(dir.path(), &own)
+            .resolve(IMAGE_NAME)
+            .unwrap()
+            .id,
+        other.id
+    );
 }
 
 #[test]
 fn invalid_executable_fails_resolve_but_not_list() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path(), Path::new("/etc/passwd"));
-    assert!(matches!(store.resolve(NAME), Err(ImageError::Io { .. })));
+    let store = open_store_with_builtin(dir.path(), Path::new("/etc/passwd"));
+    assert!(matches!(store.resolve(IMAGE_NAME), Err(ImageError::Io { .. })));
     assert_eq!(store.list().unwrap(), []);
 }
 
 #[test]
 fn the_program_runs_with_nothing_but_the_image() {
     let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path(), &std::env::current_exe().unwrap());
-    let layers = store.container_layers(NAME, &dir.path().join("container")).unwrap();
+    let store = open_store_with_builtin(dir.path(), &std::env::current_exe().unwrap());
+    let layers = store
+        .container_layers(IMAGE_NAME, &dir.path().join("container"))
+        .unwrap();
     let output = Command::new("chroot")
         .arg(&layers.lower[1])
         .args(["/bin/berth", "--list", "the_program_runs_with"])
@@ -90,7 +105,7 @@ fn the_program_runs_with_nothing_but_the_image() {
 fn install_falls_back_to_running_executable() {
     let dir = tempfile::tempdir().unwrap();
     let init = dir.path().join("init");
-    super::install_program(&dir.path().join("gone"), &init).unwrap();
+    super::install_with_libraries(&dir.path().join("gone"), &init).unwrap();
     let own = fs::metadata(std::env::current_exe().unwrap()).unwrap().len();
     assert_eq!(fs::metadata(init.join("run")).unwrap().len(), own);
     assert!(init.join("loader").exists());

@@ -26,12 +26,12 @@ pub(crate) struct ShellToken {
 }
 
 /// Splits at whitespace and expands `$NAME` and `${NAME}`. Unset variables expand to an empty string.
-pub(crate) fn split(text: &str, scope: ExpansionScope<'_>) -> Result<Vec<ShellToken>, &'static str> {
+pub(crate) fn split_and_expand(text: &str, scope: ExpansionScope<'_>) -> Result<Vec<ShellToken>, &'static str> {
     tokenize(text, scope, char::is_whitespace)
 }
 
 /// Removes quotes and expands variables without splitting at whitespace.
-pub(crate) fn single_token(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'static str> {
+pub(crate) fn parse_as_single_token(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'static str> {
     let mut tokens = tokenize(text, scope, |_| false)?;
     Ok(tokens.pop().map(|word| word.text).unwrap_or_default())
 }
@@ -64,7 +64,9 @@ fn tokenize(
                 None => return Err("trailing backslash"),
             },
             (escape, None) if escape == scope.escape => token.text.push(rest.next().ok_or("trailing backslash")?),
-            ('$', None | Some('"')) => token.text.push_str(&expand_variable(&mut rest, scope, single_token)?),
+            ('$', None | Some('"')) => token
+                .text
+                .push_str(&expand_variable(&mut rest, scope, parse_as_single_token)?),
             ('=', None) if token.equals_offset.is_none() => {
                 token.equals_offset = Some(token.text.len());
                 token.text.push('=');
@@ -151,7 +153,7 @@ fn apply_modifier(
         None => (value, operator),
     };
     let word = |text: &str| expand_nested(text, scope);
-    let pattern = |text: &str| expand(text, scope).map(|text| escape_brackets(&text));
+    let pattern = |text: &str| expand_variables(text, scope).map(|text| escape_brackets(&text));
     let with_colon = plain.len() < operator.len();
     match plain.chars().next() {
         None if !with_colon => Ok(value_or_empty()),
@@ -218,7 +220,7 @@ pub(crate) fn expand_heredoc(text: &str, scope: ExpansionScope<'_>) -> Result<St
 }
 
 /// Expands variables as a shell does inside double quotes.
-pub(crate) fn expand(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'static str> {
+pub(crate) fn expand_variables(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'static str> {
     let mut output = String::new();
     let mut rest = text.chars();
     while let Some(ch) = rest.next() {
@@ -229,7 +231,7 @@ pub(crate) fn expand(text: &str, scope: ExpansionScope<'_>) -> Result<String, &'
                 Some(next) => output.extend([ch, next]),
                 None => output.push(ch),
             },
-            '$' => output.push_str(&expand_variable(&mut rest, scope, expand)?),
+            '$' => output.push_str(&expand_variable(&mut rest, scope, expand_variables)?),
             ch => output.push(ch),
         }
     }
@@ -280,7 +282,7 @@ fn replace_pattern(text: &str, pattern: &str, new: &str, all: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{ExpansionScope, expand, expand_heredoc, single_token, split};
+    use super::{ExpansionScope, expand_heredoc, expand_variables, parse_as_single_token, split_and_expand};
 
     #[test]
     fn splits_like_a_shell() {
@@ -301,12 +303,12 @@ mod tests {
             escape: '\\',
         };
         for (text, expected) in table {
-            let words = split(text, scope).unwrap();
+            let words = split_and_expand(text, scope).unwrap();
             let texts: Vec<_> = words.iter().map(|word| word.text.as_str()).collect();
             assert_eq!(texts, expected, "{text}");
         }
         for text in ["'a", "\"a", "a\\", "${a", "${a!b}", "${a:}", "${NONE:?}", "${}"] {
-            split(text, scope).unwrap_err();
+            split_and_expand(text, scope).unwrap_err();
         }
     }
 
@@ -317,10 +319,10 @@ mod tests {
             escape: '\\',
         };
         assert_eq!(
-            single_token(r#""quoted  text" and  $A it\'s"#, scope).as_deref(),
+            parse_as_single_token(r#""quoted  text" and  $A it\'s"#, scope).as_deref(),
             Ok("quoted  text and  b c it's")
         );
-        assert_eq!(single_token("", scope).as_deref(), Ok(""));
+        assert_eq!(parse_as_single_token("", scope).as_deref(), Ok(""));
     }
 
     #[test]
@@ -345,10 +347,10 @@ mod tests {
             ),
             ("a$$b$1c$12d$?", "abcd"),
         ] {
-            assert_eq!(expand(text, scope).as_deref(), Ok(expected), "{text}");
+            assert_eq!(expand_variables(text, scope).as_deref(), Ok(expected), "{text}");
         }
         assert_eq!(
-            single_token("${NONE:-${EMPTY:-\"d e\"}}'$V'", scope).as_deref(),
+            parse_as_single_token("${NONE:-${EMPTY:-\"d e\"}}'$V'", scope).as_deref(),
             Ok("d e$V")
         );
         assert_eq!(

@@ -37,7 +37,7 @@ pub(super) fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImag
             metadata.insert(id.to_owned(), document);
         }
     }
-    let parents: BTreeSet<&str> = metadata.values().filter_map(parent).collect();
+    let parents: BTreeSet<&str> = metadata.values().filter_map(parent_layer_id).collect();
     let leaves = metadata.keys().filter(|id| !parents.contains(id.as_str()));
     let mut wanted: BTreeMap<String, Vec<Reference>> = leaves.map(|id| (id.clone(), Vec::new())).collect();
     let names = members
@@ -58,7 +58,7 @@ pub(super) fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImag
         .collect()
 }
 
-fn parent(document: &Map<String, Value>) -> Option<&str> {
+fn parent_layer_id(document: &Map<String, Value>) -> Option<&str> {
     let parent = document.get("parent").and_then(Value::as_str);
     parent.filter(|parent| !parent.is_empty())
 }
@@ -91,7 +91,7 @@ fn assemble_image(
         diff_ids.push(digest);
         layers.push(layer);
         history.push(history_entry(document));
-        next = parent(document);
+        next = parent_layer_id(document);
     }
     layers.reverse();
     history.reverse();

@@ -11,7 +11,7 @@ use super::*;
 use crate::diff::CommitOptions;
 use crate::unpack::tests::RawTarBuilder;
 
-fn save(store: &ImageStore, references: &[&str]) -> Vec<u8> {
+fn save_to_bytes(store: &ImageStore, references: &[&str]) -> Vec<u8> {
     let references: Vec<String> = references.iter().map(|name| (*name).to_owned()).collect();
     let mut archive = Vec::new();
     store.prepare_save(&references).unwrap().write(&mut archive).unwrap();
@@ -88,9 +88,9 @@ fn save_and_load_round_trip() {
         created_by: "",
     });
     let committed = committed.unwrap();
-    let saved = save(&store, &["base", "localhost:5000/app:latest"]);
+    let saved = save_to_bytes(&store, &["base", "localhost:5000/app:latest"]);
     assert!(
-        saved == save(&store, &["base", "localhost:5000/app:latest"]),
+        saved == save_to_bytes(&store, &["base", "localhost:5000/app:latest"]),
         "save must be deterministic"
     );
     let found = archive_files(&saved);
@@ -113,7 +113,7 @@ fn save_and_load_round_trip() {
     assert_eq!(other.resolve("localhost:5000/app").unwrap(), committed);
     assert_eq!(other.resolve("base:1").unwrap(), base);
     assert!(
-        save(&other, &["base:1", "localhost:5000/app"]) == saved,
+        save_to_bytes(&other, &["base:1", "localhost:5000/app"]) == saved,
         "saving loaded images must reproduce the archive"
     );
     let lower = other
@@ -135,7 +135,7 @@ fn local_layers_are_compressed_only_for_push() {
     let text = "the same again ".repeat(10_000);
     let archive = RawTarBuilder::default().file("a/file", &text).finish();
     let image = store.import(archive.as_slice(), Some("app"), &[], "").unwrap();
-    let saved = save(&store, &["app"]);
+    let saved = save_to_bytes(&store, &["app"]);
     // The layer is saved uncompressed, under its diff ID.
     assert!(archive_files(&saved)[&blob_name(&image.layers[0])].len() > text.len());
     let other = ImageStore::open(target_dir.path()).unwrap();
@@ -151,7 +151,7 @@ fn local_layers_are_compressed_only_for_push() {
     assert!(pushed.layers[0].archive.size < 10_000);
     assert_eq!(pushed.manifest, other.prepare_push("app").unwrap().manifest);
     // After the push, save reuses the compressed archive instead of reading the layer's files.
-    assert!(save(&store, &["app"]).len() < 20_000);
+    assert!(save_to_bytes(&store, &["app"]).len() < 20_000);
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn duplicate_layer_is_mounted_at_its_topmost_position() {
         .finish();
     let archive = docker_save_archive(&[base, twice.clone(), between, twice], "app");
     store.load(archive.as_slice(), |_| ()).unwrap();
-    let saved = save(&store, &["app"]);
+    let saved = save_to_bytes(&store, &["app"]);
     let other = ImageStore::open(target_dir.path()).unwrap();
     other.load(saved.as_slice(), |_| ()).unwrap();
     for (store, temp_dir) in [(&store, &source_dir), (&other, &target_dir)] {
@@ -219,7 +219,7 @@ fn duplicate_layer_is_mounted_at_its_topmost_position() {
         assert_eq!(lower.iter().collect::<BTreeSet<_>>().len(), lower.len());
         assert_eq!(lower.len(), 4, "including the init layer");
         assert_eq!(fs::read_to_string(lower[1].join("etc/word")).unwrap(), "twice");
-        let exists = |path: &str| crate::merged::find(&lower, Path::new(path)).is_some();
+        let exists = |path: &str| crate::merged::lookup_in_layers(&lower, Path::new(path)).is_some();
         assert!(exists("etc/word") && exists("kept") && !exists("etc/gone"));
     }
 }

@@ -246,7 +246,7 @@ mod tests {
         fs::write(upper.join(name), name.repeat(ENTRY_BYTES / name.len())).unwrap();
         let layer = store.commit_upper_dir(&upper, None).unwrap();
         let mut image = store.start_image(None).unwrap();
-        image.add(ImageConfig::default(), &format!("RUN {name}"), layer);
+        image.add_build_step(ImageConfig::default(), &format!("RUN {name}"), layer);
         let key = digest::sha256(name.as_bytes());
         store.cache_steps(&[(key.clone(), image)]).unwrap();
         set_last_used(&store.step_path(&key), ago);

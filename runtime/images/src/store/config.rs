@@ -70,7 +70,7 @@ impl ConfigDocument {
     pub(crate) fn new(config: ImageConfig, comment: &str, layer: &str) -> Self {
         let created = now_rfc3339();
         Self {
-            architecture: architecture().to_owned(),
+            architecture: host_architecture().to_owned(),
             variant: String::new(),
             os: "linux".to_owned(),
             created: created.clone(),
@@ -116,7 +116,7 @@ impl ConfigDocument {
     /// An image config without layers, for the host platform.
     pub(crate) fn empty() -> Self {
         Self {
-            architecture: architecture().to_owned(),
+            architecture: host_architecture().to_owned(),
             variant: String::new(),
             os: "linux".to_owned(),
             created: now_rfc3339(),
@@ -211,7 +211,7 @@ fn now_rfc3339() -> String {
 
 /// The host's CPU architecture as an OCI name (Go's `GOARCH`).
 #[must_use]
-pub fn architecture() -> &'static str {
+pub fn host_architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "x86" => "386",

@@ -54,12 +54,12 @@ pub(super) fn check_format(root: &Path, format: &str, old: &str) -> Result<(), I
 /// Writes a temporary file, fsyncs it and renames it to `path`.
 pub(crate) fn write_atomic(temp_path: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     /// File mode that gives access only to the daemon's user.
-    const MODE: u32 = 0o600;
+    const PRIVATE_FILE_MODE: u32 = 0o600;
     let mut file = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(true)
-        .mode(MODE)
+        .mode(PRIVATE_FILE_MODE)
         .open(temp_path)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     let result = written.and_then(|()| rename_durably(temp_path, path));
@@ -142,8 +142,8 @@ pub(super) fn read_names(path: &Path) -> Result<BTreeMap<Reference, String>, Ima
 }
 /// Whether a directory holds extracted `docker save` output, judging by its `manifest.json`.
 pub(super) fn is_docker_save_output(root: &Path) -> bool {
-    const MANIFEST_PREFIX: &[u8] = b"[{\"Config\":";
-    let mut found = [0; MANIFEST_PREFIX.len()];
+    const MANIFEST_JSON_PREFIX: &[u8] = b"[{\"Config\":";
+    let mut found = [0; MANIFEST_JSON_PREFIX.len()];
     let read = File::open(root.join("manifest.json")).and_then(|mut file| file.read_exact(&mut found));
-    read.is_ok() && found == *MANIFEST_PREFIX
+    read.is_ok() && found == *MANIFEST_JSON_PREFIX
 }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::error::ImageError;
 use crate::throttle::ThrottledReader;
-use crate::unpack::{UnpackTarget, UnpackedFiles, UnpackedLayer, unpack, unpack_files, unpack_plain};
+use crate::unpack::{UnpackTarget, UnpackedFiles, UnpackedLayer, unpack, unpack_files, unpack_uncompressed};
 use crate::{erase, implicit_dirs};
 
 /// How long an interrupted download is kept for resuming.
@@ -153,7 +153,7 @@ impl ImageStore {
     /// Cleans up after a failed pull. Fully downloaded layer archives are kept, so a retry fetches only the rest.
     pub fn abort_pull(&self) {
         let write_guard = self.lock_for_write();
-        if let Err(error) = self.salvage_downloads() {
+        if let Err(error) = self.keep_archives_for_next_pull() {
             tracing::warn!(%error, "the archives of a failed pull could not be kept");
         }
         drop(write_guard);
@@ -162,7 +162,7 @@ impl ImageStore {
 
     /// Moves the archives of unreferenced layers back to `partial` for the next pull. The caller must hold
     /// the write lock.
-    pub(super) fn salvage_downloads(&self) -> io::Result<()> {
+    pub(super) fn keep_archives_for_next_pull(&self) -> io::Result<()> {
         let unused = self.state().unused_layers();
         for layer in unused {
             if self.is_retained(&layer) {
@@ -204,7 +204,7 @@ impl ImageStore {
         temp_dir: &Path,
     ) -> Result<UnpackedLayer, ImageError> {
         Ok(unpack(
-            self.throttled(reader),
+            self.throttle_reader(reader),
             create_layer_root(temp_dir)?,
             self.limits,
         )?)
@@ -217,7 +217,7 @@ impl ImageStore {
         temp_dir: &Path,
     ) -> Result<UnpackedFiles, ImageError> {
         Ok(unpack_files(
-            self.throttled(reader),
+            self.throttle_reader(reader),
             create_layer_root(temp_dir)?,
             self.limits,
             UnpackTarget::Layer,
@@ -225,20 +225,20 @@ impl ImageStore {
     }
 
     /// Unpacks an uncompressed archive into a new layer.
-    pub(crate) fn unpack_plain_layer(
+    pub(crate) fn unpack_uncompressed_layer(
         &self,
         reader: impl io::Read,
         temp_dir: &Path,
     ) -> Result<UnpackedLayer, ImageError> {
-        Ok(unpack_plain(
-            self.throttled(reader),
+        Ok(unpack_uncompressed(
+            self.throttle_reader(reader),
             create_layer_root(temp_dir)?,
             self.limits,
         )?)
     }
 
     /// Wraps a reader with the unpack throttle.
-    pub(crate) fn throttled<R>(&self, source: R) -> ThrottledReader<R> {
+    pub(crate) fn throttle_reader<R>(&self, source: R) -> ThrottledReader<R> {
         ThrottledReader {
             source,
             throttle: self.throttle.clone(),
@@ -379,7 +379,7 @@ impl ImageStore {
     ///
     /// # Errors
     /// Fails in the same cases as [`ImageStore::resolve`], or with [`ImageError::LayerMissing`].
-    pub fn resolve_complete(&self, reference: &str) -> Result<Image, ImageError> {
+    pub fn resolve_and_check_layers(&self, reference: &str) -> Result<Image, ImageError> {
         let image = self.resolve(reference)?;
         self.check_layers(&image)?;
         Ok(image)

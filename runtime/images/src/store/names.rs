@@ -19,7 +19,7 @@ impl ImageStore {
         let target = Reference::parse_tag_target(target)?;
         self.ensure_builtin_for(Some(source))?;
         let _write_guard = self.lock_for_write();
-        let (id, _) = self.state().find(source)?;
+        let (id, _) = self.state().resolve_image_id(source)?;
         self.update_names(|names| {
             names.insert(target.clone(), id.clone());
         })?;
@@ -32,7 +32,7 @@ impl ImageStore {
     /// # Errors
     /// If the reference does not resolve to an image, or on an I/O error.
     pub fn last_tag_time(&self, reference: &str) -> Result<Option<SystemTime>, ImageError> {
-        let (id, name) = self.state().find(reference)?;
+        let (id, name) = self.state().resolve_image_id(reference)?;
         if self.state().names_of(&id).next().is_none() {
             return Ok(None);
         }
@@ -121,7 +121,7 @@ impl State {
     }
 
     /// Resolves a name, ID or ID prefix to an image ID. Also returns the reference if it matched by name.
-    pub(super) fn find(&self, text: &str) -> Result<(String, Option<Reference>), ImageError> {
+    pub(super) fn resolve_image_id(&self, text: &str) -> Result<(String, Option<Reference>), ImageError> {
         if self.images.contains_key(text) {
             return Ok((text.to_owned(), None));
         }

@@ -16,7 +16,7 @@ use super::{
 use crate::diff::open_dir_beneath;
 use crate::digest;
 use crate::error::ImageError;
-use crate::extraction::pipe_directory;
+use crate::extraction::stream_directory_as_tar;
 use crate::id_map::IdMapping;
 use crate::pack::{PackMode, canonical_digest};
 use crate::reference::Reference;
@@ -65,14 +65,14 @@ impl PendingImage {
     }
 
     /// Appends a build step: the resulting config, the instruction, and its layer if any.
-    pub fn add(&mut self, config: ImageConfig, created_by: &str, layer: Option<BuiltLayer>) {
+    pub fn add_build_step(&mut self, config: ImageConfig, created_by: &str, layer: Option<BuiltLayer>) {
         let diff_id = layer.as_ref().map(|layer| layer.diff_id.as_str());
         self.document.add_step(config, created_by, diff_id);
         self.pins.extend(layer.map(|layer| std::sync::Arc::new(layer.pin)));
     }
 
     /// Removes and returns the `ONBUILD` triggers.
-    pub fn take_triggers(&mut self) -> Vec<String> {
+    pub fn take_onbuild_triggers(&mut self) -> Vec<String> {
         let mut config = self.config().clone();
         let triggers = config.on_build.take().unwrap_or_default();
         if !triggers.is_empty() {
@@ -187,7 +187,7 @@ impl ImageStore {
         let temp_dir = self.temp_path();
         let unpacked = match ids {
             Some(ids) => self.copy_changes(upper, &temp_dir, ids),
-            None => move_changes(upper, &temp_dir).map_err(failed()),
+            None => move_upper_dir_to_layer(upper, &temp_dir).map_err(failed()),
         };
         let added = unpacked.and_then(|layer| {
             let pin = self.pin(std::slice::from_ref(&layer.diff_id));
@@ -203,7 +203,7 @@ impl ImageStore {
     fn copy_changes(&self, upper: &Path, temp_dir: &Path, ids: IdMapping) -> Result<UnpackedLayer, ImageError> {
         let failed = || ImageError::io(format!("reading {upper:?}"));
         let directory = fs::File::open(upper).map_err(failed())?;
-        pipe_directory(
+        stream_directory_as_tar(
             (directory.into(), PackMode::Layer, &[], Some(ids)),
             |reader| self.unpack_layer(reader, temp_dir),
             |error| failed()(error),
@@ -225,7 +225,7 @@ impl ImageStore {
     }
 }
 
-fn move_changes(upper: &Path, temp_dir: &Path) -> io::Result<UnpackedLayer> {
+fn move_upper_dir_to_layer(upper: &Path, temp_dir: &Path) -> io::Result<UnpackedLayer> {
     create_directory(temp_dir, PRIVATE_DIR_MODE)?;
     let files = temp_dir.join("diff");
     match fs::rename(upper, &files) {

@@ -12,7 +12,7 @@ const SHORT_ID_LEN: usize = 12;
 
 /// A container that uses an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ImageUser {
+pub struct ContainerUsingImage {
     /// The container's short ID.
     pub container: String,
     /// Whether the container is running.
@@ -58,7 +58,7 @@ impl ImageStore {
         &self,
         reference: &str,
         options: RemoveImageOptions,
-        in_use: impl Fn(&str) -> Option<ImageUser>,
+        in_use: impl Fn(&str) -> Option<ContainerUsingImage>,
     ) -> Result<Vec<RemovedImageItem>, ImageError> {
         self.ensure_builtin_for(Some(reference))?;
         let _write_guard = self.lock_for_write();
@@ -115,9 +115,9 @@ fn plan_removal(
     state: &State,
     reference: &str,
     options: RemoveImageOptions,
-    in_use: &impl Fn(&str) -> Option<ImageUser>,
+    in_use: &impl Fn(&str) -> Option<ContainerUsingImage>,
 ) -> Result<RemovalPlan, ImageError> {
-    let (id, name) = state.find(reference)?;
+    let (id, name) = state.resolve_image_id(reference)?;
     let short = digest_hex(&id)[..SHORT_ID_LEN].to_owned();
     let all: Vec<Reference> = state.names_of(&id).cloned().collect();
     let user = in_use(&id);

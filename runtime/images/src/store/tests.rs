@@ -9,32 +9,32 @@ use std::time::SystemTime;
 
 use berth_wire::docker::ImageConfig;
 
-use super::{ImageStore, ImageUser, RemoveImageOptions, RemovedImageItem};
+use super::{ContainerUsingImage, ImageStore, RemoveImageOptions, RemovedImageItem};
 use crate::diff::CommitOptions;
 use crate::error::{ImageError, ImageErrorKind};
 use crate::throttle::UnpackThrottle;
 use crate::unpack::tests::RawTarBuilder;
 
-const NO_FORCE: RemoveImageOptions = RemoveImageOptions {
+const UNFORCED_REMOVAL: RemoveImageOptions = RemoveImageOptions {
     force: false,
     keep_parents: false,
 };
-const FORCE: RemoveImageOptions = RemoveImageOptions {
+const FORCED_REMOVAL: RemoveImageOptions = RemoveImageOptions {
     force: true,
     keep_parents: false,
 };
 
-fn archive(content: &str) -> Vec<u8> {
+fn single_file_tar(content: &str) -> Vec<u8> {
     RawTarBuilder::default().file("file", content).finish()
 }
 
 fn import(store: &ImageStore, content: &str, name: Option<&str>) -> super::Image {
     store
-        .import(archive(content).as_slice(), name, &[], "Imported from -")
+        .import(single_file_tar(content).as_slice(), name, &[], "Imported from -")
         .unwrap()
 }
 
-fn untagged(name: &str) -> RemovedImageItem {
+fn untagged_item(name: &str) -> RemovedImageItem {
     RemovedImageItem::Untagged(name.to_owned())
 }
 
@@ -53,7 +53,7 @@ fn imported_image_survives_restart() {
         let store = ImageStore::open(&root).unwrap();
         store
             .import(
-                archive("content").as_slice(),
+                single_file_tar("content").as_slice(),
                 Some("docker.io/library/app"),
                 &changes,
                 "by hand",
@@ -134,25 +134,30 @@ fn tags_can_be_moved_and_removed() {
     store.tag("app", "X").unwrap_err();
 
     let unused = |_: &str| None;
-    let error = store.remove(&first.id, NO_FORCE, unused).unwrap_err();
+    let error = store.remove(&first.id, UNFORCED_REMOVAL, unused).unwrap_err();
     assert!(matches!(error, ImageError::MultipleReferences { .. }), "{error}");
-    assert_eq!(store.remove("old:1", NO_FORCE, unused).unwrap(), [untagged("old:1")]);
     assert_eq!(
-        store.remove("registry.example.org/old", NO_FORCE, unused).unwrap(),
+        store.remove("old:1", UNFORCED_REMOVAL, unused).unwrap(),
+        [untagged_item("old:1")]
+    );
+    assert_eq!(
+        store
+            .remove("registry.example.org/old", UNFORCED_REMOVAL, unused)
+            .unwrap(),
         [
-            untagged("registry.example.org/old:latest"),
+            untagged_item("registry.example.org/old:latest"),
             RemovedImageItem::Deleted(first.id.clone())
         ]
     );
     assert_eq!(
-        store.remove(&first.id, NO_FORCE, unused).unwrap_err().kind(),
+        store.remove(&first.id, UNFORCED_REMOVAL, unused).unwrap_err().kind(),
         ImageErrorKind::NotFound
     );
     store.empty_trash();
     assert_eq!(entry_counts(temp_dir.path()), (1, 1, 0));
     assert_eq!(
-        store.remove(&second.id[..19], FORCE, unused).unwrap(),
-        [untagged("app:latest"), RemovedImageItem::Deleted(second.id)]
+        store.remove(&second.id[..19], FORCED_REMOVAL, unused).unwrap(),
+        [untagged_item("app:latest"), RemovedImageItem::Deleted(second.id)]
     );
     // The layer moves to the trash immediately; its files are deleted when the trash is emptied.
     assert_eq!(entry_counts(temp_dir.path()), (0, 0, 1));
@@ -165,21 +170,21 @@ fn image_in_use_is_not_deleted() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
     let image = import(&store, "a", Some("app"));
-    let user = |running| ImageUser {
+    let user = |running| ContainerUsingImage {
         container: "0123456789ab".to_owned(),
         running,
     };
     let used = |id: &str| (id == image.id).then(|| user(false));
     let short = &image.id["sha256:".len()..][..12];
-    let by_name = store.remove("app", NO_FORCE, used).unwrap_err();
+    let by_name = store.remove("app", UNFORCED_REMOVAL, used).unwrap_err();
     assert_eq!(
         by_name.to_string(),
         format!(
             "conflict: unable to remove repository reference \"app\" (must force) - container 0123456789ab is using its referenced image {short}"
         )
     );
-    let by_id = store.remove(short, NO_FORCE, used).unwrap_err();
-    let running = store.remove(short, FORCE, |_| Some(user(true))).unwrap_err();
+    let by_id = store.remove(short, UNFORCED_REMOVAL, used).unwrap_err();
+    let running = store.remove(short, FORCED_REMOVAL, |_| Some(user(true))).unwrap_err();
     for (error, detail) in [
         (&by_id, "must be forced) - image is being used by stopped"),
         (&running, "cannot be forced) - image is being used by running"),
@@ -192,13 +197,16 @@ fn image_in_use_is_not_deleted() {
     for error in [by_name, by_id] {
         assert_eq!(error.kind(), ImageErrorKind::Conflict);
     }
-    assert_eq!(store.remove("app", FORCE, used).unwrap(), [untagged("app:latest")]);
+    assert_eq!(
+        store.remove("app", FORCED_REMOVAL, used).unwrap(),
+        [untagged_item("app:latest")]
+    );
     assert!(matches!(
-        store.remove(short, FORCE, used).unwrap_err(),
+        store.remove(short, FORCED_REMOVAL, used).unwrap_err(),
         ImageError::InUse { .. }
     ));
     assert_eq!(
-        store.remove(short, NO_FORCE, |_| None).unwrap(),
+        store.remove(short, UNFORCED_REMOVAL, |_| None).unwrap(),
         [RemovedImageItem::Deleted(image.id.clone())]
     );
 }
@@ -210,12 +218,12 @@ fn images_share_layers() {
     let changes = ["USER a".to_owned()];
     let one = import(&store, "a", Some("one"));
     let two = store
-        .import(archive("a").as_slice(), Some("two"), &changes, "")
+        .import(single_file_tar("a").as_slice(), Some("two"), &changes, "")
         .unwrap();
     assert_eq!(one.layers, two.layers);
     assert_ne!(one.id, two.id);
     assert_eq!(entry_counts(temp_dir.path()), (2, 1, 0));
-    store.remove("one", NO_FORCE, |_| None).unwrap();
+    store.remove("one", UNFORCED_REMOVAL, |_| None).unwrap();
     store.empty_trash();
     assert_eq!(entry_counts(temp_dir.path()), (1, 1, 0));
     let layers = store
@@ -318,8 +326,8 @@ fn missing_layer_is_reported_and_can_be_restored() {
         store.container_layers("more", &directory).unwrap();
     }
     fs::remove_dir_all(&lost).unwrap();
-    store.remove("more", FORCE, |_| None).unwrap();
-    store.remove(&parent.id, FORCE, |_| None).unwrap();
+    store.remove("more", FORCED_REMOVAL, |_| None).unwrap();
+    store.remove(&parent.id, FORCED_REMOVAL, |_| None).unwrap();
 }
 
 #[test]
@@ -407,7 +415,10 @@ fn removal_prunes_untagged_parents() {
     let last = build(&intermediate.id, "two", Some("app"));
     let unused = |_: &str| None;
     assert_eq!(
-        store.remove(&intermediate.id, FORCE, unused).unwrap_err().to_string(),
+        store
+            .remove(&intermediate.id, FORCED_REMOVAL, unused)
+            .unwrap_err()
+            .to_string(),
         format!(
             "conflict: unable to delete {} (cannot be forced) - image has dependent child images",
             &intermediate.id["sha256:".len()..][..12]
@@ -415,23 +426,27 @@ fn removal_prunes_untagged_parents() {
     );
     // A parent image can be untagged; it then remains as an intermediate image.
     assert_eq!(
-        store.remove("base", NO_FORCE, unused).unwrap(),
-        [untagged("base:latest")]
+        store.remove("base", UNFORCED_REMOVAL, unused).unwrap(),
+        [untagged_item("base:latest")]
     );
     store.tag(&base.id, "base").unwrap();
-    let removed = store.remove("app", NO_FORCE, unused).unwrap();
+    let removed = store.remove("app", UNFORCED_REMOVAL, unused).unwrap();
     let deleted = |id: &str| RemovedImageItem::Deleted(id.to_owned());
     assert_eq!(
         removed,
-        [untagged("app:latest"), deleted(&last.id), deleted(&intermediate.id)]
+        [
+            untagged_item("app:latest"),
+            deleted(&last.id),
+            deleted(&intermediate.id)
+        ]
     );
     assert_eq!(store.list().unwrap().len(), 1);
     let above = build(&base.id, "three", None);
     let keep = RemoveImageOptions {
         keep_parents: true,
-        ..NO_FORCE
+        ..UNFORCED_REMOVAL
     };
-    store.remove("base", NO_FORCE, unused).unwrap();
+    store.remove("base", UNFORCED_REMOVAL, unused).unwrap();
     assert_eq!(store.remove(&above.id, keep, unused).unwrap(), [deleted(&above.id)]);
     assert_eq!(store.list().unwrap()[0].id, base.id);
 }
@@ -501,7 +516,7 @@ fn format_1_store_opens_with_all_data() {
             .unwrap()
             .lower;
         assert_eq!(fs::read_to_string(lower[1].join("etc/app/new")).unwrap(), "two\n");
-        assert!(crate::merged::find(&lower, Path::new("etc/gone")).is_none());
+        assert!(crate::merged::lookup_in_layers(&lower, Path::new("etc/gone")).is_none());
         assert_eq!(fs::read_to_string(root.join("format")).unwrap(), "berth images 2\n");
     }
     // The images can be saved too. A layer whose original archive was not kept gets a new, deterministic diff ID.
@@ -524,7 +539,7 @@ fn format_1_store_opens_with_all_data() {
         .unwrap()
         .lower;
     assert_eq!(fs::read_to_string(lower[2].join("etc/app/file")).unwrap(), "one\n");
-    assert!(crate::merged::find(&lower, Path::new("etc/gone")).is_none());
+    assert!(crate::merged::lookup_in_layers(&lower, Path::new("etc/gone")).is_none());
 }
 
 /// Counts calls to `pause`.
@@ -539,18 +554,18 @@ impl UnpackThrottle for CountingThrottle {
 
 #[test]
 fn unpacking_may_pause_before_every_file() {
-    const FILES: usize = 100;
+    const FILE_COUNT: usize = 100;
     let temp_dir = tempfile::tempdir().unwrap();
     let counting = Arc::new(CountingThrottle::default());
     let throttle: Arc<dyn UnpackThrottle> = Arc::<CountingThrottle>::clone(&counting);
     let store = ImageStore::open(temp_dir.path()).unwrap().with_throttle(throttle);
     let mut tar = RawTarBuilder::default();
-    for number in 0..FILES {
+    for number in 0..FILE_COUNT {
         tar = tar.file(&number.to_string(), "");
     }
     let root = store.temp_path();
-    store.unpack_plain_layer(tar.finish().as_slice(), &root).unwrap();
-    assert!(counting.0.load(Ordering::Relaxed) >= FILES);
+    store.unpack_uncompressed_layer(tar.finish().as_slice(), &root).unwrap();
+    assert!(counting.0.load(Ordering::Relaxed) >= FILE_COUNT);
 }
 
 #[test]

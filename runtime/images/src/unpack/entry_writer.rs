@@ -12,7 +12,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use super::{EntryError, UnpackTarget};
-use crate::archive::{Entry, Kind, Sparse};
+use crate::archive::{Entry, SparseMap, TarEntryKind};
 use crate::disk_space::{SPACE_CHECK_INTERVAL_BYTES, check_free_space};
 use crate::id_map::{CAPABILITY_XATTR, IdMapping};
 use crate::permissions::ChmodSpec;
@@ -183,7 +183,7 @@ impl EntryWriter {
         self.path.clear();
         self.directory = match open_directory(self.root.as_fd(), path, self.resolve) {
             Err(Errno::NOENT) => Some(self.create_directories(path)?),
-            result => result.map_err(not_a_directory)?,
+            result => result.map_err(parent_dir_error)?,
         };
         self.path = path.to_vec();
         Ok(())
@@ -201,7 +201,7 @@ impl EntryWriter {
             };
             // Resolve from the root, since a symlink may point anywhere beneath it.
             let next = open_directory(self.root.as_fd(), &path[..=index], self.resolve);
-            let next = next.map_err(not_a_directory)?;
+            let next = next.map_err(parent_dir_error)?;
             if let (true, Some(next)) = (is_new, &next) {
                 if let Some((user, group)) = self.owner {
                     fchown(next, Some(Uid::from_raw(user)), Some(Gid::from_raw(group)))?;
@@ -262,7 +262,7 @@ impl EntryWriter {
         &mut self,
         name: &[u8],
         meta: &EntryMetadata,
-        (content, sparse): (&mut impl Read, Option<&Sparse>),
+        (content, sparse): (&mut impl Read, Option<&SparseMap>),
     ) -> Result<(), EntryError> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut tries = 1;
@@ -331,7 +331,7 @@ impl EntryWriter {
         };
         let parent = match open_directory(self.root.as_fd(), target_parents, self.resolve) {
             Err(Errno::NOENT) => return Err(missing),
-            result => result.map_err(not_a_directory)?,
+            result => result.map_err(parent_dir_error)?,
         };
         let parent = parent.as_ref().unwrap_or(&self.root).as_fd();
         let found = match statat(parent, target_name.as_slice(), AtFlags::SYMLINK_NOFOLLOW) {
@@ -365,18 +365,22 @@ impl EntryWriter {
     pub(super) fn create_special_file(
         &self,
         name: &[u8],
-        kind: Kind,
+        kind: TarEntryKind,
         device: (u32, u32),
         meta: &EntryMetadata,
     ) -> Result<(), EntryError> {
         let (kind, device) = match kind {
-            Kind::CharacterDevice if device == (0, 0) => {
+            TarEntryKind::CharacterDevice if device == (0, 0) => {
                 return Err(EntryError::Rejected("is an overlayfs whiteout device"));
             }
-            Kind::CharacterDevice => (FileType::CharacterDevice, makedev(device.0, device.1)),
-            Kind::BlockDevice => (FileType::BlockDevice, makedev(device.0, device.1)),
-            Kind::Fifo => (FileType::Fifo, 0),
-            Kind::File | Kind::HardLink | Kind::Symlink | Kind::Directory | Kind::Unknown => {
+            TarEntryKind::CharacterDevice => (FileType::CharacterDevice, makedev(device.0, device.1)),
+            TarEntryKind::BlockDevice => (FileType::BlockDevice, makedev(device.0, device.1)),
+            TarEntryKind::Fifo => (FileType::Fifo, 0),
+            TarEntryKind::File
+            | TarEntryKind::HardLink
+            | TarEntryKind::Symlink
+            | TarEntryKind::Directory
+            | TarEntryKind::Unknown => {
                 return Err(EntryError::Rejected("is not a device"));
             }
         };
@@ -433,7 +437,7 @@ fn is_whiteout(stat: &rustix::fs::Stat) -> bool {
     FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0
 }
 
-fn not_a_directory(errno: Errno) -> EntryError {
+fn parent_dir_error(errno: Errno) -> EntryError {
     match errno {
         Errno::LOOP | Errno::NOTDIR => EntryError::Rejected("has a parent that is not a directory in the layer"),
         errno => errno.into(),

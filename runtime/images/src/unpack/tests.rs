@@ -135,7 +135,7 @@ impl LayerSandbox {
 }
 
 /// Unpacks the archive and asserts success or the given error.
-fn check(archive: RawTarBuilder, expected: Result<(), &str>) -> LayerSandbox {
+fn assert_unpack_result(archive: RawTarBuilder, expected: Result<(), &str>) -> LayerSandbox {
     let sandbox = LayerSandbox::new();
     let result = sandbox.unpack(&archive.finish()).map(drop);
     assert_eq!(result, expected.map_err(str::to_owned));
@@ -240,7 +240,7 @@ fn unpacks_all_system_tar_formats() {
 
 #[test]
 fn creates_links_devices_and_fifos() {
-    let sandbox = check(
+    let sandbox = assert_unpack_result(
         RawTarBuilder::default()
             .file("a/file", "content")
             .hard_link("b/hard", "a/file")
@@ -275,28 +275,28 @@ fn creates_links_devices_and_fifos() {
 fn paths_cannot_escape_the_layer() {
     for path in ["../outside/new", "a/../../outside/new", "..", "a/.."] {
         let message = format!("entry {path:?} escapes the layer");
-        check(RawTarBuilder::default().file(path, "x"), Err(&message));
+        assert_unpack_result(RawTarBuilder::default().file(path, "x"), Err(&message));
     }
-    let sandbox = check(RawTarBuilder::default().file("/outside/./secret", "mine"), Ok(()));
+    let sandbox = assert_unpack_result(RawTarBuilder::default().file("/outside/./secret", "mine"), Ok(()));
     assert_eq!(
         fs::read_to_string(sandbox.layer().join("outside/secret")).unwrap(),
         "mine"
     );
-    check(
+    assert_unpack_result(
         RawTarBuilder::default().file("", "x"),
         Err("entry \"\" has an empty name"),
     );
-    check(
+    assert_unpack_result(
         RawTarBuilder::default().file("./", "x"),
         Err("content for an entry that is not a file"),
     );
-    check(
+    assert_unpack_result(
         RawTarBuilder::default().file(&format!("{}x", "d/".repeat(40)), "x"),
         Ok(()),
     );
     let deep = "d/".repeat(300);
     let message = format!("entry {:?} is too deep", format!("{deep}x"));
-    check(
+    assert_unpack_result(
         RawTarBuilder::default()
             .pax_records(b'x', &[("path", format!("{deep}x").as_bytes())])
             .file("x", ""),
@@ -304,7 +304,7 @@ fn paths_cannot_escape_the_layer() {
     );
     let wide = "n".repeat(256);
     let message = format!("entry {wide:?} has a name that is too long");
-    check(
+    assert_unpack_result(
         RawTarBuilder::default()
             .pax_records(b'x', &[("path", wide.as_bytes())])
             .file("x", ""),
@@ -315,11 +315,11 @@ fn paths_cannot_escape_the_layer() {
 #[test]
 fn symlinks_are_not_followed() {
     for target in ["/etc", "../outside", "/proc/self/root/etc", "."] {
-        check(
+        assert_unpack_result(
             RawTarBuilder::default().symlink("way", target).file("way/new", "x"),
             Err("entry \"way/new\" has a parent that is not a directory in the layer"),
         );
-        check(
+        assert_unpack_result(
             RawTarBuilder::default()
                 .directory("a")
                 .symlink("a/way", target)
@@ -327,14 +327,14 @@ fn symlinks_are_not_followed() {
             Err("entry \"a/way/b/new\" has a parent that is not a directory in the layer"),
         );
     }
-    let sandbox = check(
+    let sandbox = assert_unpack_result(
         RawTarBuilder::default()
             .symlink("file", "../outside/secret")
             .file("file", "mine"),
         Ok(()),
     );
     assert_eq!(fs::read_to_string(sandbox.layer().join("file")).unwrap(), "mine");
-    let sandbox = check(
+    let sandbox = assert_unpack_result(
         RawTarBuilder::default()
             .symlink("d", "../outside")
             .directory("d")
@@ -342,7 +342,7 @@ fn symlinks_are_not_followed() {
         Ok(()),
     );
     assert!(sandbox.layer().join("d").symlink_metadata().unwrap().is_dir());
-    check(
+    assert_unpack_result(
         RawTarBuilder::default()
             .directory("d")
             .file("d/x", "")
@@ -355,24 +355,24 @@ fn symlinks_are_not_followed() {
 fn hard_links_cannot_escape_the_layer() {
     let escapes = Err("entry \"hard\" escapes the layer");
     let invalid_target = Err("entry \"hard\" links to a target that is not a file in the layer");
-    check(RawTarBuilder::default().hard_link("hard", "../outside/secret"), escapes);
-    check(
+    assert_unpack_result(RawTarBuilder::default().hard_link("hard", "../outside/secret"), escapes);
+    assert_unpack_result(
         RawTarBuilder::default().hard_link("hard", "/etc/passwd"),
         invalid_target,
     );
-    check(RawTarBuilder::default().hard_link("hard", "missing"), invalid_target);
-    check(
+    assert_unpack_result(RawTarBuilder::default().hard_link("hard", "missing"), invalid_target);
+    assert_unpack_result(
         RawTarBuilder::default().directory("d").hard_link("hard", "d"),
         invalid_target,
     );
-    check(RawTarBuilder::default().hard_link("hard", "/"), invalid_target);
-    check(
+    assert_unpack_result(RawTarBuilder::default().hard_link("hard", "/"), invalid_target);
+    assert_unpack_result(
         RawTarBuilder::default()
             .symlink("way", "../outside")
             .hard_link("hard", "way/secret"),
         Err("entry \"hard\" has a parent that is not a directory in the layer"),
     );
-    let sandbox = check(
+    let sandbox = assert_unpack_result(
         RawTarBuilder::default()
             .symlink("soft", "../outside/secret")
             .hard_link("hard", "soft")
@@ -380,13 +380,13 @@ fn hard_links_cannot_escape_the_layer() {
         Ok(()),
     );
     assert_eq!(fs::read_to_string(sandbox.layer().join("hard")).unwrap(), "mine");
-    let sandbox = check(RawTarBuilder::default().file("a", "kept").hard_link("a", "a"), Ok(()));
+    let sandbox = assert_unpack_result(RawTarBuilder::default().file("a", "kept").hard_link("a", "a"), Ok(()));
     assert_eq!(fs::read_to_string(sandbox.layer().join("a")).unwrap(), "kept");
 }
 
 #[test]
 fn whiteouts_are_converted_to_overlayfs_format() {
-    let sandbox = check(
+    let sandbox = assert_unpack_result(
         RawTarBuilder::default()
             .file("d/.wh.gone", "")
             .file("d/again", "x")
@@ -411,13 +411,13 @@ fn whiteouts_are_converted_to_overlayfs_format() {
     assert_eq!(fs::read_dir(layer.join("o")).unwrap().count(), 0);
     for name in [".wh.", ".wh..", ".wh..."] {
         let message = format!("entry {name:?} is a whiteout without a target");
-        check(RawTarBuilder::default().file(name, ""), Err(&message));
+        assert_unpack_result(RawTarBuilder::default().file(name, ""), Err(&message));
     }
-    check(
+    assert_unpack_result(
         RawTarBuilder::default().directory("d").file(".wh.d", ""),
         Err("entry \".wh.d\" would replace a directory"),
     );
-    check(
+    assert_unpack_result(
         RawTarBuilder::default().header(
             Header::new(b'3', "x", "00000000000\0")
                 .with_bytes_at(329, b"0000000\0")
@@ -430,7 +430,7 @@ fn whiteouts_are_converted_to_overlayfs_format() {
 #[test]
 fn only_allowed_xattrs_are_applied() {
     let capability = b"\x01\x00\x00\x02\x00\x04\x00\x00\x0a\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00";
-    let sandbox = check(
+    let sandbox = assert_unpack_result(
         RawTarBuilder::default()
             .pax_records(
                 b'x',
@@ -463,8 +463,8 @@ fn only_allowed_xattrs_are_applied() {
 fn invalid_entry_sizes_are_rejected() {
     let header = |size: &str| RawTarBuilder::default().header(Header::new(b'0', "f", size));
     let truncated = Err("cannot be read: truncated entry");
-    check(header("00000100000\0").content(b"short"), truncated);
-    check(header("77777777777\0").content(b"short"), truncated);
+    assert_unpack_result(header("00000100000\0").content(b"short"), truncated);
+    assert_unpack_result(header("77777777777\0").content(b"short"), truncated);
     // Missing padding in the last block is accepted, since the content is complete.
     let sandbox = LayerSandbox::new();
     let mut cut = RawTarBuilder::default().file("f", "content").0;
@@ -472,18 +472,18 @@ fn invalid_entry_sizes_are_rejected() {
     sandbox.unpack(&cut).unwrap();
     assert_eq!(fs::read_to_string(sandbox.layer().join("f")).unwrap(), "content");
     let negative = RawTarBuilder::default().header(Header::new(b'0', "f", "").with_bytes_at(124, &[0xff; 12]));
-    check(negative, Err("a negative number in a header"));
+    assert_unpack_result(negative, Err("a negative number in a header"));
     let huge = RawTarBuilder::default().header(Header::new(b'0', "f", "").with_bytes_at(124, &[0xbf; 12]));
-    check(huge, Err("an invalid number in a header"));
-    check(header("0000000008\0\0"), Err("an invalid number in a header"));
-    check(header("-0000000001\0"), Err("an invalid number in a header"));
+    assert_unpack_result(huge, Err("an invalid number in a header"));
+    assert_unpack_result(header("0000000008\0\0"), Err("an invalid number in a header"));
+    assert_unpack_result(header("-0000000001\0"), Err("an invalid number in a header"));
     let two = RawTarBuilder::default().pax_records(b'x', &[("size", b"3")]);
-    check(
+    assert_unpack_result(
         two.header(Header::new(b'0', "f", "00000000005\0")).content(b"abcde"),
         Err("two sizes for one entry"),
     );
     let one = RawTarBuilder::default().pax_records(b'x', &[("size", b"3")]);
-    let sandbox = check(
+    let sandbox = assert_unpack_result(
         one.header(Header::new(b'0', "f", "00000000000\0"))
             .content(b"abc")
             .file("g", "x"),
@@ -491,20 +491,20 @@ fn invalid_entry_sizes_are_rejected() {
     );
     assert_eq!(fs::read_to_string(sandbox.layer().join("f")).unwrap(), "abc");
     let vast = RawTarBuilder::default().pax_records(b'x', &[("size", b"18446744073709551615")]);
-    check(vast.file("f", ""), Err("a damaged extension header"));
+    assert_unpack_result(vast.file("f", ""), Err("a damaged extension header"));
     let symlink = RawTarBuilder::default().header(Header::new(b'2', "s", "00000000005\0").with_bytes_at(157, b"x"));
-    check(
+    assert_unpack_result(
         symlink.content(b"abcde"),
         Err("content for an entry that is not a file"),
     );
     let extension = RawTarBuilder::default().header(Header::new(b'x', "f", "77777777777\0"));
-    check(extension, Err("more than 1048576 bytes in an extension header"));
+    assert_unpack_result(extension, Err("more than 1048576 bytes in an extension header"));
 }
 
 #[test]
 fn ambiguous_headers_are_rejected() {
     let disagree = Err("conflicting extension records");
-    check(
+    assert_unpack_result(
         RawTarBuilder::default()
             .pax_records(b'x', &[("path", b"a"), ("path", b"b")])
             .file("f", ""),
@@ -513,7 +513,7 @@ fn ambiguous_headers_are_rejected() {
     let twice = RawTarBuilder::default()
         .pax_records(b'x', &[("path", b"a")])
         .pax_records(b'x', &[("path", b"b")]);
-    check(
+    assert_unpack_result(
         twice.file("f", ""),
         Err("two extension headers of one kind for one entry"),
     );
@@ -521,43 +521,43 @@ fn ambiguous_headers_are_rejected() {
         .header(Header::new(b'L', "././@LongLink", "00000000002\0"))
         .content(b"a\0")
         .pax_records(b'x', &[("path", b"b")]);
-    check(names.file("f", ""), Err("two names for one entry"));
-    check(
+    assert_unpack_result(names.file("f", ""), Err("two names for one entry"));
+    assert_unpack_result(
         RawTarBuilder::default()
             .pax_records(b'g', &[("path", b"a")])
             .file("f", ""),
         Err("a global extension header that changes entries"),
     );
-    check(
+    assert_unpack_result(
         RawTarBuilder::default()
             .pax_records(b'g', &[("comment", b"a")])
             .file("f", ""),
         Ok(()),
     );
-    check(
+    assert_unpack_result(
         RawTarBuilder::default().pax_records(b'x', &[("path", b"a")]),
         Err("an extension header without an entry"),
     );
-    check(
+    assert_unpack_result(
         RawTarBuilder::default()
             .pax_records(b'x', &[("path", b"a\0b")])
             .file("f", ""),
         Err("a NUL byte in a name"),
     );
-    check(
+    assert_unpack_result(
         RawTarBuilder::default()
             .pax_records(b'x', &[("uid", b"4294967296")])
             .file("f", ""),
         Err("UID or GID out of range"),
     );
-    check(
+    assert_unpack_result(
         RawTarBuilder::default()
             .pax_records(b'x', &[("GNU.sparse.major", b"9")])
             .file("f", ""),
         Err("unknown sparse file format"),
     );
     let long = "n".repeat(5000);
-    check(
+    assert_unpack_result(
         RawTarBuilder::default()
             .pax_records(b'x', &[("path", long.as_bytes())])
             .file("f", ""),
@@ -565,7 +565,7 @@ fn ambiguous_headers_are_rejected() {
     );
     let mut hidden = RawTarBuilder::default().file("f", "");
     hidden.0.extend_from_slice(&[0; 512]);
-    check(hidden.file("g", ""), Err("entries after an empty block"));
+    assert_unpack_result(hidden.file("g", ""), Err("entries after an empty block"));
 }
 
 #[test]
@@ -668,9 +668,9 @@ fn sparse_files_stay_sparse() {
             .file("f", "12")
     };
     for map in ["0,1", "0,1,0,1", "9,2", "18446744073709551615,2"] {
-        check(hostile(map), Err("invalid sparse file map"));
+        assert_unpack_result(hostile(map), Err("invalid sparse file map"));
     }
-    check(hostile("0,1,5,1"), Ok(()));
+    assert_unpack_result(hostile("0,1,5,1"), Ok(()));
 }
 
 #[test]

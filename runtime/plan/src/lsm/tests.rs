@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn policy() -> Selinux {
+fn test_selinux_policy() -> Selinux {
     Selinux {
         process: SelinuxContext::parse("system_u:system_r:container_t:s0"),
         file: SelinuxContext::parse("system_u:object_r:container_file_t:s0"),
@@ -11,7 +11,7 @@ fn policy() -> Selinux {
 
 fn compute_labels(host: &Selinux, options: &[&str]) -> Result<Option<(String, String)>, String> {
     let options: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
-    let labels = labels(host, &options, || Some("s0:c1,c2".to_owned()));
+    let labels = compute_selinux_labels(host, &options, || Some("s0:c1,c2".to_owned()));
     labels
         .map(|labels| labels.map(|labels| (labels.process, labels.mount)))
         .map_err(|error| error.to_string())
@@ -85,7 +85,11 @@ fn options_change_labels() {
         ),
     ] {
         let expected = Some((process.to_owned(), mount.to_owned()));
-        assert_eq!(compute_labels(&policy(), options), Ok(expected), "{options:?}");
+        assert_eq!(
+            compute_labels(&test_selinux_policy(), options),
+            Ok(expected),
+            "{options:?}"
+        );
     }
 }
 
@@ -102,12 +106,12 @@ fn invalid_label_options_are_rejected() {
         "Type:x",
     ] {
         let expected = format!("invalid --security-opt 2: \"label={option}\"");
-        assert_eq!(compute_labels(&policy(), &[option]), Err(expected));
+        assert_eq!(compute_labels(&test_selinux_policy(), &[option]), Err(expected));
     }
 }
 
 #[test]
-fn policies_without_containers_or_levels() {
+fn handles_selinux_policies_without_container_contexts_or_mcs_levels() {
     let none = Selinux::default();
     assert_eq!(compute_labels(&none, &[]), Ok(None));
     assert_eq!(compute_labels(&none, &["disable"]), Ok(None));
@@ -120,7 +124,7 @@ fn policies_without_containers_or_levels() {
         compute_labels(&flat, &[]),
         Ok(Some(("u:r:t".to_owned(), "u:o:f".to_owned())))
     );
-    assert_eq!(file_label("u:o:f", Relabel::Shared), "u:o:f");
+    assert_eq!(file_label("u:o:f", RelabelMode::Shared), "u:o:f");
 }
 
 #[test]
@@ -149,23 +153,23 @@ fn mcs_levels_are_unique_category_pairs() {
 #[test]
 fn label_is_copied_from_another_container() {
     let label = "u:r:t:s0:c3,c4";
-    let options = options_for_label(label);
+    let options = label_to_security_options(label);
     let options: Vec<&str> = options.iter().map(|option| option.as_str()).collect();
-    let (process, mount) = compute_labels(&policy(), &options).unwrap().unwrap();
+    let (process, mount) = compute_labels(&test_selinux_policy(), &options).unwrap().unwrap();
     assert_eq!(
         (process.as_str(), mount.as_str()),
         (label, "u:object_r:container_file_t:s0:c3,c4")
     );
-    assert_eq!(level_of(label).as_deref(), Some("s0:c3,c4"));
-    assert!(options_for_label("").is_empty());
+    assert_eq!(parse_mcs_level(label).as_deref(), Some("s0:c3,c4"));
+    assert!(label_to_security_options("").is_empty());
 }
 
 #[test]
 fn relabeling_modes_and_protected_host_paths() {
     let label = "u:o:f:s0:c3,c4";
-    assert_eq!(file_label(label, Relabel::Private), label);
-    assert_eq!(file_label(label, Relabel::Shared), "u:o:f:s0");
-    for never in NEVER_RELABELLED {
+    assert_eq!(file_label(label, RelabelMode::Private), label);
+    assert_eq!(file_label(label, RelabelMode::Shared), "u:o:f:s0");
+    for never in RELABEL_PROTECTED_PATHS {
         assert!(!may_be_relabelled(Path::new(never)), "{never}");
     }
     for path in ["/srv/data", "/home/me/work", "/etc/app", "/var/lib/app"] {

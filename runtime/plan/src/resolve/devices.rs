@@ -10,15 +10,15 @@ use crate::step::{DeviceKind, DeviceRule};
 /// Maximum devices, and device rules, per container. The cgroup v2 BPF program holds about this many.
 const MAX_DEVICES: usize = 128;
 
-pub(super) fn device_requests(host: &HostConfig) -> Result<Vec<DeviceRequest>, PlanError> {
+pub(super) fn resolve_device_requests(host: &HostConfig) -> Result<Vec<DeviceRequest>, PlanError> {
     let requested = host.devices.as_deref().unwrap_or_default();
     if requested.len() > MAX_DEVICES {
         return Err(PlanError::Limit("too many devices: the limit is 128"));
     }
-    requested.iter().map(device_request).collect()
+    requested.iter().map(parse_device_mapping).collect()
 }
 
-fn device_request(mapping: &DeviceMapping) -> Result<DeviceRequest, PlanError> {
+fn parse_device_mapping(mapping: &DeviceMapping) -> Result<DeviceRequest, PlanError> {
     let path = |text: &str| {
         normalize_absolute_path(text).ok_or_else(|| PlanError::Invalid {
             option: "device path",

@@ -3,7 +3,7 @@
 use berth_wire::docker::HostConfig;
 
 use crate::error::PlanError;
-use crate::spec::{Dns, ExtraHost, Network};
+use crate::spec::{DnsOverrides, ExtraHost, Network};
 
 /// Maximum entries in each DNS or extra hosts list.
 const MAX_ENTRIES: usize = 1024;
@@ -12,7 +12,7 @@ const MAX_ENTRIES: usize = 1024;
 const HOST_GATEWAY: &str = "host-gateway";
 
 /// Parses `name:address` entries. The address may contain colons.
-pub(super) fn extra_hosts(requested: &[String], network: Network) -> Result<Vec<ExtraHost>, PlanError> {
+pub(super) fn parse_extra_hosts(requested: &[String], network: Network) -> Result<Vec<ExtraHost>, PlanError> {
     check_entry_limit(requested)?;
     let parse_entry = |text: &String| {
         let invalid = |reason| PlanError::Invalid {
@@ -23,7 +23,7 @@ pub(super) fn extra_hosts(requested: &[String], network: Network) -> Result<Vec<
         let (name, address) = text
             .split_once([':', '='])
             .ok_or_else(|| invalid("the address is missing"))?;
-        if !is_token(name) || name.contains('#') {
+        if !is_printable_token(name) || name.contains('#') {
             return Err(invalid("the name is empty or contains whitespace"));
         }
         if address == HOST_GATEWAY {
@@ -50,7 +50,7 @@ pub(super) fn extra_hosts(requested: &[String], network: Network) -> Result<Vec<
     requested.iter().map(parse_entry).collect()
 }
 
-pub(super) fn resolve(host: &HostConfig) -> Result<Dns, PlanError> {
+pub(super) fn resolve_dns_options(host: &HostConfig) -> Result<DnsOverrides, PlanError> {
     let server = |text: &String| {
         text.parse().map_err(|_| PlanError::Invalid {
             option: "Dns",
@@ -60,7 +60,7 @@ pub(super) fn resolve(host: &HostConfig) -> Result<Dns, PlanError> {
     };
     let servers = host.dns.as_deref().unwrap_or_default();
     check_entry_limit(servers)?;
-    Ok(Dns {
+    Ok(DnsOverrides {
         servers: servers.iter().map(server).collect::<Result<_, _>>()?,
         search: validate_tokens("DnsSearch", host.dns_search.as_deref())?,
         options: validate_tokens("DnsOptions", host.dns_options.as_deref())?,
@@ -70,7 +70,7 @@ pub(super) fn resolve(host: &HostConfig) -> Result<Dns, PlanError> {
 fn validate_tokens(option: &'static str, requested: Option<&[String]>) -> Result<Vec<String>, PlanError> {
     let requested = requested.unwrap_or_default();
     check_entry_limit(requested)?;
-    match requested.iter().find(|text| !is_token(text)) {
+    match requested.iter().find(|text| !is_printable_token(text)) {
         None => Ok(requested.to_vec()),
         Some(text) => Err(PlanError::Invalid {
             option,
@@ -80,7 +80,7 @@ fn validate_tokens(option: &'static str, requested: Option<&[String]>) -> Result
     }
 }
 
-fn is_token(text: &str) -> bool {
+fn is_printable_token(text: &str) -> bool {
     !text.is_empty() && !text.contains(|ch: char| ch.is_whitespace() || ch.is_control())
 }
 

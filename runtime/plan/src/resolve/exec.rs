@@ -3,10 +3,10 @@
 use berth_wire::docker::{ExecConfig, ExecStart};
 
 use super::mounts::normalize_absolute_path;
-use super::{process, terminal_size};
+use super::{parse_terminal_size, process};
 use crate::error::PlanError;
 use crate::spec::{ExecSpec, Spec};
-use crate::step::Stdin;
+use crate::step::StdinMode;
 
 /// Validates an exec request and fills in defaults. The start request's terminal size takes precedence, being
 /// more recent.
@@ -32,13 +32,13 @@ pub fn resolve_exec(config: &ExecConfig, start: &ExecStart, id: &str, spec: &Spe
         user: Some(config.user.clone()).filter(|user| !user.is_empty()),
         working_dir,
         stdin: match (config.attach_stdin, config.tty) {
-            (false, _) => Stdin::Null,
-            (true, false) => Stdin::Once,
-            (true, true) => Stdin::Open,
+            (false, _) => StdinMode::Null,
+            (true, false) => StdinMode::Once,
+            (true, true) => StdinMode::Open,
         },
         terminal: config
             .tty
-            .then(|| terminal_size(size.map_or(&[], |size| size.as_slice()))),
+            .then(|| parse_terminal_size(size.map_or(&[], |size| size.as_slice()))),
         privileged: config.privileged,
     })
 }

@@ -6,10 +6,10 @@ use super::sharing::{NamespaceModes, ResolveContext};
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::lsm::{self, SelinuxLabels};
-use crate::spec::{Ipc, NamespaceMode};
+use crate::spec::{IpcMode, NamespaceMode};
 
 /// Returns the container's SELinux labels, or `None` if SELinux is disabled.
-pub(super) fn resolve(
+pub(super) fn resolve_selinux_labels(
     host: &HostConfig,
     shared: &NamespaceModes,
     features: &HostFeatures,
@@ -20,7 +20,7 @@ pub(super) fn resolve(
         return Ok(None);
     };
     let options = label_options(host, shared, context)?;
-    lsm::labels(selinux, &options, || lsm::find_unused_mcs_level(id, &context.levels))
+    lsm::compute_selinux_labels(selinux, &options, || lsm::find_unused_mcs_level(id, &context.levels))
 }
 
 /// Returns the `label=` security options. By default, a container that shares another's PID or IPC namespace
@@ -39,7 +39,7 @@ fn label_options(
     if !requested.is_empty() {
         return Ok(requested);
     }
-    if host.privileged || shared.processes == NamespaceMode::Host || shared.ipc == Ipc::Host {
+    if host.privileged || shared.processes == NamespaceMode::Host || shared.ipc == IpcMode::Host {
         return Ok(vec!["disable".to_owned()]);
     }
     let label = |id: &String| context.labels.get(id).filter(|label| !label.is_empty());
@@ -48,8 +48,8 @@ fn label_options(
         NamespaceMode::Own | NamespaceMode::Host => None,
     };
     let memory = match &shared.ipc {
-        Ipc::Container(id) => label(id),
-        Ipc::Private | Ipc::Shareable | Ipc::WithoutMemory | Ipc::Host => None,
+        IpcMode::Container(id) => label(id),
+        IpcMode::Private | IpcMode::Shareable | IpcMode::WithoutMemory | IpcMode::Host => None,
     };
     match (processes, memory) {
         (Some(one), Some(other)) if one != other => Err(PlanError::Limit(
@@ -57,7 +57,7 @@ fn label_options(
         )),
         (one, other) => Ok(one
             .or(other)
-            .map(|label| lsm::options_for_label(label))
+            .map(|label| lsm::label_to_security_options(label))
             .unwrap_or_default()),
     }
 }

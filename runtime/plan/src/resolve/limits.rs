@@ -3,7 +3,7 @@
 use berth_wire::docker::{HostConfig, Ulimit};
 
 use crate::error::PlanError;
-use crate::host_features::{HostFeatures, IoWeight};
+use crate::host_features::{HostFeatures, IoWeightFile};
 use crate::spec::{CpuQuota, Limits};
 use crate::step::Rlimit;
 
@@ -17,19 +17,19 @@ const DEFAULT_CPU_PERIOD: u64 = 100_000;
 const VALID_CPU_PERIODS: std::ops::RangeInclusive<u64> = 1_000..=1_000_000;
 
 /// The kernel's smallest quota, in microseconds.
-const MIN_QUOTA: u64 = 1_000;
+const MIN_CPU_QUOTA_MICROS: u64 = 1_000;
 
 const NANOS_PER_CPU: i64 = 1_000_000_000;
 const NANOS_PER_MICRO: u64 = 1_000;
 
-const MAX_SHARES: u64 = 262_144;
+const MAX_CPU_SHARES: u64 = 262_144;
 
 /// Maximum length of `CgroupParent` in bytes, leaving space for the mount point and container ID within the
 /// kernel's path limit.
-const MAX_CGROUP_PARENT: usize = 512;
+const MAX_CGROUP_PARENT_BYTES: usize = 512;
 
 /// The kernel's limit for one cgroup path component, in bytes.
-const MAX_CGROUP_NAME: usize = 255;
+const MAX_CGROUP_NAME_BYTES: usize = 255;
 
 /// Ulimit names and their `RLIMIT_*` numbers.
 const RLIMIT_RESOURCES: [(&str, u32); 15] = [
@@ -50,7 +50,7 @@ const RLIMIT_RESOURCES: [(&str, u32); 15] = [
     ("rttime", 15),
 ];
 
-pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Limits, PlanError> {
+pub(super) fn resolve_limits(host: &HostConfig, features: &HostFeatures) -> Result<Limits, PlanError> {
     let memory = optional_byte_limit(host.memory)?;
     if memory.is_some_and(|memory| memory < MIN_MEMORY) {
         return Err(PlanError::Limit("Minimum memory limit allowed is 6MB"));
@@ -78,9 +78,9 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Limi
         oom_kill_disable: host.oom_kill_disable == Some(true),
         cpu_shares: resolve_cpu_shares(host.cpu_shares)?,
         cpu_quota: resolve_cpu_quota(host, features)?,
-        cpuset_cpus: cpuset("cpus", &host.cpuset_cpus, &features.cpu_list)?,
-        cpuset_mems: cpuset("mems", &host.cpuset_mems, &features.node_list)?,
-        io_weight: io_weight(host.blkio_weight, features)?,
+        cpuset_cpus: resolve_cpuset("cpus", &host.cpuset_cpus, &features.cpu_list)?,
+        cpuset_mems: resolve_cpuset("mems", &host.cpuset_mems, &features.node_list)?,
+        io_weight: resolve_io_weight(host.blkio_weight, features)?,
         // Zero or a negative value means unlimited.
         pids: host
             .pids_limit
@@ -144,13 +144,13 @@ fn optional_byte_limit(requested: i64) -> Result<Option<u64>, PlanError> {
 fn resolve_cpu_shares(requested: i64) -> Result<Option<u64>, PlanError> {
     match u64::try_from(requested) {
         Ok(0) => Ok(None),
-        Ok(shares) if (2..=MAX_SHARES).contains(&shares) => Ok(Some(shares)),
+        Ok(shares) if (2..=MAX_CPU_SHARES).contains(&shares) => Ok(Some(shares)),
         _ => Err(PlanError::Limit("invalid CPU shares: the range is from 2 to 262144")),
     }
 }
 
 /// Validates the block I/O weight. Without kernel support it is ignored and the client gets a warning.
-fn io_weight(requested: u16, features: &HostFeatures) -> Result<Option<(IoWeight, u16)>, PlanError> {
+fn resolve_io_weight(requested: u16, features: &HostFeatures) -> Result<Option<(IoWeightFile, u16)>, PlanError> {
     match (requested, features.io_weight) {
         (0, _) | (_, None) => Ok(None),
         (10..=1000, Some(file)) => Ok(Some((file, requested))),
@@ -175,7 +175,7 @@ fn resolve_cpu_quota(host: &HostConfig, features: &HostFeatures) -> Result<Optio
             ))?,
     };
     let quota = u64::try_from(host.cpu_quota).ok().filter(|quota| *quota > 0);
-    if quota.is_some_and(|quota| quota < MIN_QUOTA) {
+    if quota.is_some_and(|quota| quota < MIN_CPU_QUOTA_MICROS) {
         return Err(PlanError::Limit("CPU cfs quota can not be less than 1ms (i.e. 1000)"));
     }
     require_cpu_quota(features)?;
@@ -219,7 +219,7 @@ fn require_cpu_quota(features: &HostFeatures) -> Result<(), PlanError> {
 }
 
 /// Validates a cpuset list against the CPUs or memory nodes available on the host.
-fn cpuset(kind: &'static str, text: &str, host_list: &str) -> Result<Option<String>, PlanError> {
+fn resolve_cpuset(kind: &'static str, text: &str, host_list: &str) -> Result<Option<String>, PlanError> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -254,7 +254,7 @@ fn parse_ranges(text: &str) -> Option<Vec<std::ops::RangeInclusive<u16>>> {
     text.split(',').map(span).collect()
 }
 
-pub(super) fn rlimits(requested: &[Ulimit]) -> Result<Vec<Rlimit>, PlanError> {
+pub(super) fn resolve_ulimits(requested: &[Ulimit]) -> Result<Vec<Rlimit>, PlanError> {
     // For duplicate names the last wins, as with `--ulimit`.
     let mut limits = std::collections::BTreeMap::new();
     for Ulimit { name, soft, hard } in requested {
@@ -262,8 +262,8 @@ pub(super) fn rlimits(requested: &[Ulimit]) -> Result<Vec<Rlimit>, PlanError> {
         let (_, resource) = known.ok_or_else(|| PlanError::UlimitType(name.clone()))?;
         let limit = Rlimit {
             resource: *resource,
-            soft: rlimit(name, *soft)?,
-            hard: rlimit(name, *hard)?,
+            soft: parse_ulimit_value(name, *soft)?,
+            hard: parse_ulimit_value(name, *hard)?,
         };
         if limit.soft > limit.hard {
             return Err(PlanError::UlimitRange {
@@ -277,7 +277,7 @@ pub(super) fn rlimits(requested: &[Ulimit]) -> Result<Vec<Rlimit>, PlanError> {
 }
 
 /// Converts a ulimit value; -1 means unlimited.
-fn rlimit(name: &str, value: i64) -> Result<u64, PlanError> {
+fn parse_ulimit_value(name: &str, value: i64) -> Result<u64, PlanError> {
     match value {
         -1 => Ok(u64::MAX),
         value => u64::try_from(value).map_err(|_| PlanError::Invalid {
@@ -291,7 +291,7 @@ fn rlimit(name: &str, value: i64) -> Result<u64, PlanError> {
 /// Validates `CgroupParent` and strips the leading slash; `None` means the engine's default. The path always
 /// starts at the hierarchy root. Docker instead resolves a relative path against the daemon's cgroup, which
 /// differs per hierarchy.
-pub(super) fn cgroup_parent(requested: &str) -> Result<Option<String>, PlanError> {
+pub(super) fn resolve_cgroup_parent(requested: &str) -> Result<Option<String>, PlanError> {
     let invalid = |reason| PlanError::Invalid {
         option: "CgroupParent",
         value: requested.to_owned(),
@@ -302,7 +302,7 @@ pub(super) fn cgroup_parent(requested: &str) -> Result<Option<String>, PlanError
         "/" => return Ok(Some(String::new())),
         _ => {}
     }
-    if requested.len() > MAX_CGROUP_PARENT {
+    if requested.len() > MAX_CGROUP_PARENT_BYTES {
         return Err(invalid("longer than 512 bytes"));
     }
     let path = requested.strip_prefix('/').unwrap_or(requested);
@@ -316,14 +316,14 @@ pub(super) fn cgroup_parent(requested: &str) -> Result<Option<String>, PlanError
                 "only letters, digits, '_', '.', '-', '@' and ':' are allowed between the slashes",
             ));
         }
-        if name.len() > MAX_CGROUP_NAME {
+        if name.len() > MAX_CGROUP_NAME_BYTES {
             return Err(invalid("a name in it is longer than 255 bytes"));
         }
     }
     Ok(Some(path.to_owned()))
 }
 
-pub(super) fn oom_score_adj(value: i64) -> Result<i32, PlanError> {
+pub(super) fn validate_oom_score_adj(value: i64) -> Result<i32, PlanError> {
     i32::try_from(value)
         .ok()
         .filter(|value| (-1000..=1000).contains(value))

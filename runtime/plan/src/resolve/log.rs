@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use berth_wire::docker::HostConfig;
 
 use crate::error::PlanError;
-use crate::spec::Log;
+use crate::spec::LogSettings;
 use crate::step::LogLimit;
 
 /// Upper limit for `max-file`, so that a reader can open all log files at once.
@@ -23,9 +23,9 @@ const METADATA_OPTIONS: [&str; 5] = ["env", "env-regex", "labels", "labels-regex
 /// Options specific to the syslog driver.
 const SYSLOG_OPTIONS: [&str; 3] = ["syslog-address", "syslog-facility", "syslog-format"];
 
-pub(super) fn resolve(host: &HostConfig) -> Result<Log, PlanError> {
+pub(super) fn resolve_log_config(host: &HostConfig) -> Result<LogSettings, PlanError> {
     let options = &host.log_config.config;
-    let stored = |limit| Ok(Log { kept: true, limit });
+    let stored = |limit| Ok(LogSettings { kept: true, limit });
     match host.log_config.driver.as_str() {
         "" | "json-file" => stored(rotation_limit("json-file", options, None)?),
         "local" => stored(rotation_limit("local", options, Some(LOCAL_DRIVER_LIMITS))?),
@@ -43,7 +43,7 @@ pub(super) fn resolve(host: &HostConfig) -> Result<Log, PlanError> {
             }
             stored(rotation_limit("syslog", options, Some(LOCAL_DRIVER_LIMITS))?)
         }
-        "none" => Ok(Log {
+        "none" => Ok(LogSettings {
             kept: false,
             limit: None,
         }),
@@ -123,18 +123,18 @@ fn parse_size(text: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn check(text: &str) -> String {
+    fn describe_log_config(text: &str) -> String {
         let host: HostConfig = serde_json::from_str(&format!(r#"{{"LogConfig":{text}}}"#)).expect("a request");
-        match resolve(&host) {
-            Ok(Log { kept: false, .. }) => "none".to_owned(),
-            Ok(Log { limit: None, .. }) => "endless".to_owned(),
-            Ok(Log { limit: Some(limit), .. }) => format!("{} x {}", limit.max_size, limit.max_files),
+        match resolve_log_config(&host) {
+            Ok(LogSettings { kept: false, .. }) => "none".to_owned(),
+            Ok(LogSettings { limit: None, .. }) => "endless".to_owned(),
+            Ok(LogSettings { limit: Some(limit), .. }) => format!("{} x {}", limit.max_size, limit.max_files),
             Err(error) => error.to_string(),
         }
     }
 
     #[test]
-    fn drivers_and_options() {
+    fn resolves_log_drivers_and_rotation_options() {
         for (request, expected) in [
             ("{}", "endless"),
             (r#"{"Type":"none","Config":{"x":"y"}}"#, "none"),
@@ -171,13 +171,13 @@ mod tests {
                 "unknown log opt 'syslog-facility' for journald log driver",
             ),
         ] {
-            assert_eq!(check(request), expected, "{request}");
+            assert_eq!(describe_log_config(request), expected, "{request}");
         }
         for size in ["x", "", "0", "1q", "99999999999999999999g", "1mm"] {
             let request = format!(r#"{{"Config":{{"max-size":"{size}"}}}}"#);
-            assert!(check(&request).contains("not a size"), "{size}");
+            assert!(describe_log_config(&request).contains("not a size"), "{size}");
         }
-        assert!(check(r#"{"Config":{"compress":"x"}}"#).contains("neither true nor false"));
-        assert!(check(r#"{"Type":"syslog","Config":{"syslog-address":"h:1"}}"#).contains("udp://"));
+        assert!(describe_log_config(r#"{"Config":{"compress":"x"}}"#).contains("neither true nor false"));
+        assert!(describe_log_config(r#"{"Type":"syslog","Config":{"syslog-address":"h:1"}}"#).contains("udp://"));
     }
 }

@@ -7,7 +7,7 @@ use berth_wire::docker::{CreateRequest, ImageConfig, Mount, TmpfsOptions};
 
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
-use crate::lsm::{self, Relabel};
+use crate::lsm::{self, RelabelMode};
 use crate::spec::{MountSource, UserMount, VolumeMount};
 use crate::step::{MountFlags, MountOption, Propagation};
 
@@ -15,7 +15,7 @@ use crate::step::{MountFlags, MountOption, Propagation};
 const MAX_MOUNTS: usize = 256;
 
 /// The `/proc` files that may be mounted over: those that lxcfs provides.
-const PROC_FILES: [&str; 8] = [
+const MOUNTABLE_PROC_FILES: [&str; 8] = [
     "cpuinfo",
     "diskstats",
     "loadavg",
@@ -29,9 +29,9 @@ const PROC_FILES: [&str; 8] = [
 /// System mount points that only a bind mount from the host may replace.
 const SYSTEM_MOUNT_POINTS: [&str; 3] = ["/dev", "/dev/pts", "/sys"];
 
-const PROC: &str = "/proc";
+const PROC_PATH: &str = "/proc";
 
-pub(super) fn resolve(
+pub(super) fn resolve_user_mounts(
     request: &CreateRequest,
     image: &ImageConfig,
     features: &HostFeatures,
@@ -44,7 +44,10 @@ pub(super) fn resolve(
         .iter()
         .flatten()
         .map(|requested| resolve_mount(requested, features));
-    let tmpfs = host.tmpfs.iter().map(|(path, options)| tmpfs(path, options));
+    let tmpfs = host
+        .tmpfs
+        .iter()
+        .map(|(path, options)| parse_tmpfs_mount(path, options));
     let mut mounts = Vec::new();
     let mut targets = BTreeSet::new();
     for mount in binds.chain(listed).chain(tmpfs) {
@@ -127,11 +130,11 @@ fn validate_target_for(text: &str, host_path: Option<&Path>) -> Result<PathBuf, 
     if host_path.is_none() && SYSTEM_MOUNT_POINTS.iter().any(|system| path == Path::new(system)) {
         return Err(invalid("it is a system directory"));
     }
-    if path == Path::new(PROC) && host_path == Some(Path::new(PROC)) {
+    if path == Path::new(PROC_PATH) && host_path == Some(Path::new(PROC_PATH)) {
         return Ok(path);
     }
-    let under_proc = path.strip_prefix(PROC).ok();
-    if under_proc.is_some_and(|rest| !PROC_FILES.iter().any(|file| rest == Path::new(file))) {
+    let under_proc = path.strip_prefix(PROC_PATH).ok();
+    if under_proc.is_some_and(|rest| !MOUNTABLE_PROC_FILES.iter().any(|file| rest == Path::new(file))) {
         return Err(invalid("nothing can be mounted on /proc or below it"));
     }
     Ok(path)
@@ -186,7 +189,7 @@ fn parse_bind(text: &str, features: &HostFeatures) -> Result<UserMount, PlanErro
             read_only_below: true,
         },
         None => MountSource::Volume(VolumeMount {
-            name: volume_name(source)?,
+            name: validate_volume_name(source)?,
             anonymous: false,
             copy: options.copy,
             labels: BTreeMap::new(),
@@ -206,7 +209,7 @@ struct BindMode {
     read_only: bool,
     copy: bool,
     propagation: Propagation,
-    relabel: Option<Relabel>,
+    relabel: Option<RelabelMode>,
 }
 
 /// The default mount propagation. A path that contains or is inside the engine's data directory uses slave
@@ -240,9 +243,9 @@ fn parse_bind_mode(text: &str, host_path: Option<&Path>, features: &HostFeatures
             // SELinux relabeling; ignored when SELinux is disabled.
             "z" | "Z" => {
                 let relabel_mode = if option == "z" {
-                    Relabel::Shared
+                    RelabelMode::Shared
                 } else {
-                    Relabel::Private
+                    RelabelMode::Private
                 };
                 mode.relabel = features.selinux.is_some().then_some(relabel_mode);
                 &mut label
@@ -281,12 +284,12 @@ fn parse_propagation(name: &str) -> Option<Propagation> {
 ///
 /// # Errors
 /// If the name is too short, too long or has invalid characters.
-pub fn volume_name(text: &str) -> Result<String, PlanError> {
+pub fn validate_volume_name(text: &str) -> Result<String, PlanError> {
     /// The kernel's limit for the name of a directory.
-    const MAX_NAME_BYTES: usize = 255;
+    const MAX_VOLUME_NAME_BYTES: usize = 255;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
     let first = text.bytes().next().is_some_and(|byte| byte.is_ascii_alphanumeric());
-    if !first || !text.bytes().all(is_allowed) || text.len() > MAX_NAME_BYTES {
+    if !first || !text.bytes().all(is_allowed) || text.len() > MAX_VOLUME_NAME_BYTES {
         return Err(PlanError::VolumeName(text.to_owned()));
     }
     if text.len() < 2 {
@@ -335,8 +338,8 @@ fn resolve_mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, Pl
     let mut flags = mount_flags(mount.read_only);
     let source = match mount.kind.as_str() {
         "bind" if mount.source.is_empty() => return Err(invalid("field Source must not be empty")),
-        "bind" => host_source(mount, features)?,
-        "volume" => volume_source(mount)?,
+        "bind" => resolve_bind_source(mount, features)?,
+        "volume" => resolve_volume_source(mount)?,
         "tmpfs" => {
             if !mount.source.is_empty() {
                 return Err(invalid("field Source must not be specified"));
@@ -345,7 +348,7 @@ fn resolve_mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, Pl
                 read_only: mount.read_only,
                 ..crate::mounts::system_mount_flags()
             };
-            let options = tmpfs_options(&mount.tmpfs_options.clone().unwrap_or_default())?;
+            let options = resolve_tmpfs_options(&mount.tmpfs_options.clone().unwrap_or_default())?;
             MountSource::Tmpfs { options }
         }
         _ => return Err(invalid("mount type unknown")),
@@ -358,7 +361,7 @@ fn resolve_mount(mount: &Mount, features: &HostFeatures) -> Result<UserMount, Pl
     })
 }
 
-fn host_source(mount: &Mount, features: &HostFeatures) -> Result<MountSource, PlanError> {
+fn resolve_bind_source(mount: &Mount, features: &HostFeatures) -> Result<MountSource, PlanError> {
     let options = mount.bind_options.clone().unwrap_or_default();
     let path = normalize_absolute_path(&mount.source)
         .ok_or_else(|| mount_error(&mount.kind, PlanError::MountPath(mount.source.clone())))?;
@@ -383,7 +386,7 @@ fn host_source(mount: &Mount, features: &HostFeatures) -> Result<MountSource, Pl
     })
 }
 
-fn volume_source(mount: &Mount) -> Result<MountSource, PlanError> {
+fn resolve_volume_source(mount: &Mount) -> Result<MountSource, PlanError> {
     let options = mount.volume_options.clone().unwrap_or_default();
     let driver = options.driver_config.unwrap_or_default();
     if !["", "local"].contains(&driver.name.as_str()) {
@@ -399,7 +402,7 @@ fn volume_source(mount: &Mount) -> Result<MountSource, PlanError> {
     Ok(MountSource::Volume(VolumeMount {
         name: match mount.source.as_str() {
             "" => String::new(),
-            name => volume_name(name)?,
+            name => validate_volume_name(name)?,
         },
         anonymous: mount.source.is_empty(),
         copy: !options.no_copy,
@@ -408,7 +411,7 @@ fn volume_source(mount: &Mount) -> Result<MountSource, PlanError> {
     }))
 }
 
-fn tmpfs_options(requested: &TmpfsOptions) -> Result<Vec<MountOption>, PlanError> {
+fn resolve_tmpfs_options(requested: &TmpfsOptions) -> Result<Vec<MountOption>, PlanError> {
     let mut options = Vec::new();
     if requested.size_bytes < 0 {
         return Err(PlanError::Limit("the size of a tmpfs can not be negative"));
@@ -423,7 +426,7 @@ fn tmpfs_options(requested: &TmpfsOptions) -> Result<Vec<MountOption>, PlanError
 }
 
 /// Converts an entry of `HostConfig.Tmpfs`, with options in `mount -o` syntax.
-fn tmpfs(path: &str, text: &str) -> Result<UserMount, PlanError> {
+fn parse_tmpfs_mount(path: &str, text: &str) -> Result<UserMount, PlanError> {
     let mut flags = crate::mounts::system_mount_flags();
     let mut options = Vec::new();
     for option in text.split(',').filter(|option| !option.is_empty()) {
@@ -438,7 +441,7 @@ fn tmpfs(path: &str, text: &str) -> Result<UserMount, PlanError> {
             "noexec" => flags.noexec = true,
             "strictatime" => flags.strictatime = true,
             "relatime" | "defaults" => flags.strictatime = false,
-            _ => options.push(tmpfs_option(option).ok_or_else(|| PlanError::TmpfsOption(option.to_owned()))?),
+            _ => options.push(parse_tmpfs_option(option).ok_or_else(|| PlanError::TmpfsOption(option.to_owned()))?),
         }
     }
     Ok(UserMount {
@@ -449,7 +452,7 @@ fn tmpfs(path: &str, text: &str) -> Result<UserMount, PlanError> {
     })
 }
 
-fn tmpfs_option(option: &str) -> Option<MountOption> {
+fn parse_tmpfs_option(option: &str) -> Option<MountOption> {
     let (key, value) = option.split_once('=')?;
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let is_valid = match key {

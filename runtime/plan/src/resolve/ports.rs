@@ -14,11 +14,11 @@ use crate::step::Protocol;
 const MAX_RESERVED_PORTS: usize = 4096;
 
 /// Maximum published ports per container and IP family: all TCP and UDP ports.
-const MAX_PUBLISHED: usize = 2 * 65_535;
+const MAX_PUBLISHED_PORTS: usize = 2 * 65_535;
 
 /// Returns the port bindings, sorted by container port. Only bridge networking has any; the `host` and `none`
 /// modes publish nothing.
-pub(super) fn resolve(
+pub(super) fn resolve_port_bindings(
     request: &CreateRequest,
     image: &ImageConfig,
     network: Network,
@@ -33,7 +33,7 @@ pub(super) fn resolve(
         let (container_port, protocol) = parse_single_port("PortBindings", key)?;
         let list = ports.entry((container_port, protocol)).or_default();
         for PortBinding { host_ip, host_port } in bindings.iter().flatten() {
-            let (host_port, last_port) = self::host_port(host_port)?;
+            let (host_port, last_port) = self::parse_host_port_range(host_port)?;
             for host_ip in parse_host_ips(host_ip)? {
                 list.push(PublishedPort {
                     container_port,
@@ -66,7 +66,7 @@ pub(super) fn resolve(
             list
         })
         .collect();
-    if max_per_family(&published) > MAX_PUBLISHED {
+    if max_per_family(&published) > MAX_PUBLISHED_PORTS {
         return Err(PlanError::Limit("too many published ports: the limit is 131070"));
     }
     if max_per_family(&published) <= MAX_RESERVED_PORTS {
@@ -152,7 +152,7 @@ fn parse_port_number(text: &str) -> Option<u16> {
 }
 
 /// Parses a host port or port range into `(first, last)`; `last` is 0 for a single port.
-fn host_port(text: &str) -> Result<(u16, u16), PlanError> {
+fn parse_host_port_range(text: &str) -> Result<(u16, u16), PlanError> {
     if text.is_empty() {
         return Ok((0, 0));
     }

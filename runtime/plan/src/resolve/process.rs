@@ -6,17 +6,17 @@ use std::path::PathBuf;
 use berth_wire::docker::{ContainerConfig, ImageConfig, Words};
 use berth_wire::signal;
 
-use super::HOSTNAME_DIGITS;
+use super::DEFAULT_HOSTNAME_LEN;
 use super::mounts::normalize_absolute_path;
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
-use crate::spec::{Ipc, Network};
+use crate::spec::{IpcMode, Network};
 
 /// The default `PATH` of a container.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The kernel's limit for host and domain names, in bytes.
-const NAME_LIMIT: usize = 64;
+const MAX_UTS_NAME_BYTES: usize = 64;
 
 /// The `kernel.*` sysctls that are namespaced, and therefore allowed.
 const NAMESPACED_SYSCTLS: [&str; 9] = [
@@ -33,7 +33,7 @@ const NAMESPACED_SYSCTLS: [&str; 9] = [
 
 /// Builds argv from `Entrypoint` and `Cmd`. Overriding the entrypoint also discards the image's `Cmd`; `[""]`
 /// clears the entrypoint.
-pub(super) fn command(config: &ContainerConfig, image: &ImageConfig) -> Result<Vec<String>, PlanError> {
+pub(super) fn resolve_argv(config: &ContainerConfig, image: &ImageConfig) -> Result<Vec<String>, PlanError> {
     let non_empty = |args: &Option<Words>| args.clone().filter(|args| !args.0.is_empty());
     let (mut entrypoint, mut arguments) = (non_empty(&config.entrypoint), non_empty(&config.cmd));
     if entrypoint.is_none() {
@@ -55,7 +55,7 @@ pub(super) fn command(config: &ContainerConfig, image: &ImageConfig) -> Result<V
 }
 
 /// Builds the environment: defaults, the request's variables, then image variables that the request does not override.
-pub(super) fn environment(
+pub(super) fn build_environment(
     config: &ContainerConfig,
     image: &ImageConfig,
     hostname: &str,
@@ -93,7 +93,7 @@ pub(super) fn merge_env(env: &[String], overrides: &[String]) -> Result<Vec<Stri
     Ok(env)
 }
 
-pub(super) fn working_dir(config: &ContainerConfig, image: &ImageConfig) -> Result<PathBuf, PlanError> {
+pub(super) fn resolve_working_dir(config: &ContainerConfig, image: &ImageConfig) -> Result<PathBuf, PlanError> {
     let path = match (config.working_dir.as_str(), image.working_dir.as_str()) {
         ("", "") => "/",
         ("", path) | (path, _) => path,
@@ -102,21 +102,21 @@ pub(super) fn working_dir(config: &ContainerConfig, image: &ImageConfig) -> Resu
 }
 
 /// The requested hostname. Defaults to the short container ID, or to the host's name on the host network.
-pub(super) fn hostname(
+pub(super) fn resolve_hostname(
     requested: &str,
     network: Network,
     id: &str,
     features: &HostFeatures,
 ) -> Result<String, PlanError> {
     if requested.is_empty() {
-        let digits = || id.chars().take(HOSTNAME_DIGITS).collect();
+        let digits = || id.chars().take(DEFAULT_HOSTNAME_LEN).collect();
         let host = (network == Network::Host).then(|| features.hostname.clone());
         return Ok(host.filter(|name| !name.is_empty()).unwrap_or_else(digits));
     }
     validate_uts_name("Hostname", requested)
 }
 
-pub(super) fn domainname(requested: &str) -> Result<String, PlanError> {
+pub(super) fn resolve_domainname(requested: &str) -> Result<String, PlanError> {
     if requested.is_empty() {
         return Ok(String::new());
     }
@@ -129,7 +129,7 @@ fn validate_uts_name(option: &'static str, requested: &str) -> Result<String, Pl
         value: requested.to_owned(),
         reason,
     };
-    if requested.len() > NAME_LIMIT {
+    if requested.len() > MAX_UTS_NAME_BYTES {
         return Err(invalid("longer than 64 bytes"));
     }
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
@@ -140,7 +140,7 @@ fn validate_uts_name(option: &'static str, requested: &str) -> Result<String, Pl
 }
 
 /// The stop signal's number, or 0 if none is configured.
-pub(super) fn stop_signal(config: &ContainerConfig, image: &ImageConfig) -> Result<u8, PlanError> {
+pub(super) fn resolve_stop_signal(config: &ContainerConfig, image: &ImageConfig) -> Result<u8, PlanError> {
     match (config.stop_signal.as_str(), image.stop_signal.as_str()) {
         ("", "") => Ok(0),
         ("", text) | (text, _) => signal::number(text).ok_or_else(|| PlanError::Signal(text.to_owned())),
@@ -148,10 +148,10 @@ pub(super) fn stop_signal(config: &ContainerConfig, image: &ImageConfig) -> Resu
 }
 
 /// Validates sysctls and converts their names to paths under `/proc/sys`.
-pub(super) fn sysctls(
+pub(super) fn resolve_sysctls(
     requested: &BTreeMap<String, String>,
     network: Network,
-    ipc: &Ipc,
+    ipc: &IpcMode,
     host_uts: bool,
 ) -> Result<Vec<(String, String)>, PlanError> {
     let validate = |(name, value): (&String, &String)| {
@@ -166,7 +166,7 @@ pub(super) fn sysctls(
             return Err(PlanError::HostSysctl(name.clone()));
         }
         let is_uts = name == "kernel.domainname";
-        if !is_network && (if is_uts { host_uts } else { *ipc == Ipc::Host }) {
+        if !is_network && (if is_uts { host_uts } else { *ipc == IpcMode::Host }) {
             return Err(PlanError::SharedSysctl(name.clone()));
         }
         // Some sysctl parsers treat `+` or a newline as the start of another setting.

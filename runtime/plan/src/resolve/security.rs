@@ -36,7 +36,7 @@ const MAX_PATHS: usize = 128;
 
 /// Parsed `SecurityOpt` values.
 #[derive(Debug)]
-pub(super) struct Security {
+pub(super) struct SecurityOptions {
     pub(super) seccomp: bool,
     /// A custom seccomp profile, as JSON.
     pub(super) profile: Option<String>,
@@ -45,8 +45,11 @@ pub(super) struct Security {
     pub(super) apparmor: Option<String>,
 }
 
-pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Security, PlanError> {
-    let mut security = Security {
+pub(super) fn resolve_security_options(
+    host: &HostConfig,
+    features: &HostFeatures,
+) -> Result<SecurityOptions, PlanError> {
+    let mut security = SecurityOptions {
         // Privileged containers have no seccomp filter by default.
         seccomp: !host.privileged,
         profile: None,
@@ -66,10 +69,10 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Secu
             ("seccomp", Some(profile)) => {
                 (security.seccomp, security.profile) = (true, Some(profile.to_owned()));
             }
-            ("apparmor", Some(profile)) => security.apparmor = Some(apparmor(profile, features)?),
+            ("apparmor", Some(profile)) => security.apparmor = Some(validate_apparmor_profile(profile, features)?),
             ("label", Some("disable")) => {}
             // `label=` options are ignored on a host without SELinux, like the `:z` mount option.
-            ("label", Some(label)) if is_label(label) => {
+            ("label", Some(label)) if is_selinux_label_option(label) => {
                 if features.selinux.is_some() && label == "nested" {
                     return Err(PlanError::Unsupported("a nested SELinux label"));
                 }
@@ -92,7 +95,7 @@ pub(super) fn resolve(host: &HostConfig, features: &HostFeatures) -> Result<Secu
 }
 
 /// Validates an AppArmor profile name. `unconfined` is always accepted; any other profile must be loaded.
-fn apparmor(profile: &str, features: &HostFeatures) -> Result<String, PlanError> {
+fn validate_apparmor_profile(profile: &str, features: &HostFeatures) -> Result<String, PlanError> {
     if profile != lsm::UNCONFINED && features.apparmor.is_none() {
         return Err(PlanError::Unsupported("an AppArmor profile on a host without AppArmor"));
     }
@@ -101,21 +104,21 @@ fn apparmor(profile: &str, features: &HostFeatures) -> Result<String, PlanError>
 }
 
 /// The capabilities of the container's root user; all available ones in privileged mode.
-pub(super) fn capabilities(host: &HostConfig, features: &HostFeatures) -> Result<u64, PlanError> {
+pub(super) fn resolve_capabilities(host: &HostConfig, features: &HostFeatures) -> Result<u64, PlanError> {
     if host.privileged {
-        return Ok(capabilities::grantable(features));
+        return Ok(capabilities::grantable_capabilities(features));
     }
     let list = |names: &Option<Words>| names.clone().unwrap_or_default().0;
-    capabilities::resolve(&list(&host.cap_add), &list(&host.cap_drop), features)
+    capabilities::resolve_capability_set(&list(&host.cap_add), &list(&host.cap_drop), features)
 }
 
-fn is_label(label: &str) -> bool {
+fn is_selinux_label_option(label: &str) -> bool {
     let kinds = ["user", "role", "type", "level", "filetype"];
     let (kind, value) = label.split_once(':').unwrap_or((label, ""));
     label == "nested" || (kinds.contains(&kind) && !value.is_empty())
 }
 
-pub(super) fn masked_paths(host: &HostConfig) -> Result<Vec<PathBuf>, PlanError> {
+pub(super) fn resolve_masked_paths(host: &HostConfig) -> Result<Vec<PathBuf>, PlanError> {
     if host.privileged {
         return Ok(Vec::new());
     }
@@ -127,7 +130,7 @@ pub(super) fn masked_paths(host: &HostConfig) -> Result<Vec<PathBuf>, PlanError>
     Ok(paths)
 }
 
-pub(super) fn readonly_paths(host: &HostConfig) -> Result<Vec<PathBuf>, PlanError> {
+pub(super) fn resolve_readonly_paths(host: &HostConfig) -> Result<Vec<PathBuf>, PlanError> {
     if host.privileged {
         return Ok(Vec::new());
     }

@@ -6,7 +6,7 @@ use berth_wire::docker::{CreateRequest, HostConfig};
 
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
-use crate::spec::{Ipc, NamespaceMode, Network};
+use crate::spec::{IpcMode, NamespaceMode, Network};
 
 /// Prefix of namespace modes that reference another container.
 const CONTAINER_PREFIX: &str = "container:";
@@ -30,7 +30,7 @@ pub struct ResolveContext {
 
 impl ResolveContext {
     /// Resolves a container reference to its ID. An unknown reference is returned unchanged.
-    fn id(&self, reference: &str) -> String {
+    fn container_id(&self, reference: &str) -> String {
         self.ids.get(reference).cloned().unwrap_or_else(|| reference.to_owned())
     }
 }
@@ -49,17 +49,20 @@ pub fn referenced_containers(request: &CreateRequest) -> Vec<&str> {
 #[derive(Debug)]
 pub(super) struct NamespaceModes {
     pub(super) processes: NamespaceMode,
-    pub(super) ipc: Ipc,
+    pub(super) ipc: IpcMode,
     pub(super) host_uts: bool,
     pub(super) network_of: Option<String>,
 }
 
-pub(super) fn resolve(request: &CreateRequest, context: &ResolveContext) -> Result<NamespaceModes, PlanError> {
+pub(super) fn resolve_namespace_modes(
+    request: &CreateRequest,
+    context: &ResolveContext,
+) -> Result<NamespaceModes, PlanError> {
     let host = &request.host_config;
     let other = |mode: &str| {
         mode.strip_prefix(CONTAINER_PREFIX)
             .filter(|reference| !reference.is_empty())
-            .map(|reference| context.id(reference))
+            .map(|reference| context.container_id(reference))
     };
     let invalid = |option, value: &str| PlanError::Mode {
         option,
@@ -71,11 +74,11 @@ pub(super) fn resolve(request: &CreateRequest, context: &ResolveContext) -> Resu
         mode => NamespaceMode::Container(other(mode).ok_or_else(|| invalid("PID", mode))?),
     };
     let ipc = match host.ipc_mode.as_str() {
-        "" | "private" => Ipc::Private,
-        "shareable" => Ipc::Shareable,
-        "none" => Ipc::WithoutMemory,
-        "host" => Ipc::Host,
-        mode => Ipc::Container(other(mode).ok_or_else(|| invalid("IPC", mode))?),
+        "" | "private" => IpcMode::Private,
+        "shareable" => IpcMode::Shareable,
+        "none" => IpcMode::WithoutMemory,
+        "host" => IpcMode::Host,
+        mode => IpcMode::Container(other(mode).ok_or_else(|| invalid("IPC", mode))?),
     };
     let host_uts = match host.uts_mode.as_str() {
         "" => false,
@@ -149,7 +152,7 @@ pub(super) fn check_userns_conflicts(
     }
     let other = |id: &str| shared.network_of.as_deref() != Some(id);
     let foreign = matches!(&shared.processes, NamespaceMode::Container(id) if other(id))
-        || matches!(&shared.ipc, Ipc::Container(id) if other(id));
+        || matches!(&shared.ipc, IpcMode::Container(id) if other(id));
     // Only the container whose network namespace is joined needs checking, since PID and IPC namespaces may
     // be shared only with that same container.
     let with_host = shared
@@ -170,7 +173,7 @@ pub(super) fn check_userns_conflicts(
             "cannot share the host PID namespace when user namespaces are enabled",
         ),
         (
-            shared.ipc == Ipc::Host,
+            shared.ipc == IpcMode::Host,
             "cannot share the host's IPC namespace when user namespaces are enabled",
         ),
         (
@@ -190,7 +193,7 @@ pub(super) fn check_userns_conflicts(
 }
 
 /// The requested network mode.
-pub(super) fn network(request: &CreateRequest) -> Result<Network, PlanError> {
+pub(super) fn resolve_network_mode(request: &CreateRequest) -> Result<Network, PlanError> {
     let mode = request.host_config.network_mode.as_str();
     if request.config.network_disabled {
         return Ok(Network::None);

@@ -7,7 +7,7 @@ use berth_wire::docker::{ContainerConfig, CreateRequest, ImageConfig, Words};
 use super::*;
 use crate::host_features::{Architecture, CgroupLayout};
 
-fn features() -> HostFeatures {
+fn test_host_features() -> HostFeatures {
     HostFeatures {
         cgroup: CgroupLayout::V2 {
             mount: PathBuf::from("/cg"),
@@ -36,19 +36,19 @@ fn features() -> HostFeatures {
     }
 }
 
-fn spec(request: &str, features: &HostFeatures) -> Result<Spec, PlanError> {
+fn resolve_request_json(request: &str, features: &HostFeatures) -> Result<Spec, PlanError> {
     let mut request: CreateRequest = serde_json::from_str(request).unwrap();
     request.config.cmd = Some(Words(vec!["true".to_owned()]));
     resolve(&request, &ImageConfig::default(), "abcdef", "name", features)
 }
 
-fn error(request: &str, features: &HostFeatures) -> String {
-    spec(request, features).unwrap_err().to_string()
+fn resolve_error_message(request: &str, features: &HostFeatures) -> String {
+    resolve_request_json(request, features).unwrap_err().to_string()
 }
 
 #[test]
 fn options_unsupported_by_the_host_are_rejected() {
-    let features = features();
+    let features = test_host_features();
     for (request, expected) in [
         (
             r#"{"HostConfig":{"Memory":10000000}}"#,
@@ -71,10 +71,10 @@ fn options_unsupported_by_the_host_are_rejected() {
             "SELinux relabeling of /usr is not allowed",
         ),
     ] {
-        assert_eq!(error(request, &features), expected, "{request}");
+        assert_eq!(resolve_error_message(request, &features), expected, "{request}");
     }
     assert_eq!(
-        spec(r#"{"HostConfig":{"PidsLimit":7}}"#, &features)
+        resolve_request_json(r#"{"HostConfig":{"PidsLimit":7}}"#, &features)
             .unwrap()
             .limits
             .pids,
@@ -87,58 +87,64 @@ fn host_without_seccomp_requires_unconfined() {
     for features in [
         HostFeatures {
             seccomp: false,
-            ..features()
+            ..test_host_features()
         },
         HostFeatures {
             architecture: None,
-            ..features()
+            ..test_host_features()
         },
     ] {
-        assert_eq!(error("{}", &features), PlanError::NoSeccomp.to_string());
+        assert_eq!(resolve_error_message("{}", &features), PlanError::NoSeccomp.to_string());
         let open = r#"{"HostConfig":{"SecurityOpt":["seccomp:unconfined"]}}"#;
-        assert!(!spec(open, &features).unwrap().seccomp);
+        assert!(!resolve_request_json(open, &features).unwrap().seccomp);
     }
 }
 
 #[test]
 fn capabilities_are_limited_by_the_daemon_and_the_kernel() {
-    let set = |request: &str, features: &HostFeatures| spec(request, features).unwrap().capabilities;
+    let set = |request: &str, features: &HostFeatures| resolve_request_json(request, features).unwrap().capabilities;
     let all = r#"{"HostConfig":{"CapAdd":["all"]}}"#;
-    assert_eq!(set("{}", &features()), 0xa804_25fb);
-    assert_eq!(set(all, &features()), 0x1ff_ffff_ffff);
+    assert_eq!(set("{}", &test_host_features()), 0xa804_25fb);
+    assert_eq!(set(all, &test_host_features()), 0x1ff_ffff_ffff);
     let old = HostFeatures {
         last_capability: 37,
-        ..features()
+        ..test_host_features()
     };
     assert_eq!(set(all, &old), 0x3f_ffff_ffff);
     assert_eq!(
-        error(r#"{"HostConfig":{"CapAdd":["BPF"]}}"#, &old),
+        resolve_error_message(r#"{"HostConfig":{"CapAdd":["BPF"]}}"#, &old),
         "capability CAP_BPF cannot be added: the daemon itself does not have it"
     );
     let restricted = HostFeatures {
         bounding: 1,
-        ..features()
+        ..test_host_features()
     };
     assert_eq!(set("{}", &restricted), 1);
     let highest = HostFeatures {
         last_capability: 255,
-        ..features()
+        ..test_host_features()
     };
     assert_eq!(set(all, &highest), u64::MAX);
     // A capability that is both added and dropped is kept. Adding `ALL` grants all but those dropped by name.
     assert_eq!(
         set(
             r#"{"HostConfig":{"CapAdd":["CHOWN"],"CapDrop":["CHOWN"]}}"#,
-            &features()
+            &test_host_features()
         ) & 1,
         1
     );
     assert_eq!(
-        set(r#"{"HostConfig":{"CapAdd":["ALL"],"CapDrop":["CHOWN"]}}"#, &features()) & 1,
+        set(
+            r#"{"HostConfig":{"CapAdd":["ALL"],"CapDrop":["CHOWN"]}}"#,
+            &test_host_features()
+        ) & 1,
         0
     );
     assert_eq!(
-        set(r#"{"HostConfig":{"CapAdd":["ALL"],"CapDrop":["ALL"]}}"#, &features()),
+        set(
+            r#"{"HostConfig":{"CapAdd":["ALL"],"CapDrop":["ALL"]}}"#,
+            &test_host_features()
+        ),
         0x1ff_ffff_ffff
     );
 }
@@ -150,7 +156,7 @@ fn parses_stop_signals() {
             stop_signal: text.to_owned(),
             ..ContainerConfig::default()
         };
-        process::stop_signal(&config, &ImageConfig::default()).ok()
+        process::resolve_stop_signal(&config, &ImageConfig::default()).ok()
     };
     for (text, number) in [
         ("", Some(0)),
@@ -180,7 +186,7 @@ fn image_config_supplies_defaults() {
     let image: ImageConfig =
         serde_json::from_str(r#"{"Cmd":["a"],"User":"web","StopSignal":"SIGINT","WorkingDir":"/w","Env":["A=1"]}"#)
             .unwrap();
-    let spec = resolve(&request, &image, "abcdef", "name", &features()).unwrap();
+    let spec = resolve(&request, &image, "abcdef", "name", &test_host_features()).unwrap();
     assert_eq!((spec.user.as_str(), spec.stop_signal), ("web", 2));
     assert_eq!(spec.working_dir, PathBuf::from("/w"));
     assert_eq!(spec.command, ["a"]);
@@ -210,21 +216,21 @@ fn paths_are_cleaned() {
 
 #[test]
 fn mount_host_and_port_counts_are_limited() {
-    let features = features();
+    let features = test_host_features();
     let list = |count: usize, one: &dyn Fn(usize) -> String| (0..count).map(one).collect::<Vec<_>>().join(",");
     let mounts = list(257, &|index| format!("\"/h:/m{index}\""));
     assert_eq!(
-        error(&format!(r#"{{"HostConfig":{{"Binds":[{mounts}]}}}}"#), &features),
+        resolve_error_message(&format!(r#"{{"HostConfig":{{"Binds":[{mounts}]}}}}"#), &features),
         "too many mounts: the limit is 256"
     );
     let hosts = list(1025, &|index| format!("\"h{index}:1.2.3.4\""));
     assert_eq!(
-        error(&format!(r#"{{"HostConfig":{{"ExtraHosts":[{hosts}]}}}}"#), &features),
+        resolve_error_message(&format!(r#"{{"HostConfig":{{"ExtraHosts":[{hosts}]}}}}"#), &features),
         "too many DNS or extra host entries: the limit is 1024"
     );
     let ports = r#"{"ExposedPorts":{"1-65535/tcp":{}},"HostConfig":{"PublishAllPorts":true}}"#;
     assert_eq!(
-        error(ports, &features),
+        resolve_error_message(ports, &features),
         "too many published ports: the limit is 4096, and 131070 for ranges mapped to host ranges of the same size"
     );
 }
@@ -234,7 +240,9 @@ fn many_ports_are_merged_into_ranges() {
     let binding = |port: u32, host: u32| format!(r#""{port}/udp":[{{"HostPort":"{host}"}}]"#);
     let published = |bindings: Vec<String>| {
         let request = format!(r#"{{"HostConfig":{{"PortBindings":{{{}}}}}}}"#, bindings.join(","));
-        let ranges = spec(&request, &features()).expect("valid request").published;
+        let ranges = resolve_request_json(&request, &test_host_features())
+            .expect("valid request")
+            .published;
         let ranges = ranges.into_iter().filter(|row| row.host_ip.is_ipv4());
         ranges
             .map(|row| (row.container_port, row.host_port, row.more))
@@ -256,10 +264,10 @@ fn many_ports_are_merged_into_ranges() {
 
 #[test]
 fn cgroup_parent_is_validated() {
-    let features = features();
+    let features = test_host_features();
     let parent = |path: &str| {
         let request = format!(r#"{{"HostConfig":{{"CgroupParent":"{path}"}}}}"#);
-        spec(&request, &features).map(|spec| spec.cgroup_parent)
+        resolve_request_json(&request, &features).map(|spec| spec.cgroup_parent)
     };
     let name = "a".repeat(255);
     let longest = format!("/{name}/{name}");
@@ -285,7 +293,7 @@ fn cgroup_parent_is_validated() {
 
 #[test]
 fn unknown_syscalls_in_deny_rules_are_reported() {
-    let features = features();
+    let features = test_host_features();
     for (profile, expected) in [
         (
             r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[
@@ -303,7 +311,7 @@ fn unknown_syscalls_in_deny_rules_are_reported() {
         ),
     ] {
         let option = serde_json::json!({ "HostConfig": { "SecurityOpt": [format!("seccomp={profile}")] } });
-        let spec = spec(&option.to_string(), &features).unwrap();
+        let spec = resolve_request_json(&option.to_string(), &features).unwrap();
         assert_eq!(crate::unknown_syscalls(&spec, &features), expected);
     }
 }

@@ -15,7 +15,7 @@ use crate::spec::Limits;
 /// If an option is unsupported or invalid.
 pub fn resolve_update(host: &HostConfig, features: &HostFeatures) -> Result<Limits, PlanError> {
     validation::check_update(host, features)?;
-    let limits = limits::resolve(host, features)?;
+    let limits = limits::resolve_limits(host, features)?;
     cgroup::check_controllers(&limits, &features.cgroup)?;
     Ok(limits)
 }

@@ -5,7 +5,7 @@ use berth_wire::docker::{ContainerConfig, CreateRequest, HostConfig};
 use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 
-pub(super) fn check(request: &CreateRequest, features: &HostFeatures) -> Result<(), PlanError> {
+pub(super) fn check_create_request(request: &CreateRequest, features: &HostFeatures) -> Result<(), PlanError> {
     let (config, host) = (&request.config, &request.host_config);
     let requested = unsupported_container_options(config)
         .into_iter()
@@ -23,7 +23,7 @@ pub(super) fn check(request: &CreateRequest, features: &HostFeatures) -> Result<
     if !RUNTIMES.contains(&host.runtime.as_str()) {
         return Err(PlanError::Runtime(host.runtime.clone()));
     }
-    for (option, value, supported) in enumerated_options(host) {
+    for (option, value, supported) in options_with_allowed_values(host) {
         if !supported.contains(&value) {
             return Err(PlanError::UnsupportedValue {
                 option,
@@ -171,7 +171,7 @@ fn unsupported_resource_options(host: &HostConfig, features: &HostFeatures) -> V
 }
 
 /// Options for which only a few values are supported: the defaults, including their spelling in inspect output.
-fn enumerated_options(host: &HostConfig) -> [(&'static str, &str, &'static [&'static str]); 3] {
+fn options_with_allowed_values(host: &HostConfig) -> [(&'static str, &str, &'static [&'static str]); 3] {
     [
         ("VolumeDriver", &host.volume_driver, &["", "local"]),
         ("UsernsMode", &host.userns_mode, &["", "host"]),

@@ -15,7 +15,7 @@ use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 
 /// Maximum profile size. Docker's default profile is about 12,000 bytes.
-const MAX_BYTES: usize = 1024 * 1024;
+const MAX_PROFILE_BYTES: usize = 1024 * 1024;
 
 /// The highest errno that a seccomp filter may return.
 const MAX_ERRNO: u32 = 4095;
@@ -96,7 +96,7 @@ fn invalid_profile(reason: impl Into<String>) -> PlanError {
 }
 
 pub(super) fn parse(text: &str) -> Result<Profile, PlanError> {
-    if text.len() > MAX_BYTES {
+    if text.len() > MAX_PROFILE_BYTES {
         return Err(invalid_profile("it has more than 1048576 bytes"));
     }
     let profile: Profile = serde_json::from_str(text).map_err(|error| invalid_profile(error.to_string()))?;
@@ -233,13 +233,13 @@ fn kernel_version(release: &str) -> (u32, u32) {
 
 /// Converts an `SCMP_ACT_*` name to a seccomp return value.
 fn parse_action(action: &str, errno: Option<u32>) -> Result<u32, PlanError> {
-    const KILL_PROCESS: u32 = 0x8000_0000;
-    const KILL_THREAD: u32 = 0;
-    const TRAP: u32 = 0x0003_0000;
-    const ERRNO: u32 = 0x0005_0000;
-    const TRACE: u32 = 0x7ff0_0000;
-    const LOG: u32 = 0x7ffc_0000;
-    const ALLOW: u32 = 0x7fff_0000;
+    const SECCOMP_RET_KILL_PROCESS: u32 = 0x8000_0000;
+    const SECCOMP_RET_KILL_THREAD: u32 = 0;
+    const SECCOMP_RET_TRAP: u32 = 0x0003_0000;
+    const SECCOMP_RET_ERRNO: u32 = 0x0005_0000;
+    const SECCOMP_RET_TRACE: u32 = 0x7ff0_0000;
+    const SECCOMP_RET_LOG: u32 = 0x7ffc_0000;
+    const SECCOMP_RET_ALLOW: u32 = 0x7fff_0000;
     let with_errno = |code: u32| {
         let errno = errno.unwrap_or(EPERM);
         if errno > MAX_ERRNO {
@@ -248,13 +248,13 @@ fn parse_action(action: &str, errno: Option<u32>) -> Result<u32, PlanError> {
         Ok(code | errno)
     };
     match action {
-        "SCMP_ACT_KILL" | "SCMP_ACT_KILL_THREAD" => Ok(KILL_THREAD),
-        "SCMP_ACT_KILL_PROCESS" => Ok(KILL_PROCESS),
-        "SCMP_ACT_TRAP" => Ok(TRAP),
-        "SCMP_ACT_ERRNO" => with_errno(ERRNO),
-        "SCMP_ACT_TRACE" => with_errno(TRACE),
-        "SCMP_ACT_LOG" => Ok(LOG),
-        "SCMP_ACT_ALLOW" => Ok(ALLOW),
+        "SCMP_ACT_KILL" | "SCMP_ACT_KILL_THREAD" => Ok(SECCOMP_RET_KILL_THREAD),
+        "SCMP_ACT_KILL_PROCESS" => Ok(SECCOMP_RET_KILL_PROCESS),
+        "SCMP_ACT_TRAP" => Ok(SECCOMP_RET_TRAP),
+        "SCMP_ACT_ERRNO" => with_errno(SECCOMP_RET_ERRNO),
+        "SCMP_ACT_TRACE" => with_errno(SECCOMP_RET_TRACE),
+        "SCMP_ACT_LOG" => Ok(SECCOMP_RET_LOG),
+        "SCMP_ACT_ALLOW" => Ok(SECCOMP_RET_ALLOW),
         other => Err(invalid_profile(format!("the action {other:?} is not known"))),
     }
 }

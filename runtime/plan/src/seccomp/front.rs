@@ -5,12 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use super::program::{self, ALLOW, Action, Comparison, FAIL, KILL_PROCESS, Rule, X32_SYSCALL_BASE};
+use super::program::{
+    self, Action, Comparison, Rule, SECCOMP_RET_ALLOW, SECCOMP_RET_ERRNO, SECCOMP_RET_KILL_PROCESS, X32_SYSCALL_BASE,
+};
 use super::{ENOSYS, EPERM, NEWEST_KNOWN_SYSCALL, tables};
 use crate::host_features::Architecture;
 
 /// Syscalls allowed with any arguments.
-const ALLOWED: [&str; 43] = [
+const ALLOWED_SYSCALLS: [&str; 43] = [
     // I/O on inherited and accepted sockets.
     "accept4",
     "close",
@@ -131,7 +133,7 @@ const PROT_EXEC: u64 = 4;
 const AF_UNIX: u64 = 1;
 /// Mask for the socket type bits and `SOCK_NONBLOCK`.
 const TYPE_AND_NONBLOCK: u64 = 0x80f;
-const STREAM_NONBLOCK: u64 = 0x801;
+const SOCK_STREAM_NONBLOCK: u64 = 0x801;
 
 const SOL_SOCKET: u64 = 1;
 const SO_TYPE: u64 = 3;
@@ -152,7 +154,7 @@ const PR_SET_NAME: u64 = 15;
 
 /// Builds the front-end's seccomp filter. All threads must be started before it is loaded.
 #[must_use]
-pub fn front_filter(architecture: Architecture) -> Vec<u64> {
+pub fn api_listener_filter(architecture: Architecture) -> Vec<u64> {
     let [native, _] = tables::for_architecture(architecture);
     let mut actions = BTreeMap::new();
     let mut set = |name: &str, action: Action| {
@@ -161,11 +163,11 @@ pub fn front_filter(architecture: Architecture) -> Vec<u64> {
             actions.insert(*number, action);
         }
     };
-    for name in ALLOWED {
+    for name in ALLOWED_SYSCALLS {
         set(name, Action::Allow);
     }
     for name in FATAL_SYSCALLS {
-        set(name, Action::Return(KILL_PROCESS));
+        set(name, Action::Return(SECCOMP_RET_KILL_PROCESS));
     }
     for (name, choices) in conditional_syscalls() {
         set(name, allow_if_any_matches(choices));
@@ -173,11 +175,11 @@ pub fn front_filter(architecture: Architecture) -> Vec<u64> {
     let missing = |number: u32| {
         let is_newer = (NEWEST_KNOWN_SYSCALL + 1..X32_SYSCALL_BASE).contains(&number);
         match number {
-            X32_SYSCALL_BASE.. => Action::Return(KILL_PROCESS),
+            X32_SYSCALL_BASE.. => Action::Return(SECCOMP_RET_KILL_PROCESS),
             _ => Action::Fail(if is_newer { ENOSYS } else { EPERM }),
         }
     };
-    program::compile_with(&[(native.audit, actions)], &missing, NEWEST_KNOWN_SYSCALL)
+    program::compile_with_default_action(&[(native.audit, actions)], &missing, NEWEST_KNOWN_SYSCALL)
 }
 
 /// Conditionally allowed syscalls. Each needs one alternative in which all comparisons match.
@@ -196,7 +198,7 @@ fn conditional_syscalls() -> Vec<(&'static str, Vec<Vec<Comparison>>)> {
             "socketpair",
             vec![vec![
                 equal(0, AF_UNIX),
-                Comparison::masked(1, TYPE_AND_NONBLOCK, STREAM_NONBLOCK),
+                Comparison::masked(1, TYPE_AND_NONBLOCK, SOCK_STREAM_NONBLOCK),
             ]],
         ),
         (
@@ -228,11 +230,11 @@ fn conditional_syscalls() -> Vec<(&'static str, Vec<Vec<Comparison>>)> {
 fn allow_if_any_matches(choices: Vec<Vec<Comparison>>) -> Action {
     let rule = |comparisons| Rule {
         comparisons,
-        return_value: ALLOW,
+        return_value: SECCOMP_RET_ALLOW,
     };
     Action::Rules {
         rules: choices.into_iter().map(rule).collect(),
-        otherwise: FAIL | u32::from(EPERM),
+        otherwise: SECCOMP_RET_ERRNO | u32::from(EPERM),
     }
 }
 
@@ -240,5 +242,9 @@ fn allow_if_any_matches(choices: Vec<Vec<Comparison>>) -> Action {
 #[cfg(test)]
 pub(super) fn syscall_names() -> Vec<&'static str> {
     let conditions = conditional_syscalls().into_iter().map(|(name, _)| name);
-    ALLOWED.into_iter().chain(FATAL_SYSCALLS).chain(conditions).collect()
+    ALLOWED_SYSCALLS
+        .into_iter()
+        .chain(FATAL_SYSCALLS)
+        .chain(conditions)
+        .collect()
 }

@@ -119,44 +119,49 @@ impl Comparison {
         let (yes, no) = if self.negated { (miss, 0) } else { (0, miss) };
         let short = |distance: usize| u8::try_from(distance).ok();
         let low_test = match self.order {
-            ComparisonOp::Equal => JUMP_IF_EQUAL,
-            ComparisonOp::Greater => JUMP_IF_GREATER,
-            ComparisonOp::NotLess => JUMP_IF_GREATER_OR_EQUAL,
+            ComparisonOp::Equal => BPF_JUMP_IF_EQUAL,
+            ComparisonOp::Greater => BPF_JUMP_IF_GREATER,
+            ComparisonOp::NotLess => BPF_JUMP_IF_GREATER_OR_EQUAL,
         };
         let tail = [
-            statement(LOAD_WORD, offset),
-            statement(AND, low_mask),
+            encode_statement(BPF_LOAD_U32, offset),
+            encode_statement(BPF_AND, low_mask),
             encode_instruction(low_test, low, short(yes)?, short(no)?),
         ];
         let tail_len = tail.len();
         let mut code = vec![
-            statement(LOAD_WORD, offset + ARGUMENT_SIZE / 2),
-            statement(AND, high_mask),
+            encode_statement(BPF_LOAD_U32, offset + ARGUMENT_SIZE / 2),
+            encode_statement(BPF_AND, high_mask),
         ];
         if self.order == ComparisonOp::Equal {
-            code.push(encode_instruction(JUMP_IF_EQUAL, high, 0, short(tail_len + no)?));
+            code.push(encode_instruction(BPF_JUMP_IF_EQUAL, high, 0, short(tail_len + no)?));
         } else {
             // The high 32 bits decide the result unless they are equal.
-            code.push(encode_instruction(JUMP_IF_GREATER, high, short(tail_len + 1 + yes)?, 0));
-            code.push(encode_instruction(JUMP_IF_EQUAL, high, 0, short(tail_len + no)?));
+            code.push(encode_instruction(
+                BPF_JUMP_IF_GREATER,
+                high,
+                short(tail_len + 1 + yes)?,
+                0,
+            ));
+            code.push(encode_instruction(BPF_JUMP_IF_EQUAL, high, 0, short(tail_len + no)?));
         }
         code.extend(tail);
         Some(code)
     }
 }
 
-const LOAD_WORD: u16 = 0x20;
-const JUMP: u16 = 0x05;
-const JUMP_IF_EQUAL: u16 = 0x15;
-const JUMP_IF_GREATER: u16 = 0x25;
-const JUMP_IF_GREATER_OR_EQUAL: u16 = 0x35;
-const JUMP_IF_BITS: u16 = 0x45;
-const AND: u16 = 0x54;
-const RETURN: u16 = 0x06;
+const BPF_LOAD_U32: u16 = 0x20;
+const BPF_JUMP: u16 = 0x05;
+const BPF_JUMP_IF_EQUAL: u16 = 0x15;
+const BPF_JUMP_IF_GREATER: u16 = 0x25;
+const BPF_JUMP_IF_GREATER_OR_EQUAL: u16 = 0x35;
+const BPF_JUMP_IF_BITS_SET: u16 = 0x45;
+const BPF_AND: u16 = 0x54;
+const BPF_RETURN: u16 = 0x06;
 
-pub(crate) const ALLOW: u32 = 0x7fff_0000;
-pub(crate) const FAIL: u32 = 0x0005_0000;
-pub(crate) const KILL_PROCESS: u32 = 0x8000_0000;
+pub(crate) const SECCOMP_RET_ALLOW: u32 = 0x7fff_0000;
+pub(crate) const SECCOMP_RET_ERRNO: u32 = 0x0005_0000;
+pub(crate) const SECCOMP_RET_KILL_PROCESS: u32 = 0x8000_0000;
 
 /// Offset of the syscall number in `struct seccomp_data`.
 const NR_OFFSET: u32 = 0;
@@ -169,24 +174,24 @@ const ARGUMENT_SIZE: u32 = 8;
 /// Compiles the actions of each ABI into one program. A syscall through any other ABI kills the process.
 pub(crate) fn compile(parts: &[(u32, BTreeMap<u32, Action>)], newest_known: u32) -> Vec<u64> {
     let missing = |number: u32| Action::Fail(if number > newest_known { ENOSYS } else { EPERM });
-    compile_with(parts, &missing, newest_known)
+    compile_with_default_action(parts, &missing, newest_known)
 }
 
 /// Like [`compile`], with a custom action for unlisted syscalls.
-pub(crate) fn compile_with(
+pub(crate) fn compile_with_default_action(
     parts: &[(u32, BTreeMap<u32, Action>)],
     missing: &dyn Fn(u32) -> Action,
     newest_known: u32,
 ) -> Vec<u64> {
-    let mut program = vec![statement(LOAD_WORD, ARCH_OFFSET)];
+    let mut program = vec![encode_statement(BPF_LOAD_U32, ARCH_OFFSET)];
     for (audit, actions) in parts {
         let tree = emit_search_tree(&merge_syscall_ranges(actions, missing, newest_known));
-        program.push(encode_instruction(JUMP_IF_EQUAL, *audit, 1, 0));
-        program.push(jump(tree.len() + 1));
-        program.push(statement(LOAD_WORD, NR_OFFSET));
+        program.push(encode_instruction(BPF_JUMP_IF_EQUAL, *audit, 1, 0));
+        program.push(encode_jump(tree.len() + 1));
+        program.push(encode_statement(BPF_LOAD_U32, NR_OFFSET));
         program.extend(tree);
     }
-    program.push(statement(RETURN, KILL_PROCESS));
+    program.push(encode_statement(BPF_RETURN, SECCOMP_RET_KILL_PROCESS));
     program
 }
 
@@ -211,7 +216,7 @@ fn emit_search_tree(ranges: &[(u32, Action)]) -> Vec<u64> {
     let middle = ranges.len() / 2;
     let (lower, upper) = ranges.split_at(middle);
     let Some((first_of_upper, action)) = upper.first() else {
-        return fail(EPERM);
+        return emit_return_errno(EPERM);
     };
     if lower.is_empty() {
         return emit_action(action);
@@ -219,10 +224,15 @@ fn emit_search_tree(ranges: &[(u32, Action)]) -> Vec<u64> {
     let (lower, upper) = (emit_search_tree(lower), emit_search_tree(upper));
     let mut program = Vec::with_capacity(lower.len() + upper.len() + 2);
     match u8::try_from(lower.len()) {
-        Ok(length) => program.push(encode_instruction(JUMP_IF_GREATER_OR_EQUAL, *first_of_upper, length, 0)),
+        Ok(length) => program.push(encode_instruction(
+            BPF_JUMP_IF_GREATER_OR_EQUAL,
+            *first_of_upper,
+            length,
+            0,
+        )),
         Err(_) => {
-            program.push(encode_instruction(JUMP_IF_GREATER_OR_EQUAL, *first_of_upper, 0, 1));
-            program.push(jump(lower.len()));
+            program.push(encode_instruction(BPF_JUMP_IF_GREATER_OR_EQUAL, *first_of_upper, 0, 1));
+            program.push(encode_jump(lower.len()));
         }
     }
     program.extend(lower);
@@ -232,17 +242,17 @@ fn emit_search_tree(ranges: &[(u32, Action)]) -> Vec<u64> {
 
 fn emit_action(action: &Action) -> Vec<u64> {
     match action {
-        Action::Allow => allow(),
-        Action::Fail(errno) => fail(*errno),
+        Action::Allow => emit_return_allow(),
+        Action::Fail(errno) => emit_return_errno(*errno),
         Action::Check { argument, test } => {
-            let mut program = vec![statement(LOAD_WORD, ARGS_OFFSET + ARGUMENT_SIZE * argument)];
+            let mut program = vec![encode_statement(BPF_LOAD_U32, ARGS_OFFSET + ARGUMENT_SIZE * argument)];
             program.extend(emit_argument_test(test));
             program
         }
-        Action::Return(return_value) => vec![statement(RETURN, *return_value)],
+        Action::Return(return_value) => vec![encode_statement(BPF_RETURN, *return_value)],
         Action::Rules { rules, otherwise } => {
             let mut program: Vec<u64> = rules.iter().flat_map(emit_rule).collect();
-            program.push(statement(RETURN, *otherwise));
+            program.push(encode_statement(BPF_RETURN, *otherwise));
             program
         }
     }
@@ -251,12 +261,12 @@ fn emit_action(action: &Action) -> Vec<u64> {
 /// Emits BPF that returns the rule's value or falls through. It is built backwards, so that each comparison
 /// knows its jump distance.
 fn emit_rule(rule: &Rule) -> Vec<u64> {
-    let mut program = vec![statement(RETURN, rule.return_value)];
+    let mut program = vec![encode_statement(BPF_RETURN, rule.return_value)];
     for comparison in rule.comparisons.iter().rev() {
         // BPF conditional jumps have 8-bit offsets. One comparison for each of the six syscall arguments
         // fits, but a rule that tests arguments repeatedly may not.
         let Some(mut code) = comparison.emit_bpf(program.len()) else {
-            return vec![statement(RETURN, KILL_PROCESS); OVERSIZED_PROGRAM_LEN];
+            return vec![encode_statement(BPF_RETURN, SECCOMP_RET_KILL_PROCESS); OVERSIZED_PROGRAM_LEN];
         };
         code.append(&mut program);
         program = code;
@@ -269,18 +279,18 @@ const OVERSIZED_PROGRAM_LEN: usize = 5000;
 
 fn emit_argument_test(test: &ArgumentTest) -> Vec<u64> {
     let any_of = |values: &[u32], found: Vec<u64>, otherwise: Vec<u64>| {
-        let one = |value: &u32| [vec![encode_instruction(JUMP_IF_EQUAL, *value, 0, 1)], found.clone()].concat();
+        let one = |value: &u32| [vec![encode_instruction(BPF_JUMP_IF_EQUAL, *value, 0, 1)], found.clone()].concat();
         let mut program: Vec<u64> = values.iter().flat_map(one).collect();
         program.extend(otherwise);
         program
     };
     match test {
-        ArgumentTest::In { values } => any_of(values, allow(), fail(EPERM)),
-        ArgumentTest::NotIn { values } => any_of(values, fail(EPERM), allow()),
+        ArgumentTest::In { values } => any_of(values, emit_return_allow(), emit_return_errno(EPERM)),
+        ArgumentTest::NotIn { values } => any_of(values, emit_return_errno(EPERM), emit_return_allow()),
         ArgumentTest::MaskZero { mask } => {
-            let mut program = vec![encode_instruction(JUMP_IF_BITS, *mask, 0, 1)];
-            program.extend(fail(EPERM));
-            program.extend(allow());
+            let mut program = vec![encode_instruction(BPF_JUMP_IF_BITS_SET, *mask, 0, 1)];
+            program.extend(emit_return_errno(EPERM));
+            program.extend(emit_return_allow());
             program
         }
     }
@@ -288,24 +298,24 @@ fn emit_argument_test(test: &ArgumentTest) -> Vec<u64> {
 
 /// Emits BPF that allows the syscall. It must be exactly one instruction, because argument tests jump over it
 /// with a fixed offset.
-fn allow() -> Vec<u64> {
-    vec![statement(RETURN, ALLOW)]
+fn emit_return_allow() -> Vec<u64> {
+    vec![encode_statement(BPF_RETURN, SECCOMP_RET_ALLOW)]
 }
 
 /// Emits BPF that fails the syscall with `errno`. It must be exactly one instruction, because argument tests
 /// jump over it with a fixed offset.
-fn fail(errno: u16) -> Vec<u64> {
-    vec![statement(RETURN, FAIL | u32::from(errno))]
+fn emit_return_errno(errno: u16) -> Vec<u64> {
+    vec![encode_statement(BPF_RETURN, SECCOMP_RET_ERRNO | u32::from(errno))]
 }
 
-fn statement(code: u16, k: u32) -> u64 {
+fn encode_statement(code: u16, k: u32) -> u64 {
     encode_instruction(code, k, 0, 0)
 }
 
 /// An unconditional forward jump. Any program long enough to overflow the offset is rejected for exceeding
 /// the kernel's limit.
-fn jump(distance: usize) -> u64 {
-    statement(JUMP, u32::try_from(distance).unwrap_or(u32::MAX))
+fn encode_jump(distance: usize) -> u64 {
+    encode_statement(BPF_JUMP, u32::try_from(distance).unwrap_or(u32::MAX))
 }
 
 fn encode_instruction(code: u16, k: u32, if_true: u8, if_false: u8) -> u64 {

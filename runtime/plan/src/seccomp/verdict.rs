@@ -15,7 +15,7 @@ pub(crate) struct Syscall {
 }
 
 /// Returns the filter's return value and the number of instructions executed, or `None` for an invalid program.
-pub(crate) fn verdict(program: &[u64], call: Syscall) -> Option<(u32, usize)> {
+pub(crate) fn run_bpf_filter(program: &[u64], call: Syscall) -> Option<(u32, usize)> {
     let data = seccomp_data(call);
     let (mut at, mut accumulator, mut steps) = (0, 0_u32, 0);
     // BPF jumps only go forward, so the loop terminates.

@@ -35,7 +35,7 @@ pub struct Endpoint {
     pub isolated: bool,
     /// The IPv6 configuration; `None` disables IPv6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ipv6: Option<Endpoint6>,
+    pub ipv6: Option<Ipv6Endpoint>,
     /// Additional link-local addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link_local: Vec<IpAddr>,
@@ -51,7 +51,7 @@ impl Endpoint {
 
 /// The IPv6 configuration of an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Endpoint6 {
+pub struct Ipv6Endpoint {
     /// The container's address.
     pub address: Ipv6Addr,
     /// The length of the subnet's prefix, in bits.

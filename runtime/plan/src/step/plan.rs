@@ -15,7 +15,7 @@ impl Plan {
     /// A copy of the plan without the steps that run in the container's process. The rest is enough to undo
     /// its host changes.
     #[must_use]
-    pub fn without_stage(&self) -> Self {
+    pub fn with_host_steps_only(&self) -> Self {
         Self {
             version: self.version,
             id: self.id.clone(),
@@ -56,7 +56,7 @@ impl Plan {
 
     /// The host UID and GID of root in the process's user namespace; `None` without remapping.
     #[must_use]
-    pub fn root_on_host(&self) -> Option<(u32, u32)> {
+    pub fn root_host_ids(&self) -> Option<(u32, u32)> {
         self.stage.iter().find_map(|step| {
             if let StageStep::EnterContainer { root: Some(root), .. } | StageStep::EnterUsers { root, .. } = step {
                 Some(*root)

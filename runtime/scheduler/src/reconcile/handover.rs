@@ -11,7 +11,7 @@
 //! The containers of a group take each of these steps together.
 
 use super::{Agent, Instance, LocalState, ReconcileStep};
-use crate::documents::{Failure, Handover, Report, RunState};
+use crate::documents::{ContainerReport, Handover, PlacementFailure, RunState};
 use crate::keys;
 use crate::state::{Container, State};
 use crate::writes::TransactionBuilder;
@@ -29,9 +29,9 @@ impl Agent<'_> {
     /// Reverts the placement of a container that has exited. The scheduler then aborts the move for the rest
     /// of its group.
     fn revert_exited(&self, id: &str, container: &Container, instance: &Instance) -> Option<ReconcileStep> {
-        let report = Report {
+        let report = ContainerReport {
             observed: instance.observed.clone(),
-            ..Report::clone(container.report.as_ref()?)
+            ..ContainerReport::clone(container.report.as_ref()?)
         };
         let plan = container.aborted_plan("its move was aborted: it had ended".to_owned());
         let mut writes = self.new_transaction();
@@ -42,7 +42,7 @@ impl Agent<'_> {
     }
 
     /// The old host's next step in a handover.
-    pub(super) fn hand_over(
+    pub(super) fn next_step_as_move_source(
         &self,
         state: &State,
         local: &LocalState,
@@ -71,15 +71,16 @@ impl Agent<'_> {
         }
         let is_created = |(_, other): (&str, &Container)| {
             other.host() == container.host()
-                && (other.handover.is_some() || other.is_claimed())
-                && other.failed().is_none()
+                && (other.handover.is_some() || other.is_accepted_by_host())
+                && other.current_failure().is_none()
         };
         if container.is_old_instance_stopped() || !state.containers_in_same_move(container).all(is_created) {
             return None;
         }
         // A client may have restarted the container.
-        let is_stopped =
-            |instance: &Instance| local.has_completed(id, container) && instance.run_state() != Some(RunState::Running);
+        let is_stopped = |instance: &Instance| {
+            local.has_completed_start_or_stop(id, container) && instance.run_state() != Some(RunState::Running)
+        };
         Some(if instance.is_none_or(is_stopped) {
             ReconcileStep::Release(self.write_handover_progress(id, container, true).build())
         } else {
@@ -88,7 +89,7 @@ impl Agent<'_> {
     }
 
     /// The new host's next step in a handover.
-    pub(super) fn take_over(
+    pub(super) fn next_step_as_move_target(
         &self,
         state: &State,
         local: &LocalState,
@@ -101,7 +102,7 @@ impl Agent<'_> {
         let instance = local.instances.get(id);
         // Remove the new container before reporting the failure: the scheduler takes that report to mean that
         // it is not running on this host.
-        if let Some(failure) = local.failure(id, container) {
+        if let Some(failure) = local.current_failure(id, container) {
             return match instance {
                 Some(_) => Some(ReconcileStep::Remove),
                 None => self.report_failure(id, container, failure).map(ReconcileStep::Release),
@@ -109,9 +110,9 @@ impl Agent<'_> {
         }
         if let Some(failure) = group
             .iter()
-            .find_map(|(id, other)| local.failure(id, other).or(other.failed()))
+            .find_map(|(id, other)| local.current_failure(id, other).or(other.current_failure()))
         {
-            return Some(ReconcileStep::Fail(Failure {
+            return Some(ReconcileStep::Fail(PlacementFailure {
                 placement: placement.index,
                 ..failure.clone()
             }));
@@ -131,7 +132,7 @@ impl Agent<'_> {
         }
         if !container.is_old_instance_stopped() {
             let host = &old.placement.host;
-            let is_gone = state.is_lost(host) && !state.registrations.contains_key(host);
+            let is_gone = state.is_host_lost(host) && !state.registrations.contains_key(host);
             let mut writes = is_gone.then(|| self.write_handover_progress(id, container, true))?;
             return Some(ReconcileStep::Write(writes.if_lost_and_unregistered(host).build()));
         }
@@ -153,7 +154,7 @@ impl Agent<'_> {
         if !container.plan.as_ref()?.starts {
             observed.run_state = container.run_state();
         }
-        let report = Report {
+        let report = ContainerReport {
             placement: (**placement).clone(),
             is_created: true,
             observed: Some(observed),
@@ -161,7 +162,7 @@ impl Agent<'_> {
         let mut writes = self.new_transaction();
         writes
             .if_unchanged(id, container)
-            .evict_reported(id, old)
+            .evict_from_previous_host(id, old)
             .set(keys::container(id, "report"), &report);
         Some(ReconcileStep::Write(writes.end_handover(id, container).build()))
     }

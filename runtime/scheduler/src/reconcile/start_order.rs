@@ -7,14 +7,14 @@ use crate::documents::{Health, LocalResource, RunState};
 use crate::state::{Container, State};
 
 /// A container with its id.
-type Entry<'a> = (&'a str, &'a Container);
+type ContainerWithId<'a> = (&'a str, &'a Container);
 
 fn compose_label<'a>(container: &'a Container, name: &str) -> Option<&'a str> {
     container.request.as_ref()?.value.create["Labels"][format!("com.docker.compose.{name}")].as_str()
 }
 
 /// The containers whose namespaces or volumes a container shares, or that it is linked to.
-fn referenced_containers<'a>(state: &'a State, container: &'a Container) -> impl Iterator<Item = Entry<'a>> {
+fn referenced_containers<'a>(state: &'a State, container: &'a Container) -> impl Iterator<Item = ContainerWithId<'a>> {
     let ties = container
         .requirements()
         .into_iter()
@@ -28,7 +28,7 @@ fn referenced_containers<'a>(state: &'a State, container: &'a Container) -> impl
 }
 
 /// The containers of Compose's `depends_on` on the same host, and whether each has to be healthy.
-fn dependencies<'a>(state: &'a State, container: &Container) -> Vec<(Entry<'a>, bool)> {
+fn compose_dependencies<'a>(state: &'a State, container: &Container) -> Vec<(ContainerWithId<'a>, bool)> {
     let (project, mut found) = (compose_label(container, "project"), Vec::new());
     // Compose's `depends_on` label holds comma-separated `SERVICE:CONDITION:RESTART` entries.
     let label = compose_label(container, "depends_on").unwrap_or_default();
@@ -46,13 +46,16 @@ fn dependencies<'a>(state: &'a State, container: &Container) -> Vec<(Entry<'a>, 
 }
 
 /// Whether a container transitively depends on `target`. Hand-written labels can form a cycle.
-fn depends_transitively_on<'a>(state: &'a State, from: Entry<'a>, target: &str) -> bool {
+fn depends_transitively_on<'a>(state: &'a State, from: ContainerWithId<'a>, target: &str) -> bool {
     let (mut pending, mut visited) = (vec![from], BTreeSet::new());
     while let Some((id, container)) = pending.pop() {
         if visited.insert(id) {
             pending.extend(
-                referenced_containers(state, container)
-                    .chain(dependencies(state, container).into_iter().map(|(entry, _)| entry)),
+                referenced_containers(state, container).chain(
+                    compose_dependencies(state, container)
+                        .into_iter()
+                        .map(|(entry, _)| entry),
+                ),
             );
         }
     }
@@ -60,12 +63,12 @@ fn depends_transitively_on<'a>(state: &'a State, from: Entry<'a>, target: &str) 
 }
 
 /// The dependency chain from a failed container to this one; `None` if no failure blocks it.
-pub(crate) fn chain_from_failure<'a>(
+pub(crate) fn failed_dependency_chain<'a>(
     state: &'a State,
-    (id, container): Entry<'a>,
+    (id, container): ContainerWithId<'a>,
     visited: &mut BTreeSet<&'a str>,
-) -> Option<Vec<Entry<'a>>> {
-    if container.failed().is_some() {
+) -> Option<Vec<ContainerWithId<'a>>> {
+    if container.current_failure().is_some() {
         return Some(vec![(id, container)]);
     }
     if !container.is_moving() || !visited.insert(id) {
@@ -74,26 +77,26 @@ pub(crate) fn chain_from_failure<'a>(
     // Follow `depends_on` only for a container that has to start. One that only has to be created waits just
     // for the containers whose namespaces, volumes or links it uses.
     let needs_start = container.run_state() == RunState::Running;
-    let dependencies = dependencies(state, container)
+    let dependencies = compose_dependencies(state, container)
         .into_iter()
         .filter(|_| needs_start)
         .map(|(entry, _)| entry);
     let mut chain = referenced_containers(state, container)
         .chain(dependencies)
         .filter(|(_, other)| other.host() == container.host())
-        .find_map(|other| chain_from_failure(state, other, visited))?;
+        .find_map(|other| failed_dependency_chain(state, other, visited))?;
     chain.push((id, container));
-    (needs_start || chain.iter().all(|(_, other)| !other.is_settled())).then_some(chain)
+    (needs_start || chain.iter().all(|(_, other)| !other.is_created_on_assigned_host())).then_some(chain)
 }
 
 impl Agent<'_> {
     /// Whether this host has the instance for the container's current placement.
-    fn has_instance(&self, local: &LocalState, (id, container): Entry<'_>) -> bool {
+    fn has_instance(&self, local: &LocalState, (id, container): ContainerWithId<'_>) -> bool {
         let is_created = local
             .instances
             .get(id)
             .is_some_and(|instance| instance.observed.is_some());
-        is_created && (container.is_claimed() || container.is_handing_over())
+        is_created && (container.is_accepted_by_host() || container.is_handing_over())
     }
 
     pub(super) fn may_create(&self, state: &State, local: &LocalState, container: &Container) -> bool {
@@ -102,22 +105,22 @@ impl Agent<'_> {
 
     /// Whether a container's dependencies allow it to start. An exited or unhealthy dependency does not block it.
     pub(super) fn may_start(&self, state: &State, local: &LocalState, id: &str, container: &Container) -> bool {
-        let is_started = |other: Entry<'_>| {
+        let is_started = |other: ContainerWithId<'_>| {
             self.has_instance(local, other)
                 && !local.needs_start(other.0, other.1)
-                && !local.is_interrupted(other.0, other.1)
+                && !local.is_stopped_by_aborted_move(other.0, other.1)
         };
         let is_starting = |id: &str| {
             let observed = local.instances.get(id).and_then(|instance| instance.observed.as_ref());
             observed.is_some_and(|observed| observed.health == Health::Starting)
         };
-        let is_met = |(other, needs_health): (Entry<'_>, bool)| {
-            let is_new = other.1.observed().is_none();
+        let is_met = |(other, needs_health): (ContainerWithId<'_>, bool)| {
+            let is_new = other.1.reported_status().is_none();
             is_new
                 || is_started(other) && !(needs_health && is_starting(other.0))
                 || depends_transitively_on(state, other, id)
         };
         referenced_containers(state, container).all(is_started)
-            && dependencies(state, container).into_iter().all(is_met)
+            && compose_dependencies(state, container).into_iter().all(is_met)
     }
 }

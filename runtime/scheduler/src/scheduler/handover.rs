@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use super::moves::{MAX_MOVES, REASON_NO_RESTART_POLICY};
+use super::moves::{MAX_MOVES_PER_TRANSACTION, REASON_NO_RESTART_POLICY};
 use super::round::SchedulingRound;
 use crate::documents::{MoveOrder, RunState};
-use crate::group::{Group, GroupMember};
+use crate::group::{ColocationGroup, GroupMember};
 use crate::host_selection::HostCheck;
 use crate::keys;
 use crate::state::Stored;
@@ -18,7 +18,11 @@ const REASON_HOST_UNRESPONSIVE: &str = "its host was silent; repeat berth drain 
 
 impl<'a> SchedulingRound<'a, '_> {
     /// Moves a group off a live host, either to the target of a move order or because the host is drained.
-    pub(super) fn hand_over(&mut self, group: &Group<'a>, order: Option<&'a Stored<MoveOrder>>) {
+    pub(super) fn move_group_off_live_host(
+        &mut self,
+        group: &ColocationGroup<'a>,
+        order: Option<&'a Stored<MoveOrder>>,
+    ) {
         let (state, source) = (self.state, group.current_host());
         // Ignore failures from before the operator's command, so that repeating the command retries.
         let since = order
@@ -41,11 +45,11 @@ impl<'a> SchedulingRound<'a, '_> {
                 .iter()
                 .map(|(host, error)| HostCheck::NoneOf(format!("can run it ({error})"), vec![host.as_str()])),
         );
-        filters.push(HostCheck::can_fetch(state, group, since));
+        filters.push(HostCheck::can_fetch_images(state, group, since));
         let mut choice = self.select_host_for_group(group, filters);
         let Some(host) = choice.host else {
             self.delete_move_orders(group);
-            return self.keep_on_host(group, &choice.rejection());
+            return self.keep_on_host(group, &choice.rejection_message());
         };
         self.mark_moving(group);
         if !group
@@ -56,7 +60,7 @@ impl<'a> SchedulingRound<'a, '_> {
             let waits = format!("waits for {} to fetch its image", state.host_name(host));
             return self.update_plans(group, host, &waits, "");
         }
-        if state.is_ready(source) && !self.has_pending_member(group) && self.handing_over.insert(source) {
+        if state.is_host_ready(source) && !self.has_pending_member(group) && self.handing_over.insert(source) {
             let why = if order.is_some() {
                 "to even out the hosts"
             } else {
@@ -78,7 +82,7 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    fn reason_to_stay(&self, group: &Group<'a>, since: u64) -> Option<String> {
+    fn reason_to_stay(&self, group: &ColocationGroup<'a>, since: u64) -> Option<String> {
         if let Some(pin_reason) = group.pin_reason() {
             return Some(pin_reason);
         }
@@ -103,7 +107,7 @@ impl<'a> SchedulingRound<'a, '_> {
         // Do not move a container that stayed assigned to its host while that host was down: recreating it
         // elsewhere would lose its files.
         let was_lost = plan.is_some_and(|plan| plan.waits.ends_with(REASON_NO_RESTART_POLICY));
-        let is_away = !self.state.is_ready(group.current_host()) && !group.fails_over();
+        let is_away = !self.state.is_host_ready(group.current_host()) && !group.fails_over();
         if stays == Some(REASON_HOST_UNRESPONSIVE) || was_lost || is_away {
             return Some(REASON_HOST_UNRESPONSIVE.to_owned());
         }
@@ -128,39 +132,41 @@ impl<'a> SchedulingRound<'a, '_> {
 
     /// Aborts a drain or rebalance move that cannot succeed, once the containers are certain not to be
     /// running on the target host.
-    pub(super) fn supervise_handover(&mut self, group: &Group<'a>) {
+    pub(super) fn abort_move_if_failed(&mut self, group: &ColocationGroup<'a>) {
         let state = self.state;
         let moving = group.members.iter().filter(|member| member.container.is_handing_over());
         let aborted: Vec<(&GroupMember<'a>, String)> = moving
             .filter_map(|member| Some((member, self.reason_to_abort(member)?)))
             .collect();
-        for members in aborted.chunks(MAX_MOVES) {
+        for members in aborted.chunks(MAX_MOVES_PER_TRANSACTION) {
             let mut writes = self.new_transaction();
             for (member, reason) in members {
                 let (id, container, target) = (member.id, member.container, &member.placement.host);
                 let name = state.host_name(target);
                 let mut plan = container.aborted_plan(format!("its move to {name} was aborted: {reason}"));
-                if container.failed().is_some() {
+                if container.current_failure().is_some() {
                     plan.failed.insert(target.clone(), reason.clone());
-                } else if state.is_lost(target) {
+                } else if state.is_host_lost(target) {
                     writes.if_lost_and_unregistered(target).evict_move_target(id, container);
                 }
                 writes.revert_placement(id, container, &plan);
             }
-            self.send(&mut writes);
+            self.queue_transaction(&mut writes);
         }
     }
 
     fn reason_to_abort(&mut self, member: &GroupMember<'a>) -> Option<String> {
         let (state, container, target) = (self.state, member.container, member.placement.value.host.as_str());
-        if state.is_lost(target) {
-            return self.unregister(target).then(|| "that host was lost".to_owned());
+        if state.is_host_lost(target) {
+            return self
+                .unregister_host_services(target)
+                .then(|| "that host was lost".to_owned());
         }
         let mut incoming = state
             .containers_in_same_move(container)
             .filter(|(_, other)| other.is_handing_over());
-        if incoming.all(|(_, other)| other.failed().is_some()) {
-            return container.failed().map(|failure| failure.message.clone());
+        if incoming.all(|(_, other)| other.current_failure().is_some()) {
+            return container.current_failure().map(|failure| failure.message.clone());
         }
         // A large group takes several transactions, and the store may have rejected one.
         let is_incomplete = state
@@ -168,7 +174,7 @@ impl<'a> SchedulingRound<'a, '_> {
             .any(|(_, other)| other.host() != Some(target));
         // Abort the move for an unready target host only if no container of the group has stopped yet. After
         // that, wait for the target, because the other containers may be about to stop too.
-        let has_paused = !state.is_ready(target)
+        let has_paused = !state.is_host_ready(target)
             && state
                 .containers_in_same_move(container)
                 .all(|(_, other)| !other.is_old_instance_stopped());
@@ -177,13 +183,13 @@ impl<'a> SchedulingRound<'a, '_> {
     }
 
     /// Whether the group's host is creating a container that will join the group.
-    fn has_pending_member(&self, group: &Group<'a>) -> bool {
+    fn has_pending_member(&self, group: &ColocationGroup<'a>) -> bool {
         let containers = self
             .ledger()
             .host_usage(group.current_host())
             .into_iter()
             .flat_map(|account| &account.containers);
-        let uncreated = containers.filter(|(_, container)| container.observed().is_none());
+        let uncreated = containers.filter(|(_, container)| container.reported_status().is_none());
         let mut ties = uncreated
             .filter_map(|(_, container)| container.requirements())
             .flat_map(|requirements| &requirements.ties);
@@ -193,11 +199,11 @@ impl<'a> SchedulingRound<'a, '_> {
         })
     }
 
-    fn delete_move_orders(&mut self, group: &Group<'a>) {
+    fn delete_move_orders(&mut self, group: &ColocationGroup<'a>) {
         for member in group.members.iter().filter(|member| member.container.order.is_some()) {
             let key = keys::container(member.id, "order");
             let mut writes = self.new_transaction();
-            self.send(
+            self.queue_transaction(
                 writes
                     .if_key_unchanged(key.clone(), member.container.order.as_ref())
                     .delete(key),

@@ -13,7 +13,7 @@ use berth_wire::cluster::{Availability, LEFT_DATA};
 use super::round::SchedulingRound;
 use super::timers::Timer;
 use crate::documents::{Health, Placement, Plan};
-use crate::group::{Group, GroupMember};
+use crate::group::{ColocationGroup, GroupMember};
 use crate::host_selection::{HostCheck, HostSelection, PlacementQuery};
 use crate::keys;
 use crate::state::{ContainerState, State};
@@ -21,21 +21,21 @@ use crate::writes::TransactionBuilder;
 
 /// Maximum containers moved per transaction. The store allows 100 conditions and writes, and a container
 /// needs at most eight.
-pub(super) const MAX_MOVES: usize = 12;
+pub(super) const MAX_MOVES_PER_TRANSACTION: usize = 12;
 /// The reason reported when a running container waits for its lost host instead of failing over.
 pub(super) const REASON_NO_RESTART_POLICY: &str = "no restart policy";
 /// Milliseconds before a host retries a container that it failed to create, when no other host fits.
 const RETRY_DELAY_MS: u64 = 5_000;
 
 impl<'a> SchedulingRound<'a, '_> {
-    pub(super) fn reconcile_group(&mut self, group: &Group<'a>) {
+    pub(super) fn reconcile_group(&mut self, group: &ColocationGroup<'a>) {
         let (state, current_host) = (self.state, group.current_host());
-        let is_settled = group.is_settled();
+        let is_settled = group.is_created_on_one_host();
         if !is_settled {
             self.mark_moving(group);
         }
         if group.members.iter().any(|member| member.container.is_handing_over()) {
-            return self.supervise_handover(group);
+            return self.abort_move_if_failed(group);
         }
         if let Some(holder) = self.recovered_host(group) {
             let reasons = vec![format!(
@@ -44,31 +44,37 @@ impl<'a> SchedulingRound<'a, '_> {
             )];
             return self.relocate(group, holder, &reasons, None);
         }
-        if state.is_lost(current_host) {
+        if state.is_host_lost(current_host) {
             return self.fail_over(group);
         }
-        if let Some(member) = group.members.iter().find(|member| member.container.failed().is_some()) {
+        if let Some(member) = group
+            .members
+            .iter()
+            .find(|member| member.container.current_failure().is_some())
+        {
             return self.handle_failure(group, *member);
         }
         if group.members.iter().any(|member| member.placement.host != current_host) {
-            return self.reunite_group(group);
+            return self.colocate_split_group(group);
         }
         if !is_settled || group.members.iter().any(|member| member.container.handover.is_some()) {
             return;
         }
         let order = group.members.iter().find_map(|member| member.container.order.as_ref());
         match order {
-            Some(order) => self.hand_over(group, Some(order)),
-            None if state.availability(current_host) == Availability::Drain => self.hand_over(group, None),
+            Some(order) => self.move_group_off_live_host(group, Some(order)),
+            None if state.availability(current_host) == Availability::Drain => {
+                self.move_group_off_live_host(group, None)
+            }
             None => self.keep_on_host(group, ""),
         }
     }
 
-    pub(super) fn mark_moving(&mut self, group: &Group<'a>) {
+    pub(super) fn mark_moving(&mut self, group: &ColocationGroup<'a>) {
         self.moving.extend(group.members.iter().map(|member| member.id));
     }
 
-    fn query_for(&self, group: &Group<'a>) -> PlacementQuery<'a> {
+    fn group_placement_query(&self, group: &ColocationGroup<'a>) -> PlacementQuery<'a> {
         PlacementQuery::new(
             self.ledger(),
             group.members.iter().map(|member| (member.id, member.container)),
@@ -76,25 +82,28 @@ impl<'a> SchedulingRound<'a, '_> {
     }
 
     /// The group's previous host, if it has recovered and still has all the group's instances.
-    fn recovered_host(&self, group: &Group<'a>) -> Option<&'a str> {
-        let holder = group.first().container.intact_instance()?.host.as_str();
+    fn recovered_host(&self, group: &ColocationGroup<'a>) -> Option<&'a str> {
+        let holder = group.first().container.unevicted_instance()?.host.as_str();
         let has_all = group.members.iter().all(|member| {
             member
                 .container
-                .intact_instance()
+                .unevicted_instance()
                 .is_some_and(|instance| instance.host == holder)
         });
         let is_elsewhere = group.members.iter().any(|member| member.placement.host != holder);
-        (has_all && is_elsewhere && self.state.is_ready(holder)).then_some(holder)
+        (has_all && is_elsewhere && self.state.is_host_ready(holder)).then_some(holder)
     }
 
-    fn fail_over(&mut self, group: &Group<'a>) {
+    fn fail_over(&mut self, group: &ColocationGroup<'a>) {
         let (state, current_host) = (self.state, group.current_host());
         let name = state.host_name(current_host);
-        let pin_reason = group
-            .pin_reason()
-            .filter(|_| group.members.iter().any(|member| member.container.is_settled()));
-        if pin_reason.is_some() || group.is_settled() && !group.fails_over() {
+        let pin_reason = group.pin_reason().filter(|_| {
+            group
+                .members
+                .iter()
+                .any(|member| member.container.is_created_on_assigned_host())
+        });
+        if pin_reason.is_some() || group.is_created_on_one_host() && !group.fails_over() {
             if !state.hosts.contains_key(current_host) {
                 return self.delete_group_records(group);
             }
@@ -130,13 +139,13 @@ impl<'a> SchedulingRound<'a, '_> {
                 choice.reasons.insert(0, origin);
                 self.relocate(group, host, &choice.reasons, None);
             }
-            None => self.mark_waiting(group, &format!("waits: {}", choice.rejection())),
+            None => self.mark_waiting(group, &format!("waits: {}", choice.rejection_message())),
         }
     }
 
     /// Deletes the records of a group whose host was removed by an operator. If that host is still running,
     /// it keeps the containers.
-    fn delete_group_records(&mut self, group: &Group<'a>) {
+    fn delete_group_records(&mut self, group: &ColocationGroup<'a>) {
         let current_host = group.current_host();
         for member in group
             .members
@@ -152,15 +161,19 @@ impl<'a> SchedulingRound<'a, '_> {
             } else {
                 writes.evict_and_delete(member.id, member.container);
             }
-            self.send(&mut writes);
+            self.queue_transaction(&mut writes);
         }
     }
 
     /// Selects a new host for a group, preferring one where it has not failed, its ports are free and its
     /// images are present.
-    pub(super) fn select_host_for_group(&self, group: &Group<'a>, filters: Vec<HostCheck<'a>>) -> HostSelection<'a> {
+    pub(super) fn select_host_for_group(
+        &self,
+        group: &ColocationGroup<'a>,
+        filters: Vec<HostCheck<'a>>,
+    ) -> HostSelection<'a> {
         let plans = || group.members.iter().filter_map(|member| member.container.plan.as_ref());
-        let mut query = self.query_for(group);
+        let mut query = self.group_placement_query(group);
         query.filters = filters;
         query.filters.push(HostCheck::has_no_id_conflict(self.state, group));
         let failed = plans().flat_map(|plan| plan.value.failed.keys()).map(String::as_str);
@@ -170,16 +183,19 @@ impl<'a> SchedulingRound<'a, '_> {
             HostCheck::NoneOf("has not failed with it".to_owned(), failed.collect()),
             HostCheck::Ports(chosen.map(String::as_str).collect()),
             HostCheck::Images,
-            HostCheck::can_fetch(self.state, group, 0),
+            HostCheck::can_fetch_images(self.state, group, 0),
             HostCheck::OneOf("stand-by".to_owned(), standby.collect()),
         ];
-        query.choose(self.ledger())
+        query.select_host(self.ledger())
     }
 
     /// Handles the new host's failure to create or start a group member.
-    fn handle_failure(&mut self, group: &Group<'a>, member: GroupMember<'a>) {
+    fn handle_failure(&mut self, group: &ColocationGroup<'a>, member: GroupMember<'a>) {
         self.mark_moving(group);
-        let message = member.container.failed().map_or("", |failure| &failure.message);
+        let message = member
+            .container
+            .current_failure()
+            .map_or("", |failure| &failure.message);
         let plans = group.members.iter().filter_map(|member| member.container.plan.as_ref());
         let failed = plans
             .flat_map(|plan| plan.value.failed.keys())
@@ -190,7 +206,9 @@ impl<'a> SchedulingRound<'a, '_> {
         // them on this host.
         let is_resuming = |member: &GroupMember<'_>| member.container.state() == ContainerState::Resuming;
         let has_started = group.members.iter().any(|member| {
-            member.container.is_settled() && member.is_running() && member.observed.health != Health::Starting
+            member.container.is_created_on_assigned_host()
+                && member.is_running()
+                && member.observed.health != Health::Starting
         });
         // Once the group has been retried on this host, moving it would lose the running members' files.
         let has_retried = |member: &GroupMember<'_>| {
@@ -212,12 +230,12 @@ impl<'a> SchedulingRound<'a, '_> {
         let tries_others = !stays && !has_started && !group.members.iter().any(has_volumes);
         // Retry all failed members together, so that the group does not wait one delay per member.
         for member in &group.members {
-            match member.container.failed() {
+            match member.container.current_failure() {
                 Some(_) if is_due => self.retry(member, tries_others),
                 Some(failure) => {
                     let host = self.state.host_name(&member.placement.host);
                     let waits = format!("waits: {host} tries again: {}", failure.message);
-                    self.replan(member.id, member.container, |plan| plan.waits = waits);
+                    self.modify_plan(member.id, member.container, |plan| plan.waits = waits);
                 }
                 None => {}
             }
@@ -230,7 +248,7 @@ impl<'a> SchedulingRound<'a, '_> {
         let mut plan = member.container.clone_plan();
         if tries_others {
             plan.failed.clear();
-        } else if let Some(failure) = member.container.failed() {
+        } else if let Some(failure) = member.container.current_failure() {
             plan.failed
                 .insert(member.placement.host.clone(), failure.message.clone());
         }
@@ -239,11 +257,11 @@ impl<'a> SchedulingRound<'a, '_> {
         writes
             .if_placement_unchanged(member.id, member.container)
             .set(keys::container(member.id, "plan"), &plan);
-        self.send(writes.set(keys::container(member.id, "place"), &**member.placement));
+        self.queue_transaction(writes.set(keys::container(member.id, "place"), &**member.placement));
     }
 
     /// Brings a group back onto one host after only some transactions of its move were applied.
-    fn reunite_group(&mut self, group: &Group<'a>) {
+    fn colocate_split_group(&mut self, group: &ColocationGroup<'a>) {
         let filters = vec![HostCheck::OneOf(
             "has a part of its group".to_owned(),
             vec![group.current_host()],
@@ -256,13 +274,13 @@ impl<'a> SchedulingRound<'a, '_> {
             Some(host) => self.relocate(group, host, &choice.reasons, None),
             None => self.mark_waiting(
                 group,
-                &format!("waits to be on one host with its group: {}", choice.rejection()),
+                &format!("waits to be on one host with its group: {}", choice.rejection_message()),
             ),
         }
     }
 
     /// Keeps a group on its host. If it can fail over, assigns a standby host to prefetch its images.
-    pub(super) fn keep_on_host(&mut self, group: &Group<'a>, stays: &str) {
+    pub(super) fn keep_on_host(&mut self, group: &ColocationGroup<'a>, stays: &str) {
         let (state, current_host) = (self.state, group.current_host());
         let current_standby = group
             .first()
@@ -273,39 +291,39 @@ impl<'a> SchedulingRound<'a, '_> {
         let standby = if group.pin_reason().is_some() || !group.fails_over() {
             ""
         } else if current_standby != current_host
-            && state.is_ready(current_standby)
-            && !HostCheck::can_fetch(state, group, 0).excludes(current_standby)
+            && state.is_host_ready(current_standby)
+            && !HostCheck::can_fetch_images(state, group, 0).excludes(current_standby)
             && !HostCheck::has_no_id_conflict(state, group).excludes(current_standby)
             && state.availability(current_standby) == Availability::Active
         {
             current_standby
         } else {
-            self.find_standby(group).unwrap_or_default()
+            self.find_standby_host(group).unwrap_or_default()
         };
         self.update_plans(group, standby, "", stays);
     }
 
-    fn find_standby(&mut self, group: &Group<'a>) -> Option<&'a str> {
+    fn find_standby_host(&mut self, group: &ColocationGroup<'a>) -> Option<&'a str> {
         let placement = group.first().placement.index;
         self.timers
             .may_search_for_standby(placement, self.state)
             .then_some(())?;
-        let mut query = self.query_for(group);
+        let mut query = self.group_placement_query(group);
         query
             .filters
             .push(HostCheck::NoneOf(String::new(), vec![group.current_host()]));
-        query.filters.push(HostCheck::can_fetch(self.state, group, 0));
+        query.filters.push(HostCheck::can_fetch_images(self.state, group, 0));
         query.filters.push(HostCheck::has_no_id_conflict(self.state, group));
         query.is_standby = true;
-        let Some(host) = query.choose(self.ledger()).host else {
-            self.timers.found_no_standby(placement);
+        let Some(host) = query.select_host(self.ledger()).host else {
+            self.timers.record_failed_standby_search(placement);
             return None;
         };
         self.ledger_mut().host_usage_mut(host)?.standby_count += group.members.len();
         Some(host)
     }
 
-    pub(super) fn update_plans(&mut self, group: &Group<'a>, standby: &str, waits: &str, stays: &str) {
+    pub(super) fn update_plans(&mut self, group: &ColocationGroup<'a>, standby: &str, waits: &str, stays: &str) {
         for member in &group.members {
             // After each operator command on the host, rewrite the reason why the container stays there,
             // because `berth drain` ignores reasons older than the command.
@@ -326,7 +344,7 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    fn mark_waiting(&mut self, group: &Group<'a>, waits: &str) {
+    fn mark_waiting(&mut self, group: &ColocationGroup<'a>, waits: &str) {
         for member in &group.members {
             if let Some(instance) = self.stranded_instance(member) {
                 let plan = Plan {
@@ -337,9 +355,9 @@ impl<'a> SchedulingRound<'a, '_> {
                 writes
                     .if_unchanged(member.id, member.container)
                     .set(keys::container(member.id, "plan"), &plan);
-                self.send(writes.evict(member.id, instance));
+                self.queue_transaction(writes.evict(member.id, instance));
             } else {
-                self.replan(member.id, member.container, |plan| waits.clone_into(&mut plan.waits));
+                self.modify_plan(member.id, member.container, |plan| waits.clone_into(&mut plan.waits));
             }
         }
     }
@@ -348,16 +366,17 @@ impl<'a> SchedulingRound<'a, '_> {
     /// before taking over. The container cannot move back, because the rest of its group has moved, and no
     /// new host exists to evict the leftover.
     fn stranded_instance(&self, member: &GroupMember<'a>) -> Option<&'a Placement> {
-        let is_stranded =
-            |instance: &&Placement| self.state.is_ready(&instance.host) && self.state.is_lost(&member.placement.host);
-        member.container.intact_instance().filter(is_stranded)
+        let is_stranded = |instance: &&Placement| {
+            self.state.is_host_ready(&instance.host) && self.state.is_host_lost(&member.placement.host)
+        };
+        member.container.unevicted_instance().filter(is_stranded)
     }
 
     /// Moves to `host` the members that are not there yet. For a planned move, `handover` lists the hosts
     /// that have failed so far.
     pub(super) fn relocate(
         &mut self,
-        group: &Group<'a>,
+        group: &ColocationGroup<'a>,
         host: &'a str,
         reasons: &[String],
         handover: Option<&BTreeMap<String, String>>,
@@ -372,20 +391,20 @@ impl<'a> SchedulingRound<'a, '_> {
         let lost = moved
             .iter()
             .map(|member| member.placement.value.host.as_str())
-            .filter(|from| state.is_lost(from));
-        if lost.filter(|from| !self.unregister(from)).count() > 0 {
+            .filter(|from| state.is_host_lost(from));
+        if lost.filter(|from| !self.unregister_host_services(from)).count() > 0 {
             return;
         }
         let failed_over = state
-            .is_lost(group.current_host())
-            .then(|| group.started_by_fail_over());
-        let query = self.query_for(group);
+            .is_host_lost(group.current_host())
+            .then(|| group.ids_to_start_on_failover());
+        let query = self.group_placement_query(group);
         let ids: Vec<String> = moved
             .iter()
             .filter(|_| handover.is_some())
             .map(|member| member.id.to_owned())
             .collect();
-        for members in moved.chunks(MAX_MOVES) {
+        for members in moved.chunks(MAX_MOVES_PER_TRANSACTION) {
             let mut writes = self.new_move_transaction(host);
             for member in members {
                 let chosen = HostCheck::Ports(member.observed.chosen_ports.iter().map(String::as_str).collect());
@@ -394,7 +413,7 @@ impl<'a> SchedulingRound<'a, '_> {
                     reasons: reasons
                         .iter()
                         .cloned()
-                        .chain(data_left_behind(state, group, member, host))
+                        .chain(describe_abandoned_volumes(state, group, member, host))
                         .collect(),
                     handover: ids.clone(),
                     failed: handover.cloned().unwrap_or_default(),
@@ -407,7 +426,7 @@ impl<'a> SchedulingRound<'a, '_> {
                 self.write_move(&mut writes, member, host, plan);
                 self.ledger_mut().add(host, member.id, member.container);
             }
-            self.send(&mut writes);
+            self.queue_transaction(&mut writes);
         }
     }
 
@@ -415,16 +434,16 @@ impl<'a> SchedulingRound<'a, '_> {
         let (id, container, from) = (member.id, member.container, &member.placement.host);
         let before = container.clone_plan();
         writes.if_unchanged(id, container);
-        let is_lost = self.state.is_lost(from);
+        let is_lost = self.state.is_host_lost(from);
         if is_lost {
             writes.if_lost_and_unregistered(from);
         }
         // If the move does not use the handover protocol and the old host is alive, that host must remove the
         // container before the new host creates it.
-        let evicts = !is_lost && container.is_claimed() && plan.handover.is_empty();
+        let evicts = !is_lost && container.is_accepted_by_host() && plan.handover.is_empty();
         let reverted = member
             .container
-            .intact_instance()
+            .unevicted_instance()
             .filter(|instance| instance.host == host);
         let placement = reverted.cloned().unwrap_or_else(|| Placement {
             host: host.to_owned(),
@@ -432,8 +451,8 @@ impl<'a> SchedulingRound<'a, '_> {
         });
         plan.aborted_generation = reverted.map(|_| container.last_generation());
         plan.from.clone_from(from);
-        plan.is_final = evicts || before.is_final && !container.is_claimed();
-        if let Some(failure) = container.failed() {
+        plan.is_final = evicts || before.is_final && !container.is_accepted_by_host();
+        if let Some(failure) = container.current_failure() {
             plan.failed = before.failed;
             plan.failed.insert(from.clone(), failure.message.clone());
         }
@@ -450,11 +469,18 @@ impl<'a> SchedulingRound<'a, '_> {
 }
 
 /// The explanation that lists the anonymous volumes which a move leaves behind.
-fn data_left_behind(state: &State, group: &Group<'_>, member: &GroupMember<'_>, to: &str) -> Option<String> {
+fn describe_abandoned_volumes(
+    state: &State,
+    group: &ColocationGroup<'_>,
+    member: &GroupMember<'_>,
+    to: &str,
+) -> Option<String> {
     // If the container's previous move did not succeed, its volume data is still on the host from before that move.
-    let has_failed = |other: &GroupMember<'_>| other.container.failed().is_some();
+    let has_failed = |other: &GroupMember<'_>| other.container.current_failure().is_some();
     let container = member.container;
-    if container.is_claimed() && (!container.is_settled() || group.members.iter().any(has_failed)) {
+    if container.is_accepted_by_host()
+        && (!container.is_created_on_assigned_host() || group.members.iter().any(has_failed))
+    {
         let mut reasons = container.clone_plan().reasons.into_iter();
         return reasons.find(|reason| reason.starts_with(LEFT_DATA));
     }

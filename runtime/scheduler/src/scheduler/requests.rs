@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::round::SchedulingRound;
 use super::timers::Timer;
-use crate::documents::{LocalResource, Pin, Placement, Plan, Rejection, Request};
+use crate::documents::{LocalResource, Placement, Plan, Rejection, Request, ResourceLocation};
 use crate::host_selection::{HostCheck, PlacementQuery};
 use crate::keys;
 use crate::state::{Container, Stored};
@@ -17,9 +17,9 @@ const CLAIM_TIMEOUT_MS: u64 = 2_000;
 /// Seconds for which `berth why` can show a rejection.
 const REJECTION_TTL: u64 = 3_600;
 
-const CONFLICT: u16 = 409;
-const SERVER_ERROR: u16 = 500;
-const UNAVAILABLE: u16 = 503;
+const HTTP_CONFLICT: u16 = 409;
+const HTTP_INTERNAL_SERVER_ERROR: u16 = 500;
+const HTTP_SERVICE_UNAVAILABLE: u16 = 503;
 
 /// A requested container that has not been created yet.
 #[derive(Debug, Clone, Copy)]
@@ -33,7 +33,7 @@ struct PendingContainer<'a> {
 type ResourceUsers<'a> = BTreeMap<&'a LocalResource, Vec<(&'a str, &'a str)>>;
 
 /// Records the networks, containers and volumes that a container on `host` uses.
-fn record_user<'a>(users: &mut ResourceUsers<'a>, id: &'a str, container: &'a Container, host: &'a str) {
+fn record_resource_use<'a>(users: &mut ResourceUsers<'a>, id: &'a str, container: &'a Container, host: &'a str) {
     let pins = container.request.iter().flat_map(|request| &request.value.pins);
     let volumes = pins
         .map(|pin| &pin.tie)
@@ -54,7 +54,7 @@ impl<'a> SchedulingRound<'a, '_> {
         let uncreated = state
             .containers
             .iter()
-            .filter(|(_, container)| container.observed().is_none());
+            .filter(|(_, container)| container.reported_status().is_none());
         let mut waiting: Vec<PendingContainer<'a>> = uncreated
             .filter_map(|(id, container)| {
                 Some(PendingContainer {
@@ -72,23 +72,23 @@ impl<'a> SchedulingRound<'a, '_> {
         for (id, container) in &state.containers {
             if let Some(host) = container.host() {
                 names.insert(container.name(), id.as_str());
-                record_user(&mut users, id, container, host);
+                record_resource_use(&mut users, id, container, host);
             }
         }
         for pending in waiting {
-            if self.is_full() {
+            if self.is_at_transaction_limit() {
                 return;
             }
             let holder = *names.entry(&pending.request.value.name).or_insert(pending.id);
             let host = match &pending.container.placement {
                 Some(_) if state.unconfirmed_lost_host(pending.container).is_some() => None,
-                Some(placement) => self.reconcile_placed(pending, placement, &users),
+                Some(placement) => self.reconcile_assigned_request(pending, placement, &users),
                 None if self.is_name_free(pending, holder) => self.schedule_initial(pending, &users),
                 None => None,
             };
             if let Some(host) = host {
                 self.ledger_mut().add(host, pending.id, pending.container);
-                record_user(&mut users, pending.id, pending.container, host);
+                record_resource_use(&mut users, pending.id, pending.container, host);
             }
         }
     }
@@ -108,13 +108,13 @@ impl<'a> SchedulingRound<'a, '_> {
             } else {
                 holder
             };
-            self.reject(pending, CONFLICT, Rejection::name_in_use(name, holder));
+            self.reject(pending, HTTP_CONFLICT, Rejection::name_in_use(name, holder));
         }
         false
     }
 
     /// Handles a container that is placed but not yet created. Returns the new host if it is reassigned.
-    fn reconcile_placed(
+    fn reconcile_assigned_request(
         &mut self,
         pending: PendingContainer<'a>,
         placement: &'a Stored<Placement>,
@@ -123,42 +123,53 @@ impl<'a> SchedulingRound<'a, '_> {
         let host = self.state.host_name(&placement.host);
         // A container that shares resources cannot be reassigned: others may have been placed on its host
         // because of it.
-        let is_soft = pending.container.failed().is_some_and(|failure| failure.is_soft);
-        let is_unshared =
-            |pin: &'a Pin| is_soft && pin.is_soft && self.users_of(pin, users).iter().all(|(id, _)| *id == pending.id);
+        let is_soft = pending
+            .container
+            .current_failure()
+            .is_some_and(|failure| failure.is_soft);
+        let is_unshared = |pin: &'a ResourceLocation| {
+            is_soft
+                && pin.is_soft
+                && self
+                    .containers_using_resource(pin, users)
+                    .iter()
+                    .all(|(id, _)| *id == pending.id)
+        };
         let is_movable = pending.request.value.pins.iter().all(is_unshared);
-        let (status, why) = match pending.container.failed() {
+        let (status, why) = match pending.container.current_failure() {
             Some(failure) => (failure.status, failure.message.clone()),
-            None if self.state.is_lost(&placement.host) => (UNAVAILABLE, format!("host {host} has fallen silent")),
-            None if is_movable && !pending.container.is_claimed() => {
+            None if self.state.is_host_lost(&placement.host) => {
+                (HTTP_SERVICE_UNAVAILABLE, format!("host {host} has fallen silent"))
+            }
+            None if is_movable && !pending.container.is_accepted_by_host() => {
                 self.timers
                     .has_elapsed(Timer::Unclaimed(placement.index), CLAIM_TIMEOUT_MS)
                     .then_some(())?;
-                (UNAVAILABLE, format!("host {host} does not answer"))
+                (HTTP_SERVICE_UNAVAILABLE, format!("host {host} does not answer"))
             }
             None => return None,
         };
         let mut plan = pending.container.clone_plan();
         plan.failed.insert(placement.host.clone(), why.clone());
-        if is_movable && status >= SERVER_ERROR {
+        if is_movable && status >= HTTP_INTERNAL_SERVER_ERROR {
             let mut query = self.placement_query(pending, users)?;
             let accounts = self.ledger().accounts.iter().map(|account| account.host.id.as_str());
             let failed = accounts.filter(|host| plan.failed.contains_key(*host)).collect();
             query.filters.push(HostCheck::NoneOf(why.clone(), failed));
-            let choice = query.choose(self.ledger());
+            let choice = query.select_host(self.ledger());
             if let Some(host) = choice.host {
                 plan.reasons = choice.reasons;
                 return Some(self.write_placement(pending, host, &plan));
             }
         }
-        if is_soft && self.state.is_ready(&placement.host) {
+        if is_soft && self.state.is_host_ready(&placement.host) {
             // Retry on the same host, which only predicted a start failure. It now creates the container, and
             // the client gets the error when starting it.
             self.write_placement(pending, &placement.value.host, &plan);
             return None;
         }
         // Reject the request only if its host failed or is lost; keep waiting for a host that is merely slow.
-        if pending.container.failed().is_some() || self.state.is_lost(&placement.host) {
+        if pending.container.current_failure().is_some() || self.state.is_host_lost(&placement.host) {
             self.reject(pending, status, why);
         }
         None
@@ -168,17 +179,17 @@ impl<'a> SchedulingRound<'a, '_> {
     fn schedule_initial(&mut self, pending: PendingContainer<'a>, users: &ResourceUsers<'a>) -> Option<&'a str> {
         let Some(query) = self.placement_query(pending, users) else {
             let waits = "waits for containers that it belongs to, which move";
-            self.replan(pending.id, pending.container, |plan| waits.clone_into(&mut plan.waits));
+            self.modify_plan(pending.id, pending.container, |plan| waits.clone_into(&mut plan.waits));
             return None;
         };
-        let choice = query.choose(self.ledger());
+        let choice = query.select_host(self.ledger());
         let Some(host) = choice.host else {
             if !choice.may_change
                 || self
                     .timers
                     .has_elapsed(Timer::Unschedulable(pending.request.index), REJECTION_GRACE_MS)
             {
-                self.reject(pending, CONFLICT, choice.rejection());
+                self.reject(pending, HTTP_CONFLICT, choice.rejection_message());
             }
             return None;
         };
@@ -193,7 +204,7 @@ impl<'a> SchedulingRound<'a, '_> {
     fn placement_query(&self, pending: PendingContainer<'a>, users: &ResourceUsers<'a>) -> Option<PlacementQuery<'a>> {
         let mut query = PlacementQuery::new(self.ledger(), [(pending.id, pending.container)].into_iter());
         for pin in &pending.request.value.pins {
-            let mut resource_users = self.users_of(pin, users);
+            let mut resource_users = self.containers_using_resource(pin, users);
             resource_users.retain(|(id, _)| *id != pending.id);
             if resource_users.iter().any(|(id, _)| self.moving.contains(id)) {
                 return None;
@@ -216,7 +227,11 @@ impl<'a> SchedulingRound<'a, '_> {
 
     /// The placed containers that determine a resource's current host. Networks and containers move with
     /// them; a volume with data stays where it was at request time.
-    fn users_of(&self, pin: &'a Pin, users: &ResourceUsers<'a>) -> Vec<(&'a str, &'a str)> {
+    fn containers_using_resource(
+        &self,
+        pin: &'a ResourceLocation,
+        users: &ResourceUsers<'a>,
+    ) -> Vec<(&'a str, &'a str)> {
         if matches!(pin.tie, LocalResource::Volume(_)) && !pin.is_soft {
             return Vec::new();
         }
@@ -246,7 +261,7 @@ impl<'a> SchedulingRound<'a, '_> {
         let mut writes = self.new_move_transaction(host);
         writes.if_unchanged(pending.id, pending.container);
         writes.set(keys::container(pending.id, "plan"), plan);
-        self.send(writes.set(keys::container(pending.id, "place"), &placement));
+        self.queue_transaction(writes.set(keys::container(pending.id, "place"), &placement));
         host
     }
 
@@ -258,7 +273,7 @@ impl<'a> SchedulingRound<'a, '_> {
         };
         let mut writes = self.new_transaction();
         writes.set_with_ttl(keys::document_key("refusals", pending.id), &rejection, REJECTION_TTL);
-        self.send(writes.evict_and_delete(pending.id, pending.container));
+        self.queue_transaction(writes.evict_and_delete(pending.id, pending.container));
     }
 }
 

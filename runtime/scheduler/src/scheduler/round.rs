@@ -43,16 +43,18 @@ impl<'a, 't> SchedulingRound<'a, 't> {
     pub(super) fn new(state: &'a State, timers: &'t mut Timers, losses: HostLosses) -> Self {
         let in_transit = state.containers.values().filter(|container| {
             let is_under_way = container.is_handing_over()
-                || container.failed().is_none() && (!container.is_settled() || container.is_starting_after_move());
+                || container.current_failure().is_none()
+                    && (!container.is_created_on_assigned_host() || container.is_starting_after_move());
             // A host whose process restarts keeps its containers, and reports their health when it is back.
-            let is_awaited = |host| state.is_ready(host) || container.is_starting_after_move() && !state.is_lost(host);
+            let is_awaited =
+                |host| state.is_host_ready(host) || container.is_starting_after_move() && !state.is_host_lost(host);
             is_under_way && container.host().is_some_and(is_awaited)
         });
         let sources = in_transit.filter_map(|container| Some(container.plan.as_ref()?.from.as_str()));
         let resuming = state
             .containers
             .values()
-            .filter(|container| container.state() == ContainerState::Resuming && container.failed().is_none());
+            .filter(|container| container.state() == ContainerState::Resuming && container.current_failure().is_none());
         Self {
             state,
             ledger: OnceCell::new(),
@@ -94,14 +96,14 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         self.ledger.get_mut().expect("the ledger was just initialized")
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(super) fn is_at_transaction_limit(&self) -> bool {
         self.transactions.len() >= MAX_TRANSACTIONS
     }
 
     /// Starts a transaction that is conditional on the current scheduler term.
     pub(super) fn new_transaction(&self) -> TransactionBuilder {
         let mut writes = TransactionBuilder::default();
-        writes.if_key_unchanged(keys::scheduler(), self.state.scheduler.as_ref());
+        writes.if_key_unchanged(keys::active_scheduler(), self.state.scheduler.as_ref());
         writes
     }
 
@@ -113,12 +115,12 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         writes
     }
 
-    pub(super) fn send(&mut self, writes: &mut TransactionBuilder) {
+    pub(super) fn queue_transaction(&mut self, writes: &mut TransactionBuilder) {
         self.transactions.push(writes.build());
     }
 
     /// Applies `change` to a container's plan, and writes the plan if it differs.
-    pub(super) fn replan(&mut self, id: &str, container: &Container, change: impl FnOnce(&mut Plan)) {
+    pub(super) fn modify_plan(&mut self, id: &str, container: &Container, change: impl FnOnce(&mut Plan)) {
         let mut plan = container.clone_plan();
         change(&mut plan);
         if container.plan.as_deref() != Some(&plan) {
@@ -128,7 +130,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
 
     pub(super) fn write_plan(&mut self, id: &str, container: &Container, plan: &Plan) {
         let mut writes = self.new_transaction();
-        self.send(
+        self.queue_transaction(
             writes
                 .if_placement_unchanged(id, container)
                 .set(keys::container(id, "plan"), plan),
@@ -137,7 +139,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
 
     /// Removes a lost host's service discovery entries by deleting the lease they are attached to. Returns
     /// true if it has none.
-    pub(super) fn unregister(&mut self, host: &'a str) -> bool {
+    pub(super) fn unregister_host_services(&mut self, host: &'a str) -> bool {
         let Some(lease) = self.state.registrations.get(host) else {
             return true;
         };
@@ -147,7 +149,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
             writes
                 .if_missing(keys::document_key("leases", host))
                 .if_key_unchanged(key.clone(), Some(lease));
-            self.send(writes.delete(String::clone(lease)).delete(key));
+            self.queue_transaction(writes.delete(String::clone(lease)).delete(key));
         }
         false
     }
@@ -155,9 +157,9 @@ impl<'a, 't> SchedulingRound<'a, 't> {
     /// Service lookups must not return a lost host, even if none of its containers moves.
     fn unregister_lost_hosts(&mut self) {
         let state = self.state;
-        for host in state.registrations.keys().filter(|host| state.is_lost(host)) {
+        for host in state.registrations.keys().filter(|host| state.is_host_lost(host)) {
             if !self.losses.recent.contains(host) && !self.losses.mass_loss.contains(host) {
-                self.unregister(host);
+                self.unregister_host_services(host);
             }
         }
     }
@@ -170,12 +172,12 @@ impl<'a, 't> SchedulingRound<'a, 't> {
             let timer = Timer::HostReturned(host.clone());
             let is_done = state.hosts.get(host).is_none_or(|document| {
                 !document.facts.contains_key(HANDOVER_ATTRIBUTE)
-                    && state.is_ready(host)
+                    && state.is_host_ready(host)
                     && self.timers.has_elapsed(timer, RESTORE_GRACE_MS)
             });
             if is_done {
                 let mut writes = self.new_transaction();
-                self.send(writes.delete(keys::document_key("restored", host)));
+                self.queue_transaction(writes.delete(keys::document_key("restored", host)));
             }
         }
     }
@@ -188,7 +190,8 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         if state.restored.is_empty() {
             return;
         }
-        let is_confirmed = |one: &&Container| one.is_settled() && !state.is_unconfirmed(one);
+        let is_confirmed =
+            |one: &&Container| one.is_created_on_assigned_host() && !state.is_unconfirmed_since_restore(one);
         let names: BTreeSet<&str> = state
             .containers
             .values()
@@ -200,7 +203,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
                 && names.contains(container.name())
             {
                 let mut writes = self.new_transaction();
-                self.send(
+                self.queue_transaction(
                     writes
                         .if_missing(keys::document_key("leases", host))
                         .if_unchanged(id, container)
@@ -214,7 +217,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
     fn delete_orphaned_evictions(&mut self) {
         let state = self.state;
         for ((host, id), eviction) in &state.evictions {
-            if !state.is_lost(host) || !self.unregister(host) || state.hosts.contains_key(host) {
+            if !state.is_host_lost(host) || !self.unregister_host_services(host) || state.hosts.contains_key(host) {
                 continue;
             }
             let key = keys::eviction(host, id);
@@ -222,7 +225,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
             writes
                 .if_missing(keys::document_key("hosts", host))
                 .if_key_unchanged(key.clone(), Some(eviction));
-            self.send(writes.delete(key));
+            self.queue_transaction(writes.delete(key));
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::state::State;
 /// one at a time.
 const FAILOVER_DELAY_MS: u64 = 250;
 /// Milliseconds for which failover is suspended after more than half of the hosts are lost.
-const MASS_LOSS_DELAY_MS: u64 = 60_000;
+const MAJORITY_DOWN_FAILOVER_MS: u64 = 60_000;
 /// Milliseconds between retries of a failed standby search. Each search checks every host, and many groups
 /// never find a standby.
 const STANDBY_SEARCH_INTERVAL_MS: u64 = 2_000;
@@ -97,7 +97,7 @@ impl Timers {
         !recently_failed
     }
 
-    pub(super) fn found_no_standby(&mut self, placement: u64) {
+    pub(super) fn record_failed_standby_search(&mut self, placement: u64) {
         self.without_standby.insert(placement);
     }
 
@@ -112,7 +112,7 @@ impl Timers {
             if leases.next_if_eq(&host).is_some() {
                 continue;
             }
-            if self.has_elapsed(Timer::HostLost(host.clone()), MASS_LOSS_DELAY_MS) {
+            if self.has_elapsed(Timer::HostLost(host.clone()), MAJORITY_DOWN_FAILOVER_MS) {
                 old += 1;
                 continue;
             }

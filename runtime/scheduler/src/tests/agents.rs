@@ -1,14 +1,15 @@
 //! Tests of scheduler election, and of agents with a lagging, unresponsive or restored store.
 
-use super::cluster::{Cluster, LEASE, named_request, prefer_host};
+use super::cluster::{Cluster, HOST_LEASE_VALUE, named_request, request_preferring_host};
 use crate::{
-    Agent, Placement, ReconcileStep, RunState, Scheduler, force_remove_container, is_superseded, keys, may_run, submit,
+    Agent, Placement, ReconcileStep, RunState, Scheduler, force_remove_container, is_superseded, keys, may_run_on_host,
+    submit_create_request,
 };
 
 #[test]
 fn removed_container_is_deleted_from_the_store() {
     let mut cluster = Cluster::with_hosts(&["a"]);
-    cluster.run(&named_request("web"));
+    cluster.run_container(&named_request("web"));
     let instances = &mut cluster.locals.get_mut("a").unwrap().instances;
     instances.get_mut("web").unwrap().observed = None;
     cluster.wait(0);
@@ -18,13 +19,13 @@ fn removed_container_is_deleted_from_the_store() {
 #[test]
 fn duplicate_report_does_not_overwrite_a_later_one() {
     let mut cluster = Cluster::with_hosts(&["a"]);
-    cluster.run(&named_request("web"));
-    cluster.observed("a", "web").run_state = RunState::Ended;
+    cluster.run_container(&named_request("web"));
+    cluster.container_status_mut("a", "web").run_state = RunState::Ended;
     let Some((_, ReconcileStep::Write(report))) = cluster.next_steps("a").pop() else {
         panic!("no report");
     };
     assert!(cluster.write(&report));
-    cluster.observed("a", "web").run_state = RunState::Running;
+    cluster.container_status_mut("a", "web").run_state = RunState::Running;
     cluster.wait(0);
     assert!(!cluster.write(&report));
 }
@@ -32,28 +33,28 @@ fn duplicate_report_does_not_overwrite_a_later_one() {
 #[test]
 fn an_instance_may_run_after_a_reboot_only_if_a_current_state_allows_it() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
-    cluster.run(&named_request("web"));
+    cluster.run_container(&named_request("web"));
     let agent = |lease| Agent { host: "a", lease };
     let instance = Placement {
         host: "a".to_owned(),
         generation: 1,
     };
-    assert!(may_run(&cluster.state, agent(LEASE), "web", 1));
-    assert!(!may_run(&cluster.state, agent("of a new process"), "web", 1));
+    assert!(may_run_on_host(&cluster.state, agent(HOST_LEASE_VALUE), "web", 1));
+    assert!(!may_run_on_host(&cluster.state, agent("of a new process"), "web", 1));
     assert!(!is_superseded(&cluster.state, "web", &instance));
     cluster.lose_hosts(&["a"]);
     cluster.revive("a");
-    assert!(!may_run(&cluster.state, agent(LEASE), "web", 1));
+    assert!(!may_run_on_host(&cluster.state, agent(HOST_LEASE_VALUE), "web", 1));
     assert!(is_superseded(&cluster.state, "web", &instance));
 }
 
 #[test]
 fn evicted_instance_is_removed_before_its_name_is_reused() {
     let mut cluster = Cluster::with_hosts(&["a"]);
-    cluster.run_with_id("old", &named_request("web"));
+    cluster.run_container_with_id("old", &named_request("web"));
     cluster.stalled.insert("a");
     assert!(cluster.write(&force_remove_container(&cluster.state, "old", false).unwrap()));
-    cluster.write(&submit("new", &named_request("web")));
+    cluster.write(&submit_create_request("new", &named_request("web")));
     cluster.wait(0);
     let Some((_, ReconcileStep::Write(claim))) = cluster.next_steps("a").into_iter().next() else {
         panic!("no claim transaction");
@@ -69,7 +70,7 @@ fn evicted_instance_is_removed_before_its_name_is_reused() {
 fn host_reclaims_container_missing_from_restored_backup() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
     let restore = cluster.backup();
-    cluster.run(&prefer_host("web", "b"));
+    cluster.run_container(&request_preferring_host("web", "b"));
     restore(&mut cluster);
     cluster.wait(0);
     assert_eq!(
@@ -82,10 +83,10 @@ fn host_reclaims_container_missing_from_restored_backup() {
 #[test]
 fn running_instance_wins_over_one_created_from_a_restored_request() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.write(&submit("web", &named_request("web")));
+    cluster.write(&submit_create_request("web", &named_request("web")));
     let restore = cluster.backup();
     cluster.wait(0);
-    cluster.observed("a", "web").run_state = RunState::Running;
+    cluster.container_status_mut("a", "web").run_state = RunState::Running;
     restore(&mut cluster);
     cluster.stalled.insert("a");
     cluster.wait(0);
@@ -98,15 +99,15 @@ fn running_instance_wins_over_one_created_from_a_restored_request() {
 }
 
 #[test]
-fn a_running_instance_outlives_the_rejection_of_its_restored_request() {
+fn running_container_survives_rejection_of_its_create_request_after_restore() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.stalled.insert("a");
-    cluster.write(&submit("web", &prefer_host("web", "a")));
+    cluster.write(&submit_create_request("web", &request_preferring_host("web", "a")));
     cluster.wait(0);
     cluster.run_agent("a");
     let restore = cluster.backup();
     cluster.run_agent("a");
-    cluster.observed("a", "web").run_state = RunState::Running;
+    cluster.container_status_mut("a", "web").run_state = RunState::Running;
     restore(&mut cluster);
     cluster.broken = [("b", 400)].into();
     cluster.lose_hosts(&["a"]);
@@ -126,8 +127,8 @@ fn a_running_instance_outlives_the_rejection_of_its_restored_request() {
 #[test]
 fn unknown_outcome_starts_a_new_term_that_fences_earlier_writes() {
     let mut cluster = Cluster::with_hosts(&["a"]);
-    cluster.write(&submit("web", &named_request("web")));
-    let mut scheduler = Scheduler::new("a", LEASE);
+    cluster.write(&submit_create_request("web", &named_request("web")));
+    let mut scheduler = Scheduler::new("a", HOST_LEASE_VALUE);
     let uncertain = scheduler.decide(&cluster.state, 0);
     scheduler.mark_outcome_unknown();
     assert!(cluster.write(&scheduler.decide(&cluster.state, 0)[0]));
@@ -139,7 +140,10 @@ fn unknown_outcome_starts_a_new_term_that_fences_earlier_writes() {
 #[test]
 fn elections_are_staggered_after_scheduler_loss() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
-    let (mut first, mut second) = (Scheduler::new("a", LEASE), Scheduler::new("b", LEASE));
+    let (mut first, mut second) = (
+        Scheduler::new("a", HOST_LEASE_VALUE),
+        Scheduler::new("b", HOST_LEASE_VALUE),
+    );
     assert_eq!(first.decide(&cluster.state, 0), []);
     cluster.put(&keys::document_key("leases", "c"), None);
     assert_eq!(first.decide(&cluster.state, 0).len(), 1);
@@ -151,11 +155,11 @@ fn elections_are_staggered_after_scheduler_loss() {
 }
 
 #[test]
-fn reclaim_after_restore_includes_uploads() {
+fn container_re_added_after_restore_keeps_its_uploaded_files() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
     let restore = cluster.backup();
-    cluster.run(&prefer_host("web", "a"));
-    let uploads = std::sync::Arc::new(vec![crate::Upload {
+    cluster.run_container(&request_preferring_host("web", "a"));
+    let uploads = std::sync::Arc::new(vec![crate::UploadedArchive {
         query: "path=/".to_owned(),
         archive: "eA==".to_owned(),
     }]);

@@ -9,13 +9,14 @@ use serde::Serialize;
 
 use crate::writes::to_json;
 use crate::{
-    Agent, ContainerStatus, Failure, HANDOVER_ATTRIBUTE, Health, Instance, LocalResource, LocalState, Pin,
-    ReconcileStep, Request, Rule, RunState, Scheduler, State, explain, keys, submit, writes_after_restore,
+    Agent, ContainerStatus, HANDOVER_ATTRIBUTE, Health, Instance, LocalResource, LocalState, PlacementFailure,
+    ReconcileStep, Request, ResourceLocation, Rule, RunState, Scheduler, State, explain_placements, keys,
+    submit_create_request, writes_after_restore,
 };
 
 pub(super) const GIB: u64 = 1 << 30;
 /// The value that every test host writes to its lease key.
-pub(super) const LEASE: &str = "1";
+pub(super) const HOST_LEASE_VALUE: &str = "1";
 
 pub(super) struct Cluster {
     pub(super) state: State,
@@ -52,23 +53,23 @@ pub(super) fn request_with(name: &str, change: impl FnOnce(&mut Request)) -> Req
     request
 }
 
-pub(super) fn rule(text: &str) -> Rule {
+pub(super) fn parse_rule(text: &str) -> Rule {
     Rule::parse(text).unwrap()
 }
 
 /// A request with a soft constraint for `host`.
-pub(super) fn prefer_host(name: &str, host: &str) -> Request {
+pub(super) fn request_preferring_host(name: &str, host: &str) -> Request {
     request_with(name, |request| {
-        request.constraints.push(rule(&format!("node==~{host}")))
+        request.constraints.push(parse_rule(&format!("node==~{host}")))
     })
 }
 
 /// A request for a container in a network that exists on `host` and may still be unused.
-pub(super) fn in_network(name: &str, host: &str) -> Request {
+pub(super) fn request_in_network(name: &str, host: &str) -> Request {
     request_with(name, |request| {
         let tie = LocalResource::Network("net".to_owned());
         request.requirements.ties.insert(tie.clone());
-        request.pins.push(Pin {
+        request.pins.push(ResourceLocation {
             tie,
             description: "network net".to_owned(),
             hosts: vec![host.to_owned()],
@@ -84,7 +85,7 @@ impl Cluster {
         let mut cluster = Self {
             state: State::default(),
             keys: BTreeMap::new(),
-            scheduler: Scheduler::new(last, LEASE),
+            scheduler: Scheduler::new(last, HOST_LEASE_VALUE),
             now: 0,
             locals: BTreeMap::new(),
             stalled: BTreeSet::new(),
@@ -114,7 +115,7 @@ impl Cluster {
         self.state.apply(key, value, index);
     }
 
-    pub(super) fn set(&mut self, key: &str, document: &impl Serialize) {
+    pub(super) fn put_json(&mut self, key: &str, document: &impl Serialize) {
         self.put(key, Some(&to_json(document)));
     }
 
@@ -152,10 +153,10 @@ impl Cluster {
             ..HostDocument::default()
         };
         change(&mut document);
-        self.set(&keys::document_key("hosts", host), &document);
+        self.put_json(&keys::document_key("hosts", host), &document);
     }
 
-    pub(super) fn label(&mut self, host: &str, name: &str, value: &str) {
+    pub(super) fn set_host_label(&mut self, host: &str, name: &str, value: &str) {
         self.set_host_document(host, |host| host.labels = [(name.to_owned(), value.to_owned())].into());
     }
 
@@ -167,7 +168,7 @@ impl Cluster {
             .map(|status| HostStatus::clone(status))
             .unwrap_or_default();
         change(&mut status);
-        self.set(&keys::document_key("status", host), &status);
+        self.put_json(&keys::document_key("status", host), &status);
     }
 
     pub(super) fn set_availability(&mut self, host: &str, availability: Availability) {
@@ -175,7 +176,7 @@ impl Cluster {
             availability,
             ..HostSettings::default()
         };
-        self.set(&keys::document_key("settings", host), &settings);
+        self.put_json(&keys::document_key("settings", host), &settings);
     }
 
     /// Expires the hosts' leases and advances the clock by one second.
@@ -188,7 +189,7 @@ impl Cluster {
     }
 
     pub(super) fn revive(&mut self, host: &str) {
-        self.put(&keys::document_key("leases", host), Some(LEASE));
+        self.put(&keys::document_key("leases", host), Some(HOST_LEASE_VALUE));
     }
 
     pub(super) fn decide(&mut self) -> Vec<Transaction> {
@@ -196,7 +197,11 @@ impl Cluster {
     }
 
     pub(super) fn next_steps(&self, host: &str) -> Vec<(String, ReconcileStep)> {
-        Agent { host, lease: LEASE }.reconcile(&self.state, &self.locals[host])
+        Agent {
+            host,
+            lease: HOST_LEASE_VALUE,
+        }
+        .reconcile(&self.state, &self.locals[host])
     }
 
     /// Advances the clock, then runs the scheduler and agents until they are idle.
@@ -213,7 +218,7 @@ impl Cluster {
             self.write(&transaction);
         }
         for host in self.locals.keys().cloned().collect::<Vec<_>>() {
-            if !self.state.is_lost(&host) && !self.stalled.contains(host.as_str()) {
+            if !self.state.is_host_lost(&host) && !self.stalled.contains(host.as_str()) {
                 has_acted |= self.run_agent(&host);
             }
         }
@@ -228,13 +233,15 @@ impl Cluster {
                 ReconcileStep::Write(transaction)
                 | ReconcileStep::Release(transaction)
                 | ReconcileStep::Confirm(transaction) => _ = self.write(transaction),
-                ReconcileStep::Fetch | ReconcileStep::Prefetch(_) => self.fetch(host, id),
+                ReconcileStep::Fetch | ReconcileStep::Prefetch(_) => self.fetch_image(host, id),
                 ReconcileStep::Create => self.create(host, id),
                 ReconcileStep::Start | ReconcileStep::Stop => {
                     self.start_or_stop(host, id, *step == ReconcileStep::Start)
                 }
-                ReconcileStep::Fail(failure) => drop(self.local(host).failures.insert(id.clone(), failure.clone())),
-                ReconcileStep::Adopt => self.local(host).instances.get_mut(id).unwrap().staged = None,
+                ReconcileStep::Fail(failure) => {
+                    drop(self.local_state_mut(host).failures.insert(id.clone(), failure.clone()))
+                }
+                ReconcileStep::Adopt => self.local_state_mut(host).instances.get_mut(id).unwrap().staged = None,
                 ReconcileStep::Remove => drop(self.locals.get_mut(host).unwrap().instances.remove(id)),
             }
             if matches!(
@@ -247,31 +254,31 @@ impl Cluster {
         !steps.is_empty()
     }
 
-    fn local(&mut self, host: &str) -> &mut LocalState {
+    fn local_state_mut(&mut self, host: &str) -> &mut LocalState {
         self.locals.get_mut(host).unwrap()
     }
 
     fn start_or_stop(&mut self, host: &str, id: &str, starts: bool) {
         let placement = self.state.containers[id].placement.as_ref().unwrap().index;
         if starts && self.unstartable.contains(&(host, id)) {
-            let failure = Failure {
+            let failure = PlacementFailure {
                 placement,
                 status: 500,
                 message: "no start".to_owned(),
                 is_soft: false,
             };
-            return drop(self.local(host).failures.insert(id.to_owned(), failure));
+            return drop(self.local_state_mut(host).failures.insert(id.to_owned(), failure));
         }
         if !starts {
-            self.local(host).instances.get_mut(id).unwrap().stopped_for = Some(placement);
+            self.local_state_mut(host).instances.get_mut(id).unwrap().stopped_for = Some(placement);
         }
         let health = if starts { self.initial_health } else { Health::Unchecked };
-        let observed = self.observed(host, id);
+        let observed = self.container_status_mut(host, id);
         (observed.run_state, observed.health) = (if starts { RunState::Running } else { RunState::Ended }, health);
-        self.local(host).completed.insert(id.to_owned(), placement);
+        self.local_state_mut(host).completed.insert(id.to_owned(), placement);
     }
 
-    fn fetch(&mut self, host: &str, id: &str) {
+    fn fetch_image(&mut self, host: &str, id: &str) {
         let image = self.state.containers[id].request.as_ref().unwrap().image.id.clone();
         self.locals.get_mut(host).unwrap().images.insert(image.clone());
         self.publish_status(host, |status| drop(status.inventory.images.insert(image, Vec::new())));
@@ -289,7 +296,7 @@ impl Cluster {
             let placement = placement.index;
             local.failures.insert(
                 id.to_owned(),
-                Failure {
+                PlacementFailure {
                     placement,
                     status,
                     message,
@@ -315,32 +322,35 @@ impl Cluster {
         local.instances.insert(id.to_owned(), instance);
     }
 
-    pub(super) fn observed(&mut self, host: &str, id: &str) -> &mut ContainerStatus {
+    pub(super) fn container_status_mut(&mut self, host: &str, id: &str) -> &mut ContainerStatus {
         let instance = self.locals.get_mut(host).unwrap().instances.get_mut(id).unwrap();
         instance.observed.as_mut().unwrap()
     }
 
     /// `docker run` with a restart policy. Returns the host, or the message of the rejection.
-    pub(super) fn run(&mut self, request: &Request) -> String {
-        self.run_with_id(&request.name, request)
+    pub(super) fn run_container(&mut self, request: &Request) -> String {
+        self.run_container_with_id(&request.name, request)
     }
 
-    pub(super) fn run_with_id(&mut self, id: &str, request: &Request) -> String {
-        assert!(self.write(&submit(id, request)));
+    pub(super) fn run_container_with_id(&mut self, id: &str, request: &Request) -> String {
+        assert!(self.write(&submit_create_request(id, request)));
         self.wait(0);
         self.wait(1_000);
         if let Some(rejection) = self.state.rejections.get(id) {
             return rejection.message.clone();
         }
         let host = self.explain_placement(id).host;
-        self.observed(&host, id).run_state = RunState::Running;
+        self.container_status_mut(&host, id).run_state = RunState::Running;
         self.wait(0);
         self.steps.clear();
         host
     }
 
     pub(super) fn explain_placement(&self, id: &str) -> PlacementRow {
-        explain(&self.state).into_iter().find(|row| row.id == id).unwrap()
+        explain_placements(&self.state)
+            .into_iter()
+            .find(|row| row.id == id)
+            .unwrap()
     }
 
     /// The hosts on which a container runs.

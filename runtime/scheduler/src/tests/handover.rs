@@ -3,7 +3,7 @@
 use berth_wire::cluster::Availability;
 use serde_json::json;
 
-use super::cluster::{Cluster, in_network, prefer_host, request_with};
+use super::cluster::{Cluster, request_in_network, request_preferring_host, request_with};
 use crate::{Health, HostFaults, LocalResource, Request, RunState, force_remove_container, keys};
 
 fn drain(cluster: &mut Cluster) {
@@ -11,17 +11,17 @@ fn drain(cluster: &mut Cluster) {
     cluster.wait(0);
 }
 
-fn replica(name: &str) -> Request {
+fn web_replica_request(name: &str) -> Request {
     Request {
         service: "web".to_owned(),
-        ..prefer_host(name, "a")
+        ..request_preferring_host(name, "a")
     }
 }
 
 #[test]
 fn old_instance_is_removed_once_the_new_one_runs() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.run(&prefer_host("web", "a"));
+    cluster.run_container(&request_preferring_host("web", "a"));
     drain(&mut cluster);
     assert_eq!(
         cluster.steps,
@@ -33,7 +33,7 @@ fn old_instance_is_removed_once_the_new_one_runs() {
 #[test]
 fn create_failure_on_target_does_not_stop_the_old_instance() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.run(&prefer_host("web", "a"));
+    cluster.run_container(&request_preferring_host("web", "a"));
     cluster.broken.insert("b", 500);
     drain(&mut cluster);
     assert_eq!(cluster.steps, ["b Create web"]);
@@ -52,7 +52,7 @@ fn create_failure_on_target_does_not_stop_the_old_instance() {
 fn a_group_runs_again_on_its_old_host_if_one_member_does_not_start() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
     for name in ["db", "web"] {
-        cluster.run(&in_network(name, "a"));
+        cluster.run_container(&request_in_network(name, "a"));
     }
     cluster.unstartable.push(("b", "web"));
     drain(&mut cluster);
@@ -67,9 +67,9 @@ fn a_group_runs_again_on_its_old_host_if_one_member_does_not_start() {
 }
 
 #[test]
-fn the_old_instance_is_kept_if_it_does_not_start_again_either() {
+fn original_container_is_kept_if_it_fails_to_restart_after_an_aborted_move() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
-    cluster.run(&prefer_host("web", "a"));
+    cluster.run_container(&request_preferring_host("web", "a"));
     cluster.unstartable = vec![("a", "web"), ("b", "web"), ("c", "web")];
     drain(&mut cluster);
     for _ in 0..3 {
@@ -86,9 +86,9 @@ fn the_old_instance_is_kept_if_it_does_not_start_again_either() {
 fn group_stays_while_an_auto_remove_member_runs() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
     for name in ["web", "job"] {
-        cluster.run(&in_network(name, "a"));
+        cluster.run_container(&request_in_network(name, "a"));
     }
-    cluster.observed("a", "job").is_temporary = true;
+    cluster.container_status_mut("a", "job").is_temporary = true;
     cluster.wait(0);
     drain(&mut cluster);
     assert_eq!(cluster.steps, [""; 0]);
@@ -99,9 +99,9 @@ fn group_stays_while_an_auto_remove_member_runs() {
 fn partially_started_group_tries_each_host_once() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     for name in ["db", "web"] {
-        cluster.run(&in_network(name, "a"));
+        cluster.run_container(&request_in_network(name, "a"));
     }
-    cluster.observed("a", "db").anonymous_volumes = vec!["/data".to_owned()];
+    cluster.container_status_mut("a", "db").anonymous_volumes = vec!["/data".to_owned()];
     cluster.wait(0);
     cluster.unstartable = vec![("b", "web"), ("c", "web")];
     cluster.lose_hosts(&["a"]);
@@ -125,7 +125,7 @@ fn partially_started_group_tries_each_host_once() {
 #[test]
 fn the_old_instance_runs_again_when_the_new_host_is_lost() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
-    cluster.run(&prefer_host("web", "a"));
+    cluster.run_container(&request_preferring_host("web", "a"));
     cluster.set_availability("c", Availability::Pause);
     cluster.stalled.insert("a");
     drain(&mut cluster);
@@ -139,7 +139,7 @@ fn the_old_instance_runs_again_when_the_new_host_is_lost() {
 #[test]
 fn a_container_that_is_removed_during_its_move_stays_removed() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.run(&prefer_host("web", "a"));
+    cluster.run_container(&request_preferring_host("web", "a"));
     cluster.stalled.insert("a");
     drain(&mut cluster);
     assert!(cluster.write(&force_remove_container(&cluster.state, "web", true).unwrap()));
@@ -161,16 +161,16 @@ fn a_container_that_is_removed_during_its_move_stays_removed() {
 fn the_next_replica_moves_only_when_the_last_one_is_healthy() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
     for name in ["1", "2", "3"] {
-        cluster.run(&replica(name));
+        cluster.run_container(&web_replica_request(name));
     }
     cluster.initial_health = Health::Starting;
     drain(&mut cluster);
     let hosts = |cluster: &Cluster| ["1", "2", "3"].map(|name| cluster.hosts_running(name).concat());
     assert_eq!(hosts(&cluster), ["b", "a", "a"]);
     assert!(!cluster.explain_placement("1").is_settled);
-    cluster.observed("b", "1").health = Health::Healthy;
+    cluster.container_status_mut("b", "1").health = Health::Healthy;
     cluster.wait(0);
-    cluster.observed("b", "2").health = Health::Unhealthy;
+    cluster.container_status_mut("b", "2").health = Health::Unhealthy;
     cluster.wait(0);
     assert_eq!(hosts(&cluster), ["b", "b", "a"]);
     assert_eq!(cluster.explain_placement("3").stays, "its replica 2 is unhealthy on b");
@@ -183,16 +183,16 @@ fn depends_on_orders_the_starts_and_a_cycle_does_not_block_them() {
         for (name, depends_on) in [("web", "db:service_healthy:false"), ("db", db_depends_on)] {
             let create = json!({ "Labels": { "com.docker.compose.project": "shop", "com.docker.compose.service": name,
                 "com.docker.compose.depends_on": depends_on } });
-            cluster.run(&Request {
+            cluster.run_container(&Request {
                 create,
-                ..in_network(name, "a")
+                ..request_in_network(name, "a")
             });
         }
         cluster.initial_health = Health::Starting;
         cluster.lose_hosts(&["a"]);
         let on_b = |cluster: &Cluster| cluster.hosts_running("web").contains(&"b");
         assert_eq!(on_b(&cluster), starts_before_healthy);
-        cluster.observed("b", "db").health = Health::Healthy;
+        cluster.container_status_mut("b", "db").health = Health::Healthy;
         cluster.wait(0);
         assert!(on_b(&cluster));
     }
@@ -206,14 +206,14 @@ fn hosts_with_faults_are_skipped() {
         unreachable: ["a".to_owned()].into(),
         ..HostFaults::default()
     };
-    cluster.set(&keys::document_key("faults", "c"), &faults);
-    assert_eq!(cluster.run(&request_with("web", |_| {})), "b");
+    cluster.put_json(&keys::document_key("faults", "c"), &faults);
+    assert_eq!(cluster.run_container(&request_with("web", |_| {})), "b");
     assert_eq!(
         cluster.explain_placement("web").fail_over,
         "it moves; a keeps its image ready"
     );
-    cluster.run(&prefer_host("second", "b"));
-    assert!(crate::rebalance(&cluster.state).is_empty());
+    cluster.run_container(&request_preferring_host("second", "b"));
+    assert!(crate::propose_rebalance(&cluster.state).is_empty());
     cluster.set_availability("a", Availability::Pause);
     cluster.wait(0);
     assert_eq!(
@@ -225,16 +225,16 @@ fn hosts_with_faults_are_skipped() {
 #[test]
 fn container_is_never_reported_movable_while_its_dependency_is_stopped() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.run(&prefer_host("db", "a"));
-    let mut web = prefer_host("web", "a");
+    cluster.run_container(&request_preferring_host("db", "a"));
+    let mut web = request_preferring_host("web", "a");
     web.requirements.ties.insert(LocalResource::Container("db".to_owned()));
-    cluster.run(&web);
+    cluster.run_container(&web);
     for (run_state, pin_reason, first) in [
         (RunState::Ended, Some("stopped container db"), "web"),
         (RunState::Running, None, "db"),
     ] {
-        cluster.observed("a", "db").run_state = run_state;
-        cluster.observed("a", "web").requirements.bound = pin_reason.map(str::to_owned);
+        cluster.container_status_mut("a", "db").run_state = run_state;
+        cluster.container_status_mut("a", "web").requirements.bound = pin_reason.map(str::to_owned);
         let written: Vec<String> = cluster.next_steps("a").into_iter().map(|(id, _)| id).collect();
         assert_eq!(written, [first]);
         cluster.wait(0);
@@ -246,11 +246,11 @@ fn container_is_never_reported_movable_while_its_dependency_is_stopped() {
 #[test]
 fn a_container_that_is_started_on_a_drained_host_moves_only_with_the_next_drain() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.run(&prefer_host("web", "a"));
-    cluster.observed("a", "web").run_state = RunState::Ended;
+    cluster.run_container(&request_preferring_host("web", "a"));
+    cluster.container_status_mut("a", "web").run_state = RunState::Ended;
     cluster.wait(0);
     drain(&mut cluster);
-    cluster.observed("a", "web").run_state = RunState::Running;
+    cluster.container_status_mut("a", "web").run_state = RunState::Running;
     cluster.wait(5_000);
     assert_eq!(cluster.hosts_running("web"), ["a"]);
     assert!(
@@ -264,13 +264,13 @@ fn a_container_that_is_started_on_a_drained_host_moves_only_with_the_next_drain(
 }
 
 #[test]
-fn a_container_that_waited_for_its_drained_host_is_not_run_again_elsewhere() {
-    for lease in [None, Some(crate::AWAY)] {
+fn drain_does_not_move_a_container_that_stayed_on_an_unresponsive_host() {
+    for lease in [None, Some(crate::LEASE_DAEMON_STOPPED)] {
         let mut cluster = Cluster::with_hosts(&["a", "b"]);
-        let mut job = prefer_host("job", "a");
+        let mut job = request_preferring_host("job", "a");
         job.reschedule = crate::ReschedulePolicy::ByPolicy;
-        cluster.run(&job);
-        cluster.observed("a", "job").restarts = false;
+        cluster.run_container(&job);
+        cluster.container_status_mut("a", "job").restarts = false;
         cluster.wait(0);
         cluster.put(&crate::keys::document_key("leases", "a"), lease);
         cluster.wait(1_000);
@@ -288,12 +288,12 @@ fn a_container_that_waited_for_its_drained_host_is_not_run_again_elsewhere() {
 fn move_does_not_rerun_a_container_with_an_unreported_exit() {
     for has_group in [false, true] {
         let mut cluster = Cluster::with_hosts(&["a", "b"]);
-        cluster.run(&in_network("job", "a"));
+        cluster.run_container(&request_in_network("job", "a"));
         if has_group {
-            cluster.run(&in_network("web", "a"));
+            cluster.run_container(&request_in_network("web", "a"));
         }
         cluster.stalled.insert("a");
-        cluster.observed("a", "job").run_state = RunState::Ended;
+        cluster.container_status_mut("a", "job").run_state = RunState::Ended;
         drain(&mut cluster);
         cluster.stalled.clear();
         cluster.wait(1_000);
@@ -311,13 +311,13 @@ fn move_does_not_rerun_a_container_with_an_unreported_exit() {
 fn aborted_move_does_not_restart_a_container_that_exited_on_its_own() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.set_availability("c", Availability::Pause);
-    cluster.run(&prefer_host("job", "a"));
+    cluster.run_container(&request_preferring_host("job", "a"));
     // An earlier aborted move stops and restarts the container.
     cluster.unstartable.push(("b", "job"));
     drain(&mut cluster);
     assert_eq!(cluster.hosts_running("job"), ["a"]);
     cluster.stalled.insert("a");
-    cluster.observed("a", "job").run_state = RunState::Ended;
+    cluster.container_status_mut("a", "job").run_state = RunState::Ended;
     drain(&mut cluster);
     assert!(cluster.locals["b"].instances.contains_key("job"));
     cluster.lose_hosts(&["b"]);
@@ -331,21 +331,21 @@ fn aborted_move_does_not_restart_a_container_that_exited_on_its_own() {
 fn after_an_aborted_move_a_sidecar_waits_for_a_container_that_is_still_being_stopped() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.set_availability("c", Availability::Pause);
-    cluster.run(&prefer_host("db", "a"));
-    let mut side = prefer_host("side", "a");
+    cluster.run_container(&request_preferring_host("db", "a"));
+    let mut side = request_preferring_host("side", "a");
     side.requirements.ties.insert(LocalResource::Container("db".to_owned()));
-    cluster.run(&side);
+    cluster.run_container(&side);
     cluster.stalled.insert("a");
     drain(&mut cluster);
     cluster.run_agent("a");
-    cluster.observed("a", "db").run_state = RunState::Running;
+    cluster.container_status_mut("a", "db").run_state = RunState::Running;
     cluster.lose_hosts(&["b"]);
     let steps = cluster.next_steps("a");
     assert!(
         steps.iter().all(|(_, step)| *step != crate::ReconcileStep::Start),
         "{steps:?}"
     );
-    cluster.observed("a", "db").run_state = RunState::Ended;
+    cluster.container_status_mut("a", "db").run_state = RunState::Ended;
     cluster.stalled.clear();
     cluster.wait(0);
     assert!(
@@ -358,7 +358,7 @@ fn after_an_aborted_move_a_sidecar_waits_for_a_container_that_is_still_being_sto
 #[test]
 fn a_move_continues_after_a_restart_between_the_stop_and_its_report() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.run(&prefer_host("web", "a"));
+    cluster.run_container(&request_preferring_host("web", "a"));
     cluster.stalled.insert("a");
     drain(&mut cluster);
     cluster.run_agent("a");
@@ -372,14 +372,14 @@ fn a_move_continues_after_a_restart_between_the_stop_and_its_report() {
 #[test]
 fn start_is_cancelled_only_while_blocked_by_a_failure() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.run(&prefer_host("db", "a"));
+    cluster.run_container(&request_preferring_host("db", "a"));
     for (name, dependency) in [("api", "db"), ("web", "api")] {
-        let mut request = prefer_host(name, "a");
+        let mut request = request_preferring_host(name, "a");
         request
             .requirements
             .ties
             .insert(LocalResource::Container(dependency.to_owned()));
-        cluster.run(&request);
+        cluster.run_container(&request);
     }
     cluster.unstartable.push(("b", "db"));
     cluster.lose_hosts(&["a"]);
@@ -394,14 +394,14 @@ fn start_is_cancelled_only_while_blocked_by_a_failure() {
 #[test]
 fn start_is_cancelled_when_a_stopped_dependency_cannot_be_created() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.run(&prefer_host("db", "a"));
+    cluster.run_container(&request_preferring_host("db", "a"));
     for (name, dependency) in [("api", "db"), ("web", "api")] {
-        let mut request = prefer_host(name, "a");
+        let mut request = request_preferring_host(name, "a");
         request
             .requirements
             .ties
             .insert(LocalResource::Container(dependency.to_owned()));
-        cluster.run(&request);
+        cluster.run_container(&request);
     }
     cluster.broken.insert("b", 500);
     cluster.lose_hosts(&["a"]);

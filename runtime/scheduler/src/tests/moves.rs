@@ -2,19 +2,23 @@
 
 use berth_wire::cluster::{Availability, Strategy};
 
-use super::cluster::{Cluster, GIB, in_network, named_request, prefer_host, request_with, rule};
-use crate::{AWAY, ReschedulePolicy, RunState, keys, move_order, pinned_containers_on, rebalance};
+use super::cluster::{
+    Cluster, GIB, named_request, parse_rule, request_in_network, request_preferring_host, request_with,
+};
+use crate::{
+    LEASE_DAEMON_STOPPED, ReschedulePolicy, RunState, keys, pinned_containers_on, propose_rebalance, submit_move_order,
+};
 
 /// A three-host cluster with `web` running on the first host.
-fn web_on_a() -> Cluster {
+fn cluster_with_web_on_host_a() -> Cluster {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
-    assert_eq!(cluster.run(&named_request("web")), "a");
+    assert_eq!(cluster.run_container(&named_request("web")), "a");
     cluster
 }
 
 #[test]
 fn container_fails_over_to_standby_and_recovered_host_removes_old_instance() {
-    let mut cluster = web_on_a();
+    let mut cluster = cluster_with_web_on_host_a();
     assert_eq!(
         cluster.explain_placement("web").fail_over,
         "it moves; b keeps its image ready"
@@ -32,7 +36,7 @@ fn container_fails_over_to_standby_and_recovered_host_removes_old_instance() {
 
 #[test]
 fn lost_host_is_deregistered_before_its_containers_move() {
-    let mut cluster = web_on_a();
+    let mut cluster = cluster_with_web_on_host_a();
     cluster.put(&keys::document_key("registrations", "a"), Some("/_berth/leases/a"));
     cluster.lose_hosts(&["a"]);
     assert!(cluster.state.registrations.is_empty());
@@ -41,7 +45,7 @@ fn lost_host_is_deregistered_before_its_containers_move() {
 
 #[test]
 fn unclaimed_failover_is_reverted_when_the_old_host_recovers() {
-    let mut cluster = web_on_a();
+    let mut cluster = cluster_with_web_on_host_a();
     cluster.stalled.insert("b");
     cluster.lose_hosts(&["a"]);
     assert_eq!(cluster.explain_placement("web").host, "b");
@@ -64,7 +68,7 @@ fn unclaimed_failover_is_reverted_when_the_old_host_recovers() {
 #[test]
 fn pinned_container_waits_with_a_reason_and_is_deleted_with_its_host() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
-    cluster.run(&request_with("db", |db| {
+    cluster.run_container(&request_with("db", |db| {
         db.requirements.bound = Some("volume data".to_owned())
     }));
     assert_eq!(pinned_containers_on(&cluster.state, "a"), ["db"].into());
@@ -111,8 +115,8 @@ fn restart_policy_decides_failover_unless_the_request_overrides_it() {
         (ReschedulePolicy::Always, false, RunState::Running, ""),
     ] {
         let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
-        cluster.run(&request_with("web", |web| web.reschedule = reschedule));
-        let observed = cluster.observed("a", "web");
+        cluster.run_container(&request_with("web", |web| web.reschedule = reschedule));
+        let observed = cluster.container_status_mut("a", "web");
         (observed.restarts, observed.run_state) = (restarts, run_state);
         cluster.wait(0);
         cluster.lose_hosts(&["a"]);
@@ -123,7 +127,7 @@ fn restart_policy_decides_failover_unless_the_request_overrides_it() {
 
 #[test]
 fn failover_is_delayed_a_minute_when_most_hosts_are_lost() {
-    let mut cluster = web_on_a();
+    let mut cluster = cluster_with_web_on_host_a();
     cluster.lose_hosts(&["a", "b"]);
     cluster.wait(58_000);
     assert_eq!(
@@ -136,8 +140,8 @@ fn failover_is_delayed_a_minute_when_most_hosts_are_lost() {
 
 #[test]
 fn no_failover_from_a_host_marked_away() {
-    let mut cluster = web_on_a();
-    cluster.put(&keys::document_key("leases", "a"), Some(AWAY));
+    let mut cluster = cluster_with_web_on_host_a();
+    cluster.put(&keys::document_key("leases", "a"), Some(LEASE_DAEMON_STOPPED));
     cluster.wait(0);
     cluster.wait(59_000);
     assert_eq!(
@@ -149,8 +153,10 @@ fn no_failover_from_a_host_marked_away() {
 #[test]
 fn unschedulable_container_waits_until_a_host_fits() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
-    cluster.label("a", "storage", "ssd");
-    cluster.run(&request_with("db", |db| db.constraints.push(rule("storage==ssd"))));
+    cluster.set_host_label("a", "storage", "ssd");
+    cluster.run_container(&request_with("db", |db| {
+        db.constraints.push(parse_rule("storage==ssd"))
+    }));
     assert_eq!(
         cluster.explain_placement("db").fail_over,
         "it moves when another host fits; none does now"
@@ -160,16 +166,16 @@ fn unschedulable_container_waits_until_a_host_fits() {
         cluster.explain_placement("db").waits,
         "waits: no host fits: storage==ssd: not b, c; answers: not a"
     );
-    cluster.label("c", "storage", "ssd");
+    cluster.set_host_label("c", "storage", "ssd");
     cluster.wait(0);
     assert_eq!(cluster.steps, ["c Create db", "c Start db"]);
 }
 
 #[test]
-fn a_standby_is_found_soon_after_a_host_fits() {
+fn standby_host_is_chosen_soon_after_one_becomes_eligible() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.set_availability("b", Availability::Pause);
-    cluster.run(&named_request("web"));
+    cluster.run_container(&named_request("web"));
     cluster.set_availability("b", Availability::Active);
     cluster.wait(0);
     assert_eq!(
@@ -188,7 +194,7 @@ fn whole_group_moves_even_across_several_transactions() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     let names: Vec<String> = (0..30).map(|number| number.to_string()).collect();
     for name in &names {
-        cluster.run(&in_network(name, "a"));
+        cluster.run_container(&request_in_network(name, "a"));
     }
     cluster.set_availability("a", Availability::Drain);
     let transactions = cluster.decide();
@@ -201,10 +207,10 @@ fn whole_group_moves_even_across_several_transactions() {
 #[test]
 fn one_pinned_member_pins_its_group() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
-    let mut db = in_network("db", "a");
+    let mut db = request_in_network("db", "a");
     db.requirements.bound = Some("volume data".to_owned());
-    cluster.run(&in_network("web", "a"));
-    cluster.run(&db);
+    cluster.run_container(&request_in_network("web", "a"));
+    cluster.run_container(&db);
     assert_eq!(pinned_containers_on(&cluster.state, "a"), ["db", "web"].into());
     cluster.lose_hosts(&["a"]);
     assert_eq!(
@@ -216,20 +222,20 @@ fn one_pinned_member_pins_its_group() {
 #[test]
 fn exited_member_reserves_nothing_on_its_new_host() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
-    let mut job = in_network("job", "a");
+    let mut job = request_in_network("job", "a");
     job.requirements.reserved.memory = 3 * GIB;
-    cluster.run(&job);
-    cluster.run(&in_network("web", "a"));
-    cluster.observed("a", "job").run_state = RunState::Ended;
+    cluster.run_container(&job);
+    cluster.run_container(&request_in_network("web", "a"));
+    cluster.container_status_mut("a", "job").run_state = RunState::Ended;
     cluster.wait(0);
     cluster.lose_hosts(&["a"]);
     assert_eq!(cluster.steps, ["b Create job", "b Create web", "b Start web"]);
-    assert_eq!(crate::reserved_by_host(&cluster.state)["b"], (0, 0));
+    assert_eq!(crate::reservations_by_host(&cluster.state)["b"], (0, 0));
 }
 
 #[test]
 fn failover_skips_a_failing_host_and_retries_on_the_last_one() {
-    let mut cluster = web_on_a();
+    let mut cluster = cluster_with_web_on_host_a();
     cluster.broken = [("b", 500), ("c", 500)].into();
     cluster.lose_hosts(&["a"]);
     assert_eq!(
@@ -249,9 +255,9 @@ fn drain_removes_the_old_instance_first_without_handover_support() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.set_host_document("a", |host| host.facts.clear());
     for name in ["1", "2", "idle"] {
-        cluster.run(&prefer_host(name, "a"));
+        cluster.run_container(&request_preferring_host(name, "a"));
     }
-    cluster.observed("a", "idle").run_state = RunState::Ended;
+    cluster.container_status_mut("a", "idle").run_state = RunState::Ended;
     cluster.wait(0);
     cluster.set_availability("a", Availability::Drain);
     cluster.wait(0);
@@ -271,7 +277,7 @@ fn drain_removes_the_old_instance_first_without_handover_support() {
 #[test]
 fn drain_does_not_stop_a_container_without_a_target_host() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.run(&named_request("web"));
+    cluster.run_container(&named_request("web"));
     cluster.set_availability("b", Availability::Pause);
     cluster.set_availability("a", Availability::Drain);
     cluster.wait(0);
@@ -286,9 +292,9 @@ fn drain_does_not_stop_a_container_without_a_target_host() {
 fn rebalance_only_proposes_moves_until_they_are_ordered() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     for name in ["1", "2", "3"] {
-        cluster.run(&prefer_host(name, "a"));
+        cluster.run_container(&request_preferring_host(name, "a"));
     }
-    let moves = rebalance(&cluster.state);
+    let moves = propose_rebalance(&cluster.state);
     let description: Vec<String> = moves
         .iter()
         .map(|row| format!("{} {}>{}", row.id, row.from, row.to))
@@ -296,27 +302,30 @@ fn rebalance_only_proposes_moves_until_they_are_ordered() {
     assert_eq!(description, ["3 a>b", "2 a>c"]);
     assert_eq!(cluster.decide(), []);
     for row in moves {
-        assert!(cluster.write(&move_order(&row.id, &cluster.state.containers[&row.id], &row.to)));
+        assert!(cluster.write(&submit_move_order(&row.id, &cluster.state.containers[&row.id], &row.to)));
         assert!(!cluster.explain_placement(&row.id).is_settled);
         cluster.wait(0);
         assert_eq!(cluster.hosts_running(&row.id), [row.to.as_str()]);
         assert!(cluster.explain_placement(&row.id).is_settled);
     }
-    assert_eq!(rebalance(&cluster.state), []);
+    assert_eq!(propose_rebalance(&cluster.state), []);
 }
 
 #[test]
 fn binpack_proposes_no_rebalance() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.set(&keys::strategy(), &Strategy::Binpack);
-    assert_eq!(["1", "2"].map(|name| cluster.run(&named_request(name))), ["a"; 2]);
-    assert_eq!(rebalance(&cluster.state), []);
+    cluster.put_json(&keys::placement_strategy(), &Strategy::Binpack);
+    assert_eq!(
+        ["1", "2"].map(|name| cluster.run_container(&named_request(name))),
+        ["a"; 2]
+    );
+    assert_eq!(propose_rebalance(&cluster.state), []);
 }
 
 #[test]
 fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_removed() {
     let restored = || {
-        let mut cluster = web_on_a();
+        let mut cluster = cluster_with_web_on_host_a();
         cluster.put(&keys::document_key("restored", "a"), Some(""));
         cluster.lose_hosts(&["a"]);
         cluster.wait(3_600_000);
@@ -363,9 +372,9 @@ fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_rem
 
 #[test]
 fn a_container_that_has_failed_over_does_not_count_for_its_lost_host() {
-    let mut cluster = web_on_a();
+    let mut cluster = cluster_with_web_on_host_a();
     let listed = ["web", "own"].map(|id| serde_json::json!({ "Id": id }));
-    cluster.set(
+    cluster.put_json(
         &keys::document_key("status", "a"),
         &serde_json::json!({ "containers": listed }),
     );

@@ -3,20 +3,22 @@
 use berth_wire::cluster::{Availability, Strategy};
 use serde_json::json;
 
-use super::cluster::{Cluster, GIB, in_network, named_request, prefer_host, request_with, rule};
+use super::cluster::{
+    Cluster, GIB, named_request, parse_rule, request_in_network, request_preferring_host, request_with,
+};
 use crate::{
-    AWAY, LocalResource, Pin, Rejection, Request, RunState, explain_rejection, keys, reserved_by_host, submit,
-    withdraw_request,
+    LEASE_DAEMON_STOPPED, LocalResource, Rejection, Request, ResourceLocation, RunState, explain_rejection, keys,
+    reservations_by_host, submit_create_request, withdraw_request,
 };
 
-fn replica(name: &str) -> Request {
+fn web_replica_request(name: &str) -> Request {
     request_with(name, |request| {
         request.service = "web".to_owned();
         request.requirements.reserved.memory = GIB;
     })
 }
 
-fn with_port(name: &str) -> Request {
+fn request_with_port(name: &str) -> Request {
     request_with(name, |request| {
         request.requirements.reserved.ports = ["80/tcp".to_owned()].into()
     })
@@ -26,19 +28,22 @@ fn with_port(name: &str) -> Request {
 fn spread_prefers_fewest_replicas_then_lowest_utilization() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     assert_eq!(
-        cluster.run(&request_with("big", |big| big.requirements.reserved.memory = 3 * GIB)),
+        cluster.run_container(&request_with("big", |big| big.requirements.reserved.memory = 3 * GIB)),
         "a"
     );
-    assert_eq!(["1", "2", "3"].map(|name| cluster.run(&replica(name))), ["b", "c", "a"]);
+    assert_eq!(
+        ["1", "2", "3"].map(|name| cluster.run_container(&web_replica_request(name))),
+        ["b", "c", "a"]
+    );
     assert_eq!(cluster.explain_placement("1").reasons, ["spread: b of a, b, c"]);
-    assert_eq!(reserved_by_host(&cluster.state)["a"], (4 * GIB, 0));
+    assert_eq!(reservations_by_host(&cluster.state)["a"], (4 * GIB, 0));
 }
 
 #[test]
 fn binpack_fills_one_host_before_the_next() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.set(&keys::strategy(), &Strategy::Binpack);
-    let hosts = ["1", "2", "3", "4", "5"].map(|name| cluster.run(&replica(name)));
+    cluster.put_json(&keys::placement_strategy(), &Strategy::Binpack);
+    let hosts = ["1", "2", "3", "4", "5"].map(|name| cluster.run_container(&web_replica_request(name)));
     assert_eq!(hosts, ["a", "a", "a", "a", "b"]);
     assert_eq!(cluster.explain_placement("5").reasons, ["1 GiB free: not a"]);
 }
@@ -46,16 +51,19 @@ fn binpack_fills_one_host_before_the_next() {
 #[test]
 fn tie_goes_to_the_host_that_received_the_request() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
-    assert_eq!(cluster.run(&request_with("web", |web| web.asked = "b".to_owned())), "b");
+    assert_eq!(
+        cluster.run_container(&request_with("web", |web| web.asked = "b".to_owned())),
+        "b"
+    );
 }
 
 #[test]
 fn each_filter_excludes_a_host_with_a_reason() {
-    type Change = fn(&mut Cluster, &mut Request);
-    let cases: [(&str, Change); 11] = [
+    type CaseSetup = fn(&mut Cluster, &mut Request);
+    let cases: [(&str, CaseSetup); 11] = [
         ("answers", |cluster, _| cluster.lose_hosts(&["a"])),
         ("answers", |cluster, _| {
-            cluster.put(&keys::document_key("leases", "a"), Some(AWAY))
+            cluster.put(&keys::document_key("leases", "a"), Some(LEASE_DAEMON_STOPPED))
         }),
         ("neither drained nor paused", |cluster, _| {
             cluster.set_availability("a", Availability::Pause)
@@ -70,11 +78,11 @@ fn each_filter_excludes_a_host_with_a_reason() {
             request.image.architecture = "amd64".to_owned();
         }),
         ("storage==ssd", |cluster, request| {
-            cluster.label("b", "Storage", "ssd");
-            request.constraints.push(rule("storage==ssd"));
+            cluster.set_host_label("b", "Storage", "ssd");
+            request.constraints.push(parse_rule("storage==ssd"));
         }),
         ("node.hostname!=a", |_, request| {
-            request.constraints.push(rule("node.hostname!=a"))
+            request.constraints.push(parse_rule("node.hostname!=a"))
         }),
         ("512 MiB free", |cluster, request| {
             cluster.publish_status("a", |status| status.inventory.reserved.memory = 4 * GIB);
@@ -85,19 +93,19 @@ fn each_filter_excludes_a_host_with_a_reason() {
             request.requirements.reserved.nano_cpus = 1_500_000_000;
         }),
         ("port 80/tcp free", |cluster, request| {
-            *request = with_port("web");
+            *request = request_with_port("web");
             cluster.publish_status("a", |status| {
                 status.inventory.reserved = request.requirements.reserved.clone()
             });
         }),
         ("a free container slot", |cluster, _| {
-            cluster.label("a", "containerslots", "0")
+            cluster.set_host_label("a", "containerslots", "0")
         }),
     ];
     for (description, change) in cases {
         let (mut cluster, mut request) = (Cluster::with_hosts(&["a", "b"]), named_request("web"));
         change(&mut cluster, &mut request);
-        assert_eq!(cluster.run(&request), "b", "{description}");
+        assert_eq!(cluster.run_container(&request), "b", "{description}");
         assert_eq!(
             cluster.explain_placement("web").reasons,
             [format!("{description}: not a")]
@@ -108,17 +116,17 @@ fn each_filter_excludes_a_host_with_a_reason() {
 #[test]
 fn unschedulable_request_is_rejected_with_all_reasons() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
-    cluster.label("c", "storage", "ssd");
+    cluster.set_host_label("c", "storage", "ssd");
     let description = "no host fits: storage==ssd: not a, b; 5 GiB free: not c";
     let db = request_with("db", |db| {
-        db.constraints.push(rule("storage==ssd"));
+        db.constraints.push(parse_rule("storage==ssd"));
         db.requirements.reserved.memory = 5 * GIB;
     });
-    assert_eq!(cluster.run(&db), description);
+    assert_eq!(cluster.run_container(&db), description);
     assert_eq!(explain_rejection(&cluster.state, "db").unwrap().refusal, description);
     assert!(cluster.state.containers.is_empty());
     assert!(
-        !cluster.write(&submit("db", &db)),
+        !cluster.write(&submit_create_request("db", &db)),
         "a duplicate request is handled only once"
     );
 }
@@ -126,17 +134,17 @@ fn unschedulable_request_is_rejected_with_all_reasons() {
 #[test]
 fn soft_rule_applies_only_if_a_host_satisfies_it() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    assert_eq!(cluster.run(&prefer_host("1", "b")), "b");
-    assert_eq!(cluster.run(&prefer_host("2", "b")), "b");
-    assert_eq!(cluster.run(&prefer_host("3", "nowhere")), "a");
+    assert_eq!(cluster.run_container(&request_preferring_host("1", "b")), "b");
+    assert_eq!(cluster.run_container(&request_preferring_host("2", "b")), "b");
+    assert_eq!(cluster.run_container(&request_preferring_host("3", "nowhere")), "a");
 }
 
 #[test]
 fn affinities_match_names_labels_and_images() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
-    let mut db = prefer_host("db", "b");
+    let mut db = request_preferring_host("db", "b");
     db.create = json!({"Labels": {"role": "db"}});
-    cluster.run(&db);
+    cluster.run_container(&db);
     let redis = ("sha256:2".to_owned(), vec!["redis:7".to_owned()]);
     cluster.publish_status("c", |status| status.inventory.images.extend([redis]));
     for (name, text, outcome) in [
@@ -151,7 +159,7 @@ fn affinities_match_names_labels_and_images() {
         ),
     ] {
         assert_eq!(
-            cluster.run(&request_with(name, |request| request.affinities.push(rule(text)))),
+            cluster.run_container(&request_with(name, |request| request.affinities.push(parse_rule(text)))),
             outcome
         );
     }
@@ -162,7 +170,7 @@ fn a_volume_with_data_pins_a_container_to_its_host() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
     let pinned = |name| {
         request_with(name, |request| {
-            request.pins.push(Pin {
+            request.pins.push(ResourceLocation {
                 tie: LocalResource::Volume("data".to_owned()),
                 description: "volume data".to_owned(),
                 hosts: vec!["b".to_owned()],
@@ -170,10 +178,10 @@ fn a_volume_with_data_pins_a_container_to_its_host() {
             });
         })
     };
-    assert_eq!(cluster.run(&pinned("1")), "b");
+    assert_eq!(cluster.run_container(&pinned("1")), "b");
     cluster.set_availability("b", Availability::Pause);
     assert_eq!(
-        cluster.run(&pinned("2")),
+        cluster.run_container(&pinned("2")),
         "no host fits: volume data: not a; neither drained nor paused: not b"
     );
 }
@@ -182,7 +190,7 @@ fn a_volume_with_data_pins_a_container_to_its_host() {
 fn requests_in_one_round_are_colocated_with_the_first_user_of_their_network() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     for (name, host) in [("1", "b"), ("2", "a"), ("3", "c")] {
-        cluster.write(&submit(name, &in_network(name, host)));
+        cluster.write(&submit_create_request(name, &request_in_network(name, host)));
     }
     cluster.wait(0);
     assert_eq!(["1", "2", "3"].map(|id| cluster.explain_placement(id).host), ["b"; 3]);
@@ -193,40 +201,40 @@ fn port_is_reusable_in_the_same_compose_slot_or_after_its_holder_exits() {
     let mut cluster = Cluster::with_hosts(&["a"]);
     let in_slot = |name| Request {
         slot: "shop/web/1".to_owned(),
-        ..with_port(name)
+        ..request_with_port(name)
     };
-    assert_eq!(cluster.run(&in_slot("old")), "a");
+    assert_eq!(cluster.run_container(&in_slot("old")), "a");
     assert_eq!(
-        cluster.run(&with_port("other")),
+        cluster.run_container(&request_with_port("other")),
         "no host fits: port 80/tcp free: not a"
     );
-    assert_eq!(cluster.run(&in_slot("new")), "a");
+    assert_eq!(cluster.run_container(&in_slot("new")), "a");
     for id in ["old", "new"] {
-        cluster.observed("a", id).run_state = RunState::Ended;
+        cluster.container_status_mut("a", id).run_state = RunState::Ended;
     }
-    assert_eq!(cluster.run(&with_port("later")), "a");
+    assert_eq!(cluster.run_container(&request_with_port("later")), "a");
 }
 
 #[test]
 fn container_names_are_unique() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
-    cluster.write(&submit("first", &named_request("web")));
+    cluster.write(&submit_create_request("first", &named_request("web")));
     assert_eq!(
-        cluster.run_with_id("second", &named_request("web")),
+        cluster.run_container_with_id("second", &named_request("web")),
         Rejection::name_in_use("web", "first")
     );
     cluster.put(&keys::document_key("names", "db"), Some("first"));
-    assert!(cluster.run(&named_request("db")).contains("is being renamed"));
+    assert!(cluster.run_container(&named_request("db")).contains("is being renamed"));
 }
 
 #[test]
 fn failing_host_is_skipped_unless_the_error_is_a_client_error() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.broken.insert("a", 500);
-    assert_eq!(cluster.run(&named_request("1")), "b");
+    assert_eq!(cluster.run_container(&named_request("1")), "b");
     assert_eq!(cluster.explain_placement("1").reasons, ["a is broken: not a"]);
     cluster.broken.insert("a", 400);
-    assert_eq!(cluster.run(&named_request("2")), "a is broken");
+    assert_eq!(cluster.run_container(&named_request("2")), "a is broken");
     assert_eq!(cluster.state.rejections["2"].status, 400);
 }
 
@@ -234,7 +242,7 @@ fn failing_host_is_skipped_unless_the_error_is_a_client_error() {
 fn host_that_does_not_claim_a_request_is_skipped() {
     let mut cluster = Cluster::with_hosts(&["a", "b"]);
     cluster.stalled.insert("a");
-    cluster.write(&submit("web", &named_request("web")));
+    cluster.write(&submit_create_request("web", &named_request("web")));
     cluster.wait(0);
     assert_eq!(cluster.explain_placement("web").host, "a");
     cluster.wait(2_000);
@@ -253,13 +261,13 @@ fn one_round_spreads_a_thousand_requests_evenly_over_a_hundred_hosts() {
         let request = request_with(&format!("c{number}"), |request| {
             request.requirements.reserved.memory = 1
         });
-        cluster.write(&submit(&request.name, &request));
+        cluster.write(&submit_create_request(&request.name, &request));
     }
     for transaction in cluster.decide() {
         assert!(cluster.write(&transaction));
     }
     assert!(
-        reserved_by_host(&cluster.state)
+        reservations_by_host(&cluster.state)
             .values()
             .all(|reserved| *reserved == (10, 0))
     );
@@ -270,10 +278,10 @@ fn one_round_spreads_a_thousand_requests_evenly_over_a_hundred_hosts() {
 #[test]
 fn removed_container_is_ignored_in_a_stale_host_status() {
     let mut cluster = Cluster::with_hosts(&["a"]);
-    cluster.run(&named_request("kept"));
+    cluster.run_container(&named_request("kept"));
     let listed = ["kept", "removed", "own"].map(|id| serde_json::json!({ "Id": id }));
     let status = serde_json::json!({ "containers": listed, "placed": ["kept", "removed"] });
-    cluster.set(&crate::keys::document_key("status", "a"), &status);
+    cluster.put_json(&crate::keys::document_key("status", "a"), &status);
     let ids: Vec<&str> = cluster
         .state
         .containers_listed_on("a")

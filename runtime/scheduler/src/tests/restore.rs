@@ -2,59 +2,59 @@
 
 use berth_wire::cluster::Availability;
 
-use super::cluster::{Cluster, prefer_host};
-use crate::{force_remove_container, keys, move_order, submit};
+use super::cluster::{Cluster, request_preferring_host};
+use crate::{force_remove_container, keys, submit_create_request, submit_move_order};
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 
-fn web_on_a() -> Cluster {
+fn cluster_with_web_on_host_a() -> Cluster {
     let mut cluster = Cluster::with_hosts(&HOSTS);
-    assert_eq!(cluster.run(&prefer_host("web", "a")), "a");
+    assert_eq!(cluster.run_container(&request_preferring_host("web", "a")), "a");
     cluster
 }
 
-fn start(cluster: &mut Cluster, hosts: &[&str]) {
+fn revive_hosts_and_wait(cluster: &mut Cluster, hosts: &[&str]) {
     hosts.iter().for_each(|host| cluster.revive(host));
     cluster.wait(0);
     cluster.wait(120_000);
 }
 
 fn move_web(cluster: &mut Cluster, to: &str) {
-    assert!(cluster.write(&move_order("web", &cluster.state.containers["web"], to)));
+    assert!(cluster.write(&submit_move_order("web", &cluster.state.containers["web"], to)));
 }
 
-fn remove(cluster: &mut Cluster, id: &str) {
+fn force_remove_and_wait(cluster: &mut Cluster, id: &str) {
     assert!(cluster.write(&force_remove_container(&cluster.state, id, false).unwrap()));
     cluster.wait(0);
 }
 
 #[test]
-fn a_drain_in_the_backup_moves_nothing() {
+fn restoring_a_backup_does_not_repeat_its_drain() {
     let mut cluster = Cluster::with_hosts(&HOSTS);
     cluster.set_availability("a", Availability::Drain);
     let backup = cluster.backup();
     cluster.set_availability("a", Availability::Active);
-    cluster.run(&prefer_host("web", "a"));
+    cluster.run_container(&request_preferring_host("web", "a"));
     cluster.restore(backup);
-    start(&mut cluster, &HOSTS);
+    revive_hosts_and_wait(&mut cluster, &HOSTS);
     assert_eq!(cluster.hosts_running("web"), ["a"]);
     assert_eq!(cluster.state.availability("a"), Availability::Pause);
 }
 
 #[test]
-fn a_backup_from_any_step_of_a_move_changes_no_container() {
+fn restoring_a_backup_taken_during_a_move_changes_no_container() {
     for (steps, is_removed) in (0..8).flat_map(|steps| [(steps, false), (steps, true)]) {
-        let mut cluster = web_on_a();
+        let mut cluster = cluster_with_web_on_host_a();
         move_web(&mut cluster, "b");
         (0..steps).for_each(|_| _ = cluster.step());
         let backup = cluster.backup();
         cluster.wait(0);
         if is_removed {
-            remove(&mut cluster, "web");
+            force_remove_and_wait(&mut cluster, "web");
         }
         cluster.steps.clear();
         cluster.restore(backup);
-        start(&mut cluster, &HOSTS);
+        revive_hosts_and_wait(&mut cluster, &HOSTS);
         assert!(cluster.steps.is_empty(), "{steps}: {:?}", cluster.steps);
         let host = cluster.state.containers.get("web").and_then(|web| web.host());
         assert_eq!(host, (!is_removed).then_some("b"), "{steps}");
@@ -64,37 +64,37 @@ fn a_backup_from_any_step_of_a_move_changes_no_container() {
 #[test]
 fn a_restore_at_any_step_of_a_move_leaves_one_instance() {
     for steps in 0..8 {
-        let mut cluster = web_on_a();
+        let mut cluster = cluster_with_web_on_host_a();
         move_web(&mut cluster, "b");
         (0..steps).for_each(|_| _ = cluster.step());
         cluster.restore(cluster.backup());
-        start(&mut cluster, &HOSTS);
+        revive_hosts_and_wait(&mut cluster, &HOSTS);
         assert_eq!(cluster.hosts_running("web").len(), 1, "{steps}: {:?}", cluster.steps);
     }
 }
 
 #[test]
-fn a_request_in_the_backup_creates_nothing() {
+fn restoring_a_backup_drops_its_pending_create_requests() {
     let mut cluster = Cluster::with_hosts(&HOSTS);
-    cluster.write(&submit("web", &prefer_host("web", "a")));
+    cluster.write(&submit_create_request("web", &request_preferring_host("web", "a")));
     cluster.restore(cluster.backup());
-    start(&mut cluster, &HOSTS);
+    revive_hosts_and_wait(&mut cluster, &HOSTS);
     assert!(cluster.steps.is_empty() && cluster.state.containers.is_empty());
 }
 
 #[test]
-fn a_removal_reaches_an_instance_that_is_newer_than_the_backup() {
+fn removal_after_restore_deletes_a_container_that_moved_since_the_backup() {
     for moves in [&["b"][..], &["b", "a"]] {
-        let mut cluster = web_on_a();
+        let mut cluster = cluster_with_web_on_host_a();
         let backup = cluster.backup();
         for host in moves {
             move_web(&mut cluster, host);
             cluster.wait(0);
         }
         cluster.restore(backup);
-        start(&mut cluster, &["c"]);
-        remove(&mut cluster, "web");
-        start(&mut cluster, &HOSTS);
+        revive_hosts_and_wait(&mut cluster, &["c"]);
+        force_remove_and_wait(&mut cluster, "web");
+        revive_hosts_and_wait(&mut cluster, &HOSTS);
         assert!(cluster.hosts_running("web").is_empty(), "{moves:?}");
         assert!(cluster.state.containers.is_empty() && cluster.state.evictions.is_empty());
     }
@@ -102,12 +102,12 @@ fn a_removal_reaches_an_instance_that_is_newer_than_the_backup() {
 
 #[test]
 fn confirmed_container_wins_a_name_conflict_after_restore() {
-    let mut cluster = web_on_a();
+    let mut cluster = cluster_with_web_on_host_a();
     let backup = cluster.backup();
-    remove(&mut cluster, "web");
-    cluster.run_with_id("successor", &prefer_host("web", "b"));
+    force_remove_and_wait(&mut cluster, "web");
+    cluster.run_container_with_id("successor", &request_preferring_host("web", "b"));
     cluster.restore(backup);
-    start(&mut cluster, &["b", "c"]);
+    revive_hosts_and_wait(&mut cluster, &["b", "c"]);
     assert_eq!(Vec::from_iter(cluster.state.containers.keys()), ["successor"]);
     cluster.put(&keys::document_key("hosts", "a"), None);
     cluster.wait(0);
@@ -115,15 +115,15 @@ fn confirmed_container_wins_a_name_conflict_after_restore() {
 }
 
 #[test]
-fn a_claim_evicts_the_instance_that_a_fail_over_has_replaced() {
+fn re_adding_a_container_after_restore_evicts_its_pre_failover_copy() {
     let mut cluster = Cluster::with_hosts(&HOSTS);
     let backup = cluster.backup();
-    cluster.run(&prefer_host("web", "a"));
+    cluster.run_container(&request_preferring_host("web", "a"));
     cluster.lose_hosts(&["a"]);
     cluster.restore(backup);
-    start(&mut cluster, &["b", "c"]);
-    remove(&mut cluster, "web");
-    start(&mut cluster, &["a"]);
+    revive_hosts_and_wait(&mut cluster, &["b", "c"]);
+    force_remove_and_wait(&mut cluster, "web");
+    revive_hosts_and_wait(&mut cluster, &["a"]);
     assert!(cluster.hosts_running("web").is_empty() && cluster.state.evictions.is_empty());
 }
 
@@ -136,37 +136,37 @@ fn abort_a_move(cluster: &mut Cluster) {
 }
 
 #[test]
-fn an_eviction_in_the_backup_spares_the_instance_of_a_later_move() {
-    let mut cluster = web_on_a();
+fn restored_eviction_does_not_remove_a_container_that_moved_there_later() {
+    let mut cluster = cluster_with_web_on_host_a();
     abort_a_move(&mut cluster);
     let backup = cluster.backup();
-    start(&mut cluster, &["b"]);
+    revive_hosts_and_wait(&mut cluster, &["b"]);
     move_web(&mut cluster, "b");
     cluster.wait(0);
     cluster.restore(backup);
-    start(&mut cluster, &HOSTS);
+    revive_hosts_and_wait(&mut cluster, &HOSTS);
     assert_eq!(cluster.hosts_running("web"), ["b"]);
 }
 
 #[test]
 fn the_instance_of_an_aborted_move_does_not_replace_the_original() {
-    let mut cluster = web_on_a();
+    let mut cluster = cluster_with_web_on_host_a();
     let backup = cluster.backup();
     abort_a_move(&mut cluster);
     cluster.restore(backup);
-    start(&mut cluster, &["a", "c"]);
-    start(&mut cluster, &["b"]);
+    revive_hosts_and_wait(&mut cluster, &["a", "c"]);
+    revive_hosts_and_wait(&mut cluster, &["b"]);
     assert_eq!(cluster.hosts_running("web"), ["a"]);
 }
 
 #[test]
 fn removing_a_replaced_instance_removes_its_successor_too() {
-    let mut cluster = web_on_a();
+    let mut cluster = cluster_with_web_on_host_a();
     let backup = cluster.backup();
     cluster.lose_hosts(&["a"]);
     assert_eq!(cluster.explain_placement("web").host, "b");
     cluster.restore(backup);
-    start(&mut cluster, &["a", "c"]);
+    revive_hosts_and_wait(&mut cluster, &["a", "c"]);
     cluster
         .locals
         .get_mut("a")
@@ -176,13 +176,13 @@ fn removing_a_replaced_instance_removes_its_successor_too() {
         .unwrap()
         .observed = None;
     cluster.wait(0);
-    start(&mut cluster, &["b"]);
+    revive_hosts_and_wait(&mut cluster, &["b"]);
     assert!(cluster.hosts_running("web").is_empty());
 }
 
 #[test]
-fn a_replaced_instance_that_was_removed_before_the_restore_spares_its_successor() {
-    let mut cluster = web_on_a();
+fn removing_the_pre_failover_copy_before_a_restore_keeps_the_failed_over_container() {
+    let mut cluster = cluster_with_web_on_host_a();
     let backup = cluster.backup();
     cluster.lose_hosts(&["a"]);
     cluster
@@ -194,7 +194,7 @@ fn a_replaced_instance_that_was_removed_before_the_restore_spares_its_successor(
         .unwrap()
         .observed = None;
     cluster.restore(backup);
-    start(&mut cluster, &["a", "c"]);
-    start(&mut cluster, &["b"]);
+    revive_hosts_and_wait(&mut cluster, &["a", "c"]);
+    revive_hosts_and_wait(&mut cluster, &["b"]);
     assert_eq!(cluster.hosts_running("web"), ["b"]);
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Seek, SeekFrom};
 
-use super::{BRANCH, HEADER_BYTES, IS_BUCKET, LEAF, META_BYTES, VERSION, checksum, is_database};
+use super::{BRANCH_PAGE_FLAG, HEADER_BYTES, IS_BUCKET, LEAF_PAGE_FLAG, META_BYTES, VERSION, checksum, is_database};
 use crate::error::ReadError;
 
 /// The accepted page sizes; bbolt uses its machine's page size.
@@ -118,7 +118,7 @@ impl<R: Read + Seek> Reader<R> {
 
     fn visit_tree(&mut self, page: u64, depth: usize, visit: &mut EntryVisitor<'_>) -> Result<(), ReadError> {
         let node = self.read_node(page)?;
-        if read_u16(&node, 8) != BRANCH {
+        if read_u16(&node, 8) != BRANCH_PAGE_FLAG {
             return visit_leaf(page, &node, visit);
         }
         if depth == MAX_DEPTH {
@@ -221,7 +221,7 @@ fn element_table(page: u64, node: &[u8]) -> Result<&[u8], ReadError> {
 }
 
 fn visit_leaf(page: u64, node: &[u8], visit: &mut EntryVisitor<'_>) -> Result<(), ReadError> {
-    if read_u16(node, 8) != LEAF {
+    if read_u16(node, 8) != LEAF_PAGE_FLAG {
         return Err(corrupt_page(page, "it is neither a branch nor a leaf"));
     }
     let table = element_table(page, node)?;

@@ -2,7 +2,10 @@
 
 use std::io::{self, Write};
 
-use super::{BRANCH, FREE_LIST, HEADER_BYTES, IS_BUCKET, LEAF, MAGIC, META, VERSION, checksum};
+use super::{
+    BRANCH_PAGE_FLAG, FREE_LIST_PAGE_FLAG, HEADER_BYTES, IS_BUCKET, LEAF_PAGE_FLAG, MAGIC, META_PAGE_FLAG, VERSION,
+    checksum,
+};
 
 const PAGE_BYTES: usize = 4096;
 
@@ -11,12 +14,12 @@ const FREE_LIST_PAGE: u64 = 2;
 
 /// The values stored in the meta pages. These come first in the file, so a dry run must compute them before writing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Layout {
+pub(crate) struct FileLayout {
     root: u64,
     pages: u64,
 }
 
-impl Layout {
+impl FileLayout {
     /// The length of the file.
     pub(crate) fn bytes(self) -> u64 {
         self.pages * PAGE_BYTES as u64
@@ -63,11 +66,11 @@ pub(crate) struct Writer<W> {
 
 impl<W: Write> Writer<W> {
     /// Starts a file. `layout` is the result of [`Writer::finish`] for the same contents.
-    pub(crate) fn new(mut out: W, layout: Layout) -> io::Result<Self> {
+    pub(crate) fn new(mut out: W, layout: FileLayout) -> io::Result<Self> {
         for page in 0..FREE_LIST_PAGE {
             out.write_all(&pad_to_page(encode_meta_page(page, layout)))?;
         }
-        out.write_all(&pad_to_page(page_header(FREE_LIST_PAGE, FREE_LIST, 0, 0)))?;
+        out.write_all(&pad_to_page(page_header(FREE_LIST_PAGE, FREE_LIST_PAGE_FLAG, 0, 0)))?;
         Ok(Self {
             out,
             next_page: FREE_LIST_PAGE + 1,
@@ -92,11 +95,11 @@ impl<W: Write> Writer<W> {
     }
 
     /// Completes the file by writing the root tree, which lists the buckets.
-    pub(crate) fn finish(mut self) -> io::Result<Layout> {
+    pub(crate) fn finish(mut self) -> io::Result<FileLayout> {
         let mut buckets = std::mem::take(&mut self.buckets);
         buckets.sort_by(|a, b| a.key.cmp(&b.key));
         let root = self.write_tree(buckets.into_iter(), IS_BUCKET)?;
-        Ok(Layout {
+        Ok(FileLayout {
             root,
             pages: self.next_page,
         })
@@ -165,7 +168,12 @@ impl<W: Write> Writer<W> {
         let pages = to_u32((HEADER_BYTES + table.len() + data.len()).div_ceil(PAGE_BYTES))?;
         let count = u16::try_from(elements.len()).map_err(io::Error::other)?;
         let page = self.next_page;
-        let header = page_header(page, if level == 0 { LEAF } else { BRANCH }, count, pages - 1);
+        let header = page_header(
+            page,
+            if level == 0 { LEAF_PAGE_FLAG } else { BRANCH_PAGE_FLAG },
+            count,
+            pages - 1,
+        );
         self.out.write_all(&pad_to_page([header, table, data].concat()))?;
         self.next_page += u64::from(pages);
         let first = elements.into_iter().next();
@@ -185,8 +193,8 @@ fn page_header(page: u64, kind: u16, count: u16, overflow: u32) -> Vec<u8> {
 }
 
 /// Encodes a meta page. Its transaction id equals its page id, as in a new bbolt file.
-fn encode_meta_page(page: u64, layout: Layout) -> Vec<u8> {
-    let mut meta = page_header(page, META, 0, 0);
+fn encode_meta_page(page: u64, layout: FileLayout) -> Vec<u8> {
+    let mut meta = page_header(page, META_PAGE_FLAG, 0, 0);
     let page_bytes = to_u32(PAGE_BYTES).unwrap_or_default();
     meta.extend([MAGIC, VERSION, page_bytes, 0].into_iter().flat_map(u32::to_le_bytes));
     let numbers = [layout.root, 0, FREE_LIST_PAGE, layout.pages, page];

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn only_eos_is_missing_from_a_complete_code() {
+    fn decode_table_covers_every_code_except_eos() {
         let last = DECODE_TABLE.0[usize::from(MAX_CODE_BITS)];
         assert_eq!((last.end, last.cumulative_count), ((1 << MAX_CODE_BITS) - 1, 256));
     }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 /// The default dynamic table size, which is also this decoder's maximum.
-pub(crate) const TABLE_BYTES: usize = 4_096;
+pub(crate) const DYNAMIC_TABLE_BYTES: usize = 4_096;
 
 /// The static table (RFC 7541, appendix A).
 const STATIC_TABLE: [(&str, &str); 61] = [
@@ -88,7 +88,7 @@ impl Default for Table {
         Table {
             dynamic: VecDeque::new(),
             used: 0,
-            capacity: TABLE_BYTES,
+            capacity: DYNAMIC_TABLE_BYTES,
         }
     }
 }
@@ -115,7 +115,7 @@ impl Table {
 
     /// Applies a dynamic table size update. `None` if it exceeds the advertised maximum.
     pub(super) fn resize(&mut self, capacity: usize) -> Option<()> {
-        self.capacity = (capacity <= TABLE_BYTES).then_some(capacity)?;
+        self.capacity = (capacity <= DYNAMIC_TABLE_BYTES).then_some(capacity)?;
         self.evict();
         Some(())
     }

@@ -1,6 +1,6 @@
 //! Tests using the `h2` client, which validates the server's frames and flow control.
 
-use crate::service::{CHUNK_BYTES, FAILURE_BYTES, Server, settle, within_timeout};
+use crate::service::{CHUNK_BYTES, ERROR_MESSAGE_BYTES, Server, wait_until_idle, within_timeout};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use h2::client::{Builder, ResponseFuture, SendRequest};
@@ -12,7 +12,7 @@ async fn connect(builder: &Builder, socket_bytes: usize) -> (Server, SendRequest
     let (server, socket) = Server::start(socket_bytes);
     let (client, connection) = builder.handshake(socket).await.expect("a handshake");
     tokio::spawn(connection);
-    settle().await;
+    wait_until_idle().await;
     (server, client)
 }
 
@@ -34,7 +34,7 @@ async fn start_call(client: &SendRequest<Bytes>, builder: Head) -> (ResponseFutu
 }
 
 /// Reads a response, and returns its body and the header fields that carry its status.
-async fn read(response: ResponseFuture) -> Result<(Vec<u8>, HeaderMap), h2::Error> {
+async fn read_response(response: ResponseFuture) -> Result<(Vec<u8>, HeaderMap), h2::Error> {
     let ((head, mut body), mut bytes) = (within_timeout(response).await?.into_parts(), Vec::new());
     assert_eq!(head.headers["content-type"], "application/grpc");
     while let Some(data) = within_timeout(body.data()).await.transpose()? {
@@ -44,15 +44,21 @@ async fn read(response: ResponseFuture) -> Result<(Vec<u8>, HeaderMap), h2::Erro
     Ok((bytes, body.trailers().await?.unwrap_or(head.headers)))
 }
 
-async fn call(client: &SendRequest<Bytes>, builder: Head, bytes: &[u8]) -> Result<(Vec<u8>, HeaderMap), h2::Error> {
+async fn send_and_read_response(
+    client: &SendRequest<Bytes>,
+    builder: Head,
+    bytes: &[u8],
+) -> Result<(Vec<u8>, HeaderMap), h2::Error> {
     let (response, mut request) = start_call(client, builder).await;
     request.send_data(Bytes::copy_from_slice(bytes), true)?;
-    read(response).await
+    read_response(response).await
 }
 
 async fn assert_echoes(client: &SendRequest<Bytes>, length: usize) {
     let sent: Vec<u8> = (0..length).map(|at| (at % 251).to_le_bytes()[0]).collect();
-    let (bytes, status) = call(client, grpc_request("/echo"), &sent).await.expect("a response");
+    let (bytes, status) = send_and_read_response(client, grpc_request("/echo"), &sent)
+        .await
+        .expect("a response");
     assert!(
         bytes == sent && status["grpc-status"] == "0",
         "{length} bytes: {status:?}"
@@ -83,7 +89,7 @@ async fn calls_beyond_the_task_budget_all_complete() {
     let (_server, client) = connect_default().await;
     // Send 256 bytes per call: the `h2` client treats thousands of unread frames smaller than that as an attack.
     let sent = [7; 256];
-    for response in join_all((0..3_000).map(|_| call(&client, grpc_request("/busy"), &sent))).await {
+    for response in join_all((0..3_000).map(|_| send_and_read_response(&client, grpc_request("/busy"), &sent))).await {
         assert_eq!(response.expect("a response").0, sent);
     }
 }
@@ -100,7 +106,13 @@ async fn arbitrary_metadata_survives_dynamic_table_evictions() {
         let length = [1, 2, 30, 300, 5_000][random.usize(..5)];
         let value: Vec<u8> = (0..length).map(|_| allowed[random.usize(..allowed.len())]).collect();
         let request = grpc_request("/metadata").header(format!("name-{}", round % 3), &value[..]);
-        assert_eq!(call(&client, request, b"").await.expect("a response").0, value);
+        assert_eq!(
+            send_and_read_response(&client, request, b"")
+                .await
+                .expect("a response")
+                .0,
+            value
+        );
     }
 }
 
@@ -109,10 +121,12 @@ async fn error_status_is_sent_in_headers_or_trailers() {
     let mut builder = Builder::new();
     let (_server, client) = connect(builder.max_header_list_size(1 << 20), 1 << 16).await;
     for (path, expected) in [("/fail", ""), ("/late", "a"), ("/fail", "")] {
-        let (bytes, status) = call(&client, grpc_request(path), b"").await.expect("a response");
+        let (bytes, status) = send_and_read_response(&client, grpc_request(path), b"")
+            .await
+            .expect("a response");
         assert_eq!(
             (&bytes[..], status["grpc-message"].len()),
-            (expected.as_bytes(), FAILURE_BYTES)
+            (expected.as_bytes(), ERROR_MESSAGE_BYTES)
         );
         assert_eq!(status["grpc-status"], "5");
         assert_echoes(&client, 1).await;
@@ -124,11 +138,11 @@ async fn invalid_request_is_rejected_without_closing_the_connection() {
     let (_server, client) = connect_default().await;
     let (response, _request) = start_call(&client, Request::get("http://server/v2/keys")).await;
     assert_eq!(
-        read(response).await.expect_err("a reset").reason(),
+        read_response(response).await.expect_err("a reset").reason(),
         Some(Reason::HTTP_1_1_REQUIRED)
     );
     let (response, _request) = start_call(&client, grpc_request("/echo").header("token", "t".repeat(20_000))).await;
-    let status = read(response).await.expect("a response").1;
+    let status = read_response(response).await.expect("a response").1;
     assert_eq!(status["grpc-message"], "the metadata has more than 16 KiB");
     assert_echoes(&client, 1).await;
 }
@@ -144,7 +158,7 @@ async fn stalled_calls_do_not_block_other_calls() {
             .1
             .send_data(vec![0; 2 << 20].into(), false)
             .expect("a request");
-        settle().await;
+        wait_until_idle().await;
         assert_eq!(server.live_call_count(), 2);
         if round == 1 {
             assert_eq!(
@@ -157,7 +171,7 @@ async fn stalled_calls_do_not_block_other_calls() {
         // Cancelling must return the calls' bytes to the connection window, or later rounds would hang.
         not_reading.1.send_reset(Reason::CANCEL);
         drop((unread, not_reading));
-        settle().await;
+        wait_until_idle().await;
         assert_eq!(server.live_call_count(), 0);
     }
 }
@@ -187,11 +201,11 @@ async fn graceful_shutdown_finishes_open_calls_and_rejects_new_ones() {
     let (server, client) = connect_default().await;
     let (response, mut request) = start_call(&client, grpc_request("/echo")).await;
     server.shut_down.notify_one();
-    settle().await;
+    wait_until_idle().await;
     assert!(client.clone().ready().await.expect_err("no more calls").is_go_away());
     assert!(!server.task.is_finished());
     request.send_data("last".into(), true).expect("a request");
-    assert_eq!(read(response).await.expect("a response").0, b"last");
+    assert_eq!(read_response(response).await.expect("a response").0, b"last");
     within_timeout(server.task)
         .await
         .expect("no panic")

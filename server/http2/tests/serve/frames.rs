@@ -3,8 +3,8 @@
 #[path = "../../../../tests/fuzz/mutate.rs"]
 mod mutate;
 
-use crate::service::{Server, settle, within_timeout};
-use mutate::{Mutator, Naming};
+use crate::service::{Server, wait_until_idle, within_timeout};
+use mutate::{Mutator, PrintInputOnPanic};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
@@ -35,7 +35,7 @@ fn header_block(path: &str) -> Vec<u8> {
     [&start, path.as_bytes(), b"\x41\x0ahttp://a:1\x5f\x10application/grpc"].concat()
 }
 
-fn call(stream: u32, path: &str) -> Vec<u8> {
+fn request_headers_frame(stream: u32, path: &str) -> Vec<u8> {
     frame(HEADERS, 4, stream, &header_block(path))
 }
 
@@ -93,7 +93,7 @@ async fn padding_priority_and_trailers_are_parsed_at_any_chunk_size() {
         let (server, mut socket) = Server::start(1 << 16);
         for chunk in bytes.chunks(size) {
             socket.write_all(chunk).await.expect("a write");
-            settle().await;
+            wait_until_idle().await;
         }
         assert_eq!(
             read_payloads(&mut socket, DATA).await.concat(),
@@ -108,15 +108,24 @@ async fn padding_priority_and_trailers_are_parsed_at_any_chunk_size() {
 async fn connection_error_sends_goaway_with_its_code() {
     let (protocol, flow_control, frame_size, compression, calm) = (1, 3, 6, 9, 11);
     // Pending calls to `/slow` make the server withhold connection WINDOW_UPDATEs.
-    let pending = |stream| [call(stream, "/slow"), frame(DATA, 1, stream, &[0; 16_384])].concat();
+    let pending = |stream| {
+        [
+            request_headers_frame(stream, "/slow"),
+            frame(DATA, 1, stream, &[0; 16_384]),
+        ]
+        .concat()
+    };
     let unfinished_headers = frame(HEADERS, 0, 1, b"");
     let cases = [
         (frame(DATA, 0, 0, b""), protocol),
         (frame(DATA, 0, 1, b""), protocol),
-        (call(2, "/echo"), protocol),
+        (request_headers_frame(2, "/echo"), protocol),
         (frame(5, 4, 1, &[0; 4]), protocol),
         (frame(CONTINUATION, 4, 1, b""), protocol),
-        ([unfinished_headers.clone(), call(3, "/echo")].concat(), protocol),
+        (
+            [unfinished_headers.clone(), request_headers_frame(3, "/echo")].concat(),
+            protocol,
+        ),
         (frame(HEADERS, 12, 1, b"\x05abc"), protocol),
         (frame(WINDOW_UPDATE, 0, 0, &[0; 4]), protocol),
         (frame(SETTINGS, 0, 0, &[0, 5, 0, 0, 0, 1]), protocol),
@@ -142,14 +151,14 @@ async fn connection_error_sends_goaway_with_its_code() {
 
 #[tokio::test(start_paused = true)]
 async fn stream_error_resets_only_that_stream() {
-    let after_unread_call = |rest: Vec<u8>| [call(1, "/deaf"), rest].concat();
+    let after_unread_call = |rest: Vec<u8>| [request_headers_frame(1, "/deaf"), rest].concat();
     let with = |more: &[u8]| frame(HEADERS, 4, 1, &[&header_block("/echo"), more].concat());
     let cases = [
         (frame(HEADERS, 4, 1, b"\x83\x86"), 1),
         (with(b"\x84"), 1),
         (with(b"\x00\x01A\x01b"), 1),
         (with(b"\x00\x01a\x01\n"), 1),
-        (after_unread_call(call(1, "/echo")), 1),
+        (after_unread_call(request_headers_frame(1, "/echo")), 1),
         (
             after_unread_call(frame(WINDOW_UPDATE, 0, 1, &[0x7f, 0xff, 0xff, 0xff])),
             3,
@@ -165,7 +174,7 @@ async fn stream_error_resets_only_that_stream() {
             [[0, 0, 0, reason]],
             "case {number}"
         );
-        let next = [call(3, "/echo"), frame(DATA, 1, 3, b"next")].concat();
+        let next = [request_headers_frame(3, "/echo"), frame(DATA, 1, 3, b"next")].concat();
         socket.write_all(&next).await.expect("a write");
         assert_eq!(read_payloads(&mut socket, DATA).await, [b"next"], "case {number}");
         assert_eq!(server.live_call_count(), 0);
@@ -176,8 +185,13 @@ async fn stream_error_resets_only_that_stream() {
 async fn calls_beyond_the_limit_are_refused_and_cancelled_ones_do_not_count() {
     let (server, mut socket) = connect(4 << 20).await;
     let streams = |first: u32, count| (first..).step_by(2).take(count);
-    let cancelled = streams(1, 15_000).flat_map(|id| [call(id, "/deaf"), frame(RST_STREAM, 0, id, &[0, 0, 0, 8])]);
-    let kept = streams(30_001, 10_002).map(|id| call(id, "/deaf"));
+    let cancelled = streams(1, 15_000).flat_map(|id| {
+        [
+            request_headers_frame(id, "/deaf"),
+            frame(RST_STREAM, 0, id, &[0, 0, 0, 8]),
+        ]
+    });
+    let kept = streams(30_001, 10_002).map(|id| request_headers_frame(id, "/deaf"));
     socket
         .write_all(&cancelled.chain(kept).collect::<Vec<_>>().concat())
         .await
@@ -203,7 +217,7 @@ async fn new_initial_window_applies_to_open_streams() {
     let initial = |bytes: u8| frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, bytes]);
     let granted = |bytes: u8| frame(WINDOW_UPDATE, 0, 1, &[0, 0, 0, bytes]);
     let steps = [
-        ([initial(0), call(1, "/endless")].concat(), 0),
+        ([initial(0), request_headers_frame(1, "/endless")].concat(), 0),
         (initial(100), 100),
         ([initial(40), granted(50)].concat(), 0),
         (granted(30), 20),
@@ -218,8 +232,8 @@ async fn new_initial_window_applies_to_open_streams() {
 async fn corrupt_input_does_not_panic() {
     let valid = [
         call_with_optional_features(),
-        call(3, "/endless"),
-        call(5, "/late"),
+        request_headers_frame(3, "/endless"),
+        request_headers_frame(5, "/late"),
         frame(RST_STREAM, 0, 3, &[0; 4]),
     ]
     .concat();
@@ -242,7 +256,7 @@ async fn corrupt_input_does_not_panic() {
     assert!(broken > rounds / 4 && broken < rounds, "{broken} of {rounds}");
 }
 
-fn with_timeout(stream: u32, path: &str) -> Vec<u8> {
+fn headers_frame_with_timeout(stream: u32, path: &str) -> Vec<u8> {
     frame(
         HEADERS,
         4,
@@ -255,7 +269,13 @@ fn with_timeout(stream: u32, path: &str) -> Vec<u8> {
 async fn a_call_is_dropped_at_its_deadline() {
     let (server, mut socket) = connect(1 << 20).await;
     socket
-        .write_all(&[with_timeout(1, "/deaf"), with_timeout(3, "/echo")].concat())
+        .write_all(
+            &[
+                headers_frame_with_timeout(1, "/deaf"),
+                headers_frame_with_timeout(3, "/echo"),
+            ]
+            .concat(),
+        )
         .await
         .expect("a write");
     read_frames(&mut socket).await;
@@ -280,14 +300,20 @@ async fn fuzz_connection_sends_goaway_or_keeps_serving() {
         b"\0\x04\0\0\0\0",
         b"99999999H",
     ];
-    let payloads = ["/echo", "/slow", "/endless", "/metadata"].map(|path| with_timeout(1, path).split_off(9));
+    let payloads =
+        ["/echo", "/slow", "/endless", "/metadata"].map(|path| headers_frame_with_timeout(1, path).split_off(9));
     let mut mutator = Mutator::new("http2", payloads.to_vec(), dictionary, 1 << 10);
     let mut survivors = 0;
     for round in 0..mutate::rounds(2_000) {
-        let mut input = [call(1, "/echo"), with_timeout(3, "/slow"), call(5, "/late")].concat();
-        for _ in 0..=mutator.noise.below(6) {
-            let (mut payload, noise) = (mutator.next(), &mut mutator.noise);
-            let (kind, flags, streams, length) = *noise.pick(&[
+        let mut input = [
+            request_headers_frame(1, "/echo"),
+            headers_frame_with_timeout(3, "/slow"),
+            request_headers_frame(5, "/late"),
+        ]
+        .concat();
+        for _ in 0..=mutator.rng.below(6) {
+            let (mut payload, rng) = (mutator.next(), &mut mutator.rng);
+            let (kind, flags, streams, length) = *rng.pick(&[
                 (DATA, 0, [1, 3], None),
                 (HEADERS, 4, [7, 9], None),
                 (RST_STREAM, 0, [1, 3], Some(4)),
@@ -296,10 +322,10 @@ async fn fuzz_connection_sends_goaway_or_keeps_serving() {
                 (PING, 0, [0, 0], Some(8)),
             ]);
             payload.resize(length.unwrap_or(payload.len()), 0);
-            let flags = flags | if noise.once_in(3) { noise.byte() } else { 0 };
-            input.extend(frame(kind, flags, *noise.pick(&streams), &payload));
+            let flags = flags | if rng.one_in(3) { rng.byte() } else { 0 };
+            input.extend(frame(kind, flags, *rng.pick(&streams), &payload));
         }
-        let _naming = Naming { round, input: &input };
+        let _naming = PrintInputOnPanic { round, input: &input };
         let (server, mut socket) = connect(1 << 20).await;
         socket
             .write_all(&[&input[..], &frame(PING, 0, 0, b"the last")].concat())

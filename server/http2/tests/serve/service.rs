@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 
 pub(crate) const CHUNK_BYTES: usize = 10_000;
 /// The size of the error message from `/fail`, which needs more than two frames.
-pub(crate) const FAILURE_BYTES: usize = 40_000;
+pub(crate) const ERROR_MESSAGE_BYTES: usize = 40_000;
 
 /// The test service. Each call holds a clone until it is dropped, so live calls can be counted.
 #[derive(Clone, Default)]
@@ -36,7 +36,7 @@ impl Service for TestService {
         let (path, held) = (path.to_owned(), self.clone());
         Box::pin(async move {
             let echo = body.into_data_stream().map(|data| data.map_err(|never| match never {}));
-            let failure = || Status::new(Code::NotFound, "x".repeat(FAILURE_BYTES));
+            let failure = || Status::new(Code::NotFound, "x".repeat(ERROR_MESSAGE_BYTES));
             let response = match path.as_str() {
                 "/echo" => echo.boxed(),
                 "/metadata" => stream::iter(metadata)
@@ -99,7 +99,7 @@ impl Server {
 }
 
 /// Waits until all tasks are idle; Tokio's paused clock advances only then.
-pub(crate) async fn settle() {
+pub(crate) async fn wait_until_idle() {
     tokio::time::sleep(Duration::from_secs(1)).await;
 }
 

@@ -22,7 +22,7 @@ pub(super) struct BatchRequest {
 pub(super) type ChangeBatch = (Arc<[Change]>, u64, Option<i64>);
 
 #[derive(Debug, Default)]
-pub(super) struct Feed {
+pub(super) struct KeyRangeFeed {
     /// The number of open watches on this key range.
     pub(super) watches: usize,
     /// The slots of watches with no pending changes.
@@ -39,7 +39,7 @@ pub(super) struct Feed {
     cached_batch: Option<(BatchRequest, ChangeBatch)>,
 }
 
-impl Feed {
+impl KeyRangeFeed {
     /// Registers a reader starting at `from`. If the queue has dropped part of that revision, the watch must
     /// scan the history instead.
     pub(super) fn add_reader(&mut self, from: i64) -> WatchCursor {
@@ -80,12 +80,15 @@ impl Feed {
     }
 
     /// The bytes of the queued changes up to a revision.
-    pub(super) fn bytes_through(&self, revision: i64) -> u64 {
-        self.queue.range(..self.position(revision + 1)).map(Change::bytes).sum()
+    pub(super) fn bytes_through_revision(&self, revision: i64) -> u64 {
+        self.queue
+            .range(..self.queue_index_of_revision(revision + 1))
+            .map(Change::bytes)
+            .sum()
     }
 
     /// Drops the readers that still need this revision; they become lagging watches.
-    pub(super) fn drop_through(&mut self, revision: i64) {
+    pub(super) fn drop_through_revision(&mut self, revision: i64) {
         self.dropped = self.dropped.max(revision);
         self.readers = self.readers.split_off(&(revision + 1));
         self.cached_batch = None;
@@ -100,11 +103,15 @@ impl Feed {
 
     /// The queued changes at or after a revision.
     pub(super) fn changes_since(&self, from: i64) -> impl ExactSizeIterator<Item = &Change> {
-        self.queue.range(self.position(from)..)
+        self.queue.range(self.queue_index_of_revision(from)..)
     }
 
     /// Returns the cached batch of changes if the request equals the previous one; otherwise calls `fill` to build it.
-    pub(super) fn batch(&mut self, request: BatchRequest, fill: impl FnOnce(&Feed) -> ChangeBatch) -> ChangeBatch {
+    pub(super) fn get_or_build_batch(
+        &mut self,
+        request: BatchRequest,
+        fill: impl FnOnce(&KeyRangeFeed) -> ChangeBatch,
+    ) -> ChangeBatch {
         if let Some((_, run)) = self.cached_batch.as_ref().filter(|(last, _)| *last == request) {
             return run.clone();
         }
@@ -113,7 +120,7 @@ impl Feed {
         run
     }
 
-    fn position(&self, revision: i64) -> usize {
+    fn queue_index_of_revision(&self, revision: i64) -> usize {
         self.queue
             .partition_point(|change| change.version.mod_revision() < revision)
     }
@@ -121,7 +128,7 @@ impl Feed {
     /// Drops queued changes that no reader needs.
     fn trim(&mut self) {
         match self.readers.first_key_value() {
-            Some((first, _)) => drop(self.queue.drain(..self.position(*first))),
+            Some((first, _)) => drop(self.queue.drain(..self.queue_index_of_revision(*first))),
             None => (self.queue, self.cached_batch) = (VecDeque::new(), None),
         }
     }

@@ -6,24 +6,24 @@ use crate::version::Version;
 use std::collections::BTreeSet;
 
 /// The `no_puts` and `no_deletes` filters, the start revision, and the watch slot.
-type Entry = ([bool; 2], i64, usize);
+type IdleWatchKey = ([bool; 2], i64, usize);
 
-const UNFILTERED: [bool; 2] = [false; 2];
+const NO_EVENT_FILTERS: [bool; 2] = [false; 2];
 
 #[derive(Debug, Default)]
-pub(super) struct IdleWatches(BTreeSet<Entry>);
+pub(super) struct IdleWatches(BTreeSet<IdleWatchKey>);
 
-fn entry(spec: &WatchSpec, slot: usize) -> Entry {
+fn idle_watch_key(spec: &WatchSpec, slot: usize) -> IdleWatchKey {
     ([spec.no_puts, spec.no_deletes], spec.start, slot)
 }
 
 impl IdleWatches {
     pub(super) fn insert(&mut self, spec: &WatchSpec, slot: usize) {
-        self.0.insert(entry(spec, slot));
+        self.0.insert(idle_watch_key(spec, slot));
     }
 
     pub(super) fn remove(&mut self, spec: &WatchSpec, slot: usize) {
-        self.0.remove(&entry(spec, slot));
+        self.0.remove(&idle_watch_key(spec, slot));
     }
 
     pub(super) fn take_all(&mut self) -> Vec<usize> {
@@ -36,12 +36,12 @@ impl IdleWatches {
         if self
             .0
             .last()
-            .is_none_or(|last| matching_range(UNFILTERED).contains(last))
+            .is_none_or(|last| matching_range(NO_EVENT_FILTERS).contains(last))
         {
             return self.take_all();
         }
-        let filters = [UNFILTERED, [version.is_tombstone(), !version.is_tombstone()]];
-        let entries: Vec<Entry> = filters
+        let filters = [NO_EVENT_FILTERS, [version.is_tombstone(), !version.is_tombstone()]];
+        let entries: Vec<IdleWatchKey> = filters
             .into_iter()
             .flat_map(|filters| self.0.range(matching_range(filters)))
             .copied()

@@ -26,7 +26,12 @@ pub(super) struct HistorySummary(BTreeMap<i64, Block>);
 impl HistorySummary {
     /// Skips ahead from `from` over revisions that change nothing in the span. `Break` means that the
     /// per-call work limit was reached.
-    pub(super) fn skip(&mut self, keyspace: &Keyspace, span: Span<'_>, mut from: i64) -> ControlFlow<i64, i64> {
+    pub(super) fn skip_unrelated_revisions(
+        &mut self,
+        keyspace: &Keyspace,
+        span: Span<'_>,
+        mut from: i64,
+    ) -> ControlFlow<i64, i64> {
         let mut has_built = false;
         for _ in 0..MAX_SKIPPED_BLOCKS {
             let (end, block) = match self.0.range(from.saturating_add(1)..).next() {
@@ -61,7 +66,7 @@ impl HistorySummary {
 fn build_block(keyspace: &Keyspace, first: i64, until: i64) -> Option<(i64, Block)> {
     let last = keyspace
         .history
-        .revision_at(keyspace.history.position(first) + MAX_SCANNED_CHANGES)?;
+        .revision_at(keyspace.history.first_index_at_revision(first) + MAX_SCANNED_CHANGES)?;
     let end = until.min(last + 1);
     let versions = keyspace.changes_since(first).map(|change| &change.version);
     let versions = versions.take_while(|version| version.mod_revision() < end);

@@ -6,10 +6,10 @@ mod passwords;
 #[cfg(test)]
 mod tests;
 
-use crate::api::App;
+use crate::api::AppState;
 use crate::api::error::{KeysError, request_error};
-use crate::budget::{Account, ConnectionClass};
-use crate::requests::{Published, Shared};
+use crate::budget::{ConnectionClass, ConnectionMemory};
+use crate::requests::{PublishedState, SharedNodeState};
 use basic::BasicAuth;
 use berth_store::{Access, Auth, User, code};
 use http::{Extensions, HeaderMap};
@@ -27,7 +27,7 @@ pub(crate) struct CertificateName(pub(crate) Arc<str>);
 pub(crate) struct RequestCredentials<'a> {
     headers: &'a HeaderMap,
     cert_name: Option<&'a str>,
-    account: Option<&'a Arc<Account>>,
+    account: Option<&'a Arc<ConnectionMemory>>,
 }
 
 impl<'a> RequestCredentials<'a> {
@@ -39,8 +39,8 @@ impl<'a> RequestCredentials<'a> {
         }
     }
 
-    fn promote(&self, class: ConnectionClass) {
-        self.account.inspect(|account| account.promote(class));
+    fn raise_connection_class(&self, class: ConnectionClass) {
+        self.account.inspect(|account| account.raise_connection_class(class));
     }
 }
 
@@ -64,7 +64,7 @@ impl Principal {
 
 /// Closes a watch when its client loses read permission.
 #[derive(Debug)]
-pub(crate) struct WatchGuard {
+pub(crate) struct WatchPermissionCheck {
     principal: Principal,
     path: Box<[u8]>,
     recursive: bool,
@@ -72,9 +72,9 @@ pub(crate) struct WatchGuard {
     auth_version: u64,
 }
 
-impl WatchGuard {
-    pub(crate) fn new(auth: &Auth, principal: Principal, path: &[u8], recursive: bool) -> WatchGuard {
-        WatchGuard {
+impl WatchPermissionCheck {
+    pub(crate) fn new(auth: &Auth, principal: Principal, path: &[u8], recursive: bool) -> WatchPermissionCheck {
+        WatchPermissionCheck {
             principal,
             path: path.into(),
             recursive,
@@ -83,7 +83,7 @@ impl WatchGuard {
     }
 
     /// Whether the client may still receive events: its roles allow it, and its password has not changed.
-    pub(crate) fn permits(&mut self, shared: &Shared) -> bool {
+    pub(crate) fn is_still_allowed(&mut self, shared: &SharedNodeState) -> bool {
         let published = shared.published.load();
         let auth = published.view.auth();
         if auth.fingerprint() == self.auth_version {
@@ -104,23 +104,26 @@ impl WatchGuard {
 }
 
 /// Whether the request carries a valid host key.
-pub(crate) fn is_host(app: &App, credentials: RequestCredentials<'_>) -> bool {
+pub(crate) fn authenticate_by_host_key(app: &AppState, credentials: RequestCredentials<'_>) -> bool {
     let key = app.hosts_key.as_ref();
     let is_host = key.is_some_and(|key| key.authenticates(credentials.headers));
     if is_host {
-        credentials.promote(ConnectionClass::Host);
+        credentials.raise_connection_class(ConnectionClass::Host);
     }
     is_host
 }
 
 /// Authenticates a user by Basic auth; `None` without credentials or if auth is disabled.
-pub(crate) async fn authenticate_by_password(app: &App, headers: &HeaderMap) -> Result<Option<Arc<User>>, KeysError> {
+pub(crate) async fn authenticate_by_password(
+    app: &AppState,
+    headers: &HeaderMap,
+) -> Result<Option<Arc<User>>, KeysError> {
     let credentials = RequestCredentials {
         headers,
         cert_name: None,
         account: None,
     };
-    Ok(match principal(app, credentials).await?.1 {
+    Ok(match authenticate_request(app, credentials).await?.1 {
         Principal::Guest => None,
         Principal::User(user) => Some(user),
     })
@@ -128,16 +131,16 @@ pub(crate) async fn authenticate_by_password(app: &App, headers: &HeaderMap) -> 
 
 /// Authenticates a request and returns the state to authorize against, reloaded after the slow password
 /// check. If auth is disabled, every client is a guest.
-pub(crate) async fn principal(
-    app: &App,
+pub(crate) async fn authenticate_request(
+    app: &AppState,
     credentials: RequestCredentials<'_>,
-) -> Result<(Arc<Published>, Principal), KeysError> {
-    let published = app.handle.published();
+) -> Result<(Arc<PublishedState>, Principal), KeysError> {
+    let published = app.handle.latest_state();
     let auth = published.view.auth();
     if !auth.is_enabled() {
         return Ok((published, Principal::Guest));
     }
-    match basic::read(credentials.headers) {
+    match basic::parse_basic_auth(credentials.headers) {
         BasicAuth::Absent => {
             let principal = authenticate_by_certificate(auth, credentials.cert_name);
             Ok((published, principal))
@@ -147,11 +150,11 @@ pub(crate) async fn principal(
             let hash = find_user(auth, &name).map(|user| user.hash.clone());
             drop(published);
             let verified = app.passwords.check(&name, &password, hash.as_deref()).await?;
-            let published = app.handle.published();
+            let published = app.handle.latest_state();
             let user = find_user(published.view.auth(), &name).filter(|user| hash.as_ref() == Some(&user.hash));
             match user.map(Arc::clone) {
                 Some(user) if verified => {
-                    credentials.promote(ConnectionClass::User);
+                    credentials.raise_connection_class(ConnectionClass::User);
                     Ok((published, Principal::User(user)))
                 }
                 Some(_) | None => {

@@ -1,7 +1,7 @@
 //! Response bodies, and reading of request bodies.
 
 use crate::api::watch_body::WatchBody;
-use crate::budget::{Account, SMALL_REQUEST_BYTES, Upload};
+use crate::budget::{ConnectionMemory, RequestBodyMemory, SMALL_REQUEST_BYTES};
 use bytes::{Bytes, BytesMut};
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -14,10 +14,10 @@ pub(crate) const MAX_FORM_BYTES: usize = 3 << 19;
 
 /// How much of an oversized body to drain after responding. Most clients read the response only after sending
 /// everything, and miss it if the connection closes first. The connection's timeouts limit the duration.
-const MAX_DISCARDED_BYTES: u64 = 4 << 30;
+const MAX_OVERSIZED_DRAIN_BYTES: u64 = 4 << 30;
 
 /// How much of an unused request body to drain.
-const MAX_IGNORED_BYTES: u64 = 256 << 10;
+const MAX_UNUSED_BODY_DRAIN_BYTES: u64 = 256 << 10;
 
 /// A response body.
 #[derive(Debug)]
@@ -32,9 +32,9 @@ pub(crate) enum Body {
 
 impl Body {
     /// For a watch body, roughly how many watchers received its most recent event; 1 for other bodies.
-    pub(crate) fn receivers(&self) -> u32 {
+    pub(crate) fn watcher_count(&self) -> u32 {
         match self {
-            Body::Watch(watch) => watch.receivers(),
+            Body::Watch(watch) => watch.watcher_count(),
             Body::Full(_) | Body::Routed(_) => 1,
         }
     }
@@ -98,8 +98,8 @@ pub(crate) async fn read(
     mut incoming: Incoming,
     expects_continue: bool,
     limit: usize,
-    account: &Arc<Account>,
-) -> Result<(Bytes, Upload), FormError> {
+    account: &Arc<ConnectionMemory>,
+) -> Result<(Bytes, RequestBodyMemory), FormError> {
     let announced = incoming.size_hint().upper();
     if announced.is_some_and(|bytes| bytes > limit as u64) {
         // With `Expect: 100-continue`, the client has not sent a body to drain.
@@ -111,7 +111,7 @@ pub(crate) async fn read(
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
     let expected = announced.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(limit);
-    let mut upload = Upload::new(account, expected);
+    let mut upload = RequestBodyMemory::new(account, expected);
     while let Some(data) = upload
         .receive(next_data_frame(&mut incoming))
         .await
@@ -140,18 +140,18 @@ pub(crate) async fn read(
 
 /// Drains the rest of a body in the background while the response is sent.
 fn drain_in_background(mut incoming: Incoming) {
-    tokio::spawn(async move { discard(&mut incoming, MAX_DISCARDED_BYTES).await });
+    tokio::spawn(async move { drain_up_to(&mut incoming, MAX_OVERSIZED_DRAIN_BYTES).await });
 }
 
-/// Drains an unused body so that the connection can be reused. Beyond [`MAX_IGNORED_BYTES`], the connection
+/// Drains an unused body so that the connection can be reused. Beyond [`MAX_UNUSED_BODY_DRAIN_BYTES`], the connection
 /// is closed instead.
 pub(crate) async fn drain_unused(mut incoming: Incoming, expects_continue: bool) {
     if !expects_continue {
-        discard(&mut incoming, MAX_IGNORED_BYTES).await;
+        drain_up_to(&mut incoming, MAX_UNUSED_BODY_DRAIN_BYTES).await;
     }
 }
 
-async fn discard(incoming: &mut Incoming, limit: u64) {
+async fn drain_up_to(incoming: &mut Incoming, limit: u64) {
     let mut discarded = 0;
     while discarded <= limit {
         match next_data_frame(incoming).await {

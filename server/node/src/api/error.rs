@@ -12,8 +12,8 @@ use berth_wire::failure::explained;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, StatusCode, Version, header};
 
-const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
+const TEXT_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
+const JSON_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/json");
 
 /// The error returned by a member that was restored from a backup while its peers kept running.
 const STALE_DATA_MESSAGE: &str = "this member has old data, as after a restore of a backup: ask another one; its log and \
@@ -98,10 +98,10 @@ impl KeysError {
     /// Builds the error response. `X-Etcd-Index` matches the body's index, and there are no Raft headers.
     pub(crate) fn into_api_response(self, cluster_id: &HeaderValue) -> ApiResponse {
         let (status, error) = self.into_status_and_error();
-        let mut response = ApiResponse::new(Body::Full(keys_render::error(&error).into()));
+        let mut response = ApiResponse::new(Body::Full(keys_render::render_error(&error).into()));
         *response.status_mut() = status;
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, JSON);
+        headers.insert(header::CONTENT_TYPE, JSON_CONTENT_TYPE);
         headers.insert(X_ETCD_CLUSTER_ID, cluster_id.clone());
         headers.insert(X_ETCD_INDEX, HeaderValue::from(error.index));
         if status == StatusCode::SERVICE_UNAVAILABLE {
@@ -149,7 +149,7 @@ pub(crate) fn plain_text_response(status: StatusCode, text: &'static str) -> Api
     let mut response = ApiResponse::new(Body::Full(Bytes::from_static(text.as_bytes())));
     *response.status_mut() = status;
     if !text.is_empty() {
-        response.headers_mut().insert(header::CONTENT_TYPE, TEXT);
+        response.headers_mut().insert(header::CONTENT_TYPE, TEXT_CONTENT_TYPE);
     }
     response
 }
@@ -166,12 +166,12 @@ pub(crate) fn method_not_allowed(allow: &'static str) -> ApiResponse {
 }
 
 /// A 400 response for an invalid percent escape in the path.
-pub(crate) fn malformed_path() -> ApiResponse {
+pub(crate) fn malformed_path_response() -> ApiResponse {
     bad_request_and_close("400 Bad Request")
 }
 
 /// A 400 response if the `Host` header is repeated, or missing in HTTP/1.1.
-pub(crate) fn malformed_host<B>(request: &Request<B>) -> Option<ApiResponse> {
+pub(crate) fn reject_bad_host_header<B>(request: &Request<B>) -> Option<ApiResponse> {
     let mut hosts = request.headers().get_all(header::HOST).iter();
     match (hosts.next(), hosts.next()) {
         (Some(_), Some(_)) => Some(bad_request_and_close("400 Bad Request")),
@@ -223,7 +223,7 @@ pub(crate) async fn page_not_found() -> Response {
 
 fn not_found() -> Response {
     let nosniff = [
-        (header::CONTENT_TYPE, TEXT),
+        (header::CONTENT_TYPE, TEXT_CONTENT_TYPE),
         (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     ];
     (StatusCode::NOT_FOUND, nosniff, "404 page not found\n").into_response()
@@ -283,7 +283,12 @@ impl IntoResponse for RouteError {
             }
             RouteError::Unhealthy => {
                 let body = "{\"health\":\"false\"}\n";
-                return (StatusCode::SERVICE_UNAVAILABLE, [(header::CONTENT_TYPE, TEXT)], body).into_response();
+                return (
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    [(header::CONTENT_TYPE, TEXT_CONTENT_TYPE)],
+                    body,
+                )
+                    .into_response();
             }
             RouteError::LogLevel(level) => {
                 let message = format!("Invalid log level {level}");
@@ -337,7 +342,7 @@ fn message_response(status: StatusCode, message: &str) -> Response {
     let mut body = b"{\"message\":".to_vec();
     json::write_string(&mut body, message.as_bytes());
     body.push(b'}');
-    (status, [(header::CONTENT_TYPE, JSON)], body).into_response()
+    (status, [(header::CONTENT_TYPE, JSON_CONTENT_TYPE)], body).into_response()
 }
 
 /// An error from the lock or leader module.
@@ -374,17 +379,17 @@ impl<E: Into<KeysError>> From<E> for LockError {
 impl IntoResponse for LockError {
     /// Parameter and auth errors have a JSON body, and others a line of text. Both are sent as `text/plain`.
     fn into_response(self) -> Response {
-        let text = [(header::CONTENT_TYPE, TEXT)];
+        let text = [(header::CONTENT_TYPE, TEXT_CONTENT_TYPE)];
         match self {
             LockError::Route(refused) => refused.into_response(),
             LockError::NoRoute => not_found(),
             LockError::Parameter(error) => {
                 let index = [(X_ETCD_INDEX, HeaderValue::from(0))];
-                (StatusCode::BAD_REQUEST, text, index, keys_render::error(&error)).into_response()
+                (StatusCode::BAD_REQUEST, text, index, keys_render::render_error(&error)).into_response()
             }
             LockError::NotPermitted(failure) => {
                 let (status, error) = failure.into_status_and_error();
-                (status, text, keys_render::error(&error)).into_response()
+                (status, text, keys_render::render_error(&error)).into_response()
             }
             LockError::Unreadable => {
                 let close = [(header::CONNECTION, HeaderValue::from_static("close"))];

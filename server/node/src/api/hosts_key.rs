@@ -2,31 +2,31 @@
 //! ordinary keys API clients cannot change which hosts belong to the cluster.
 
 use crate::api::error::{KeysError, request_error};
-use crate::config::HostsKeys;
+use crate::config::AcceptedHostKeys;
 use berth_store::{Access, code};
 use http::HeaderMap;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
 /// The header that carries the host key.
-pub(crate) const HEADER: &str = "berth-hosts-key";
+pub(crate) const HOST_KEY_HEADER: &str = "berth-hosts-key";
 
 /// The reserved directory.
 const CLUSTER_DIR: &[u8] = b"/_berth/cluster";
 
 #[derive(Debug)]
-pub(crate) struct HostsKey(pub(crate) watch::Receiver<HostsKeys>);
+pub(crate) struct HostKeyAuthenticator(pub(crate) watch::Receiver<AcceptedHostKeys>);
 
-impl HostsKey {
+impl HostKeyAuthenticator {
     /// A host key that rejects every request. Used after leaving a cluster, when the store's history may
     /// still contain cluster records that must stay protected.
-    pub(crate) fn none() -> HostsKey {
-        HostsKey(watch::channel(HostsKeys::default()).1)
+    pub(crate) fn reject_all() -> HostKeyAuthenticator {
+        HostKeyAuthenticator(watch::channel(AcceptedHostKeys::default()).1)
     }
 
     /// Whether a request carries a valid host key. Digests are compared so that timing does not leak the key.
     pub(crate) fn authenticates(&self, headers: &HeaderMap) -> bool {
-        let presented = headers.get(HEADER).map(Sha256::digest);
+        let presented = headers.get(HOST_KEY_HEADER).map(Sha256::digest);
         presented.is_some_and(|presented| {
             self.0
                 .borrow()
@@ -38,7 +38,7 @@ impl HostsKey {
 }
 
 /// Rejects an access to `/_berth/cluster` by a client that is not a cluster host.
-pub(crate) fn check(path: &[u8], access: Access, recursive: bool) -> Result<(), KeysError> {
+pub(crate) fn deny_cluster_dir_access(path: &[u8], access: Access, recursive: bool) -> Result<(), KeysError> {
     let is_below = |path: &[u8], directory: &[u8]| {
         path.strip_prefix(directory)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
@@ -75,19 +75,19 @@ mod tests {
             ("", Access::Read, true, false),
             ("/services", Access::Write, true, false),
         ] {
-            let rejected = check(path.as_bytes(), access, recursive).is_err();
+            let rejected = deny_cluster_dir_access(path.as_bytes(), access, recursive).is_err();
             assert_eq!(rejected, expected, "{path} {access:?} {recursive}");
         }
-        let keys = HostsKeys {
+        let keys = AcceptedHostKeys {
             accepted: vec!["next".to_owned(), "secret".to_owned()],
             revocations: 0,
         };
-        let key = HostsKey(watch::channel(keys).1);
+        let key = HostKeyAuthenticator(watch::channel(keys).1);
         let mut headers = HeaderMap::new();
         assert!(!key.authenticates(&headers));
-        headers.insert(HEADER, http::HeaderValue::from_static("other"));
+        headers.insert(HOST_KEY_HEADER, http::HeaderValue::from_static("other"));
         assert!(!key.authenticates(&headers));
-        headers.insert(HEADER, http::HeaderValue::from_static("secret"));
+        headers.insert(HOST_KEY_HEADER, http::HeaderValue::from_static("secret"));
         assert!(key.authenticates(&headers));
     }
 }

@@ -7,7 +7,7 @@ const MAX_URL_BYTES: usize = 512;
 const SCHEMES: [&str; 4] = ["http", "https", "unix", "unixs"];
 
 /// Validates, normalizes and sorts a member's URLs.
-pub(crate) fn checked_urls(texts: Vec<&str>) -> Result<Vec<String>, String> {
+pub(crate) fn validate_and_sort_urls(texts: Vec<&str>) -> Result<Vec<String>, String> {
     if texts.is_empty() {
         return Err("no valid URLs given".to_owned());
     }
@@ -54,7 +54,7 @@ fn check_url(url: &str) -> Result<(), String> {
             invalid.to_string()
         )));
     }
-    let Some((host, port)) = address.rsplit_once(':').filter(|(host, _)| is_host(host)) else {
+    let Some((host, port)) = address.rsplit_once(':').filter(|(host, _)| is_valid_url_host(host)) else {
         return Err(format_error());
     };
     if !port.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -73,7 +73,7 @@ fn check_url(url: &str) -> Result<(), String> {
 }
 
 /// A host that contains colons (IPv6) must be in brackets.
-fn is_host(host: &str) -> bool {
+fn is_valid_url_host(host: &str) -> bool {
     let bracketed = host.starts_with('[') && host.ends_with(']');
     bracketed || !host.contains(':')
 }

@@ -1,10 +1,10 @@
 //! The response body of a v2 watch.
 
-use crate::api::auth::WatchGuard;
+use crate::api::auth::WatchPermissionCheck;
 use crate::budget::MemoryGuard;
 use crate::http::timeouts::ConnectionState;
 use crate::keys_render;
-use crate::requests::{Shared, WatchPayload, WatchReceiver};
+use crate::requests::{SharedNodeState, WatchPayload, WatchReceiver};
 use bytes::Bytes;
 use http_body::Frame;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use std::task::{Context, Poll, ready};
 pub(crate) struct WatchBody {
     receiver: WatchReceiver,
     state: Arc<ConnectionState>,
-    shared: Arc<Shared>,
-    guard: Option<Box<WatchGuard>>,
+    shared: Arc<SharedNodeState>,
+    guard: Option<Box<WatchPermissionCheck>>,
     _key: MemoryGuard,
     /// Roughly how many watchers received this watch's most recent event.
     receivers: u32,
@@ -28,8 +28,8 @@ impl WatchBody {
     pub(crate) fn new(
         receiver: WatchReceiver,
         state: Arc<ConnectionState>,
-        shared: Arc<Shared>,
-        guard: Option<Box<WatchGuard>>,
+        shared: Arc<SharedNodeState>,
+        guard: Option<Box<WatchPermissionCheck>>,
         key: MemoryGuard,
     ) -> WatchBody {
         WatchBody {
@@ -52,7 +52,7 @@ impl WatchBody {
             return Poll::Ready(None);
         };
         if let Some(guard) = &mut self.guard
-            && !guard.permits(&self.shared)
+            && !guard.is_still_allowed(&self.shared)
         {
             self.done = true;
             return Poll::Ready(None);
@@ -63,12 +63,12 @@ impl WatchBody {
                 self.receivers = rendered.watcher_count();
                 rendered.to_json()
             }
-            WatchPayload::Progress(index) => keys_render::progress(index).into(),
+            WatchPayload::Progress(index) => keys_render::render_watch_progress(index).into(),
         };
         Poll::Ready(Some(Frame::data(text)))
     }
 
-    pub(crate) fn receivers(&self) -> u32 {
+    pub(crate) fn watcher_count(&self) -> u32 {
         self.receivers
     }
 

@@ -1,6 +1,6 @@
 //! Converts between the store and etcd snapshots, which contain all v3 data and users but no v2 data.
 
-use berth_bolt::{History, Import, Lease, ReadError, Tables, UserOptions};
+use berth_bolt::{History, Lease, ReadError, SnapshotImport, SnapshotTables, UserOptions};
 use berth_etcd3::kv::KeyValue;
 use berth_mvcc::{Builder, Keyspace, MAX_LEASE_SECONDS};
 use berth_store::{Auth, GUEST, NO_PASSWORD, ROOT, Store, UserChange, View};
@@ -32,13 +32,13 @@ pub(crate) struct EtcdHistory<'a>(pub(crate) &'a Keyspace);
 impl EtcdHistory<'_> {
     /// The revision of the last compaction, if there was one.
     pub(crate) fn compacted(&self) -> Option<i64> {
-        Some(self.0.compacted()).filter(|compacted| *compacted > 0)
+        Some(self.0.compacted_revision()).filter(|compacted| *compacted > 0)
     }
 }
 
 impl History for EtcdHistory<'_> {
     fn versions(&self) -> impl Iterator<Item = berth_bolt::Version> {
-        let compacted = self.0.compacted();
+        let compacted = self.0.compacted_revision();
         // Nested transactions can change a key twice in the compacted revision, and etcd keeps the second.
         let changes = self.0.changes_since(compacted).map(|change| &change.version);
         let changes = changes.take_while(|version| version.mod_revision() == compacted);
@@ -56,14 +56,14 @@ impl History for EtcdHistory<'_> {
 }
 
 /// Everything in the store except the keys, in etcd's format.
-pub(crate) fn export_tables(view: &View) -> Tables {
+pub(crate) fn export_tables(view: &View) -> SnapshotTables {
     let auth = view.auth();
     let leases = view.v3().leases();
     let role = |name: &str| berth_bolt::Role {
         name: name.to_owned(),
         permissions: auth.permissions_of(name).unwrap_or_default().to_vec(),
     };
-    Tables {
+    SnapshotTables {
         compacted: EtcdHistory(view.v3()).compacted(),
         leases: leases.map(|(id, lease)| Lease { id, ttl: lease.ttl }).collect(),
         is_auth_enabled: auth.is_enabled(),
@@ -88,8 +88,11 @@ fn export_users(auth: &Auth) -> Vec<berth_bolt::User> {
 }
 
 /// Reads an etcd snapshot into a store, and also returns the snapshot's SHA-256. Blocking.
-pub(super) fn read(file: impl Read + Seek, skip_hash_check: bool) -> Result<(Store, [u8; 32]), EtcdSnapshotError> {
-    let import = Import::open(file, skip_hash_check)?;
+pub(super) fn import_snapshot(
+    file: impl Read + Seek,
+    skip_hash_check: bool,
+) -> Result<(Store, [u8; 32]), EtcdSnapshotError> {
+    let import = SnapshotImport::open(file, skip_hash_check)?;
     let mut store = Store::default();
     import_users(&mut store, &import.tables)?;
     let mut builder = Builder::new(import.revision, import.tables.compacted.unwrap_or(0), 0)?;
@@ -113,7 +116,7 @@ pub(super) fn read(file: impl Read + Seek, skip_hash_check: bool) -> Result<(Sto
     Ok((store, digest))
 }
 
-fn import_users(store: &mut Store, tables: &Tables) -> Result<(), EtcdSnapshotError> {
+fn import_users(store: &mut Store, tables: &SnapshotTables) -> Result<(), EtcdSnapshotError> {
     let mut apply = |kind: &str, name: &str, change| {
         store.change_users(&change).map_err(|error| EtcdSnapshotError::Users {
             subject: format!("the {kind} {name:?}"),

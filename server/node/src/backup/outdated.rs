@@ -9,14 +9,14 @@ use berth_wire::transaction::Write;
 use super::restore::RestoreOptions;
 
 /// The v2 directory of the leases that keep containers' service discovery registrations alive.
-const ENGINE_LEASES: &str = "/_berth/leases";
+const SERVICE_LEASES_DIR: &str = "/_berth/leases";
 
 /// Deletes the container engines' service discovery leases from the restored store, and applies
 /// [`RestoreOptions::cluster_writes`].
 ///
 /// Losing its lease makes each container engine register its current containers again. Otherwise it would
 /// keep alive the registrations of containers that were removed after the backup.
-pub(super) fn invalidate(store: &mut Store, options: &RestoreOptions) {
+pub(super) fn invalidate_stale_records(store: &mut Store, options: &RestoreOptions) {
     let mut keys = BTreeMap::new();
     if let Ok(directory) = Key::parse(DIRECTORY)
         && let Ok(directory) = store.view().get(&directory, true)
@@ -24,7 +24,7 @@ pub(super) fn invalidate(store: &mut Store, options: &RestoreOptions) {
         collect_key_values(&directory, &mut keys);
     }
     let mut writes = (options.cluster_writes)(&keys);
-    writes.push(Write::delete(ENGINE_LEASES.to_owned()));
+    writes.push(Write::delete(SERVICE_LEASES_DIR.to_owned()));
     for kind in writes.iter().filter_map(to_store_command) {
         let cluster_ms = store.cluster_ms();
         // Ignore errors: deleting a key that is not in the backup fails harmlessly.

@@ -18,7 +18,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// The read buffer size.
-const READ_BYTES: usize = 256 << 10;
+const READ_BUFFER_BYTES: usize = 256 << 10;
 
 /// Options for restoring a member.
 #[derive(Clone, Debug)]
@@ -123,20 +123,20 @@ pub enum RestoreError {
 /// If the backup is corrupt, the directory is not empty, or disk I/O fails.
 pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoredMember, RestoreError> {
     check_data_dir_empty(&options.data_dir)?;
-    let (header, digest, mut store) = read(file, options.skip_hash_check)?;
+    let (header, digest, mut store) = read_backup_file(file, options.skip_hash_check)?;
     match &options.ca_keys {
         _ if !header.encrypted => {}
         Some(path) => {
             store =
                 secrets::decrypt(&store, path, &header.id).ok_or_else(|| RestoreError::Key { path: path.clone() })?
         }
-        None => store.erase(&cluster_directory()),
+        None => store.erase_directory(&cluster_directory()),
     }
     if options.ca_keys.as_deref().is_some_and(Path::exists) && !store.view().contains(&cluster_directory()) {
         return Err(RestoreError::NoHosts);
     }
     let index = store.index();
-    outdated::invalidate(&mut store, options);
+    outdated::invalidate_stale_records(&mut store, options);
     let new_member = new_member(options, &digest, store.index() - index)?;
     let temp_dir = temp_dir_path(&options.data_dir);
     let data_dir_error = |source| RestoreError::DataDir {
@@ -147,7 +147,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoredMember, 
     let result = write_data_dir(&temp_dir, options, &new_member, header, store);
     if result.is_err() {
         // Best effort: a leftover temporary directory is never used as member data, and the next attempt clears it.
-        drop(remove(&temp_dir));
+        drop(remove_temp_dir(&temp_dir));
     }
     let restored = result?;
     fs::rename(&temp_dir, &options.data_dir).map_err(data_dir_error)?;
@@ -160,7 +160,7 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoredMember, 
     Ok(restored)
 }
 
-fn remove(temp_dir: &Path) -> io::Result<()> {
+fn remove_temp_dir(temp_dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(temp_dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
@@ -217,7 +217,7 @@ fn check_data_dir_empty(path: &Path) -> Result<(), RestoreError> {
 }
 
 /// Reads a backup or etcd snapshot, and returns its header, hash and store.
-fn read(path: &Path, skip_hash_check: bool) -> Result<(BackupHeader, [u8; 32], Store), RestoreError> {
+fn read_backup_file(path: &Path, skip_hash_check: bool) -> Result<(BackupHeader, [u8; 32], Store), RestoreError> {
     let unreadable = |source| RestoreError::File {
         path: path.to_path_buf(),
         source,
@@ -239,7 +239,7 @@ fn read(path: &Path, skip_hash_check: bool) -> Result<(BackupHeader, [u8; 32], S
     let mut file = prefix.chain(file);
     let mut verifier = BackupVerifier::default();
     let mut restorer = Restorer::new();
-    let mut buffer = vec![0; READ_BYTES];
+    let mut buffer = vec![0; READ_BUFFER_BYTES];
     loop {
         let bytes = match file.read(&mut buffer) {
             Ok(0) => break,
@@ -257,7 +257,7 @@ fn read(path: &Path, skip_hash_check: bool) -> Result<(BackupHeader, [u8; 32], S
 }
 
 fn read_etcd(path: &Path, file: File, skip_hash_check: bool) -> Result<(BackupHeader, [u8; 32], Store), RestoreError> {
-    let (store, digest) = etcd::read(file, skip_hash_check).map_err(|source| RestoreError::Etcd {
+    let (store, digest) = etcd::import_snapshot(file, skip_hash_check).map_err(|source| RestoreError::Etcd {
         path: path.to_path_buf(),
         source,
     })?;

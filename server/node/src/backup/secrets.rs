@@ -15,17 +15,17 @@ use std::path::Path;
 /// if the key is missing. Blocking.
 pub(crate) fn protect_secrets(store: &mut Store, ca_keys: Option<&Path>, backup_id: &str) -> Option<bool> {
     let directory = cluster_directory();
-    store.redact(&directory);
+    store.redact_secrets(&directory);
     let Some(file) = ca_keys else {
         if store.view().contains(&directory) {
             tracing::warn!(
                 "the backup leaves out {DIRECTORY}, because this store does not run as a host of that cluster"
             );
-            store.erase(&directory);
+            store.erase_directory(&directory);
         }
         return Some(false);
     };
-    if let Some(host) = outdated_host(store) {
+    if let Some(host) = find_host_lacking_encryption(store) {
         tracing::warn!(host, "backups are not encrypted until this host is upgraded or removed");
         return Some(false);
     }
@@ -44,7 +44,7 @@ pub(super) fn decrypt(store: &Store, ca_keys: &Path, backup_id: &str) -> Option<
 }
 
 /// Returns the name of a host whose Berth version is too old to create or restore an encrypted backup, if there is one.
-fn outdated_host(store: &Store) -> Option<String> {
+fn find_host_lacking_encryption(store: &Store) -> Option<String> {
     let hosts = store
         .view()
         .get(&Key::parse(format!("{DIRECTORY}/hosts")).ok()?, false)

@@ -8,7 +8,7 @@
 use super::*;
 use crate::config::InitialCluster;
 use crate::disk::{Disk, NewMember};
-use crate::mutate::{Mutator, Naming, ROUNDS, rounds};
+use crate::mutate::{Mutator, PrintInputOnPanic, ROUNDS, rounds};
 use berth_store::{Key, Kind, Put, Restorer};
 use std::fs;
 use std::path::Path;
@@ -48,7 +48,7 @@ fn backup_bytes(store: &Store) -> Vec<u8> {
 }
 
 /// Reads a backup in blocks of the given size.
-fn read(bytes: &[u8], block: usize) -> Result<(BackupHeader, Store), BackupError> {
+fn read_backup_in_blocks(bytes: &[u8], block: usize) -> Result<(BackupHeader, Store), BackupError> {
     let mut check = BackupVerifier::default();
     let mut restorer = Restorer::new();
     for block in bytes.chunks(block) {
@@ -68,7 +68,7 @@ fn backup_round_trips_with_any_block_size() {
             if block_size == 1 && backup.len() > 100_000 {
                 continue;
             }
-            let (actual, read) = read(&backup, block_size).unwrap();
+            let (actual, read) = read_backup_in_blocks(&backup, block_size).unwrap();
             assert_eq!((actual, read.digest()), (header(), store.digest()));
         }
     }
@@ -81,7 +81,7 @@ fn blocks_stay_small_for_a_large_store() {
     let block_sizes: Vec<usize> = std::iter::from_fn(|| body.next_block().map(|block| block.len())).collect();
     assert!(block_sizes.len() > 90, "{}", block_sizes.len());
     assert!(
-        block_sizes.iter().all(|bytes| *bytes < 2 * BLOCK_BYTES),
+        block_sizes.iter().all(|bytes| *bytes < 2 * DOWNLOAD_BLOCK_BYTES),
         "{block_sizes:?}"
     );
 }
@@ -90,7 +90,7 @@ fn blocks_stay_small_for_a_large_store() {
 fn every_truncation_and_bit_flip_is_detected() {
     let backup = backup_bytes(&store_with_keys(3, 10));
     for end in 0..backup.len() {
-        let error = read(&backup[..end], 64).unwrap_err();
+        let error = read_backup_in_blocks(&backup[..end], 64).unwrap_err();
         let BackupError::Truncated { at } = error else {
             panic!("cut at {end}: {error}");
         };
@@ -100,13 +100,13 @@ fn every_truncation_and_bit_flip_is_detected() {
         for bit in 0..8 {
             let mut flipped = backup.clone();
             flipped[at] ^= 1 << bit;
-            assert!(read(&flipped, 64).is_err(), "byte {at} bit {bit}");
+            assert!(read_backup_in_blocks(&flipped, 64).is_err(), "byte {at} bit {bit}");
         }
     }
     let mut longer = backup.clone();
     longer.push(0);
     assert_eq!(
-        read(&longer, 64).unwrap_err().to_string(),
+        read_backup_in_blocks(&longer, 64).unwrap_err().to_string(),
         format!("the file is damaged at byte {}: bytes follow the end", backup.len())
     );
 }
@@ -122,7 +122,7 @@ fn foreign_files_and_newer_formats_have_distinct_errors() {
         ),
         (b"", "the file is truncated at byte 0"),
     ] {
-        assert_eq!(read(bytes, 4096).unwrap_err().to_string(), text);
+        assert_eq!(read_backup_in_blocks(bytes, 4096).unwrap_err().to_string(), text);
     }
 }
 
@@ -139,15 +139,15 @@ fn arbitrary_input_does_not_panic() {
     let mut mutator = Mutator::new("backup", vec![valid.clone()], &dictionary, 4096);
     for round in 0..rounds(ROUNDS / 10) {
         let input = mutator.next();
-        let _naming = Naming { round, input: &input };
+        let _naming = PrintInputOnPanic { round, input: &input };
         assert!(
-            read(&input, 97).is_err() || input == valid,
+            read_backup_in_blocks(&input, 97).is_err() || input == valid,
             "a mutated backup was accepted"
         );
     }
 }
 
-fn scratch() -> tempfile::TempDir {
+fn create_temp_dir() -> tempfile::TempDir {
     tempfile::tempdir().unwrap()
 }
 
@@ -168,7 +168,7 @@ fn options(dir: &Path, name: &str, cluster: Option<&str>) -> RestoreOptions {
 
 #[test]
 fn restored_members_form_one_new_cluster_with_the_data() {
-    let scratch = scratch();
+    let scratch = create_temp_dir();
     let (file, other) = (scratch.path().join("backup"), scratch.path().join("other"));
     let store = store_with_keys(40, 3_000);
     fs::write(&file, backup_bytes(&store)).unwrap();
@@ -203,7 +203,7 @@ fn restored_members_form_one_new_cluster_with_the_data() {
 
 #[test]
 fn restore_rejects_non_empty_directory_and_corrupt_backup() {
-    let scratch = scratch();
+    let scratch = create_temp_dir();
     let file = scratch.path().join("backup");
     let mut bytes = backup_bytes(&store_with_keys(40, 3_000));
     fs::write(&file, &bytes).unwrap();
@@ -224,7 +224,7 @@ fn restore_rejects_non_empty_directory_and_corrupt_backup() {
 
 #[test]
 fn concurrent_restore_to_the_same_directory_fails() {
-    let scratch = scratch();
+    let scratch = create_temp_dir();
     let file = scratch.path().join("file");
     fs::write(&file, backup_bytes(&store_with_keys(10, 100))).unwrap();
     // Simulate another restore in progress.

@@ -80,7 +80,10 @@ pub(crate) async fn join(
 }
 
 /// Waits for the complete member list without registering.
-pub(crate) async fn watch(url: &str, proxy: Option<&str>) -> Result<Vec<InitialMember>, BootstrapError> {
+pub(crate) async fn discover_without_registering(
+    url: &str,
+    proxy: Option<&str>,
+) -> Result<Vec<InitialMember>, BootstrapError> {
     let client = DiscoveryClient::new(url, proxy)?;
     tracing::info!(url, "discovering cluster members");
     wait_for_members(&client, async || client.poll_members().await).await
@@ -146,7 +149,7 @@ impl DiscoveryClient {
     }
 
     /// The expected cluster size.
-    async fn size(&self) -> Result<usize, DiscoveryError> {
+    async fn fetch_cluster_size(&self) -> Result<usize, DiscoveryError> {
         let (status, size) = self.request(Method::GET, "/_config/size", None).await?;
         let size = match status {
             StatusCode::OK => size.and_then(|node| node.value?.trim().parse().ok()),
@@ -159,7 +162,7 @@ impl DiscoveryClient {
 
     /// Polls once without registering. Returns the members if all have registered.
     async fn poll_members(&self) -> Result<Option<Vec<InitialMember>>, DiscoveryError> {
-        let size = self.size().await?;
+        let size = self.fetch_cluster_size().await?;
         let mut registered = self.registrations().await?;
         registered.truncate(size);
         if registered.len() < size {
@@ -170,7 +173,7 @@ impl DiscoveryClient {
 
     /// Polls once, registering this member if necessary. Returns the members if all have registered.
     async fn register_and_poll(&self, id: &str, value: &str) -> Result<Option<Vec<InitialMember>>, DiscoveryError> {
-        let size = self.size().await?;
+        let size = self.fetch_cluster_size().await?;
         let mut registered = self.registrations().await?;
         if !registered.iter().any(|(registered_id, _)| registered_id == id) && registered.len() < size {
             let (status, _) = self
@@ -225,13 +228,13 @@ impl DiscoveryClient {
         rest: &str,
         value: Option<&str>,
     ) -> Result<(StatusCode, Option<Node>), DiscoveryError> {
-        let result = timeout(REQUEST_TIMEOUT, self.exchange(method, rest, value)).await;
+        let result = timeout(REQUEST_TIMEOUT, self.send_http_request(method, rest, value)).await;
         let (status, body) = result.map_err(|_| DiscoveryError::Timeout)??;
         let document: Option<DiscoveryResponse> = serde_json::from_slice(&body).ok();
         Ok((status, document.and_then(|document| document.node)))
     }
 
-    async fn exchange(
+    async fn send_http_request(
         &self,
         method: Method,
         rest: &str,

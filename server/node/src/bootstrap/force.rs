@@ -50,9 +50,9 @@ pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>
     }
     if is_sole_member(&saved_state.membership, id) {
         tracing::info!("--force-new-cluster: already a single-member cluster");
-        return run_blocking(move || Ok(disk.mark_forced()?)).await;
+        return run_blocking(move || Ok(disk.record_force_new_cluster()?)).await;
     }
-    if let Some(path) = Disk::forced_marker(&config.data_dir) {
+    if let Some(path) = Disk::find_force_new_cluster_marker(&config.data_dir) {
         return Err(NodeError::AlreadyForced { path });
     }
     let initial_members: BTreeMap<u64, Member> = origin
@@ -74,7 +74,7 @@ pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>
         // forced again.
         let cluster = disk.leave_cluster(&origin)?;
         disk.persist(&persist)?;
-        disk.mark_forced()?;
+        disk.record_force_new_cluster()?;
         tracing::warn!(
             before = format!("{:x}", origin.identity.cluster),
             now = format!("{cluster:x}"),
@@ -208,7 +208,7 @@ mod tests {
     use berth_store::{Command, Key, Kind, Put};
     use std::path::Path;
 
-    const WRITES: u64 = 20;
+    const LOG_ENTRY_COUNT: u64 = 20;
 
     fn entry(index: u64) -> Entry {
         let key = Key::parse(format!("/k{index}")).expect("a key");
@@ -244,7 +244,7 @@ mod tests {
         let persist = Persist {
             number: 1,
             snapshot: None,
-            entries: (1..=WRITES).map(entry).collect(),
+            entries: (1..=LOG_ENTRY_COUNT).map(entry).collect(),
             hard_state: Some(HardState {
                 term: 4,
                 vote: 2,
@@ -256,7 +256,7 @@ mod tests {
         opened.disk.persist(&persist).expect("a write");
     }
 
-    fn run_force(dir: &Path) -> Result<(), NodeError> {
+    fn run_force_new_cluster(dir: &Path) -> Result<(), NodeError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let mut config = config(100, 1_000);
         config.data_dir = dir.to_owned();
@@ -264,14 +264,14 @@ mod tests {
     }
 
     /// Asserts the state expected after forcing and returns the cluster ID.
-    fn assert_forced(dir: &Path) -> u64 {
+    fn assert_forced_new_cluster(dir: &Path) -> u64 {
         let opened = Disk::open(dir, &NewMember::default()).expect("a directory");
         let (mark, store) = opened.recovered.snapshot.expect("a snapshot");
         let voters: Vec<u64> = mark.membership.voters.iter().copied().collect();
-        assert_eq!((voters, mark.index), (vec![1], WRITES + 1));
+        assert_eq!((voters, mark.index), (vec![1], LOG_ENTRY_COUNT + 1));
         assert!(mark.membership.removed.contains(&2) && mark.membership.removed.contains(&3));
         assert!(opened.recovered.hard_state.term > 4);
-        for index in 1..=WRITES {
+        for index in 1..=LOG_ENTRY_COUNT {
             let key = Key::parse(format!("/k{index}")).expect("a key");
             store
                 .view()
@@ -285,12 +285,12 @@ mod tests {
     fn keeps_entire_log_and_changes_cluster_id() {
         let dir = tempfile::tempdir().expect("a directory");
         create_surviving_member(dir.path());
-        run_force(dir.path()).expect("a new cluster");
-        let cluster = assert_forced(dir.path());
+        run_force_new_cluster(dir.path()).expect("a new cluster");
+        let cluster = assert_forced_new_cluster(dir.path());
         assert_ne!(cluster, 9);
         // Forcing again is a no-op.
-        run_force(dir.path()).expect("the same cluster");
-        assert_eq!(assert_forced(dir.path()), cluster);
+        run_force_new_cluster(dir.path()).expect("the same cluster");
+        assert_eq!(assert_forced_new_cluster(dir.path()), cluster);
     }
 
     #[test]
@@ -305,15 +305,18 @@ mod tests {
         assert_eq!(opened.origin.initial_members.len(), 3);
         assert!(opened.recovered.snapshot.is_none());
         drop(opened);
-        run_force(dir.path()).expect("a new cluster");
-        assert!(![9, interim_id].contains(&assert_forced(dir.path())));
+        run_force_new_cluster(dir.path()).expect("a new cluster");
+        assert!(![9, interim_id].contains(&assert_forced_new_cluster(dir.path())));
     }
 
     #[test]
     fn fails_without_data_directory() {
         let dir = tempfile::tempdir().expect("a directory");
         let missing = dir.path().join("missing");
-        assert!(matches!(run_force(&missing), Err(NodeError::NothingToForce { .. })));
+        assert!(matches!(
+            run_force_new_cluster(&missing),
+            Err(NodeError::NothingToForce { .. })
+        ));
         assert!(!missing.exists());
     }
 }

@@ -168,7 +168,7 @@ mod tests {
         }
     }
 
-    fn check(text: &str, token: &str, response: ClusterInfo) -> Result<(u64, Vec<String>), String> {
+    fn validate_join_flags(text: &str, token: &str, response: ClusterInfo) -> Result<(u64, Vec<String>), String> {
         let initial = InitialCluster {
             members: InitialCluster::parse(text).expect("a list of members"),
             token: token.to_owned(),
@@ -182,22 +182,28 @@ mod tests {
         Ok((new_member.identity.expect("an identity").member, names.collect()))
     }
 
-    const TWO: &str = "a=http://h:1,b=http://h:2";
+    const TWO_MEMBER_CLUSTER: &str = "a=http://h:1,b=http://h:2";
 
     #[test]
     fn matching_flags_adopt_cluster_ids() {
         let response = cluster_info(Some("t"), &[(4, "a", "http://h:1"), (5, "", "http://h:2/")]);
         let names = || vec!["a".to_owned(), "b".to_owned()];
-        assert_eq!(check(TWO, "t", response.clone()), Ok((5, names())));
-        assert_eq!(check(TWO, "etcd-cluster", response), Ok((5, names())));
+        assert_eq!(
+            validate_join_flags(TWO_MEMBER_CLUSTER, "t", response.clone()),
+            Ok((5, names()))
+        );
+        assert_eq!(
+            validate_join_flags(TWO_MEMBER_CLUSTER, "etcd-cluster", response),
+            Ok((5, names()))
+        );
         let unknown = cluster_info(None, &[(4, "", "http://h:1"), (5, "", "http://h:2")]);
-        assert_eq!(check(TWO, "t", unknown), Ok((5, names())));
+        assert_eq!(validate_join_flags(TWO_MEMBER_CLUSTER, "t", unknown), Ok((5, names())));
     }
 
     #[test]
     fn host_joins_despite_concurrent_member_add() {
         let initial = InitialCluster {
-            members: InitialCluster::parse(TWO).unwrap(),
+            members: InitialCluster::parse(TWO_MEMBER_CLUSTER).unwrap(),
             token: "t".to_owned(),
             existing: true,
         };
@@ -224,7 +230,8 @@ mod tests {
             (Some("u"), vec![a, b], "--initial-cluster-token"),
             (None, vec![a, (5, "b", "http://h:2")], "has started before"),
         ] {
-            let error = check(TWO, "t", cluster_info(token, &members)).expect_err(expected);
+            let error =
+                validate_join_flags(TWO_MEMBER_CLUSTER, "t", cluster_info(token, &members)).expect_err(expected);
             assert!(error.contains(expected), "{expected}: {error}");
         }
     }

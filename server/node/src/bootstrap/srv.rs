@@ -31,7 +31,7 @@ impl Target {
 
 impl SrvDiscovery {
     /// The initial cluster. This member is identified by its address; the others are named by their index.
-    pub(crate) async fn members(
+    pub(crate) async fn lookup_initial_cluster(
         &self,
         name: &str,
         own_urls: &[String],
@@ -95,7 +95,7 @@ impl SrvDiscovery {
     ///
     /// # Errors
     /// There are no matching records, or no DNS server is reachable.
-    pub async fn clients(&self) -> Result<Vec<String>, BootstrapError> {
+    pub async fn lookup_client_urls(&self) -> Result<Vec<String>, BootstrapError> {
         let targets = SrvLookup::new(self)?.targets("etcd-client").await?;
         Ok(targets.iter().map(Target::url).collect())
     }

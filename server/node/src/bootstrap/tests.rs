@@ -33,7 +33,7 @@ fn converts_durations_to_ticks() {
     }
 }
 
-const THREE: &str = "a=http://h1:2380,b=http://h2:2380,c=http://h3:2380,b=http://h2:7001";
+const THREE_MEMBER_CLUSTER: &str = "a=http://h1:2380,b=http://h2:2380,c=http://h3:2380,b=http://h2:7001";
 
 #[test]
 fn initial_members_derive_same_cluster_id() {
@@ -53,7 +53,10 @@ fn initial_members_derive_same_cluster_id() {
             true,
         )
     };
-    let (a, b) = (bootstrap("a", THREE, "t"), bootstrap("b", THREE, "t"));
+    let (a, b) = (
+        bootstrap("a", THREE_MEMBER_CLUSTER, "t"),
+        bootstrap("b", THREE_MEMBER_CLUSTER, "t"),
+    );
     assert_eq!(a.initial_members.len(), 3);
     let identity = |new_member: &crate::disk::NewMember| new_member.identity.expect("a derived identity");
     assert_eq!(identity(&a).cluster, identity(&b).cluster);
@@ -65,7 +68,10 @@ fn initial_members_derive_same_cluster_id() {
     );
     let reordered = "c=http://h3:2380,b=http://h2:7001,b=http://h2:2380,a=http://h1:2380";
     assert_eq!(identity(&bootstrap("b", reordered, "t")), identity(&b));
-    assert_ne!(identity(&bootstrap("b", THREE, "u")).cluster, identity(&b).cluster);
+    assert_ne!(
+        identity(&bootstrap("b", THREE_MEMBER_CLUSTER, "u")).cluster,
+        identity(&b).cluster
+    );
     assert_eq!(bootstrap("b", "b=http://h2:2380", "t").identity, None);
 }
 

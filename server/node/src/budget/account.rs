@@ -1,7 +1,7 @@
 //! Tracks the memory that each connection allocates without waiting for a pool: buffers, gRPC calls, small
 //! requests and watches.
 
-use super::{Budget, MemoryShares, Pool, lock};
+use super::{MemoryBudget, MemoryShares, Pool, lock};
 use futures_util::task::AtomicWaker;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicIsize, AtomicU8, AtomicUsize, Ordering};
@@ -10,10 +10,10 @@ use std::task::{Context, Poll};
 
 /// Divides a memory pool's size to give the quota of one connection. All unauthenticated connections share a
 /// single such quota.
-const ALLOWANCE_DIVISOR: usize = 4;
+const CONNECTION_QUOTA_DIVISOR: usize = 4;
 
-/// Flag bit in [`Account::bytes`]: the connection is closing, and its bytes count as free.
-const CLOSED: usize = 1 << (usize::BITS - 1);
+/// Flag bit in [`ConnectionMemory::bytes`]: the connection is closing, and its bytes count as free.
+const CLOSED_FLAG_BIT: usize = 1 << (usize::BITS - 1);
 
 /// The highest privilege level a connection has authenticated with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,35 +35,35 @@ pub(super) struct ConnectionQuota {
 impl ConnectionQuota {
     pub(super) fn new(shares: &MemoryShares) -> ConnectionQuota {
         ConnectionQuota {
-            arrived: Pool::new(shares.requests / ALLOWANCE_DIVISOR),
-            uploads: Pool::new(shares.requests / ALLOWANCE_DIVISOR),
-            responses: Pool::new(shares.responses / ALLOWANCE_DIVISOR),
+            arrived: Pool::new(shares.requests / CONNECTION_QUOTA_DIVISOR),
+            uploads: Pool::new(shares.requests / CONNECTION_QUOTA_DIVISOR),
+            responses: Pool::new(shares.responses / CONNECTION_QUOTA_DIVISOR),
         }
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Accounts {
-    open: Mutex<BTreeMap<u64, Weak<Account>>>,
+pub(super) struct ConnectionMemoryTable {
+    open: Mutex<BTreeMap<u64, Weak<ConnectionMemory>>>,
     /// Total bytes used by all connections. It can briefly be negative, if closing a connection subtracts
     /// bytes that another thread has not added yet.
     bytes: AtomicIsize,
 }
 
-impl Accounts {
+impl ConnectionMemoryTable {
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed).max(0).cast_unsigned()
     }
 
-    fn all(&self) -> Vec<Arc<Account>> {
+    fn all(&self) -> Vec<Arc<ConnectionMemory>> {
         lock(&self.open).values().filter_map(Weak::upgrade).collect()
     }
 }
 
 /// Memory usage of one connection.
 #[derive(Debug)]
-pub(crate) struct Account {
-    pub(super) budget: Arc<Budget>,
+pub(crate) struct ConnectionMemory {
+    pub(super) budget: Arc<MemoryBudget>,
     pub(super) id: u64,
     bytes: AtomicUsize,
     /// Total bytes received for large requests.
@@ -76,13 +76,13 @@ pub(crate) struct Account {
 /// Guard that counts bytes towards a connection's memory usage until dropped.
 #[derive(Debug)]
 pub(crate) struct MemoryGuard {
-    pub(crate) account: Arc<Account>,
+    pub(crate) account: Arc<ConnectionMemory>,
     bytes: usize,
 }
 
-impl Budget {
-    pub(crate) fn open_account(self: &Arc<Self>) -> Arc<Account> {
-        let account = Arc::new(Account {
+impl MemoryBudget {
+    pub(crate) fn open_account(self: &Arc<Self>) -> Arc<ConnectionMemory> {
+        let account = Arc::new(ConnectionMemory {
             budget: Arc::clone(self),
             id: self.new_id(),
             bytes: AtomicUsize::new(0),
@@ -96,24 +96,24 @@ impl Budget {
     }
 
     /// Closes connections that authenticated with the host key, after that key has become invalid.
-    pub(crate) fn close_hosts(&self) {
+    pub(crate) fn close_host_connections(&self) {
         self.accounts
             .all()
             .iter()
-            .filter(|account| account.class() == ConnectionClass::Host)
+            .filter(|account| account.connection_class() == ConnectionClass::Host)
             .for_each(|account| account.close());
     }
 
     /// Closes the connections using the most memory until 1/16 of the memory for connections is free, so that
     /// this scan of all connections runs rarely. Unauthenticated connections are closed first while they
     /// exceed their shared quota.
-    fn reclaim(&self) {
+    fn close_largest_connections(&self) {
         let share = self.shares.connections;
         let accounts = self
             .accounts
             .all()
             .into_iter()
-            .map(|account| (account.bytes(), account.class(), account));
+            .map(|account| (account.bytes(), account.connection_class(), account));
         let mut accounts: Vec<_> = accounts
             .filter(|(_, class, _)| *class != ConnectionClass::Host)
             .collect();
@@ -122,7 +122,7 @@ impl Budget {
         let (excess, rest): (Vec<_>, Vec<_>) = accounts.into_iter().partition(|(bytes, class, _)| {
             *class == ConnectionClass::Unauthenticated && {
                 sum += bytes;
-                sum > share / ALLOWANCE_DIVISOR
+                sum > share / CONNECTION_QUOTA_DIVISOR
             }
         });
         let victims = rest.into_iter().chain(excess).rev();
@@ -132,7 +132,7 @@ impl Budget {
     }
 }
 
-impl Account {
+impl ConnectionMemory {
     /// Adds `bytes` to the connection's memory usage without waiting. If all connections together then exceed
     /// their limit, some are closed, possibly this one.
     pub(crate) fn track_memory(self: &Arc<Self>, bytes: usize) -> MemoryGuard {
@@ -145,7 +145,7 @@ impl Account {
     }
 
     /// While authentication is disabled, unauthenticated clients count as users.
-    pub(crate) fn class(&self) -> ConnectionClass {
+    pub(crate) fn connection_class(&self) -> ConnectionClass {
         match self.class.load(Ordering::Relaxed) {
             class if class == ConnectionClass::Host as u8 => ConnectionClass::Host,
             class
@@ -158,12 +158,12 @@ impl Account {
         }
     }
 
-    pub(crate) fn promote(&self, class: ConnectionClass) {
+    pub(crate) fn raise_connection_class(&self, class: ConnectionClass) {
         self.class.fetch_max(class as u8, Ordering::Relaxed);
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.bytes.load(Ordering::Acquire) & CLOSED != 0
+        self.bytes.load(Ordering::Acquire) & CLOSED_FLAG_BIT != 0
     }
 
     /// Ready when the connection has to be closed. Only its own task may call this.
@@ -177,8 +177,8 @@ impl Account {
     }
 
     pub(super) fn close(&self) {
-        let before = self.bytes.fetch_or(CLOSED, Ordering::AcqRel);
-        if before & CLOSED == 0 {
+        let before = self.bytes.fetch_or(CLOSED_FLAG_BIT, Ordering::AcqRel);
+        if before & CLOSED_FLAG_BIT == 0 {
             self.budget
                 .accounts
                 .bytes
@@ -189,12 +189,12 @@ impl Account {
 
     pub(super) fn bytes(&self) -> usize {
         Some(self.bytes.load(Ordering::Relaxed))
-            .filter(|bytes| bytes & CLOSED == 0)
+            .filter(|bytes| bytes & CLOSED_FLAG_BIT == 0)
             .unwrap_or(0)
     }
 
-    pub(super) fn allowance(&self) -> &ConnectionQuota {
-        match self.class() {
+    pub(super) fn quota(&self) -> &ConnectionQuota {
+        match self.connection_class() {
             ConnectionClass::Unauthenticated => &self.budget.unauthenticated,
             ConnectionClass::User | ConnectionClass::Host => {
                 self.allowance.get_or_init(|| ConnectionQuota::new(&self.budget.shares))
@@ -203,7 +203,7 @@ impl Account {
     }
 }
 
-impl Drop for Account {
+impl Drop for ConnectionMemory {
     fn drop(&mut self) {
         lock(&self.budget.accounts.open).remove(&self.id);
     }
@@ -216,13 +216,13 @@ impl MemoryGuard {
 
     pub(crate) fn set(&mut self, bytes: usize) {
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
-        if change == 0 || self.account.bytes.fetch_add(change, Ordering::Relaxed) & CLOSED != 0 {
+        if change == 0 || self.account.bytes.fetch_add(change, Ordering::Relaxed) & CLOSED_FLAG_BIT != 0 {
             return;
         }
         let (budget, change) = (&self.account.budget, change.cast_signed());
         let total = budget.accounts.bytes.fetch_add(change, Ordering::Relaxed) + change;
         if change > 0 && total > budget.shares.connections.cast_signed() {
-            budget.reclaim();
+            budget.close_largest_connections();
         }
     }
 }

@@ -1,14 +1,14 @@
 //! Memory accounting for readers that keep an old version of the copy-on-write store alive (pin it). A pin
 //! uses no extra memory at first, and later at most as much as has been written since it was created.
 
-use super::{Account, Budget, lock};
+use super::{ConnectionMemory, MemoryBudget, lock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
-pub(super) struct Pins {
+pub(super) struct PinnedStoreVersions {
     /// The active pins on old store versions, by ID, oldest first.
-    open: BTreeMap<u64, Pinned>,
+    open: BTreeMap<u64, PinnedStoreVersion>,
     /// Total bytes written to the store since the member started.
     written: u64,
     /// Last observed value of the bytes-written counter, which is reset when a snapshot is installed.
@@ -16,50 +16,50 @@ pub(super) struct Pins {
 }
 
 #[derive(Debug)]
-struct Pinned {
-    /// [`Pins::written`] when the pin was created.
+struct PinnedStoreVersion {
+    /// [`PinnedStoreVersions::written`] when the pin was created.
     since: u64,
     bytes: u64,
-    account: Arc<Account>,
+    account: Arc<ConnectionMemory>,
 }
 
 /// Guard for a pinned store version, released on drop.
 #[derive(Debug)]
-pub(crate) struct StatePin {
-    budget: Arc<Budget>,
+pub(crate) struct StoreVersionPin {
+    budget: Arc<MemoryBudget>,
     id: u64,
 }
 
-impl Account {
+impl ConnectionMemory {
     /// Records that the connection pins up to `bytes` of the current store version.
-    pub(crate) fn pin(self: &Arc<Self>, bytes: u64) -> StatePin {
+    pub(crate) fn pin_store_version(self: &Arc<Self>, bytes: u64) -> StoreVersionPin {
         let mut pins = lock(&self.budget.pins);
         let (id, since) = (self.budget.new_id(), pins.written);
         pins.open.insert(
             id,
-            Pinned {
+            PinnedStoreVersion {
                 since,
                 bytes,
                 account: Arc::clone(self),
             },
         );
-        StatePin {
+        StoreVersionPin {
             budget: Arc::clone(&self.budget),
             id,
         }
     }
 }
 
-impl Budget {
+impl MemoryBudget {
     /// Closes connections whose reads may keep too much old store data in memory. `counter` is the store's
     /// bytes-written counter and `stored` the current size of its keys. The estimate is an upper bound: the
     /// bytes written since their creation for all recent pins together, and its own size for each older pin.
-    pub(crate) fn check_pins(&self, counter: u64, stored: u64) {
+    pub(crate) fn limit_pinned_store_versions(&self, counter: u64, stored: u64) {
         let half = self.shares.keys.saturating_sub(stored) / 2 + self.shares.pinned / 2;
         let mut pins = lock(&self.pins);
         pins.written += counter.saturating_sub(std::mem::replace(&mut pins.counter, counter));
         let written = pins.written;
-        let mut old: Vec<&Pinned> = pins
+        let mut old: Vec<&PinnedStoreVersion> = pins
             .open
             .values()
             .take_while(|pin| written - pin.since > half)
@@ -75,7 +75,7 @@ impl Budget {
     }
 }
 
-impl Drop for StatePin {
+impl Drop for StoreVersionPin {
     fn drop(&mut self) {
         lock(&self.budget.pins).open.remove(&self.id);
     }

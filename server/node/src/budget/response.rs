@@ -1,6 +1,6 @@
 //! Memory reserved for a response, from before encoding until its last byte is written to the socket.
 
-use super::{Account, Budget, ConnectionClass, MemoryGuard, Permit, Pool, lock};
+use super::{ConnectionClass, ConnectionMemory, MemoryBudget, MemoryGuard, Permit, Pool, lock};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ const MAX_UNRESERVED_BYTES: usize = 4 << 10;
 /// Responses up to this size do not queue behind other connections' large responses, provided their own
 /// connection uses little memory.
 const SMALL_RESPONSE_BYTES: usize = 128 << 10;
-const LOW_USAGE_BYTES: usize = 1 << 20;
+const LOW_CONNECTION_MEMORY_BYTES: usize = 1 << 20;
 
 /// When memory is scarce, a client is disconnected unless it reads a response within this time, plus 1 ms per
-/// `BYTES_PER_MS` unsent bytes.
+/// `MIN_READ_BYTES_PER_MS` unsent bytes.
 const READ_GRACE_PERIOD: Duration = Duration::from_secs(2);
-const BYTES_PER_MS: usize = 4 << 10;
+const MIN_READ_BYTES_PER_MS: usize = 4 << 10;
 
 /// How often responses that wait for memory check for slow readers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Encoded but unsent responses that hold memory from the response pool, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct UnsentResponses {
-    responses: BTreeMap<u64, (Instant, usize, Arc<Account>)>,
+    responses: BTreeMap<u64, (Instant, usize, Arc<ConnectionMemory>)>,
     /// Times of the last slow-reader checks: of unauthenticated connections, and of all connections.
     checked: [Option<Instant>; 2],
 }
@@ -36,7 +36,7 @@ pub(crate) enum Reservation {
     Free,
     Charged(MemoryGuard),
     /// Memory reserved from both the connection's quota and the shared response pool.
-    Pooled(Arc<Account>, [Permit; 2]),
+    Pooled(Arc<ConnectionMemory>, [Permit; 2]),
 }
 
 /// Owns a response's [`Bytes`] and its reservation, so that transports need not know about the budget.
@@ -46,22 +46,22 @@ struct ReservedBuffer {
     id: u64,
 }
 
-impl Account {
+impl ConnectionMemory {
     /// Reserves memory for a response, or returns `None` if that would require waiting.
     pub(crate) fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
-        if bytes <= MAX_UNRESERVED_BYTES || self.class() == ConnectionClass::Host {
+        if bytes <= MAX_UNRESERVED_BYTES || self.connection_class() == ConnectionClass::Host {
             return Some(Reservation::Free);
         }
         let budget = &self.budget;
         if bytes <= SMALL_RESPONSE_BYTES
-            && self.bytes() < LOW_USAGE_BYTES
+            && self.bytes() < LOW_CONNECTION_MEMORY_BYTES
             && budget.accounts.bytes() < budget.shares.connections / 4 * 3
             && !self.is_closed()
         {
             return Some(Reservation::Charged(self.track_memory(bytes)));
         }
         let permits = [
-            self.allowance().responses.try_take(bytes)?,
+            self.quota().responses.try_take(bytes)?,
             budget.responses.try_take(bytes)?,
         ];
         Some(Reservation::Pooled(Arc::clone(self), permits))
@@ -74,7 +74,7 @@ impl Account {
             None => {
                 // While it waits for memory, the caller keeps the values it has read alive, so count them as
                 // pinned memory.
-                let _values = self.pin(bytes as u64);
+                let _values = self.pin_store_version(bytes as u64);
                 self.reserve_before_read(bytes).await
             }
         }
@@ -86,18 +86,20 @@ impl Account {
     }
 
     async fn wait_for_capacity(self: &Arc<Self>, bytes: usize) -> Reservation {
-        let (budget, allowance) = (&self.budget, &self.allowance().responses);
-        let own = match self.class() {
-            ConnectionClass::Unauthenticated => budget.take_from_slow_readers(allowance, bytes, false).await,
+        let (budget, allowance) = (&self.budget, &self.quota().responses);
+        let own = match self.connection_class() {
+            ConnectionClass::Unauthenticated => budget.acquire_closing_slow_readers(allowance, bytes, false).await,
             ConnectionClass::User | ConnectionClass::Host => allowance.take(bytes).await,
         };
-        let shared = budget.take_from_slow_readers(&budget.responses, bytes, true).await;
+        let shared = budget
+            .acquire_closing_slow_readers(&budget.responses, bytes, true)
+            .await;
         Reservation::Pooled(Arc::clone(self), [own, shared])
     }
 }
 
-impl Budget {
-    async fn take_from_slow_readers(&self, pool: &Pool, bytes: usize, closes_users: bool) -> Permit {
+impl MemoryBudget {
+    async fn acquire_closing_slow_readers(&self, pool: &Pool, bytes: usize, closes_users: bool) -> Permit {
         let mut taking = std::pin::pin!(pool.take(bytes));
         loop {
             match timeout(CHECK_INTERVAL, &mut taking).await {
@@ -119,10 +121,10 @@ impl Budget {
             let (deadline, _) = deadlines
                 .entry(account.id)
                 .or_insert((*since + READ_GRACE_PERIOD, account));
-            *deadline += Duration::from_millis((bytes / BYTES_PER_MS) as u64);
+            *deadline += Duration::from_millis((bytes / MIN_READ_BYTES_PER_MS) as u64);
         }
         for (deadline, account) in deadlines.into_values() {
-            if now > deadline && (closes_users || account.class() == ConnectionClass::Unauthenticated) {
+            if now > deadline && (closes_users || account.connection_class() == ConnectionClass::Unauthenticated) {
                 account.close();
             }
         }
@@ -131,7 +133,7 @@ impl Budget {
 
 impl Reservation {
     /// Releases the unused part of the reservation now, and the rest when the returned bytes are dropped.
-    pub(crate) fn attach(mut self, mut bytes: Vec<u8>) -> Bytes {
+    pub(crate) fn attach_to_buffer(mut self, mut bytes: Vec<u8>) -> Bytes {
         let mut id = 0;
         match &mut self {
             Reservation::Free => return bytes.into(),

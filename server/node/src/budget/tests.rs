@@ -1,6 +1,6 @@
 //! Unit tests for the memory budget, on a paused clock.
 
-use super::{Budget, ConnectionClass, MemoryShares, Stalled, Upload, limit::cgroup_limit};
+use super::{ConnectionClass, MemoryBudget, MemoryShares, RequestBodyMemory, UploadStalled, limit::cgroup_limit};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 
 const MIB: usize = 1 << 20;
 
-fn budget() -> Arc<Budget> {
-    Arc::new(Budget::new(MemoryShares::new(512 << 20, 0)))
+fn new_test_budget() -> Arc<MemoryBudget> {
+    Arc::new(MemoryBudget::new(MemoryShares::new(512 << 20, 0)))
 }
 
 #[test]
@@ -32,9 +32,9 @@ fn uses_lowest_limit_of_cgroup_and_ancestors() {
 
 #[test]
 fn largest_non_host_connection_is_closed() {
-    let budget = budget();
+    let budget = new_test_budget();
     let [host, greedy, modest] = [(); 3].map(|()| budget.open_account());
-    host.promote(ConnectionClass::Host);
+    host.raise_connection_class(ConnectionClass::Host);
     let charges = [
         host.track_memory(40 * MIB),
         greedy.track_memory(24 * MIB),
@@ -45,48 +45,48 @@ fn largest_non_host_connection_is_closed() {
         [false, true, false]
     );
     drop(charges);
-    assert_eq!(budget.used(), 0);
+    assert_eq!(budget.used_bytes(), 0);
 }
 
 #[test]
 fn unauthenticated_connections_are_closed_before_a_larger_user() {
-    let budget = budget();
+    let budget = new_test_budget();
     budget.requires_login.store(true, Ordering::Relaxed);
     let user = budget.open_account();
-    user.promote(ConnectionClass::User);
+    user.raise_connection_class(ConnectionClass::User);
     let _held = user.track_memory(30 * MIB);
     let unauthenticated: Vec<_> = (0..100).map(|_| budget.open_account().track_memory(MIB)).collect();
-    assert!(!user.is_closed() && budget.used() <= 64 * MIB);
+    assert!(!user.is_closed() && budget.used_bytes() <= 64 * MIB);
     assert!(!unauthenticated[0].account.is_closed());
 }
 
 #[tokio::test(start_paused = true)]
 async fn interleaved_uploads_beyond_the_pools_all_finish() {
-    let budget = budget();
+    let budget = new_test_budget();
     let account = budget.open_account();
     let send = async |_| {
-        let mut upload = Upload::new(&account, MIB);
+        let mut upload = RequestBodyMemory::new(&account, MIB);
         for step in 1..=32 {
             upload.record_received(step * MIB / 32).await.unwrap();
-            assert!(budget.used() < 24 * MIB);
+            assert!(budget.used_bytes() < 24 * MIB);
             tokio::task::yield_now().await;
         }
     };
     join_all((0..150).map(send)).await;
-    assert_eq!(budget.used(), 0);
+    assert_eq!(budget.used_bytes(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn stalled_uploads_release_memory_under_contention() {
-    let budget = budget();
+    let budget = new_test_budget();
     let stalled = async |_| {
-        let mut upload = Upload::new(&budget.open_account(), MIB);
+        let mut upload = RequestBodyMemory::new(&budget.open_account(), MIB);
         upload.record_received(MIB - 1).await.unwrap();
-        assert_eq!(upload.receive(std::future::pending::<()>()).await, Err(Stalled));
+        assert_eq!(upload.receive(std::future::pending::<()>()).await, Err(UploadStalled));
     };
     let active = async {
         let started = tokio::time::Instant::now();
-        Upload::new(&budget.open_account(), MIB)
+        RequestBodyMemory::new(&budget.open_account(), MIB)
             .record_received(MIB)
             .await
             .unwrap();
@@ -97,11 +97,11 @@ async fn stalled_uploads_release_memory_under_contention() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_reader_is_limited_to_quarter_of_pool_and_closed_under_contention() {
-    let budget = budget();
+    let budget = new_test_budget();
     let readers = [(); 4].map(|()| budget.open_account());
     let mut unsent = Vec::new();
     for reader in &readers {
-        unsent.push(reader.reserve(8 * MIB).await.attach(vec![0; 8 * MIB]));
+        unsent.push(reader.reserve(8 * MIB).await.attach_to_buffer(vec![0; 8 * MIB]));
         assert!(reader.try_reserve(MIB).is_none());
     }
     let other = budget.open_account();
@@ -112,16 +112,16 @@ async fn slow_reader_is_limited_to_quarter_of_pool_and_closed_under_contention()
         () = std::future::poll_fn(|context| readers[0].poll_closed(context)) => unsent.clear(),
     }
     assert!(waiting.now_or_never().is_some());
-    assert_eq!(budget.used(), 0);
+    assert_eq!(budget.used_bytes(), 0);
 }
 
 #[test]
 fn pinning_reader_is_closed_only_under_memory_pressure() {
-    let budget = budget();
+    let budget = new_test_budget();
     let (listing, value) = (budget.open_account(), budget.open_account());
-    let _pins = [listing.pin(100 << 20), value.pin(1 << 20)];
-    budget.check_pins(40 << 20, 100 << 20);
+    let _pins = [listing.pin_store_version(100 << 20), value.pin_store_version(1 << 20)];
+    budget.limit_pinned_store_versions(40 << 20, 100 << 20);
     assert!(!listing.is_closed());
-    budget.check_pins(60 << 20, 100 << 20);
+    budget.limit_pinned_store_versions(60 << 20, 100 << 20);
     assert!(listing.is_closed() && !value.is_closed());
 }

@@ -4,7 +4,7 @@
 //! exhausted, a request reserves memory for the entire rest of its body from a fallback pool, and can then
 //! finish without waiting again.
 
-use super::{Account, ConnectionClass, MemoryGuard, Permit, WAIT_TIMEOUT};
+use super::{ConnectionClass, ConnectionMemory, MEMORY_WAIT_TIMEOUT, MemoryGuard, Permit};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,10 +27,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The client sends too slowly.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Stalled;
+pub(crate) struct UploadStalled;
 
 #[derive(Debug)]
-pub(crate) struct Upload {
+pub(crate) struct RequestBodyMemory {
     /// The declared body size, or the size limit if unknown.
     expected: usize,
     arrived: usize,
@@ -39,20 +39,20 @@ pub(crate) struct Upload {
     charge: MemoryGuard,
     permits: Vec<Permit>,
     permitted: usize,
-    timer: Option<Timer>,
+    timer: Option<UploadProgressTimer>,
 }
 
 #[derive(Debug)]
-struct Timer {
+struct UploadProgressTimer {
     deadline: Instant,
     next_check: Instant,
-    /// The connection's received-bytes counter ([`Account::received`]) at the last progress check.
+    /// The connection's received-bytes counter ([`ConnectionMemory::received`]) at the last progress check.
     received: usize,
 }
 
-impl Upload {
-    pub(crate) fn new(account: &Arc<Account>, expected: usize) -> Upload {
-        Upload {
+impl RequestBodyMemory {
+    pub(crate) fn new(account: &Arc<ConnectionMemory>, expected: usize) -> RequestBodyMemory {
+        RequestBodyMemory {
             expected,
             arrived: 0,
             charge: account.track_memory(0),
@@ -76,10 +76,10 @@ impl Upload {
 
     async fn acquire_permits(&mut self, bytes: usize) -> Result<(), Elapsed> {
         let account = &self.charge.account;
-        let at_once = match account.class() {
+        let at_once = match account.connection_class() {
             ConnectionClass::Host => return Ok(()),
             ConnectionClass::User => account
-                .allowance()
+                .quota()
                 .arrived
                 .try_take(bytes)
                 .zip(account.budget.arrived.try_take(bytes)),
@@ -92,11 +92,11 @@ impl Upload {
             let rest = self.expected - self.permitted;
             let taking = async {
                 [
-                    account.allowance().uploads.take(rest).await,
+                    account.quota().uploads.take(rest).await,
                     account.budget.uploads.take(rest).await,
                 ]
             };
-            self.permits.extend(timeout(WAIT_TIMEOUT, taking).await?);
+            self.permits.extend(timeout(MEMORY_WAIT_TIMEOUT, taking).await?);
             (self.permitted, self.timer) = (self.expected, None);
         }
         self.charge.set(self.arrived.saturating_sub(self.permitted));
@@ -104,11 +104,11 @@ impl Upload {
     }
 
     /// Waits for the client's next bytes.
-    pub(crate) async fn receive<T>(&mut self, read: impl Future<Output = T>) -> Result<T, Stalled> {
+    pub(crate) async fn receive<T>(&mut self, read: impl Future<Output = T>) -> Result<T, UploadStalled> {
         let account = &self.charge.account;
         let timer = self.timer.get_or_insert_with(|| {
             let now = Instant::now();
-            Timer {
+            UploadProgressTimer {
                 deadline: now + BODY_TIMEOUT,
                 next_check: now + PROGRESS_INTERVAL,
                 received: account.received.load(Ordering::Relaxed),
@@ -122,24 +122,25 @@ impl Upload {
             let (now, received) = (Instant::now(), account.received.load(Ordering::Relaxed));
             let is_slow = received - std::mem::replace(&mut timer.received, received) < MIN_PROGRESS_BYTES;
             let is_contended = account.budget.uploads.is_exhausted()
-                || account.class() == ConnectionClass::Unauthenticated && account.allowance().uploads.is_exhausted();
+                || account.connection_class() == ConnectionClass::Unauthenticated
+                    && account.quota().uploads.is_exhausted();
             if now >= timer.deadline || is_slow && is_contended && self.permitted > 0 {
-                return Err(Stalled);
+                return Err(UploadStalled);
             }
             timer.next_check = now + PROGRESS_INTERVAL;
         }
     }
 
     /// Accounts for the memory that the decoded request uses in addition to its raw body.
-    pub(crate) fn add(&mut self, bytes: usize) {
+    pub(crate) fn track_extra_bytes(&mut self, bytes: usize) {
         self.charge.set(self.charge.bytes() + bytes);
     }
 
     /// Releases the request's pool permits and counts its bytes towards the connection's own usage instead,
     /// so that a long-lived call does not tie up the pool.
-    pub(crate) fn move_to_account(&mut self) {
+    pub(crate) fn release_pool_permits(&mut self) {
         let permitted = std::mem::take(&mut self.permitted);
-        self.add(permitted.min(self.arrived));
+        self.track_extra_bytes(permitted.min(self.arrived));
         self.permits.clear();
     }
 }

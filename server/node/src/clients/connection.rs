@@ -4,7 +4,7 @@
 use crate::api::auth::{CertificateName, RequestCredentials};
 use crate::api::body::Body;
 use crate::api::error::{KeysError, RouteError};
-use crate::api::{ApiResponse, App, error};
+use crate::api::{ApiResponse, AppState, error};
 use crate::budget::MemoryGuard;
 use crate::clients::fast_path::{self, CommonHeaders, NextStep};
 use crate::clients::listener::Phase;
@@ -16,7 +16,7 @@ use crate::http::path::{self, ParsedPath};
 use crate::http::socket::Socket;
 use crate::http::timeouts::{ConnectionState, HEADER_TIMEOUT_MS, MAX_BUFFER_BYTES, TrackedSocket};
 use crate::metrics::Metrics;
-use crate::requests::Shared;
+use crate::requests::SharedNodeState;
 use crate::v2::{auth, keys, transaction};
 use crate::v3::gateway;
 use axum::Router;
@@ -44,14 +44,14 @@ use tokio::time::Instant;
 const MAX_HEAD_BYTES: usize = MAX_TARGET_BYTES + (32 << 10);
 
 /// Memory that hyper uses for a connection with small requests.
-const HYPER_CONNECTION_BYTES: usize = 20 << 10;
+const HYPER_OVERHEAD_BYTES: usize = 20 << 10;
 
 /// The service offered on a listener.
 #[derive(Debug)]
 pub(crate) enum PortService {
     /// The client API.
     Clients {
-        app: Arc<App>,
+        app: Arc<AppState>,
         routes: TowerToHyperService<Router>,
         common_headers: CommonHeaders,
     },
@@ -60,7 +60,7 @@ pub(crate) enum PortService {
 }
 
 impl PortService {
-    pub(crate) fn clients(app: Arc<App>, routes: Router) -> PortService {
+    pub(crate) fn clients(app: Arc<AppState>, routes: Router) -> PortService {
         PortService::Clients {
             common_headers: CommonHeaders::new(&app),
             app,
@@ -93,7 +93,7 @@ impl PortService {
                 crate::http::host_whitelist::HOST_NOT_ALLOWED_MESSAGE,
             );
         }
-        let origin = app.cors.origin(request.headers());
+        let origin = app.cors.allow_origin_header(request.headers());
         let mut response = PortService::dispatch(app, routes, request, state).await;
         if let Some(origin) = origin {
             Cors::add_headers(response.headers_mut(), origin);
@@ -102,16 +102,16 @@ impl PortService {
     }
 
     async fn dispatch(
-        app: &Arc<App>,
+        app: &Arc<AppState>,
         routes: &TowerToHyperService<Router>,
         mut request: Request<Incoming>,
         state: &Arc<ConnectionState>,
     ) -> ApiResponse {
         request.extensions_mut().insert(Arc::clone(&state.account));
-        if let Some(name) = state.client_name() {
+        if let Some(name) = state.client_common_name() {
             request.extensions_mut().insert(CertificateName(Arc::clone(name)));
         }
-        if let Some(response) = error::malformed_host(&request) {
+        if let Some(response) = error::reject_bad_host_header(&request) {
             return response;
         }
         if *request.method() == Method::OPTIONS {
@@ -131,14 +131,14 @@ impl PortService {
             return Box::pin(gateway::respond(app, state, method, request)).await;
         }
         match path {
-            ParsedPath::Malformed => error::malformed_path(),
+            ParsedPath::Malformed => error::malformed_path_response(),
             ParsedPath::Redirect(clean) => error::redirect(&clean, uri.query(), request.method()),
             ParsedPath::Clean(path) if app.handle.check_serves_clients().is_err() && serves_replicated_state(&path) => {
                 KeysError::from(AdmissionError::StaleData).into_api_response(&app.cluster_id)
             }
             ParsedPath::Clean(path) => match path.strip_prefix(b"/v2/keys") {
                 Some(key) if key.is_empty() || key.starts_with(b"/") => keys::respond(app, state, key, request).await,
-                _ if *path == *transaction::PATH => transaction::respond(app, state, request).await,
+                _ if *path == *transaction::ENDPOINT_PATH => transaction::respond(app, state, request).await,
                 _ => {
                     if auth::is_root_only(request.method(), &path) {
                         let credentials = RequestCredentials::new(request.headers(), request.extensions());
@@ -187,7 +187,7 @@ pub(crate) async fn serve<S: Socket>(
     socket: S,
     state: Arc<ConnectionState>,
     port_service: &Arc<PortService>,
-    shared: &Shared,
+    shared: &SharedNodeState,
     mut phase: watch::Receiver<Phase>,
 ) {
     let mut io = TrackedSocket::new(socket, state);
@@ -207,7 +207,7 @@ pub(crate) async fn serve<S: Socket>(
                         None => return,
                     }
                 }
-                let _hyper = io.state.account.track_memory(HYPER_CONNECTION_BYTES);
+                let _hyper = io.state.account.track_memory(HYPER_OVERHEAD_BYTES);
                 let Some((back, response)) = Box::pin(serve_with_hyper(io, port_service, shared, &mut phase)).await
                 else {
                     return;
@@ -217,7 +217,7 @@ pub(crate) async fn serve<S: Socket>(
                 response
             }
         };
-        if let Err(error) = streaming::send(&mut io, shared, response, &mut phase).await {
+        if let Err(error) = streaming::send_response(&mut io, shared, response, &mut phase).await {
             tracing::debug!(%error, "connection ended");
             return;
         }
@@ -231,12 +231,14 @@ pub(crate) async fn serve<S: Socket>(
 async fn serve_fast_path<S: Socket>(
     io: &mut TrackedSocket<S>,
     port_service: &PortService,
-    shared: &Shared,
+    shared: &SharedNodeState,
     phase: &mut watch::Receiver<Phase>,
 ) -> NextStep {
     match port_service {
         // If every response needs CORS headers, use hyper: the fast path does not add them.
-        PortService::Clients { app, .. } if app.cors.origin(&HeaderMap::new()).is_some() => NextStep::Hyper,
+        PortService::Clients { app, .. } if app.cors.allow_origin_header(&HeaderMap::new()).is_some() => {
+            NextStep::Hyper
+        }
         // The fast path does not check the host whitelist either.
         PortService::Clients { app, .. } if !S::SECURE && app.host_whitelist.is_enabled() => NextStep::Hyper,
         PortService::Metrics { .. } => NextStep::Hyper,
@@ -251,7 +253,7 @@ async fn serve_fast_path<S: Socket>(
 async fn serve_with_hyper<S: Socket>(
     io: TrackedSocket<S>,
     port_service: &Arc<PortService>,
-    shared: &Shared,
+    shared: &SharedNodeState,
     phase: &mut watch::Receiver<Phase>,
 ) -> Option<(TrackedSocket<S>, ApiResponse)> {
     let state = Arc::clone(&io.state);
@@ -272,7 +274,7 @@ async fn serve_with_hyper<S: Socket>(
             if !matches!(response.body(), Body::Watch(_)) {
                 state.set_idle();
             } else if can_stream {
-                *lock(streaming_response) = Some(response);
+                *lock_streaming_response(streaming_response) = Some(response);
                 return std::future::pending().await;
             }
             Ok::<_, Infallible>(response)
@@ -293,7 +295,7 @@ async fn serve_with_hyper<S: Socket>(
         tokio::select! {
             biased;
             next = poll_fn(|context| {
-                let next = poll(&mut connection, &streaming_response, &state, context);
+                let next = poll_hyper_connection(&mut connection, &streaming_response, &state, context);
                 if next.is_pending() && state.is_evicted(&mut backlog_entry, &shared.backlog, context) {
                     Metrics::add(&shared.metrics.evicted_connections, 1);
                     return Poll::Ready(None);
@@ -327,7 +329,7 @@ async fn serve_with_hyper<S: Socket>(
 }
 
 /// Resolves to `None` when the connection closes, or to a streaming response once all earlier responses are sent.
-fn poll<C: Future<Output = hyper::Result<()>> + Unpin>(
+fn poll_hyper_connection<C: Future<Output = hyper::Result<()>> + Unpin>(
     connection: &mut C,
     streaming_response: &Mutex<Option<ApiResponse>>,
     state: &ConnectionState,
@@ -342,7 +344,7 @@ fn poll<C: Future<Output = hyper::Result<()>> + Unpin>(
     if state.is_stalled() {
         return Poll::Pending;
     }
-    match lock(streaming_response).take() {
+    match lock_streaming_response(streaming_response).take() {
         Some(response) => Poll::Ready(Some(response)),
         None => Poll::Pending,
     }
@@ -362,6 +364,6 @@ fn may_wait(request: &Request<Incoming>) -> bool {
 }
 
 /// Uncontended: only the connection's own task takes this lock.
-fn lock(streaming_response: &Mutex<Option<ApiResponse>>) -> MutexGuard<'_, Option<ApiResponse>> {
+fn lock_streaming_response(streaming_response: &Mutex<Option<ApiResponse>>) -> MutexGuard<'_, Option<ApiResponse>> {
     streaming_response.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,20 +5,20 @@ pub(crate) mod head;
 
 use crate::api::body::Body;
 use crate::api::error::KeysError;
-use crate::api::{ApiResponse, App};
+use crate::api::{ApiResponse, AppState};
 use crate::backlog::StalledResponse;
 use crate::budget::MemoryGuard;
 use crate::clients::listener::Phase;
-use crate::clients::streaming::title_case;
+use crate::clients::streaming::append_title_case;
 use crate::http::date::Date;
 use crate::http::path::{self, ParsedPath};
 use crate::http::socket::Socket;
 use crate::http::timeouts::{HEADER_TIMEOUT_MS, MIN_PROGRESS_BYTES, STALL_TIMEOUT_MS, TrackedSocket};
 use crate::json;
 use crate::metrics::Metrics;
-use crate::requests::Shared;
+use crate::requests::SharedNodeState;
 use crate::v2::auth::{self, AuthorizedRequest};
-use crate::v2::keys::{self, Success};
+use crate::v2::keys::{self, KeysResponse};
 use crate::v2::keys_parse::{self, KeysRequest};
 use bytes::{Buf as _, Bytes, BytesMut};
 use head::{HeadParseResult, RequestHead};
@@ -33,7 +33,7 @@ use tokio::time::{Instant, timeout_at};
 /// Maximum fast-path request size, including the body; larger requests go to hyper. Limits an idle connection's memory.
 const MAX_REQUEST_BYTES: usize = 8 << 10;
 /// Buffer space reserved per read; most requests arrive in a single read.
-const READ_BYTES: usize = 2 << 10;
+const READ_BUFFER_BYTES: usize = 2 << 10;
 /// Responses to pipelined requests are batched up to this size.
 const MAX_BATCH_BYTES: usize = 64 << 10;
 /// Bytes of a large response to write before yielding to other connections.
@@ -58,7 +58,7 @@ pub(crate) struct CommonHeaders {
 }
 
 impl CommonHeaders {
-    pub(crate) fn new(app: &App) -> CommonHeaders {
+    pub(crate) fn new(app: &AppState) -> CommonHeaders {
         let mut headers = b"Content-Type: application/json\r\nX-Etcd-Cluster-Id: ".to_vec();
         headers.extend_from_slice(app.cluster_id.as_bytes());
         headers.extend_from_slice(b"\r\nX-Etcd-Index: ");
@@ -72,9 +72,9 @@ struct ConnectionClosed;
 /// Serves requests until one does not qualify for the fast path.
 pub(crate) async fn serve<S: Socket>(
     io: &mut TrackedSocket<S>,
-    app: &App,
+    app: &AppState,
     common_headers: &CommonHeaders,
-    shared: &Shared,
+    shared: &SharedNodeState,
     phase: &mut watch::Receiver<Phase>,
 ) -> NextStep {
     let mut phases = phase.clone();
@@ -102,7 +102,7 @@ pub(crate) async fn serve<S: Socket>(
                 if !connection.io.read_ahead.is_empty() {
                     connection.io.state.record_received();
                 }
-                connection.io.read_ahead.reserve(READ_BYTES);
+                connection.io.read_ahead.reserve(READ_BUFFER_BYTES);
                 tokio::select! {
                     biased;
                     read = connection.io.socket.read_buf(&mut connection.io.read_ahead) => match read {
@@ -152,7 +152,7 @@ enum BufferedRequest {
 
 struct Connection<'a, S> {
     io: &'a mut TrackedSocket<S>,
-    shared: &'a Shared,
+    shared: &'a SharedNodeState,
     phase: &'a mut watch::Receiver<Phase>,
     /// Buffered responses.
     out: Vec<u8>,
@@ -160,7 +160,7 @@ struct Connection<'a, S> {
 }
 
 impl<S: Socket> Connection<'_, S> {
-    fn next_request(&mut self, app: &App) -> BufferedRequest {
+    fn next_request(&mut self, app: &AppState) -> BufferedRequest {
         let ahead = &mut self.io.read_ahead;
         let (request, reserved, length) = match head::parse(ahead) {
             HeadParseResult::Partial if ahead.len() < MAX_REQUEST_BYTES => return BufferedRequest::Partial(false),
@@ -181,7 +181,7 @@ impl<S: Socket> Connection<'_, S> {
                 let admitted = app.handle.check_serves_clients().map_err(KeysError::from);
                 let request = admitted.and_then(|()| parse_request(&head, key, body));
                 let authorized = request.and_then(|request| {
-                    let name = self.io.state.client_name();
+                    let name = self.io.state.client_common_name();
                     auth::authorize_without_password(app, name.map(|name| &**name), key, request)
                 });
                 // The fixed overhead counted per connection covers small requests, so account only for the excess.
@@ -190,7 +190,7 @@ impl<S: Socket> Connection<'_, S> {
                     self.io
                         .state
                         .account
-                        .track_memory(2 * length.saturating_sub(READ_BYTES)),
+                        .track_memory(2 * length.saturating_sub(READ_BUFFER_BYTES)),
                     length,
                 )
             }
@@ -202,7 +202,7 @@ impl<S: Socket> Connection<'_, S> {
     /// Executes a request and buffers its response. A streaming response is returned instead.
     async fn respond(
         &mut self,
-        app: &App,
+        app: &AppState,
         common_headers: &CommonHeaders,
         authorized: Result<AuthorizedRequest, KeysError>,
     ) -> Result<Option<ApiResponse>, ConnectionClosed> {
@@ -289,14 +289,14 @@ impl<S: Socket> Connection<'_, S> {
                             backlog_entry,
                         )
                     }));
-                    self.writable(*deadline, backlog_entry).await?;
+                    self.wait_until_writable(*deadline, backlog_entry).await?;
                 }
                 Err(_) => return Err(ConnectionClosed),
             }
         }
     }
 
-    async fn writable(
+    async fn wait_until_writable(
         &mut self,
         deadline: Instant,
         backlog_entry: &mut StalledResponse,
@@ -328,7 +328,12 @@ fn parse_request(head: &RequestHead<'_>, key: &[u8], body: &[u8]) -> Result<Keys
 }
 
 /// Encodes a successful response. A large body is returned instead, to be sent separately without copying.
-fn write_success(out: &mut Vec<u8>, common_headers: &CommonHeaders, success: Success, date: &str) -> Option<Bytes> {
+fn write_success(
+    out: &mut Vec<u8>,
+    common_headers: &CommonHeaders,
+    success: KeysResponse,
+    date: &str,
+) -> Option<Bytes> {
     let Body::Full(body) = success.body else {
         return None;
     };
@@ -363,7 +368,7 @@ fn write_response(out: &mut Vec<u8>, response: &ApiResponse, date: &str) {
     out.extend_from_slice(status.canonical_reason().unwrap_or_default().as_bytes());
     for (name, value) in response.headers() {
         out.extend_from_slice(b"\r\n");
-        title_case(out, name);
+        append_title_case(out, name);
         out.extend_from_slice(b": ");
         out.extend_from_slice(value.as_bytes());
     }

@@ -9,7 +9,7 @@ use crate::clients::fast_path::head::{self, HeadParseResult, RequestHead};
 use crate::http::form::{self, Form, MAX_FIELDS};
 use crate::http::path::{self, ParsedPath};
 use crate::keys_render;
-use crate::mutate::{Mutator, Naming, ROUNDS, rounds};
+use crate::mutate::{Mutator, PrintInputOnPanic, ROUNDS, rounds};
 use crate::v2::keys_parse::{self, KeysRequest};
 use berth_store::{Command, Kind, code};
 use http::Method;
@@ -17,7 +17,7 @@ use percent_encoding::percent_decode;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-const DICTIONARY: &[&[u8]] = &[
+const FUZZ_DICTIONARY: &[&[u8]] = &[
     b"%2F",
     b"%2e%2E",
     b"%00",
@@ -87,10 +87,10 @@ fn reference_clean(path: &[u8]) -> Vec<u8> {
 
 #[test]
 fn path_parser_matches_reference() {
-    let mut inputs = Mutator::new("path", Vec::new(), DICTIONARY, 4 << 10);
+    let mut inputs = Mutator::new("path", Vec::new(), FUZZ_DICTIONARY, 4 << 10);
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _report_on_panic = Naming { round, input: &input };
+        let _report_on_panic = PrintInputOnPanic { round, input: &input };
         let raw = String::from_utf8_lossy(&input);
         let decoded: Vec<u8> = percent_decode(raw.as_bytes()).collect();
         let clean = reference_clean(&decoded);
@@ -160,14 +160,14 @@ fn fields_by_name<'a>(form: &'a Form<'_>) -> [(&'static str, &'a Option<Cow<'a, 
 
 #[test]
 fn form_parser_matches_reference() {
-    let mut inputs = Mutator::new("form", Vec::new(), DICTIONARY, 4 << 10);
+    let mut inputs = Mutator::new("form", Vec::new(), FUZZ_DICTIONARY, 4 << 10);
     let mut valid = 0;
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _report_on_panic = Naming { round, input: &input };
-        let cut = inputs.noise.below(input.len() + 1);
+        let _report_on_panic = PrintInputOnPanic { round, input: &input };
+        let cut = inputs.rng.below(input.len() + 1);
         let (body, query) = input.split_at(cut);
-        let body = Some(body).filter(|_| !inputs.noise.once_in(4));
+        let body = Some(body).filter(|_| !inputs.rng.one_in(4));
         match (form::parse(body, query), reference_form(body, query)) {
             (Ok(form), Ok(fields)) => {
                 valid += 1;
@@ -216,7 +216,7 @@ fn check_write(kind: &Kind, fields: &BTreeMap<Vec<u8>, Vec<u8>>) {
         let tokens: [&[u8]; 6] = [b"1", b"t", b"T", b"TRUE", b"true", b"True"];
         text(name).is_some_and(|value| tokens.contains(&value))
     };
-    let Some(put) = kind.put() else { return };
+    let Some(put) = kind.single_put() else { return };
     assert_eq!(&*put.value, text("value").unwrap_or_default());
     assert_eq!((put.dir, put.refresh), (yes("dir"), yes("refresh")));
     let ttl = text("ttl").filter(|ttl| !ttl.is_empty());
@@ -236,17 +236,17 @@ fn requests_parse_or_fail_with_an_error_code() {
         code::REFRESH_WITHOUT_TTL,
     ];
     let methods = [Method::GET, Method::PUT, Method::POST, Method::DELETE, Method::HEAD];
-    let mut inputs = Mutator::new("request", Vec::new(), DICTIONARY, 10 << 10);
+    let mut inputs = Mutator::new("request", Vec::new(), FUZZ_DICTIONARY, 10 << 10);
     let mut kinds: BTreeMap<&str, u64> = BTreeMap::new();
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _report_on_panic = Naming { round, input: &input };
+        let _report_on_panic = PrintInputOnPanic { round, input: &input };
         let (head, body) = input.split_at(input.iter().position(|byte| *byte == b'\n').unwrap_or(input.len()));
         let mut tokens = head.splitn(2, |byte| *byte == b' ');
         let method = Method::from_bytes(tokens.next().unwrap_or_default())
             .ok()
             .filter(|method| methods.contains(method));
-        let method = method.unwrap_or_else(|| inputs.noise.pick(&methods).clone());
+        let method = method.unwrap_or_else(|| inputs.rng.pick(&methods).clone());
         let target = tokens.next().unwrap_or_default();
         let cut = target.iter().position(|byte| *byte == b'?');
         let (path, query) = target.split_at(cut.unwrap_or(target.len()));
@@ -265,7 +265,7 @@ fn requests_parse_or_fail_with_an_error_code() {
             Ok(KeysRequest::Get { .. }) => "get",
             Err(error) => {
                 assert!(codes.contains(&error.code), "{error:?}");
-                let rendered: serde_json::Value = serde_json::from_slice(&keys_render::error(&error)).unwrap();
+                let rendered: serde_json::Value = serde_json::from_slice(&keys_render::render_error(&error)).unwrap();
                 assert_eq!(rendered["errorCode"], error.code);
                 "refused"
             }
@@ -300,7 +300,7 @@ fn content_type_parser_never_hangs_or_panics() {
     let mut inputs = Mutator::new("form", seeds, tokens, 1 << 10);
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _report_on_panic = Naming { round, input: &input };
+        let _report_on_panic = PrintInputOnPanic { round, input: &input };
         let kind = input.split(|byte| *byte == b';').next().unwrap_or_default();
         let expected = kind
             .trim_ascii()
@@ -410,12 +410,12 @@ fn head_parser_matches_reference() {
     let mut whole = 0;
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _report_on_panic = Naming { round, input: &input };
+        let _report_on_panic = PrintInputOnPanic { round, input: &input };
         match head::parse(&input) {
             HeadParseResult::Complete(head) => {
                 whole += 1;
                 check_head(&head, &input);
-                let cut = inputs.noise.below(head.length);
+                let cut = inputs.rng.below(head.length);
                 assert_eq!(head::parse(&input[..cut]), HeadParseResult::Partial, "cut at {cut}");
             }
             HeadParseResult::Partial => {

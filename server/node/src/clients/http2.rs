@@ -2,7 +2,7 @@
 //!
 //! Client pings are always acknowledged. The member sends none and relies on TCP keepalive to detect dead clients.
 
-use crate::api::App;
+use crate::api::AppState;
 use crate::clients::listener::Phase;
 use crate::clients::stall::StallDetector;
 use crate::http::socket::Socket;
@@ -42,11 +42,11 @@ pub(crate) async fn detect_preface<S: Socket>(
 }
 
 /// Serves a connection until it closes. On shutdown, sends GOAWAY and finishes in-flight calls.
-pub(crate) async fn serve<S: Socket>(io: TrackedSocket<S>, app: &Arc<App>, phase: &mut watch::Receiver<Phase>) {
+pub(crate) async fn serve<S: Socket>(io: TrackedSocket<S>, app: &Arc<AppState>, phase: &mut watch::Receiver<Phase>) {
     let calls = GrpcService {
         app: Arc::clone(app),
         account: Arc::clone(&io.state.account),
-        cert_name: io.state.client_name().cloned(),
+        cert_name: io.state.client_common_name().cloned(),
     };
     let mut buffers = io.buffer;
     let mut connection = Connection::new(PrefixedStream::new(io.read_ahead.freeze(), io.socket), calls);

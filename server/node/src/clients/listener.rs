@@ -1,14 +1,14 @@
 //! The accept loop for client connections, and graceful shutdown.
 
 use crate::address_limit::AddressLimit;
-use crate::budget::{Account, ConnectionClass};
+use crate::budget::{ConnectionClass, ConnectionMemory};
 use crate::clients::connection::{self, PortService};
 use crate::clock::Clock;
 use crate::http::socket::Socket;
 use crate::http::timeouts::ConnectionState;
 use crate::listen::BoundListener;
 use crate::metrics::Metrics;
-use crate::requests::Shared;
+use crate::requests::SharedNodeState;
 use crate::tls::{self, Tls};
 use std::future::poll_fn;
 use std::io;
@@ -22,8 +22,8 @@ use tokio::sync::{Semaphore, mpsc, watch};
 const RESERVED_FDS: usize = 256;
 
 /// Fixed memory overhead counted for each connection, before it sends any request.
-const CONNECTION_BYTES: usize = 6 << 10;
-const TLS_CONNECTION_BYTES: usize = 24 << 10;
+const CONNECTION_OVERHEAD_BYTES: usize = 6 << 10;
+const TLS_CONNECTION_OVERHEAD_BYTES: usize = 24 << 10;
 /// TCP keepalive settings. A watch may be idle for days, so without probes a dead client would hold its
 /// connection slot forever.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
@@ -97,9 +97,9 @@ impl ServerHandle {
 }
 
 /// State shared by all connections of a server.
-struct Port {
+struct SharedListenerState {
     port_service: Arc<PortService>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedNodeState>,
     clock: Clock,
     connection_slots: Arc<Semaphore>,
     address_limit: Arc<AddressLimit>,
@@ -120,15 +120,15 @@ pub(crate) fn serve(
     listeners: Vec<BoundListener>,
     tls: Option<&Arc<Tls>>,
     port_service: PortService,
-    shared: Arc<Shared>,
+    shared: Arc<SharedNodeState>,
     clock: Clock,
     max_connections: usize,
 ) -> ServerHandle {
     let (phase, watched) = watch::channel(Phase::Open);
     // Nothing is sent on this channel; it only signals that all senders were dropped.
     let (alive_sender, alive) = mpsc::channel(1);
-    let affordable = shared.budget.shares.connections / 4 * 3 / CONNECTION_BYTES;
-    let port = Arc::new(Port {
+    let affordable = shared.budget.shares.connections / 4 * 3 / CONNECTION_OVERHEAD_BYTES;
+    let port = Arc::new(SharedListenerState {
         connection_slots: Arc::new(Semaphore::new(connection_limit(max_connections.min(affordable)))),
         address_limit: Arc::new(AddressLimit::new(
             shared.limits.connections_per_address.min(affordable / 5 * 4),
@@ -148,7 +148,7 @@ pub(crate) fn serve(
 
 /// Accepts connections until shutdown starts. `port` is dropped after `listener`, so the address is free
 /// again by the time shutdown is reported as complete.
-async fn accept_until_shutdown(port: Arc<Port>, listener: TcpListener, tls: Option<Arc<Tls>>) {
+async fn accept_until_shutdown(port: Arc<SharedListenerState>, listener: TcpListener, tls: Option<Arc<Tls>>) {
     let mut phase = port.phase.clone();
     tokio::select! {
         biased;
@@ -157,7 +157,7 @@ async fn accept_until_shutdown(port: Arc<Port>, listener: TcpListener, tls: Opti
     }
 }
 
-async fn accept_loop(listener: &TcpListener, tls: Option<&Arc<Tls>>, port: &Arc<Port>) {
+async fn accept_loop(listener: &TcpListener, tls: Option<&Arc<Tls>>, port: &Arc<SharedListenerState>) {
     let (mut limit_warning, mut address_warning) = (WarningThrottle::default(), WarningThrottle::default());
     loop {
         // Acquire before accepting, so that excess connections wait in the listen backlog. The semaphore is
@@ -206,7 +206,7 @@ async fn accept_loop(listener: &TcpListener, tls: Option<&Arc<Tls>>, port: &Arc<
     }
 }
 
-async fn serve_connection(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &Port) {
+async fn serve_connection(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &SharedListenerState) {
     let _alive = port.alive.clone();
     // Responses are written in full, so Nagle's algorithm would only add latency.
     if let Err(error) = socket.set_nodelay(true).and_then(|()| enable_keepalive(&socket)) {
@@ -217,9 +217,9 @@ async fn serve_connection(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &Port
     connections.fetch_add(1, Ordering::Relaxed);
     let account = port.shared.budget.open_account();
     let _charge = account.track_memory(if tls.is_some() {
-        TLS_CONNECTION_BYTES
+        TLS_CONNECTION_OVERHEAD_BYTES
     } else {
-        CONNECTION_BYTES
+        CONNECTION_OVERHEAD_BYTES
     });
     tokio::select! {
         biased;
@@ -232,7 +232,12 @@ async fn serve_connection(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &Port
     connections.fetch_sub(1, Ordering::Relaxed);
 }
 
-async fn serve_socket(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &Port, account: &Arc<Account>) {
+async fn serve_socket(
+    socket: TcpStream,
+    tls: Option<&Arc<Tls>>,
+    port: &SharedListenerState,
+    account: &Arc<ConnectionMemory>,
+) {
     match tls {
         None => serve_stream(socket, None, port, account).await,
         // Boxed so that the TLS state does not enlarge the future of plaintext connections.
@@ -241,7 +246,7 @@ async fn serve_socket(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &Port, ac
 }
 
 /// Performs the TLS handshake, which has its own timeout, then serves requests.
-async fn serve_tls(socket: TcpStream, tls: &Arc<Tls>, port: &Port, account: &Arc<Account>) {
+async fn serve_tls(socket: TcpStream, tls: &Arc<Tls>, port: &SharedListenerState, account: &Arc<ConnectionMemory>) {
     let mut phase = port.phase.clone();
     let accepted = tokio::select! {
         biased;
@@ -250,15 +255,20 @@ async fn serve_tls(socket: TcpStream, tls: &Arc<Tls>, port: &Port, account: &Arc
     };
     // A failed handshake has already been reported to the client and logged.
     if let Ok(stream) = accepted {
-        let client_name = tls::client_name(&stream);
+        let client_name = tls::client_common_name(&stream);
         if client_name.is_some() {
-            account.promote(ConnectionClass::User);
+            account.raise_connection_class(ConnectionClass::User);
         }
         serve_stream(stream, client_name, port, account).await;
     }
 }
 
-async fn serve_stream<S: Socket>(socket: S, client_name: Option<Arc<str>>, port: &Port, account: &Arc<Account>) {
+async fn serve_stream<S: Socket>(
+    socket: S,
+    client_name: Option<Arc<str>>,
+    port: &SharedListenerState,
+    account: &Arc<ConnectionMemory>,
+) {
     let state = Arc::new(ConnectionState::new(port.clock, Arc::clone(account)).with_client(client_name, S::SECURE));
     connection::serve(socket, state, &port.port_service, &port.shared, port.phase.clone()).await;
 }

@@ -4,7 +4,7 @@
 //! A response counts only after it has stalled for a while, because a 1 MiB event is briefly queued for every
 //! watcher even when all are reading.
 
-use crate::backlog::{Backlog, StalledResponse};
+use crate::backlog::{SlowReaderBacklog, StalledResponse};
 use crate::http::timeouts::STALL_TIMEOUT_MS;
 use berth_http2::{Connection, Service};
 use futures_util::FutureExt as _;
@@ -31,7 +31,7 @@ impl StallDetector {
     pub(super) fn poll<I, S: Service>(
         &mut self,
         connection: &mut Connection<I, S>,
-        backlog: &Arc<Backlog>,
+        backlog: &Arc<SlowReaderBacklog>,
         context: &mut Context<'_>,
     ) -> Poll<()> {
         if !connection.has_unsent_responses() {

@@ -8,7 +8,7 @@ use crate::http::date::Date;
 use crate::http::socket::Socket;
 use crate::http::timeouts::{STALL_TIMEOUT_MS, TrackedSocket};
 use crate::metrics::Metrics;
-use crate::requests::Shared;
+use crate::requests::SharedNodeState;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName};
 use http_body::Body as _;
@@ -30,15 +30,15 @@ const MAX_BATCH_BYTES: usize = 64 << 10;
 
 /// Watch event lines up to this size are copied into the connection's output buffer. Longer ones are sent
 /// from a buffer that all watchers share.
-const MAX_COPIED_BYTES: usize = 16 << 10;
+const MAX_COPIED_EVENT_BYTES: usize = 16 << 10;
 
 /// Tokio's timer resolution; shorter sleeps would be rounded up.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// Sends a streaming response to completion. After an error the connection is unusable.
-pub(crate) async fn send<S: Socket>(
+pub(crate) async fn send_response<S: Socket>(
     io: &mut TrackedSocket<S>,
-    shared: &Shared,
+    shared: &SharedNodeState,
     response: ApiResponse,
     phase: &mut watch::Receiver<Phase>,
 ) -> io::Result<()> {
@@ -66,12 +66,12 @@ pub(crate) async fn send<S: Socket>(
         let line = tokio::select! {
             biased;
             line = next_event_line(&mut body) => line?,
-            error = disconnected(io) => return Err(error),
+            error = wait_for_disconnect(io) => return Err(error),
             // On graceful shutdown, the response body ends cleanly by itself.
             _ = phase.wait_for(|phase| *phase == Phase::Aborted) => return Err(io::ErrorKind::ConnectionAborted.into()),
         };
         if let Some(line) = line {
-            long = add_line(&mut out, line);
+            long = append_event_line(&mut out, line);
             // A shutdown during batching is detected in the next iteration, and a disconnect by the write.
             let gathering = fill_batch(&mut body, &mut out, &mut long);
             if next_send > Instant::now() {
@@ -79,7 +79,7 @@ pub(crate) async fn send<S: Socket>(
             } else {
                 poll_once(gathering).await?;
             }
-            let pause = shared.send_cost.batch_delay(body.receivers());
+            let pause = shared.send_cost.batch_delay(body.watcher_count());
             next_send = Instant::now();
             if pause >= TIMER_RESOLUTION {
                 next_send += pause;
@@ -96,7 +96,7 @@ pub(crate) async fn send<S: Socket>(
 async fn fill_batch(body: &mut Body, out: &mut Vec<u8>, long: &mut Option<Bytes>) -> io::Result<()> {
     while long.is_none() && out.len() < MAX_BATCH_BYTES && !body.is_end_stream() {
         match next_event_line(body).await? {
-            Some(line) => *long = add_line(out, line),
+            Some(line) => *long = append_event_line(out, line),
             None => return Ok(()),
         }
     }
@@ -120,7 +120,7 @@ async fn next_event_line(body: &mut Body) -> io::Result<Option<Bytes>> {
 }
 
 /// Resolves when the client disconnects. Data received meanwhile is buffered.
-async fn disconnected<S: Socket>(io: &mut TrackedSocket<S>) -> io::Error {
+async fn wait_for_disconnect<S: Socket>(io: &mut TrackedSocket<S>) -> io::Error {
     loop {
         if io.read_ahead.len() >= MAX_READ_AHEAD_BYTES {
             std::future::pending::<()>().await;
@@ -135,7 +135,7 @@ async fn disconnected<S: Socket>(io: &mut TrackedSocket<S>) -> io::Error {
 
 async fn write<S: Socket>(
     io: &mut TrackedSocket<S>,
-    shared: &Shared,
+    shared: &SharedNodeState,
     bytes: &[u8],
     own_bytes: usize,
 ) -> io::Result<()> {
@@ -166,8 +166,8 @@ async fn write<S: Socket>(
 
 /// Appends a line as an HTTP chunk. For a long line, appends only the chunk size and returns the line to be
 /// sent without copying.
-fn add_line(out: &mut Vec<u8>, line: Bytes) -> Option<Bytes> {
-    if line.len() <= MAX_COPIED_BYTES {
+fn append_event_line(out: &mut Vec<u8>, line: Bytes) -> Option<Bytes> {
+    if line.len() <= MAX_COPIED_EVENT_BYTES {
         append_http_chunk(out, &line);
         return None;
     }
@@ -185,7 +185,7 @@ fn append_http_chunk(out: &mut Vec<u8>, data: &[u8]) {
 fn encode_response_headers(headers: &HeaderMap) -> Vec<u8> {
     let mut out = b"HTTP/1.1 200 OK\r\n".to_vec();
     for (name, value) in headers {
-        title_case(&mut out, name);
+        append_title_case(&mut out, name);
         out.extend_from_slice(b": ");
         out.extend_from_slice(value.as_bytes());
         out.extend_from_slice(b"\r\n");
@@ -196,7 +196,7 @@ fn encode_response_headers(headers: &HeaderMap) -> Vec<u8> {
 }
 
 /// Some old clients compare header names case-sensitively.
-pub(crate) fn title_case(out: &mut Vec<u8>, name: &HeaderName) {
+pub(crate) fn append_title_case(out: &mut Vec<u8>, name: &HeaderName) {
     let mut first = true;
     for letter in name.as_str().bytes() {
         out.push(if first { letter.to_ascii_uppercase() } else { letter });

@@ -1,6 +1,6 @@
 //! Small checksummed text files: a header line with format name and version, key-value lines, and a final CRC line.
 
-use crate::disk::error::{DiskError, corrupt};
+use crate::disk::error::{DiskError, corruption_error};
 use crate::disk::files;
 use std::fmt::Display;
 use std::path::Path;
@@ -35,7 +35,7 @@ impl ChecksummedFile {
 /// Returns the key-value lines between the header and the checksum. Distinguishes an unknown version from corruption.
 pub(super) fn read(path: &Path, name: &str, version: u64) -> Result<Vec<(String, String)>, DiskError> {
     let bytes = files::read_limited(path, MAX_FILE_BYTES)?;
-    let damaged = |reason| corrupt(path, 0, reason);
+    let damaged = |reason| corruption_error(path, 0, reason);
     let text = String::from_utf8(bytes).map_err(|_| damaged("not text"))?;
     let first = text.lines().next().and_then(|line| line.split_once(' '));
     let found = match first {

@@ -10,13 +10,13 @@ const MAX_TEXT_BYTES: u64 = 64 << 10;
 
 /// The marker file that records, across restarts, that another cluster still lists this member as one of its own.
 #[derive(Debug)]
-pub(crate) struct ClaimMarker {
+pub(crate) struct StaleDataMarker {
     path: PathBuf,
 }
 
-impl ClaimMarker {
-    pub(super) fn new(path: PathBuf) -> ClaimMarker {
-        ClaimMarker { path }
+impl StaleDataMarker {
+    pub(super) fn new(path: PathBuf) -> StaleDataMarker {
+        StaleDataMarker { path }
     }
 
     /// The marker's path. Deleting the file lets the member serve clients again.

@@ -130,7 +130,7 @@ pub(super) fn io_error(path: &Path, action: &'static str) -> impl Fn(io::Error) 
 }
 
 /// Creates a corruption error.
-pub(super) fn corrupt(path: &Path, offset: usize, reason: &'static str) -> DiskError {
+pub(super) fn corruption_error(path: &Path, offset: usize, reason: &'static str) -> DiskError {
     DiskError::Corrupt {
         path: path.to_path_buf(),
         offset: offset as u64,

@@ -1,6 +1,6 @@
 //! File and directory operations for durable storage.
 
-use crate::disk::error::{DiskError, corrupt, io_error};
+use crate::disk::error::{DiskError, corruption_error, io_error};
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
@@ -40,7 +40,7 @@ pub(super) fn sync_dir(path: &Path) -> Result<(), DiskError> {
 
 /// Fsyncs a directory tree recursively.
 pub(super) fn sync_tree(path: &Path) -> Result<(), DiskError> {
-    for inner in list(path)? {
+    for inner in list_dir(path)? {
         if inner.is_dir() {
             sync_tree(&inner)?;
         } else {
@@ -52,7 +52,7 @@ pub(super) fn sync_tree(path: &Path) -> Result<(), DiskError> {
 }
 
 /// The entries of a directory, sorted by name.
-pub(super) fn list(path: &Path) -> Result<Vec<PathBuf>, DiskError> {
+pub(super) fn list_dir(path: &Path) -> Result<Vec<PathBuf>, DiskError> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(path).map_err(io_error(path, "list"))? {
         paths.push(entry.map_err(io_error(path, "list"))?.path());
@@ -107,7 +107,7 @@ pub(super) fn read_limited(path: &Path, limit: u64) -> Result<Vec<u8>, DiskError
     let file = File::open(path).map_err(io_error(path, "open"))?;
     let length = file.metadata().map_err(io_error(path, "read"))?.len();
     if length > limit {
-        return Err(corrupt(path, 0, "file exceeds the size limit"));
+        return Err(corruption_error(path, 0, "file exceeds the size limit"));
     }
     let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or(0));
     let read = file.take(limit).read_to_end(&mut bytes);

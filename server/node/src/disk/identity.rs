@@ -1,7 +1,7 @@
 //! The data directory's `member` file: the member's identity, the layout version, and the initial cluster members.
 
 use crate::disk::checksummed_file::{self, ChecksummedFile};
-use crate::disk::error::{DiskError, corrupt};
+use crate::disk::error::{DiskError, corruption_error};
 use crate::disk::files;
 use berth_replica::Member;
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ pub(crate) struct Identity {
 
 /// How this member was bootstrapped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct MemberOrigin {
+pub(crate) struct MemberBootstrapInfo {
     pub(crate) identity: Identity,
     /// Random ID generated with the data directory. It changes if the member loses its data.
     pub(crate) data_dir_id: u64,
@@ -60,9 +60,9 @@ struct InitialMemberRecord {
     peer_urls: Vec<String>,
 }
 
-impl MemberOrigin {
+impl MemberBootstrapInfo {
     /// Reads the `member` file; `None` if it does not exist.
-    pub(super) fn read(path: &Path) -> Result<Option<MemberOrigin>, DiskError> {
+    pub(super) fn read(path: &Path) -> Result<Option<MemberBootstrapInfo>, DiskError> {
         if !path.exists() {
             return Ok(None);
         }
@@ -78,7 +78,7 @@ impl MemberOrigin {
             line.and_then(|(_, hex)| u64::from_str_radix(hex, 16).ok())
                 .filter(|number| *number != 0)
         };
-        let missing = || corrupt(path, 0, "missing member or cluster ID");
+        let missing = || corruption_error(path, 0, "missing member or cluster ID");
         let identity = Identity {
             member: number("member").ok_or_else(missing)?,
             cluster: number("cluster").ok_or_else(missing)?,
@@ -86,7 +86,7 @@ impl MemberOrigin {
         let initial_members = lines.iter().filter(|(key, _)| key == "founder");
         let initial_members = initial_members.map(|(_, line)| {
             let founder: InitialMemberRecord =
-                serde_json::from_str(line).map_err(|_| corrupt(path, 0, "invalid initial member"))?;
+                serde_json::from_str(line).map_err(|_| corruption_error(path, 0, "invalid initial member"))?;
             Ok(Member {
                 id: founder.id,
                 name: founder.name,
@@ -94,7 +94,7 @@ impl MemberOrigin {
                 client_urls: Vec::new(),
             })
         });
-        Ok(Some(MemberOrigin {
+        Ok(Some(MemberBootstrapInfo {
             identity,
             // Older data directories have no ID of their own, so use the cluster ID.
             data_dir_id: number("birth").unwrap_or(identity.cluster),
@@ -108,7 +108,7 @@ impl MemberOrigin {
     }
 
     /// Creates the member's identity and persists it.
-    pub(super) fn create(path: &Path, new_member: &NewMember) -> Result<MemberOrigin, DiskError> {
+    pub(super) fn create(path: &Path, new_member: &NewMember) -> Result<MemberBootstrapInfo, DiskError> {
         let identity = match new_member.identity {
             Some(identity) => identity,
             None => Identity {
@@ -144,7 +144,7 @@ impl MemberOrigin {
             document = document.add_line("token", serde_json::to_string(token).unwrap_or_default());
         }
         document.write(path)?;
-        Ok(MemberOrigin {
+        Ok(MemberBootstrapInfo {
             identity,
             data_dir_id,
             initial_members: new_member.initial_members.clone(),

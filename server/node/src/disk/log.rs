@@ -7,7 +7,7 @@ use crate::disk::snapshots::Snapshots;
 use crate::disk::stats::DiskMetrics;
 use crate::disk::throttle::IoThrottle;
 use crate::disk::{Options, files};
-use berth_replica::wal::{self, Files, Journal, OpenedJournal, Replay};
+use berth_replica::wal::{self, Files, Journal, OpenedJournal, ReplayedLog};
 use berth_replica::{Entry, HardState, Recovered, SnapshotMeta};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -27,7 +27,7 @@ impl Log {
         options: &Options,
         fresh: bool,
         metrics: Arc<DiskMetrics>,
-    ) -> Result<(Log, Replay), DiskError> {
+    ) -> Result<(Log, ReplayedLog), DiskError> {
         let OpenedJournal {
             journal,
             replay,
@@ -51,7 +51,7 @@ impl Log {
     }
 
     /// Whether a spare segment exists or half of the current segment is free.
-    pub(super) fn has_reserve(&self) -> bool {
+    pub(super) fn has_reserved_space(&self) -> bool {
         self.journal.is_half_free() || self.preparer.has_spare()
     }
 
@@ -70,12 +70,13 @@ impl Log {
 
     /// Schedules removal of segments that only hold entries below `keep_from` and up to `through`.
     pub(super) fn compact(&mut self, through: u64, keep_from: u64) -> Result<(), DiskError> {
-        self.preparer.retire(self.journal.compact(through, keep_from)?);
+        self.preparer
+            .queue_for_removal(self.journal.compact(through, keep_from)?);
         Ok(())
     }
 
     /// Recovers the state from a snapshot and the WAL.
-    pub(super) fn recover(&mut self, replay: Replay, snapshots: &Snapshots) -> Result<Recovered, DiskError> {
+    pub(super) fn recover(&mut self, replay: ReplayedLog, snapshots: &Snapshots) -> Result<Recovered, DiskError> {
         let Log { journal, preparer } = self;
         wal::recover(journal, &mut || preparer.take(), replay, snapshots)
     }
@@ -91,7 +92,7 @@ pub(super) struct OsFiles {
 
 impl OsFiles {
     /// A throttled instance for background work.
-    pub(super) fn background(throttle: IoThrottle) -> OsFiles {
+    pub(super) fn with_throttle(throttle: IoThrottle) -> OsFiles {
         OsFiles {
             throttle: Some(throttle),
             ..OsFiles::default()
@@ -104,7 +105,7 @@ impl Files for OsFiles {
     type Error = DiskError;
 
     fn list(&self, dir: &Path) -> Result<Vec<PathBuf>, DiskError> {
-        files::list(dir)
+        files::list_dir(dir)
     }
 
     fn read(&self, path: &Path, limit: u64) -> Result<Vec<u8>, DiskError> {
@@ -161,7 +162,7 @@ impl Files for OsFiles {
         files::sync_dir(dir)
     }
 
-    fn salt(&self) -> Result<u64, DiskError> {
+    fn generate_salt(&self) -> Result<u64, DiskError> {
         files::random_nonzero_u64()
     }
 }

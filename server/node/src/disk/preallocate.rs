@@ -3,7 +3,7 @@
 
 use crate::disk::error::{DiskError, io_error};
 use crate::disk::log::OsFiles;
-use crate::disk::throttle::{HeldFiles, IoThrottle};
+use crate::disk::throttle::{FilesPendingDeletion, IoThrottle};
 use crate::disk::{Options, files};
 use berth_replica::wal;
 use std::collections::VecDeque;
@@ -22,7 +22,7 @@ const SPARE_SEGMENTS: usize = 1;
 const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A preallocated segment.
-type Spare = wal::SpareSegment<File>;
+type PreallocatedSegment = wal::SpareSegment<File>;
 
 /// Whether there is disk space for more writes. Cheap to query from any thread.
 #[derive(Clone, Debug)]
@@ -62,23 +62,23 @@ impl FreeSpace {
 /// Handle to the preallocation thread, which stops on drop.
 #[derive(Debug)]
 pub(super) struct SegmentPreparer {
-    shared: Arc<Shared>,
+    shared: Arc<SegmentWorker>,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct SegmentWorker {
     dir: PathBuf,
     options: Options,
     throttle: IoThrottle,
-    state: Mutex<State>,
+    state: Mutex<SegmentQueues>,
     changed: Condvar,
     free_space: FreeSpace,
 }
 
 #[derive(Debug)]
-struct State {
-    ready: VecDeque<Spare>,
+struct SegmentQueues {
+    ready: VecDeque<PreallocatedSegment>,
     next: u64,
     /// Segments to remove, oldest first.
     retired: VecDeque<PathBuf>,
@@ -93,15 +93,15 @@ impl SegmentPreparer {
         dir: &Path,
         options: &Options,
         throttle: IoThrottle,
-        ready: VecDeque<Spare>,
+        ready: VecDeque<PreallocatedSegment>,
         next: u64,
     ) -> Result<SegmentPreparer, DiskError> {
         let available = !ready.is_empty() || has_space(dir, options.segment_bytes + options.reserve_bytes)?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SegmentWorker {
             dir: dir.to_path_buf(),
             options: options.clone(),
             throttle,
-            state: Mutex::new(State {
+            state: Mutex::new(SegmentQueues {
                 ready,
                 next,
                 retired: VecDeque::new(),
@@ -132,16 +132,16 @@ impl SegmentPreparer {
     }
 
     /// Takes the next spare segment, waiting for disk space up to the configured timeout.
-    pub(super) fn take(&self) -> Result<Spare, DiskError> {
+    pub(super) fn take(&self) -> Result<PreallocatedSegment, DiskError> {
         let state = self.shared.lock();
-        self.shared.throttle.set_awaited(state.ready.is_empty());
-        let missing = |state: &mut State| state.ready.is_empty() && state.failed.is_none();
+        self.shared.throttle.set_disabled(state.ready.is_empty());
+        let missing = |state: &mut SegmentQueues| state.ready.is_empty() && state.failed.is_none();
         let waited = self
             .shared
             .changed
             .wait_timeout_while(state, self.shared.options.space_timeout, missing);
         let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        self.shared.throttle.set_awaited(false);
+        self.shared.throttle.set_disabled(false);
         if let Some(error) = state.failed.take() {
             return Err(error);
         }
@@ -157,7 +157,7 @@ impl SegmentPreparer {
     }
 
     /// Queues segments for removal in FIFO order.
-    pub(super) fn retire(&self, segments: Vec<PathBuf>) {
+    pub(super) fn queue_for_removal(&self, segments: Vec<PathBuf>) {
         self.shared.lock().retired.extend(segments);
         self.shared.changed.notify_all();
     }
@@ -166,7 +166,7 @@ impl SegmentPreparer {
 impl Drop for SegmentPreparer {
     fn drop(&mut self) {
         self.shared.lock().stop = true;
-        self.shared.throttle.set_awaited(true);
+        self.shared.throttle.set_disabled(true);
         self.shared.changed.notify_all();
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
@@ -176,20 +176,20 @@ impl Drop for SegmentPreparer {
     }
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl SegmentWorker {
+    fn lock(&self) -> MutexGuard<'_, SegmentQueues> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn run(&self) {
-        if let Err(error) = self.work() {
+        if let Err(error) = self.maintain_segments() {
             self.set_space_available(false);
             self.lock().failed = Some(error);
             self.changed.notify_all();
         }
     }
 
-    fn work(&self) -> Result<(), DiskError> {
+    fn maintain_segments(&self) -> Result<(), DiskError> {
         let mut state = self.lock();
         while !state.stop || !state.retired.is_empty() {
             let number = state.next;
@@ -198,9 +198,9 @@ impl Shared {
             drop(state);
             // Remove one segment per iteration, before allocating, since that may free the needed space.
             // Failure is fatal because segments must be removed in order.
-            retired.map_or(Ok(()), |segment| self.remove(&segment))?;
+            retired.map_or(Ok(()), |segment| self.remove_segment(&segment))?;
             let done = if wanted {
-                self.prepare(number).map(Some)
+                self.preallocate_segment(number).map(Some)
             } else {
                 self.update_space_available().map(|()| None)
             };
@@ -226,7 +226,7 @@ impl Shared {
         Ok(())
     }
 
-    fn prepare(&self, number: u64) -> Result<Spare, DiskError> {
+    fn preallocate_segment(&self, number: u64) -> Result<PreallocatedSegment, DiskError> {
         let needed = self.options.segment_bytes + self.options.reserve_bytes;
         if !has_space(&self.dir, needed)? {
             return Err(DiskError::NoSpace {
@@ -235,14 +235,14 @@ impl Shared {
         }
         // Evict the segment that the WAL has just filled from the page cache, since it is only read again on restart.
         files::drop_page_cache(&wal::path(&self.dir, number.saturating_sub(2)));
-        let system = OsFiles::background(self.throttle.clone());
+        let system = OsFiles::with_throttle(self.throttle.clone());
         wal::preallocate(&system, &self.dir, number, self.options.segment_bytes)
     }
 
-    fn remove(&self, segment: &Path) -> Result<(), DiskError> {
-        let held = HeldFiles::open(segment);
-        wal::remove(&OsFiles::default(), &self.dir, segment)?;
-        self.throttle.free(held);
+    fn remove_segment(&self, segment: &Path) -> Result<(), DiskError> {
+        let held = FilesPendingDeletion::open(segment);
+        wal::remove_segment(&OsFiles::default(), &self.dir, segment)?;
+        self.throttle.truncate_unlinked_files(held);
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use berth_store::{Restorer, Store};
 
-use crate::disk::error::{DiskError, corrupt, io_error};
+use crate::disk::error::{DiskError, corruption_error, io_error};
 use crate::disk::files;
 
 /// How long to wait for sled's threads to release a closed database's lock, which can be slow on a busy
@@ -25,7 +25,7 @@ const DATABASE_OVERHEAD_BYTES: u64 = 4 << 20;
 
 /// A snapshot up to this size is checked by restoring it. A larger one is compared chunk by chunk: a second copy of the state would
 /// double the member's memory.
-const MAX_RESTORE_CHECK_BYTES: u64 = 8 << 20;
+const MAX_VERIFY_BY_RESTORE_BYTES: u64 = 8 << 20;
 
 /// Fallback location for the database copy when the disk is full.
 const TMPFS_DIR: &str = "/dev/shm";
@@ -69,19 +69,23 @@ pub(super) fn write(snapshot: &Path, store: &Store, bytes: u64) -> Result<(), Di
     }
     {
         let db = open_database(snapshot)?;
-        for (number, chunk) in store.chunks() {
+        for (number, chunk) in store.snapshot_chunks() {
             db.insert(number, chunk).map_err(sled_error(snapshot))?;
         }
         db.flush().map_err(sled_error(snapshot))?;
     }
     // Reopening verifies that the database is readable, and makes sled create the files it writes on first open.
-    let is_same = if bytes <= MAX_RESTORE_CHECK_BYTES {
+    let is_same = if bytes <= MAX_VERIFY_BY_RESTORE_BYTES {
         read_in_place(snapshot)?.digest() == store.digest()
     } else {
-        holds_chunks(snapshot, store)?
+        database_matches_store(snapshot, store)?
     };
     if !is_same {
-        return Err(corrupt(snapshot, 0, "snapshot does not match its source state"));
+        return Err(corruption_error(
+            snapshot,
+            0,
+            "snapshot does not match its source state",
+        ));
     }
     wait_until_closed(snapshot)
 }
@@ -99,8 +103,8 @@ fn wait_until_closed(snapshot: &Path) -> Result<(), DiskError> {
 }
 
 /// Whether the database contains exactly the store's chunks.
-fn holds_chunks(snapshot: &Path, store: &Store) -> Result<bool, DiskError> {
-    let (db, mut written) = (open_database(snapshot)?, store.chunks());
+fn database_matches_store(snapshot: &Path, store: &Store) -> Result<bool, DiskError> {
+    let (db, mut written) = (open_database(snapshot)?, store.snapshot_chunks());
     for item in &*db {
         let (number, chunk) = item.map_err(sled_error(snapshot))?;
         if written
@@ -139,7 +143,7 @@ pub(super) fn read(snapshot: &Path, bytes: u64, scratch: &Path) -> Result<Store,
 
 fn copy_tree(from: &Path, to: &Path) -> Result<(), DiskError> {
     files::create_dir(to)?;
-    for path in files::list(from)? {
+    for path in files::list_dir(from)? {
         let target = to.join(path.file_name().unwrap_or_default());
         if path.is_dir() {
             copy_tree(&path, &target)?;

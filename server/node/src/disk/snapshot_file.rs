@@ -1,6 +1,6 @@
 //! Snapshots stored as one file of concatenated chunks. Writing needs no extra memory.
 
-use crate::disk::error::{DiskError, corrupt, io_error};
+use crate::disk::error::{DiskError, corruption_error, io_error};
 use crate::disk::files;
 use crate::disk::throttle::{IoThrottle, WRITE_STEP_BYTES};
 use berth_store::{CHUNK_BYTES, Restorer, Store};
@@ -16,17 +16,17 @@ const MIN_FREE_BYTES: u64 = 8 << 20;
 /// Throttling stops once the WAL has grown by this much, because entries stay in memory until the snapshot is done.
 const MAX_WAL_GROWTH_BYTES: u64 = 256 << 20;
 
-fn path(dir: &Path) -> PathBuf {
+fn chunks_file_path(dir: &Path) -> PathBuf {
     dir.join("chunks")
 }
 
 /// Writes the snapshot into a new directory and verifies it by reading it back.
 pub(super) fn write(dir: &Path, store: &Store, throttle: &IoThrottle) -> Result<(), DiskError> {
     files::create_dir(dir)?;
-    let path = path(dir);
+    let path = chunks_file_path(dir);
     let mut file = files::create(&path)?;
     let (mut job, mut length, mut crc) = (throttle.start_job(MAX_WAL_GROWTH_BYTES), 0, 0);
-    for (number, chunk) in store.chunks() {
+    for (number, chunk) in store.snapshot_chunks() {
         if u64::from_be_bytes(number).is_multiple_of(CHUNKS_PER_SYNC) {
             job.end_step(&file, &path)?;
             if files::free_bytes(dir)? < MIN_FREE_BYTES {
@@ -37,14 +37,14 @@ pub(super) fn write(dir: &Path, store: &Store, throttle: &IoThrottle) -> Result<
         (length, crc) = (length + chunk.len() as u64, crc32c::crc32c_append(crc, &chunk));
     }
     if files::checksum(&path)? != (length, crc) {
-        return Err(corrupt(&path, 0, "snapshot checksum mismatch after writing"));
+        return Err(corruption_error(&path, 0, "snapshot checksum mismatch after writing"));
     }
     Ok(())
 }
 
 /// Restores the store from a snapshot directory.
 pub(super) fn read(dir: &Path) -> Result<Store, DiskError> {
-    let path = path(dir);
+    let path = chunks_file_path(dir);
     let unreadable = |source| DiskError::Snapshot {
         path: path.clone(),
         source,

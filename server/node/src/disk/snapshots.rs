@@ -2,22 +2,22 @@
 //! name, synced, renamed, and then read-only. The newest two are kept.
 
 use crate::disk::checksummed_file::{self, ChecksummedFile};
-use crate::disk::error::{DiskError, corrupt, io_error};
-use crate::disk::throttle::{HeldFiles, IoThrottle};
+use crate::disk::error::{DiskError, corruption_error, io_error};
+use crate::disk::throttle::{FilesPendingDeletion, IoThrottle};
 use crate::disk::{files, snapshot_database, snapshot_file};
-use berth_replica::wal::{Position, RetainedSnapshots, SavedSnapshots};
+use berth_replica::wal::{LogPosition, RetainedSnapshots, SavedSnapshots};
 use berth_replica::{Membership, SnapshotMeta};
-use berth_store::{FIRST_LEVEL, Store, V3_LEVEL};
+use berth_store::{BASE_FEATURE_LEVEL, Store, V3_FEATURE_LEVEL};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Format version for a snapshot in a sled database, which all releases can read. Unknown versions are rejected.
-const DATABASE_FORMAT: u64 = 1;
+const SLED_FORMAT_VERSION: u64 = 1;
 /// Format version for a snapshot in a plain file. Used once the log contains v3 commands, which older
 /// releases cannot apply anyway, and for states above [`MAX_DATABASE_SNAPSHOT_BYTES`].
-const FILE_FORMAT: u64 = 2;
+const PLAIN_FILE_FORMAT_VERSION: u64 = 2;
 
 const MANIFEST_FORMAT_NAME: &str = "berth-snapshot";
 
@@ -33,11 +33,11 @@ const MAX_DATABASE_SNAPSHOT_BYTES: u64 = 64 << 20;
 /// A handle for the thread that writes snapshots.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshots {
-    inner: Arc<Inner>,
+    inner: Arc<SnapshotDirState>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct SnapshotDirState {
     dir: PathBuf,
     throttle: IoThrottle,
     /// Held while saving, so that only one snapshot is written at a time.
@@ -50,7 +50,7 @@ impl Snapshots {
     /// Scans the snapshot directory and removes unfinished snapshots.
     pub(super) fn open(dir: &Path, throttle: IoThrottle) -> Result<Snapshots, DiskError> {
         let mut generations = Vec::new();
-        for path in files::list(dir)? {
+        for path in files::list_dir(dir)? {
             if path.extension().is_some_and(|extension| extension == "tmp") {
                 files::remove_tree(&path)?;
             } else {
@@ -58,7 +58,7 @@ impl Snapshots {
             }
         }
         Ok(Snapshots {
-            inner: Arc::new(Inner {
+            inner: Arc::new(SnapshotDirState {
                 dir: dir.to_path_buf(),
                 throttle,
                 saving: Mutex::new(()),
@@ -69,15 +69,15 @@ impl Snapshots {
 
     /// Writes a snapshot; it is durable when this returns. Blocks, for seconds if the snapshot is large.
     pub(crate) fn save(&self, mark: &SnapshotMeta, store: &Store) -> Result<(), DiskError> {
-        let _guard = locked(&self.inner.saving);
+        let _guard = lock_ignoring_poison(&self.inner.saving);
         let position = (mark.index, mark.term);
-        if locked(&self.inner.generations).contains(position) {
+        if lock_ignoring_poison(&self.inner.generations).contains(position) {
             return Ok(());
         }
         let path = self.path(position);
         let temp_path = path.with_extension("tmp");
         files::remove_tree(&temp_path)?;
-        let built = build(&temp_path, mark, store, &self.inner.throttle);
+        let built = write_snapshot_dir(&temp_path, mark, store, &self.inner.throttle);
         if built.is_err() {
             // Free the partial snapshot's space, since the disk may be full. Leftovers are removed on the next start.
             files::remove_tree(&temp_path)?;
@@ -85,28 +85,28 @@ impl Snapshots {
         built?;
         fs::rename(&temp_path, &path).map_err(io_error(&path, "rename to"))?;
         files::sync_dir(&self.inner.dir)?;
-        let retired = locked(&self.inner.generations).publish(position);
+        let retired = lock_ignoring_poison(&self.inner.generations).add_and_prune(position);
         for position in retired {
-            self.retire(position);
+            self.delete_from_disk(position);
         }
         Ok(())
     }
 
     /// Sets whether the WAL is blocked on the snapshot being written. If not, the writer is throttled.
-    pub(crate) fn set_awaited(&self, is_awaited: bool) {
-        self.inner.throttle.set_awaited(is_awaited);
+    pub(crate) fn set_throttle_disabled(&self, is_awaited: bool) {
+        self.inner.throttle.set_disabled(is_awaited);
     }
 
     /// The first log index that must be retained.
-    pub(super) fn keep_from(&self) -> u64 {
-        locked(&self.inner.generations).first_index_to_keep()
+    pub(super) fn first_log_index_to_keep(&self) -> u64 {
+        lock_ignoring_poison(&self.inner.generations).first_index_to_keep()
     }
 
     /// Removes a snapshot, renaming it to `.tmp` first so that the next start cleans up after a crash.
-    fn retire(&self, position: Position) {
+    fn delete_from_disk(&self, position: LogPosition) {
         let path = self.path(position);
         let temp_path = path.with_extension("tmp");
-        let held = HeldFiles::open(&path);
+        let held = FilesPendingDeletion::open(&path);
         let renamed = fs::rename(&path, &temp_path).map_err(io_error(&path, "rename"));
         if let Err(error) = renamed.and_then(|()| files::remove_tree(&temp_path)) {
             tracing::warn!(
@@ -114,10 +114,10 @@ impl Snapshots {
                 "cannot remove an old snapshot"
             );
         }
-        self.inner.throttle.free(held);
+        self.inner.throttle.truncate_unlinked_files(held);
     }
 
-    fn path(&self, position: Position) -> PathBuf {
+    fn path(&self, position: LogPosition) -> PathBuf {
         self.inner.dir.join(RetainedSnapshots::format_name(position))
     }
 }
@@ -125,24 +125,24 @@ impl Snapshots {
 impl SavedSnapshots for Snapshots {
     type Error = DiskError;
 
-    fn newest_first(&self) -> Vec<Position> {
-        locked(&self.inner.generations).newest_first()
+    fn newest_first(&self) -> Vec<LogPosition> {
+        lock_ignoring_poison(&self.inner.generations).newest_first()
     }
 
-    fn load(&self, position: Position) -> Result<(SnapshotMeta, Store), DiskError> {
-        load(&self.path(position), position, false)
+    fn load(&self, position: LogPosition) -> Result<(SnapshotMeta, Store), DiskError> {
+        load_snapshot_dir(&self.path(position), position, false)
     }
 
-    fn salvage(&self, position: Position) -> Option<(SnapshotMeta, Store)> {
-        let salvaged = load(&self.path(position), position, true).ok()?;
+    fn salvage(&self, position: LogPosition) -> Option<(SnapshotMeta, Store)> {
+        let salvaged = load_snapshot_dir(&self.path(position), position, true).ok()?;
         tracing::warn!("using the snapshot anyway: its state digest matches");
         Some(salvaged)
     }
 
     /// Only the latest corrupt snapshot is kept.
-    fn quarantine(&self, position: Position) -> Result<(), DiskError> {
+    fn quarantine(&self, position: LogPosition) -> Result<(), DiskError> {
         let path = self.path(position);
-        for old in files::list(&self.inner.dir)? {
+        for old in files::list_dir(&self.inner.dir)? {
             if old.extension().is_some_and(|extension| extension == "damaged") {
                 files::remove_tree(&old)?;
             }
@@ -150,7 +150,7 @@ impl SavedSnapshots for Snapshots {
         let quarantined = path.with_extension("damaged");
         fs::rename(&path, &quarantined).map_err(io_error(&path, "quarantine"))?;
         files::sync_dir(&self.inner.dir)?;
-        locked(&self.inner.generations).remove(position);
+        lock_ignoring_poison(&self.inner.generations).remove(position);
         Ok(())
     }
 
@@ -159,12 +159,12 @@ impl SavedSnapshots for Snapshots {
     }
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Parses the index and term from a snapshot directory name; `None` for other files.
-fn parse_snapshot_position(path: &Path) -> Option<Position> {
+fn parse_snapshot_position(path: &Path) -> Option<LogPosition> {
     RetainedSnapshots::parse_name(path.file_name()?.to_str()?)
 }
 
@@ -177,24 +177,29 @@ fn database_path(generation: &Path) -> PathBuf {
 }
 
 /// The snapshot's size if it should use the database format; `None` if it should be a plain file.
-fn size_in_database(mark: &SnapshotMeta, store: &Store) -> Option<u64> {
-    if mark.level.max(store.level()) >= V3_LEVEL {
+fn size_if_sled_format(mark: &SnapshotMeta, store: &Store) -> Option<u64> {
+    if mark.level.max(store.feature_level()) >= V3_FEATURE_LEVEL {
         return None;
     }
-    store.chunks().try_fold(0, |bytes, (_, chunk)| {
+    store.snapshot_chunks().try_fold(0, |bytes, (_, chunk)| {
         Some(bytes + chunk.len() as u64).filter(|bytes| *bytes <= MAX_DATABASE_SNAPSHOT_BYTES)
     })
 }
 
 /// Writes and syncs a snapshot directory. The caller renames it and syncs the parent.
-fn build(generation: &Path, mark: &SnapshotMeta, store: &Store, throttle: &IoThrottle) -> Result<(), DiskError> {
+fn write_snapshot_dir(
+    generation: &Path,
+    mark: &SnapshotMeta,
+    store: &Store,
+    throttle: &IoThrottle,
+) -> Result<(), DiskError> {
     let snapshot = database_path(generation);
     files::create_dir(generation)?;
-    let version = match size_in_database(mark, store) {
-        Some(bytes) => snapshot_database::write(&snapshot, store, bytes).map(|()| DATABASE_FORMAT),
-        None => snapshot_file::write(&snapshot, store, throttle).map(|()| FILE_FORMAT),
+    let version = match size_if_sled_format(mark, store) {
+        Some(bytes) => snapshot_database::write(&snapshot, store, bytes).map(|()| SLED_FORMAT_VERSION),
+        None => snapshot_file::write(&snapshot, store, throttle).map(|()| PLAIN_FILE_FORMAT_VERSION),
     }?;
-    if mark.level > FIRST_LEVEL {
+    if mark.level > BASE_FEATURE_LEVEL {
         ChecksummedFile::new(FEATURE_LEVEL_FILE, FEATURE_LEVEL_FILE_VERSION)
             .add_line(FEATURE_LEVEL_FILE, mark.level)
             .write(&generation.join(FEATURE_LEVEL_FILE))?;
@@ -227,13 +232,13 @@ fn checksums(snapshot: &Path) -> Result<BTreeMap<String, (u64, u32)>, DiskError>
     let mut found = BTreeMap::new();
     let mut dirs = vec![snapshot.to_path_buf()];
     while let Some(dir) = dirs.pop() {
-        for path in files::list(&dir)? {
+        for path in files::list_dir(&dir)? {
             if path.is_dir() {
                 dirs.push(path);
                 continue;
             }
             let name = path.strip_prefix(snapshot).ok().and_then(Path::to_str);
-            let name = name.ok_or_else(|| corrupt(&path, 0, "not a file of a database"))?;
+            let name = name.ok_or_else(|| corruption_error(&path, 0, "not a file of a database"))?;
             found.insert(name.to_owned(), files::checksum(&path)?);
         }
     }
@@ -250,10 +255,11 @@ struct Manifest {
 
 fn read_manifest(path: &Path) -> Result<Manifest, DiskError> {
     let read = |version| checksummed_file::read(path, MANIFEST_FORMAT_NAME, version).map(|lines| (version, lines));
-    let (version, lines) = match read(FILE_FORMAT) {
+    let (version, lines) = match read(PLAIN_FILE_FORMAT_VERSION) {
         Err(DiskError::Version {
-            found: DATABASE_FORMAT, ..
-        }) => read(DATABASE_FORMAT),
+            found: SLED_FORMAT_VERSION,
+            ..
+        }) => read(SLED_FORMAT_VERSION),
         newest => newest,
     }?;
     let mut manifest = Manifest {
@@ -275,7 +281,7 @@ fn read_manifest(path: &Path) -> Result<Manifest, DiskError> {
             }),
             _ => None,
         };
-        read.ok_or_else(|| corrupt(path, 0, "invalid manifest line"))?;
+        read.ok_or_else(|| corruption_error(path, 0, "invalid manifest line"))?;
     }
     Ok(manifest)
 }
@@ -298,13 +304,13 @@ fn read_file_line(line: &str) -> Option<(String, (u64, u32))> {
 }
 
 /// Reads the snapshot's feature level file; 0 if it is missing.
-fn read_level(path: &Path) -> Result<u16, DiskError> {
+fn read_feature_level(path: &Path) -> Result<u16, DiskError> {
     if !path.exists() {
         return Ok(0);
     }
     let lines = checksummed_file::read(path, FEATURE_LEVEL_FILE, FEATURE_LEVEL_FILE_VERSION)?;
     let level = lines.first().and_then(|(_, level)| level.parse().ok());
-    level.ok_or_else(|| corrupt(path, 0, "missing feature level"))
+    level.ok_or_else(|| corruption_error(path, 0, "missing feature level"))
 }
 
 /// Loads a snapshot. Its files are checked against the manifest before sled opens them: corrupt files can
@@ -313,12 +319,20 @@ fn read_level(path: &Path) -> Result<u16, DiskError> {
 /// Older releases opened the database in place, which may have let sled rewrite its files. The file checksums
 /// then no longer match and only the state digest can be verified, so such a snapshot is accepted only if
 /// `is_last_resort` is set.
-fn load(generation: &Path, position: Position, is_last_resort: bool) -> Result<(SnapshotMeta, Store), DiskError> {
+fn load_snapshot_dir(
+    generation: &Path,
+    position: LogPosition,
+    is_last_resort: bool,
+) -> Result<(SnapshotMeta, Store), DiskError> {
     let mut manifest = read_manifest(&manifest_path(generation))?;
     if (manifest.mark.index, manifest.mark.term) != position {
-        return Err(corrupt(generation, 0, "manifest belongs to a different snapshot"));
+        return Err(corruption_error(
+            generation,
+            0,
+            "manifest belongs to a different snapshot",
+        ));
     }
-    manifest.mark.level = read_level(&generation.join(FEATURE_LEVEL_FILE))?;
+    manifest.mark.level = read_feature_level(&generation.join(FEATURE_LEVEL_FILE))?;
     let snapshot = database_path(generation);
     let mut found = checksums(&snapshot)?;
     let extra: Vec<String> = found
@@ -337,16 +351,24 @@ fn load(generation: &Path, position: Position, is_last_resort: bool) -> Result<(
         found.remove(name);
     }
     if found != manifest.files && !(was_rewritten && is_last_resort) {
-        return Err(corrupt(&snapshot, 0, "the checksums of its files do not match"));
+        return Err(corruption_error(
+            &snapshot,
+            0,
+            "the checksums of its files do not match",
+        ));
     }
-    let store = if manifest.version == FILE_FORMAT {
+    let store = if manifest.version == PLAIN_FILE_FORMAT_VERSION {
         snapshot_file::read(&snapshot)
     } else {
         let bytes = found.values().map(|(length, _)| length).sum();
         snapshot_database::read(&snapshot, bytes, &generation.with_extension("tmp"))
     }?;
     if store.digest() != manifest.digest {
-        return Err(corrupt(&snapshot, 0, "snapshot does not match its source state"));
+        return Err(corruption_error(
+            &snapshot,
+            0,
+            "snapshot does not match its source state",
+        ));
     }
     Ok((manifest.mark, store))
 }

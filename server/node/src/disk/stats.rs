@@ -18,7 +18,7 @@ pub(crate) struct DiskMetrics {
 
 impl DiskMetrics {
     /// Number of WAL fsyncs.
-    pub(crate) fn fsyncs(&self) -> u64 {
+    pub(crate) fn fsync_count(&self) -> u64 {
         self.fsyncs.load(Ordering::Relaxed)
     }
 
@@ -51,12 +51,12 @@ impl DiskMetrics {
         let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         self.last_fsync_us.store(micros, Ordering::Relaxed);
         self.total_fsync_us.fetch_add(micros, Ordering::Relaxed);
-        self.fsync_histogram[bucket(micros)].fetch_add(1, Ordering::Relaxed);
+        self.fsync_histogram[fsync_latency_bucket(micros)].fetch_add(1, Ordering::Relaxed);
     }
 }
 
 /// The first bucket whose upper bound is at least `micros`.
-fn bucket(micros: u64) -> usize {
+fn fsync_latency_bucket(micros: u64) -> usize {
     let millis = micros.div_ceil(1_000).max(1);
     let doublings = millis.next_power_of_two().trailing_zeros();
     usize::try_from(doublings).map_or(FSYNC_BUCKETS - 1, |at| at.min(FSYNC_BUCKETS - 1))
@@ -64,7 +64,7 @@ fn bucket(micros: u64) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::bucket;
+    use super::fsync_latency_bucket;
 
     #[test]
     fn durations_map_to_buckets() {
@@ -78,7 +78,7 @@ mod tests {
             (8_192_001, 14),
             (1 << 62, 14),
         ] {
-            assert_eq!(bucket(micros), at, "{micros}");
+            assert_eq!(fsync_latency_bucket(micros), at, "{micros}");
         }
     }
 }

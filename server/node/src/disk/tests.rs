@@ -21,38 +21,38 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// A temporary directory, removed on drop.
-struct Scratch(PathBuf);
+struct TempDataDir(PathBuf);
 
-impl Scratch {
-    fn new() -> Scratch {
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+impl TempDataDir {
+    fn new() -> TempDataDir {
+        static NEXT_TEMP_DIR_ID: AtomicU64 = AtomicU64::new(0);
+        let number = NEXT_TEMP_DIR_ID.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("berth-disk-{}-{number}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
-        Scratch(path)
+        TempDataDir(path)
     }
 
-    fn data(&self) -> PathBuf {
+    fn data_dir(&self) -> PathBuf {
         self.0.join("data")
     }
 
-    fn segment(&self, number: u64) -> PathBuf {
-        self.data().join(format!("log/{number:016x}.wal"))
+    fn segment_path(&self, number: u64) -> PathBuf {
+        self.data_dir().join(format!("log/{number:016x}.wal"))
     }
 
-    fn snapshot(&self, index: u64, term: u64) -> PathBuf {
-        self.data().join(format!("snapshots/{index:016x}-{term:016x}"))
+    fn snapshot_path(&self, index: u64, term: u64) -> PathBuf {
+        self.data_dir().join(format!("snapshots/{index:016x}-{term:016x}"))
     }
 
     fn try_open(&self) -> Result<OpenedDisk, DiskError> {
-        Disk::open_with(&self.data(), &NewMember::default(), small_options())
+        Disk::open_with(&self.data_dir(), &NewMember::default(), small_options())
     }
 
     fn open(&self) -> OpenedDisk {
         self.try_open().unwrap()
     }
 
-    fn recovered(&self) -> Recovered {
+    fn recover_state(&self) -> Recovered {
         self.open().recovered
     }
 
@@ -62,8 +62,8 @@ impl Scratch {
     }
 
     /// The sorted WAL segment numbers.
-    fn segments(&self) -> Vec<u64> {
-        let mut numbers: Vec<u64> = file_names(&self.data().join("log"))
+    fn segment_numbers(&self) -> Vec<u64> {
+        let mut numbers: Vec<u64> = file_names(&self.data_dir().join("log"))
             .iter()
             .filter_map(|name| u64::from_str_radix(name.strip_suffix(".wal")?, 16).ok())
             .collect();
@@ -72,7 +72,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for TempDataDir {
     fn drop(&mut self) {
         fs::remove_dir_all(&self.0).unwrap();
     }
@@ -115,7 +115,7 @@ fn hard_state(term: u64, vote: u64, commit: u64) -> HardState {
     HardState { term, vote, commit }
 }
 
-fn batch(entries: Vec<Entry>, hard_state: Option<HardState>) -> Persist {
+fn wal_write_batch(entries: Vec<Entry>, hard_state: Option<HardState>) -> Persist {
     Persist {
         number: 1,
         snapshot: None,
@@ -127,7 +127,7 @@ fn batch(entries: Vec<Entry>, hard_state: Option<HardState>) -> Persist {
 }
 
 fn persist(disk: &mut Disk, entries: Vec<Entry>) {
-    disk.persist(&batch(entries, None)).unwrap();
+    disk.persist(&wal_write_batch(entries, None)).unwrap();
 }
 
 fn snapshot_meta(index: u64, term: u64) -> SnapshotMeta {

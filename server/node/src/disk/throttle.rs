@@ -41,11 +41,11 @@ impl IoThrottle {
     }
 
     /// Disables throttling while the WAL is blocked on this work or is shutting down.
-    pub(super) fn set_awaited(&self, is_awaited: bool) {
+    pub(super) fn set_disabled(&self, is_awaited: bool) {
         self.is_awaited.store(is_awaited, Ordering::Relaxed);
     }
 
-    fn is_awaited(&self) -> bool {
+    fn is_disabled(&self) -> bool {
         self.is_awaited.load(Ordering::Relaxed)
     }
 
@@ -64,7 +64,7 @@ impl IoThrottle {
     pub(super) fn write_zeros(&self, file: &File, path: &Path, from: u64, to: u64) -> Result<(), DiskError> {
         let (mut job, mut at) = (self.start_job(to / ZERO_FILL_SLACK_DIVISOR), from);
         while to.saturating_sub(at) > WRITE_STEP_BYTES {
-            if job.is_urgent() {
+            if job.should_skip_throttling() {
                 // Some filesystems lack `fallocate`. The fallback write reveals whether the disk is full.
                 if rustix::fs::fallocate(file, FallocateFlags::empty(), at, to - at).is_ok() {
                     return Ok(());
@@ -79,12 +79,12 @@ impl IoThrottle {
     }
 
     /// Frees unlinked files by truncating them in steps. A file with remaining hard links is left intact.
-    pub(super) fn free(&self, removed: HeldFiles) {
+    pub(super) fn truncate_unlinked_files(&self, removed: FilesPendingDeletion) {
         let mut job = self.start_job(u64::MAX);
         for file in removed.0 {
             let unlinked = file.metadata().ok().filter(|metadata| metadata.nlink() == 0);
             let mut length = unlinked.map_or(0, |metadata| metadata.len());
-            while length > TRUNCATE_STEP_BYTES && !job.is_urgent() {
+            while length > TRUNCATE_STEP_BYTES && !job.should_skip_throttling() {
                 length -= TRUNCATE_STEP_BYTES;
                 // Closing the file frees the remainder.
                 if file.set_len(length).is_err() {
@@ -107,7 +107,7 @@ pub(super) struct ThrottledJob<'a> {
 impl ThrottledJob<'_> {
     /// Syncs and pauses after writing [`WRITE_STEP_BYTES`]. The caller must do the job's final sync.
     pub(super) fn end_step(&mut self, file: &File, path: &Path) -> Result<(), DiskError> {
-        if self.throttle.is_awaited() {
+        if self.throttle.is_disabled() {
             return Ok(());
         }
         file.sync_data().map_err(io_error(path, "sync"))?;
@@ -115,12 +115,12 @@ impl ThrottledJob<'_> {
         Ok(())
     }
 
-    fn is_urgent(&self) -> bool {
-        self.throttle.is_awaited() || self.throttle.wal_metrics.bytes_written() > self.urgent_at
+    fn should_skip_throttling(&self) -> bool {
+        self.throttle.is_disabled() || self.throttle.wal_metrics.bytes_written() > self.urgent_at
     }
 
     fn pause(&mut self) {
-        if !self.is_urgent() {
+        if !self.should_skip_throttling() {
             std::thread::sleep((self.step_started.uptime() * PAUSE_FACTOR).min(MAX_PAUSE));
         }
         self.step_started = Clock::new();
@@ -129,15 +129,18 @@ impl ThrottledJob<'_> {
 
 /// Open handles to large files about to be removed. They make the unlink fast by deferring the freeing of blocks.
 #[derive(Debug)]
-pub(super) struct HeldFiles(Vec<File>);
+pub(super) struct FilesPendingDeletion(Vec<File>);
 
-impl HeldFiles {
+impl FilesPendingDeletion {
     /// Opens a file, or all files under a directory. Files that cannot be opened are freed by the unlink instead.
-    pub(super) fn open(path: &Path) -> HeldFiles {
-        HeldFiles(match path.symlink_metadata() {
+    pub(super) fn open(path: &Path) -> FilesPendingDeletion {
+        FilesPendingDeletion(match path.symlink_metadata() {
             Ok(metadata) if metadata.is_dir() => {
-                let children = files::list(path).unwrap_or_default();
-                children.iter().flat_map(|inner| HeldFiles::open(inner).0).collect()
+                let children = files::list_dir(path).unwrap_or_default();
+                children
+                    .iter()
+                    .flat_map(|inner| FilesPendingDeletion::open(inner).0)
+                    .collect()
             }
             Ok(metadata) if metadata.is_file() && metadata.len() > TRUNCATE_STEP_BYTES => {
                 files::open(path).into_iter().collect()

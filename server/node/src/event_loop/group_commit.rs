@@ -17,15 +17,15 @@ pub(super) const MAX_POLLS: usize = 5;
 const MIN_CLIENTS: usize = 12;
 pub(super) const MAX_CLIENTS: usize = 128;
 
-/// The estimated number of concurrent writers drops by one every `BATCHES_PER_CLIENT` batches, and resets to
+/// The estimated number of concurrent writers drops by one every `LOAD_ESTIMATE_DECAY_BATCHES` batches, and resets to
 /// zero after `IDLE_RESET_MS` without a batch.
-const BATCHES_PER_CLIENT: usize = 16;
+const LOAD_ESTIMATE_DECAY_BATCHES: usize = 16;
 const IDLE_RESET_MS: Millis = 10;
 
 /// Estimates the number of concurrent writers from the recent peak of in-flight requests.
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
-    /// The estimated number of clients, multiplied by [`BATCHES_PER_CLIENT`].
+    /// The estimated number of clients, multiplied by [`LOAD_ESTIMATE_DECAY_BATCHES`].
     scaled_clients: usize,
     /// The last batch's size and completion time.
     last: (usize, Millis),
@@ -34,7 +34,7 @@ pub(super) struct GroupCommit {
 impl GroupCommit {
     /// The number of requests the next batch waits for; 0 if it does not wait.
     pub(super) fn target_batch_size(&self, now: Millis) -> usize {
-        let clients = self.scaled_clients / BATCHES_PER_CLIENT;
+        let clients = self.scaled_clients / LOAD_ESTIMATE_DECAY_BATCHES;
         if clients < MIN_CLIENTS || self.is_idle(now) {
             0
         } else {
@@ -48,7 +48,7 @@ impl GroupCommit {
         self.scaled_clients = self
             .scaled_clients
             .saturating_sub(1)
-            .max(in_flight * BATCHES_PER_CLIENT);
+            .max(in_flight * LOAD_ESTIMATE_DECAY_BATCHES);
     }
 
     /// Records the size of a completed batch.

@@ -4,14 +4,14 @@
 use crate::event_loop::EventLoop;
 use crate::membership::{ChangeOutcome, MembershipChange};
 use crate::peers::LogSpace;
-use berth_replica::{Change, Entry, Input, Message, MessageType, Millis, Role, Status};
+use berth_replica::{Entry, Input, Message, MessageType, Millis, RaftMembershipChange, Role, Status};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
 /// Context of the dummy `ReadIndex` request sent by a member that does not know the membership yet. The
 /// result is ignored, but a removed member gets a removal notice.
-const PROBE_READ_CONTEXT: [u8; 16] = [0xff; 16];
+const REMOVAL_PROBE_READ_CONTEXT: [u8; 16] = [0xff; 16];
 
 /// Retry interval for transferring leadership away from a full disk. An attempt may fail, and one second is
 /// enough for it to finish.
@@ -28,7 +28,7 @@ impl EventLoop {
         let status = self.replica.status();
         match self.prepare_change(request, &status, now) {
             Ok(change) => {
-                let id = self.new_id();
+                let id = self.next_request_id();
                 self.effects.changes.insert(id, reply_tx);
                 self.replica.queue(Input::ChangeMembers { id, change }, now);
             }
@@ -43,7 +43,7 @@ impl EventLoop {
         request: MembershipChange,
         status: &Status,
         now: Millis,
-    ) -> Result<Change, ChangeOutcome> {
+    ) -> Result<RaftMembershipChange, ChangeOutcome> {
         if status.role != Role::Leader || !status.ready || self.forwarded_writes.is_transferring(status, now) {
             return Err(ChangeOutcome::Again);
         }
@@ -67,7 +67,7 @@ impl EventLoop {
             });
         }
         let change = request.into_proposal(&members)?.ok_or(ChangeOutcome::Made)?;
-        if let Change::Remove { id } = &change {
+        if let RaftMembershipChange::Remove { id } = &change {
             self.check_quorum(*id, status)?;
         }
         Ok(change)
@@ -146,10 +146,10 @@ impl EventLoop {
         if self.effects.internal_change.is_none()
             && let Some(change) = cluster
                 .member_with_unpublished_attributes()
-                .map(Change::Update)
+                .map(RaftMembershipChange::Update)
                 .or_else(|| self.next_promotion())
         {
-            let id = self.new_id();
+            let id = self.next_request_id();
             self.effects.internal_change = Some(id);
             self.replica.queue(Input::ChangeMembers { id, change }, now);
         }
@@ -164,7 +164,7 @@ impl EventLoop {
         let leads = status.role == Role::Leader;
         let is_full = |id: &u64| self.effects.peers.is_reachable(*id) && cluster.peer_log_space(*id) == LogSpace::Full;
         let any_peer_full = || leads && self.replica.membership().voters.iter().any(is_full);
-        let possible = has_space || (self.effects.has_reserve() && !any_peer_full());
+        let possible = has_space || (self.effects.has_reserved_wal_space() && !any_peer_full());
         cluster.log_space.set(match (has_space, possible) {
             (true, _) => LogSpace::Available,
             (false, true) => LogSpace::ReserveOnly,
@@ -190,11 +190,11 @@ impl EventLoop {
     /// Whether to drop a `MsgAppend` because the local WAL is nearly full; running out of space would be
     /// fatal. Entries are dropped only if the leader has free space, and it resends them later. A leader
     /// whose own disk is full sends only small writes, which fit in the WAL's reserve.
-    pub(super) fn cannot_store(&self, message: &Message) -> bool {
+    pub(super) fn lacks_wal_space_for(&self, message: &Message) -> bool {
         message.get_msg_type() == MessageType::MsgAppend
             && !message.entries.is_empty()
             && !self.free_space.is_available()
-            && !self.effects.has_reserve()
+            && !self.effects.has_reserved_wal_space()
             && self.effects.peers.cluster().peer_log_space(message.from) == LogSpace::Available
     }
 
@@ -243,7 +243,7 @@ impl EventLoop {
 
     /// Picks the next learner to promote, round-robin. The replica rejects the promotion until the learner
     /// has caught up.
-    fn next_promotion(&mut self) -> Option<Change> {
+    fn next_promotion(&mut self) -> Option<RaftMembershipChange> {
         let is_reachable = |id: &u64| self.effects.peers.is_reachable(*id);
         let is_promotable = |id: &u64| !self.replica.store().needs_manual_promotion(*id);
         let learners: Vec<u64> = self
@@ -263,7 +263,7 @@ impl EventLoop {
         let next = learners.iter().copied().find(|id| *id > self.last_promoted);
         let id = next.or(learners.first().copied()).filter(is_reachable)?;
         self.last_promoted = id;
-        Some(Change::Promote { id })
+        Some(RaftMembershipChange::Promote { id })
     }
 
     /// Probes the other members. Otherwise a joining member that was removed before receiving the membership
@@ -274,7 +274,7 @@ impl EventLoop {
                 from: status.id,
                 to,
                 entries: vec![Entry {
-                    data: PROBE_READ_CONTEXT.to_vec().into(),
+                    data: REMOVAL_PROBE_READ_CONTEXT.to_vec().into(),
                     ..Entry::default()
                 }],
                 ..Message::default()

@@ -13,20 +13,21 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Handle {
-    pub(crate) const PLAIN_URL_ERROR: &str = "the members of a cluster of hosts have https URLs; berth join adds them";
+    pub(crate) const HTTPS_REQUIRED_ERROR: &str =
+        "the members of a cluster of hosts have https URLs; berth join adds them";
 
     /// Performs a membership change. Waits for a leader and for other changes in progress, up to the write timeout.
-    pub(crate) async fn change(&self, change: MembershipChange) -> ChangeOutcome {
+    pub(crate) async fn change_membership(&self, change: MembershipChange) -> ChangeOutcome {
         if let MembershipChange::Add { peer_urls, .. } | MembershipChange::Move { peer_urls, .. } = &change
             && self.cluster.tls.as_ref().is_some_and(|tls| tls.is_mandatory())
             && !peer_urls.iter().all(|url| url.starts_with("https://"))
         {
-            return ChangeOutcome::Unsafe(Self::PLAIN_URL_ERROR.to_owned());
+            return ChangeOutcome::Unsafe(Self::HTTPS_REQUIRED_ERROR.to_owned());
         }
         let deadline = Instant::now() + self.cluster.timeouts.change;
-        let previous_leader = self.published().status.leader;
+        let previous_leader = self.latest_state().status.leader;
         loop {
-            let status = self.published().status;
+            let status = self.latest_state().status;
             let remaining = deadline.saturating_duration_since(Instant::now());
             let outcome = match status.leader {
                 0 => ChangeOutcome::Again,
@@ -53,7 +54,7 @@ impl Handle {
     /// Waits until the change is visible on this member.
     async fn wait_until_applied(&self, change: &MembershipChange, previous_leader: u64, deadline: Instant) -> bool {
         loop {
-            let leader = self.published().status.leader;
+            let leader = self.latest_state().status.leader;
             let leader_matches = match change {
                 MembershipChange::Lead { id: Some(id) } => leader == *id,
                 MembershipChange::Lead { id: None } => leader != 0 && leader != previous_leader,

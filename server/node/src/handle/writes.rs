@@ -1,11 +1,11 @@
 //! Write admission: client writes wait here for memory before entering the event loop.
 
-use super::{AdmissionError, Handle, MAX_REQUESTS, RETRY_INTERVAL};
-use crate::budget::{ConnectionClass, Permit, Pool, WAIT_TIMEOUT};
+use super::{AdmissionError, Handle, MAX_QUEUED_REQUESTS, RETRY_INTERVAL};
+use crate::budget::{ConnectionClass, MEMORY_WAIT_TIMEOUT, Permit, Pool};
 use crate::metrics::Metrics;
 use crate::requests::{PendingReply, Request};
 use berth_replica::Reply;
-use berth_store::{HISTORY_EVENTS, Kind};
+use berth_store::{Kind, MAX_HISTORY_EVENTS};
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -15,7 +15,7 @@ const SMALL_WRITE_BYTES: usize = 16 << 10;
 
 /// Maximum concurrent writes admitted by one memory pool: half of the replica's request limit, so that small
 /// writes leave capacity for large writes and for cluster hosts.
-const MAX_WRITES: usize = MAX_REQUESTS / 2;
+const MAX_WRITES_PER_MEMORY_POOL: usize = MAX_QUEUED_REQUESTS / 2;
 
 /// Events trimmed from the v2 history per step.
 const TRIM_BATCH_EVENTS: usize = 250;
@@ -69,17 +69,17 @@ impl Handle {
         } else {
             (&budget.large_writes, budget.shares.log)
         };
-        let counted = bytes.max(pool.size / MAX_WRITES);
+        let counted = bytes.max(pool.size / MAX_WRITES_PER_MEMORY_POOL);
         let permit = if class == ConnectionClass::Host {
             Permit::default()
         } else if !self.is_snapshot_behind(max_backlog)
-            && !self.is_history_above(budget.shares.history)
+            && !self.history_exceeds_bytes(budget.shares.history)
             && let Some(permit) = pool.try_take(counted)
         {
             permit
         } else {
             Box::pin(timeout(
-                WAIT_TIMEOUT,
+                MEMORY_WAIT_TIMEOUT,
                 self.wait_for_capacity(pool, counted, max_backlog),
             ))
             .await
@@ -88,8 +88,8 @@ impl Handle {
         // Check the memory limit for keys only after acquiring the permit, so that only writes already
         // admitted can overshoot it.
         let view = &self.shared.published.load().view;
-        let is_full = class != ConnectionClass::Host && view.bytes() + bytes as u64 > budget.shares.keys
-            || matches!(kind, Kind::V3(_)) && self.shared.v3.is_full(view.v3());
+        let is_full = class != ConnectionClass::Host && view.memory_bytes() + bytes as u64 > budget.shares.keys
+            || matches!(kind, Kind::V3(_)) && self.shared.v3.is_out_of_space(view.v3());
         if is_full && view.may_grow_state(kind) {
             return Err(AdmissionError::MemoryFull);
         }
@@ -101,7 +101,7 @@ impl Handle {
         while self.is_snapshot_behind(max_backlog) {
             sleep(RETRY_INTERVAL).await;
         }
-        if self.is_history_above(self.shared.budget.shares.history) {
+        if self.history_exceeds_bytes(self.shared.budget.shares.history) {
             // Ignore a failure to trim the v2 event history: the client's write will report the underlying cause.
             self.trim_history().await;
         }
@@ -112,7 +112,7 @@ impl Handle {
         self.shared.budget.snapshot_backlog.load(Ordering::Relaxed) > max_backlog
     }
 
-    fn is_history_above(&self, bytes: usize) -> bool {
+    fn history_exceeds_bytes(&self, bytes: usize) -> bool {
         self.shared.budget.history_bytes.load(Ordering::Relaxed) > bytes
     }
 
@@ -120,8 +120,10 @@ impl Handle {
     /// of all Berth versions apply identically.
     async fn trim_history(&self) -> Option<()> {
         let _guard = self.trimming.lock().await;
-        for _ in 0..HISTORY_EVENTS / TRIM_BATCH_EVENTS {
-            if !self.is_history_above(self.shared.budget.shares.history / 2) || self.published().status.leader == 0 {
+        for _ in 0..MAX_HISTORY_EVENTS / TRIM_BATCH_EVENTS {
+            if !self.history_exceeds_bytes(self.shared.budget.shares.history / 2)
+                || self.latest_state().status.leader == 0
+            {
                 break;
             }
             let mut last = None;

@@ -2,8 +2,8 @@
 
 use http::{HeaderMap, HeaderValue, header};
 
-const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
-const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
+const ALLOWED_METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
+const ALLOWED_HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");
 
 /// The allowed CORS origins.
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ impl Cors {
 
     /// The `Access-Control-Allow-Origin` value for a request, or `None` if its origin is not allowed. With
     /// `*`, every response gets it, even without an `Origin` header.
-    pub(crate) fn origin(&self, request: &HeaderMap) -> Option<HeaderValue> {
+    pub(crate) fn allow_origin_header(&self, request: &HeaderMap) -> Option<HeaderValue> {
         if self.any {
             return Some(HeaderValue::from_static("*"));
         }
@@ -40,9 +40,9 @@ impl Cors {
 
     /// Adds the CORS headers to a response.
     pub(crate) fn add_headers(headers: &mut HeaderMap, origin: HeaderValue) {
-        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, METHODS);
+        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, ALLOWED_METHODS);
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HEADERS);
+        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, ALLOWED_HEADERS);
     }
 }
 
@@ -67,7 +67,7 @@ mod tests {
             if let Some(request_origin) = request_origin {
                 headers.insert(header::ORIGIN, HeaderValue::from_static(request_origin));
             }
-            let origin = Cors::new(&list(origins)).origin(&headers);
+            let origin = Cors::new(&list(origins)).allow_origin_header(&headers);
             assert_eq!(
                 origin,
                 expected.map(HeaderValue::from_static),

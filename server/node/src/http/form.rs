@@ -104,7 +104,7 @@ fn unescape(text: &[u8]) -> Result<Cow<'_, [u8]>, String> {
                 let digits = text.get(at + 1).copied().and_then(hex_digit_value);
                 let Some((high, low)) = digits.zip(text.get(at + 2).copied().and_then(hex_digit_value)) else {
                     let end = text.len().min(at + 3);
-                    return Err(format!("invalid URL escape {}", quoted(&text[at..end])));
+                    return Err(format!("invalid URL escape {}", quote_and_escape(&text[at..end])));
                 };
                 bytes.push(high << 4 | low);
                 at += 2;
@@ -117,7 +117,7 @@ fn unescape(text: &[u8]) -> Result<Cow<'_, [u8]>, String> {
 }
 
 /// Quotes a string, escaping unprintable bytes.
-fn quoted(text: &[u8]) -> String {
+fn quote_and_escape(text: &[u8]) -> String {
     let mut out = String::from("\"");
     for chunk in text.utf8_chunks() {
         for letter in chunk.valid().chars() {
@@ -175,24 +175,30 @@ fn check_media_type(kind: &[u8]) -> Result<(), &'static str> {
 
 /// Validates media type parameters: `; name=token` or `; name="text"`, with case-insensitively unique names.
 fn check_parameters(mut rest: &[u8]) -> Result<(), &'static str> {
-    const INVALID: &str = "mime: invalid media parameter";
+    const INVALID_PARAMETER_ERROR: &str = "mime: invalid media parameter";
     let mut names = BTreeSet::new();
     loop {
         rest = rest.trim_ascii_start();
         if rest.is_empty() {
             return Ok(());
         }
-        rest = rest.strip_prefix(b";").ok_or(INVALID)?.trim_ascii_start();
+        rest = rest
+            .strip_prefix(b";")
+            .ok_or(INVALID_PARAMETER_ERROR)?
+            .trim_ascii_start();
         if rest.is_empty() {
             return Ok(());
         }
-        let after = skip_token(rest).ok_or(INVALID)?;
+        let after = skip_token(rest).ok_or(INVALID_PARAMETER_ERROR)?;
         let name = &rest[..rest.len() - after.len()];
         rest = after.trim_ascii_start();
-        rest = rest.strip_prefix(b"=").ok_or(INVALID)?.trim_ascii_start();
+        rest = rest
+            .strip_prefix(b"=")
+            .ok_or(INVALID_PARAMETER_ERROR)?
+            .trim_ascii_start();
         rest = match rest.strip_prefix(b"\"") {
-            Some(quoted) => skip_quoted_string(quoted).ok_or(INVALID)?,
-            None => skip_token(rest).ok_or(INVALID)?,
+            Some(quoted) => skip_quoted_string(quoted).ok_or(INVALID_PARAMETER_ERROR)?,
+            None => skip_token(rest).ok_or(INVALID_PARAMETER_ERROR)?,
         };
         if !names.insert(name.to_ascii_lowercase()) {
             return Err("mime: duplicate parameter name");

@@ -35,12 +35,16 @@ impl HostWhitelist {
 
     /// Whether a `Host` header value is allowed.
     pub fn allows(&self, host_header: &[u8]) -> bool {
-        !self.is_enabled() || self.listed.iter().any(|host| host.as_bytes() == host_of(host_header))
+        !self.is_enabled()
+            || self
+                .listed
+                .iter()
+                .any(|host| host.as_bytes() == strip_port(host_header))
     }
 }
 
 /// The host part of `HOST[:PORT]`. As in Go, IPv6 brackets are stripped only if a port is present.
-fn host_of(host_header: &[u8]) -> &[u8] {
+fn strip_port(host_header: &[u8]) -> &[u8] {
     let Some(colon) = host_header.iter().rposition(|byte| *byte == b':') else {
         return host_header;
     };

@@ -10,9 +10,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 /// Plaintext bytes encrypted per non-blocking write. Limits the ciphertext buffered when the socket is full.
-const MAX_PLAIN_BYTES: usize = 16 << 10;
+const MAX_TLS_PLAINTEXT_BYTES: usize = 16 << 10;
 /// Buffer size for reading from the client while a streaming response is being sent.
-const MAX_RECEIVED_BYTES: usize = 512;
+const RECEIVE_BUFFER_BYTES: usize = 512;
 
 /// A connection that supports non-blocking writes.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {
@@ -54,7 +54,7 @@ impl Socket for TcpStream {
     async fn receive(&mut self, into: &mut BytesMut) -> io::Result<usize> {
         loop {
             self.readable().await?;
-            let mut bytes = [0; MAX_RECEIVED_BYTES];
+            let mut bytes = [0; RECEIVE_BUFFER_BYTES];
             match self.try_read(&mut bytes) {
                 Ok(count) => {
                     into.extend_from_slice(&bytes[..count]);
@@ -89,7 +89,9 @@ impl Socket for TlsStream<TcpStream> {
         // Flush first, so that rustls has buffer space for the new data.
         self.try_flush()?;
         let (_, session) = self.get_mut();
-        let taken = session.writer().write(&bytes[..bytes.len().min(MAX_PLAIN_BYTES)])?;
+        let taken = session
+            .writer()
+            .write(&bytes[..bytes.len().min(MAX_TLS_PLAINTEXT_BYTES)])?;
         match self.try_flush() {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
             Ok(()) | Err(_) => Ok(taken),
@@ -126,7 +128,7 @@ fn poll_receive(
     into: &mut BytesMut,
     context: &mut Context<'_>,
 ) -> Poll<io::Result<usize>> {
-    let mut bytes = [0; MAX_RECEIVED_BYTES];
+    let mut bytes = [0; RECEIVE_BUFFER_BYTES];
     let mut buffer = ReadBuf::new(&mut bytes);
     let polled = Pin::new(from).poll_read(context, &mut buffer);
     polled.map_ok(|()| {

@@ -1,8 +1,8 @@
 //! Connection timeouts. A request only records its current phase and a timestamp. One timer per connection
 //! checks these periodically, so no timer is set per request.
 
-use crate::backlog::{Backlog, StalledResponse};
-use crate::budget::{Account, MemoryGuard};
+use crate::backlog::{SlowReaderBacklog, StalledResponse};
+use crate::budget::{ConnectionMemory, MemoryGuard};
 use crate::clock::Clock;
 use crate::http::socket::Socket;
 use berth_wire::request_lines::{RequestLines, with_words};
@@ -28,10 +28,10 @@ pub(crate) const MIN_PROGRESS_BYTES: usize = 256 << 10;
 /// How often to recheck a connection that currently has no deadline.
 const RECHECK_INTERVAL_MS: u64 = 60_000;
 
-const IDLE: u8 = 0;
-const READING_HEADERS: u8 = 1;
-const READING_BODY: u8 = 2;
-const PROCESSING: u8 = 3;
+const PHASE_IDLE: u8 = 0;
+const PHASE_READING_HEADERS: u8 = 1;
+const PHASE_READING_BODY: u8 = 2;
+const PHASE_PROCESSING: u8 = 3;
 
 const NO_RESPONSE: u8 = 0;
 /// A response is being computed.
@@ -43,7 +43,7 @@ const RESPONSE_QUEUED: u8 = 2;
 /// the atomics just make it `Sync`.
 #[derive(Debug)]
 pub(crate) struct ConnectionState {
-    pub(crate) account: Arc<Account>,
+    pub(crate) account: Arc<ConnectionMemory>,
     clock: Clock,
     phase: AtomicU8,
     since: AtomicU64,
@@ -62,11 +62,11 @@ pub(crate) struct ConnectionState {
 }
 
 impl ConnectionState {
-    pub(crate) fn new(clock: Clock, account: Arc<Account>) -> ConnectionState {
+    pub(crate) fn new(clock: Clock, account: Arc<ConnectionMemory>) -> ConnectionState {
         ConnectionState {
             account,
             clock,
-            phase: AtomicU8::new(READING_HEADERS),
+            phase: AtomicU8::new(PHASE_READING_HEADERS),
             since: AtomicU64::new(clock.now()),
             stalled_since: AtomicU64::new(0),
             sent_since_stall: AtomicUsize::new(0),
@@ -92,7 +92,7 @@ impl ConnectionState {
     }
 
     /// The client certificate's common name. `None` unless the listener requires and has verified a certificate.
-    pub(crate) fn client_name(&self) -> Option<&Arc<str>> {
+    pub(crate) fn client_common_name(&self) -> Option<&Arc<str>> {
         self.client_name.as_ref()
     }
 
@@ -101,7 +101,7 @@ impl ConnectionState {
         if self.response_state.load(Ordering::Relaxed) == RESPONSE_PENDING {
             self.response_state.store(RESPONSE_QUEUED, Ordering::Relaxed);
         }
-        self.enter_phase(IDLE);
+        self.enter_phase(PHASE_IDLE);
     }
 
     /// Hides the client's EOF from hyper until the response is sent, so that a client that half-closes its
@@ -113,12 +113,12 @@ impl ConnectionState {
 
     /// Starts the request body timeout.
     pub(crate) fn set_reading_body(&self) {
-        self.enter_phase(READING_BODY);
+        self.enter_phase(PHASE_READING_BODY);
     }
 
     /// Records that a request is being processed, which has no timeout here.
     pub(crate) fn set_processing(&self) {
-        self.enter_phase(PROCESSING);
+        self.enter_phase(PHASE_PROCESSING);
     }
 
     /// Time until the next timeout check; `None` if the connection has timed out.
@@ -126,9 +126,9 @@ impl ConnectionState {
         let now = self.clock.now();
         let since = self.since.load(Ordering::Relaxed);
         let phase = match self.phase.load(Ordering::Relaxed) {
-            IDLE => Some(since + IDLE_TIMEOUT_MS),
-            READING_HEADERS => Some(since + HEADER_TIMEOUT_MS),
-            READING_BODY => Some(since + BODY_TIMEOUT_MS),
+            PHASE_IDLE => Some(since + IDLE_TIMEOUT_MS),
+            PHASE_READING_HEADERS => Some(since + HEADER_TIMEOUT_MS),
+            PHASE_READING_BODY => Some(since + BODY_TIMEOUT_MS),
             _ => None,
         };
         let stall = self.stalled_since.load(Ordering::Relaxed).checked_sub(1);
@@ -162,7 +162,7 @@ impl ConnectionState {
     pub(crate) fn is_evicted(
         &self,
         entry: &mut Option<(u64, StalledResponse)>,
-        backlog: &Arc<Backlog>,
+        backlog: &Arc<SlowReaderBacklog>,
         context: &mut Context<'_>,
     ) -> bool {
         let stalled = self.stalled_since.load(Ordering::Relaxed);
@@ -190,8 +190,8 @@ impl ConnectionState {
 
     /// Records that request bytes arrived.
     pub(crate) fn record_received(&self) {
-        if self.phase.load(Ordering::Relaxed) == IDLE {
-            self.enter_phase(READING_HEADERS);
+        if self.phase.load(Ordering::Relaxed) == PHASE_IDLE {
+            self.enter_phase(PHASE_READING_HEADERS);
         }
     }
 
@@ -267,7 +267,7 @@ impl<S> TrackedSocket<S> {
     }
 
     fn track_buffer_memory(&mut self, received: usize) {
-        if self.state.phase.load(Ordering::Relaxed) == IDLE {
+        if self.state.phase.load(Ordering::Relaxed) == PHASE_IDLE {
             self.request_bytes = 0;
         }
         self.request_bytes = (self.request_bytes + received).min(MAX_BUFFER_BYTES);
@@ -379,12 +379,12 @@ impl<S: Socket> AsyncWrite for TrackedSocket<S> {
 #[cfg(test)]
 mod tests {
     use super::{ConnectionState, MIN_PROGRESS_BYTES};
-    use crate::budget::{Budget, MemoryShares};
+    use crate::budget::{MemoryBudget, MemoryShares};
     use crate::clock::Clock;
 
     #[test]
     fn slow_trickle_does_not_clear_stall() {
-        let budget = std::sync::Arc::new(Budget::new(MemoryShares::new(1 << 30, 0)));
+        let budget = std::sync::Arc::new(MemoryBudget::new(MemoryShares::new(1 << 30, 0)));
         let state = ConnectionState::new(Clock::new(), budget.open_account());
         state.record_sent(Some(10));
         assert!(!state.is_stalled());

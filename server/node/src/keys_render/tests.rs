@@ -1,6 +1,6 @@
 //! Applies commands to a store and checks the rendered JSON.
 
-use super::{action_only, error, event, get_response};
+use super::{render_action_only, render_error, render_event, render_get_response};
 use crate::clock::ClockOffsets;
 use berth_store::{Action, Command, Condition, Key, Kind, Put, Store, StoreError};
 
@@ -13,14 +13,14 @@ fn put(path: &str, value: &str) -> Put {
 }
 
 /// A test store whose cluster time starts at the Unix epoch.
-struct Keys {
+struct TestStore {
     store: Store,
     times: ClockOffsets,
 }
 
-impl Keys {
-    fn new() -> Keys {
-        Keys {
+impl TestStore {
+    fn new() -> TestStore {
+        TestStore {
             store: Store::new(),
             times: ClockOffsets::zero(),
         }
@@ -33,21 +33,21 @@ impl Keys {
     fn apply_at(&mut self, cluster_ms: u64, kind: Kind) -> String {
         let applied = self.store.apply(&Command { cluster_ms, kind });
         let rendered = match &applied {
-            Ok(applied) => event(applied.event().unwrap(), self.times),
-            Err(store_error) => error(store_error),
+            Ok(applied) => render_event(applied.event().unwrap(), self.times),
+            Err(store_error) => render_error(store_error),
         };
         String::from_utf8(rendered).unwrap()
     }
 
     fn get(&self, path: &str, recursive: bool, now: u64) -> String {
         let node = self.store.view().get(&key(path), recursive).unwrap();
-        String::from_utf8(get_response(&node, self.times, now)).unwrap()
+        String::from_utf8(render_get_response(&node, self.times, now)).unwrap()
     }
 }
 
 #[test]
 fn events_include_prev_node() {
-    let mut keys = Keys::new();
+    let mut keys = TestStore::new();
     assert_eq!(
         keys.apply(Kind::Set(put("/a/b", "x"))),
         "{\"action\":\"set\",\"node\":{\"key\":\"/a/b\",\"value\":\"x\",\"modifiedIndex\":1,\"createdIndex\":1}}\n"
@@ -80,7 +80,7 @@ fn events_include_prev_node() {
 
 #[test]
 fn the_root_has_no_key_and_no_indexes() {
-    let mut keys = Keys::new();
+    let mut keys = TestStore::new();
     assert_eq!(
         keys.get("/", false, 0),
         "{\"action\":\"get\",\"node\":{\"dir\":true}}\n"
@@ -98,7 +98,7 @@ fn the_root_has_no_key_and_no_indexes() {
 
 #[test]
 fn renders_expiration_and_ttl() {
-    let mut keys = Keys::new();
+    let mut keys = TestStore::new();
     assert_eq!(
         keys.apply_at(500, Kind::Set(put("/t", "x").with_ttl(20))),
         "{\"action\":\"set\",\"node\":{\"key\":\"/t\",\"value\":\"x\",\"expiration\":\"1970-01-01T00:00:20.5Z\",\"ttl\":20,\
@@ -122,16 +122,16 @@ fn renders_expiration_and_ttl() {
 fn renders_errors_and_action_only_responses() {
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     assert_eq!(
-        text(error(&StoreError::new(300, "", 0))),
+        text(render_error(&StoreError::new(300, "", 0))),
         "{\"errorCode\":300,\"message\":\"Raft Internal Error\",\"index\":0}\n"
     );
     assert_eq!(
-        text(error(&StoreError::history_cleared(14, 5, 1013))),
+        text(render_error(&StoreError::history_cleared(14, 5, 1013))),
         "{\"errorCode\":401,\"message\":\"The event in requested index is outdated and cleared\",\
          \"cause\":\"the requested history has been cleared [14/5]\",\"index\":1013}\n"
     );
     assert_eq!(
-        text(action_only(Action::CompareAndSwap)),
+        text(render_action_only(Action::CompareAndSwap)),
         "{\"action\":\"compareAndSwap\"}\n"
     );
 }

@@ -4,9 +4,9 @@
 //! may miss recent writes.
 
 use crate::api::error::{RouteError, require_method};
-use crate::api::{App, X_ETCD_CLUSTER_ID};
+use crate::api::{AppState, X_ETCD_CLUSTER_ID};
 use crate::backup::{BackupBody, BackupHeader, secrets};
-use crate::budget::{Account, StatePin};
+use crate::budget::{ConnectionMemory, StoreVersionPin};
 use crate::metrics::Metrics;
 use axum::body::Body;
 use axum::extract::{Extension, RawQuery, State};
@@ -27,7 +27,7 @@ struct BackupStream {
     /// `None` after the last chunk.
     next: Option<NextChunk>,
     _permit: OwnedSemaphorePermit,
-    _state: StatePin,
+    _state: StoreVersionPin,
 }
 
 type NextChunk = JoinHandle<Option<(Vec<u8>, BackupBody)>>;
@@ -57,9 +57,9 @@ impl http_body::Body for BackupStream {
     }
 }
 
-pub(crate) async fn backup(
-    State(app): State<Arc<App>>,
-    Extension(account): Extension<Arc<Account>>,
+pub(crate) async fn serve_backup(
+    State(app): State<Arc<AppState>>,
+    Extension(account): Extension<Arc<ConnectionMemory>>,
     method: Method,
     RawQuery(query): RawQuery,
 ) -> Result<Response, RouteError> {
@@ -87,7 +87,7 @@ pub(crate) async fn backup(
     }
     let unavailable = |_| RouteError::Unavailable("the member is busy or shutting down");
     let mut snapshot = app.handle.snapshot().await.map_err(unavailable)?;
-    let state = account.pin(snapshot.store.view().bytes());
+    let state = account.pin_store_version(snapshot.store.view().memory_bytes());
     let id = format!("{:016x}", crate::random::random().unwrap_or_default());
     let encrypted = protect_secrets(&app, &mut snapshot.store, &id)
         .await
@@ -106,7 +106,7 @@ pub(crate) async fn backup(
         nodes: snapshot.store.view().len() as u64,
         v3_keys: snapshot.store.v3().key_count() as u64,
         revision: snapshot.store.v3().revision(),
-        taken: u64::try_from(crate::clock::wall_ms() / 1_000).unwrap_or(0),
+        taken: u64::try_from(crate::clock::unix_time_ms() / 1_000).unwrap_or(0),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
     Metrics::add(&app.handle.shared.metrics.backups, 1);
@@ -127,7 +127,7 @@ pub(crate) async fn backup(
 
 /// Removes or encrypts the secrets in the backup's copy of the store, by running [`secrets::protect_secrets`]
 /// on the blocking pool.
-async fn protect_secrets(app: &App, store: &mut Store, id: &str) -> Option<bool> {
+async fn protect_secrets(app: &AppState, store: &mut Store, id: &str) -> Option<bool> {
     let (mut copy, keys, id) = (store.clone(), app.ca_keys.clone(), id.to_owned());
     let protecting = spawn_blocking(move || (secrets::protect_secrets(&mut copy, keys.as_deref(), &id), copy));
     let (encrypted, copy) = protecting.await.ok()?;

@@ -1,16 +1,16 @@
 //! `/debug/vars`: the etcd expvars that apply here. Go's memory statistics are omitted.
 
 use crate::api::error::{RouteError, require_method};
-use crate::api::{App, role_name};
+use crate::api::{AppState, role_name};
 use crate::pages::process;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, header};
 use std::sync::Arc;
 
-pub(crate) async fn vars(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
+pub(crate) async fn serve_debug_vars(State(app): State<Arc<AppState>>, method: Method) -> Result<Response, RouteError> {
     require_method(&method, "GET")?;
-    let status = app.handle.published().status;
+    let status = app.handle.latest_state().status;
     let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
     let variables = serde_json::json!({
         "cmdline": redact_secrets(arguments),
@@ -30,7 +30,7 @@ pub(crate) async fn vars(State(app): State<Arc<App>>, method: Method) -> Result<
 
 /// This endpoint is unauthenticated, so redact credential flags, discovery URLs, and URLs with a password.
 fn redact_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
-    const HIDDEN: &str = "REDACTED";
+    const REDACTED_PLACEHOLDER: &str = "REDACTED";
     let mut follows_secret_flag = false;
     let redacted = arguments.map(|argument| {
         let (flag, value) = argument
@@ -45,9 +45,9 @@ fn redact_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
         let has_joined_value = is_flag && flag.contains(':');
         let is_value = std::mem::replace(&mut follows_secret_flag, is_secret && value.is_none());
         if is_value || has_joined_value || !is_flag && argument.contains('@') {
-            HIDDEN.to_owned()
+            REDACTED_PLACEHOLDER.to_owned()
         } else if value.is_some_and(|value| is_secret || value.contains('@')) {
-            format!("{flag}={HIDDEN}")
+            format!("{flag}={REDACTED_PLACEHOLDER}")
         } else {
             argument
         }

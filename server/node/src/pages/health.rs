@@ -1,7 +1,7 @@
 //! `/health`: checks that there is a leader, a quorum read succeeds in time, the disk accepts writes, no
 //! other cluster lists this member as its own, and the keys are within their quota and memory budget.
 
-use crate::api::App;
+use crate::api::AppState;
 use crate::api::error::{RouteError, require_method};
 use crate::budget::SMALL_REQUEST_BYTES;
 use crate::metrics::{Metrics, UNHEALTHY_REASONS};
@@ -19,7 +19,7 @@ const QUORUM_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// take tenths of a second.
 const MAX_WAL_WRITE_MS: u64 = 5_000;
 
-pub(crate) async fn health(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
+pub(crate) async fn serve_health(State(app): State<Arc<AppState>>, method: Method) -> Result<Response, RouteError> {
     require_method(&method, "GET")?;
     let metrics = &app.handle.shared.metrics;
     if let Some(reason) = unhealthy_reason(&app).await {
@@ -37,24 +37,24 @@ pub(crate) async fn health(State(app): State<Arc<App>>, method: Method) -> Resul
 }
 
 /// The first failing check, as an index into [`UNHEALTHY_REASONS`].
-async fn unhealthy_reason(app: &App) -> Option<usize> {
+async fn unhealthy_reason(app: &AppState) -> Option<usize> {
     let metrics = &app.handle.shared.metrics;
-    if app.handle.published().status.leader == 0 {
+    if app.handle.latest_state().status.leader == 0 {
         return Some(0);
     }
     if !app.handle.has_disk_space() {
         return Some(2);
     }
-    if metrics.write_ms(app.handle.clock.now()) > MAX_WAL_WRITE_MS {
+    if metrics.current_wal_write_ms(app.handle.clock.now()) > MAX_WAL_WRITE_MS {
         return Some(3);
     }
     if Metrics::get(&metrics.snapshot_failing) > 0 {
         return Some(4);
     }
-    if app.handle.cluster.is_claimed() {
+    if app.handle.cluster.is_listed_by_foreign_cluster() {
         return Some(5);
     }
-    if is_full(app) {
+    if is_store_full(app) {
         return Some(6);
     }
     let read = tokio::time::timeout(QUORUM_READ_TIMEOUT, app.handle.quorum_read()).await;
@@ -62,7 +62,7 @@ async fn unhealthy_reason(app: &App) -> Option<usize> {
 }
 
 /// Whether the store is so full that even small writes may be rejected.
-fn is_full(app: &App) -> bool {
-    let (shared, view) = (&app.handle.shared, &app.handle.published().view);
-    shared.v3.is_full(view.v3()) || view.bytes() + SMALL_REQUEST_BYTES as u64 > shared.budget.shares.keys
+fn is_store_full(app: &AppState) -> bool {
+    let (shared, view) = (&app.handle.shared, &app.handle.latest_state().view);
+    shared.v3.is_out_of_space(view.v3()) || view.memory_bytes() + SMALL_REQUEST_BYTES as u64 > shared.budget.shares.keys
 }

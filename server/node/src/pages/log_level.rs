@@ -1,6 +1,6 @@
 //! `/config/local/log`: changes the log level at runtime.
 
-use crate::api::App;
+use crate::api::AppState;
 use crate::api::error::{RouteError, require_method};
 use crate::config::LogLevel;
 use axum::body::Body;
@@ -17,7 +17,11 @@ const MAX_BODY_BYTES: usize = 1 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Accepts a body such as `{"Level":"DEBUG"}`.
-pub(crate) async fn log_level(State(app): State<Arc<App>>, method: Method, body: Body) -> Result<Response, RouteError> {
+pub(crate) async fn serve_set_log_level(
+    State(app): State<Arc<AppState>>,
+    method: Method,
+    body: Body,
+) -> Result<Response, RouteError> {
     require_method(&method, "PUT")?;
     let Some(control) = &app.set_log_level else {
         return Err(RouteError::LogLevelFixed);

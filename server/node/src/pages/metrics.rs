@@ -1,6 +1,6 @@
 //! `/metrics` in Prometheus text format: the metrics that etcd v2 dashboards expect, plus Berth's own.
 
-use crate::api::App;
+use crate::api::AppState;
 use crate::metrics::{Metrics, UNHEALTHY_REASONS};
 use crate::pages::process::ProcessStats;
 use crate::peers::PeerStats;
@@ -13,7 +13,7 @@ use http::header;
 use std::sync::Arc;
 
 /// Serves `/metrics`. Accepts any HTTP method, as etcd does.
-pub(crate) async fn metrics(State(app): State<Arc<App>>) -> Response {
+pub(crate) async fn serve_metrics(State(app): State<Arc<AppState>>) -> Response {
     // If the task fails, the process metrics default to zero.
     let process = tokio::task::spawn_blocking(ProcessStats::read)
         .await
@@ -21,7 +21,7 @@ pub(crate) async fn metrics(State(app): State<Arc<App>>) -> Response {
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], render(&app, &process)).into_response()
 }
 
-fn render(app: &App, process: &ProcessStats) -> String {
+fn render(app: &AppState, process: &ProcessStats) -> String {
     let mut page = Page::default();
     write_server_metrics(app, &mut page);
     write_wal_metrics(app, &mut page);
@@ -41,8 +41,8 @@ fn render(app: &App, process: &ProcessStats) -> String {
 }
 
 /// Server and Raft metrics.
-fn write_server_metrics(app: &App, page: &mut Page) {
-    let status = app.handle.published().status;
+fn write_server_metrics(app: &AppState, page: &mut Page) {
+    let status = app.handle.latest_state().status;
     let counters = &app.handle.shared.metrics;
     let leads = u64::from(status.role == Role::Leader);
     let has_leader = u64::from(status.leader != 0);
@@ -87,7 +87,7 @@ fn write_server_metrics(app: &App, page: &mut Page) {
 }
 
 /// WAL metrics.
-fn write_wal_metrics(app: &App, page: &mut Page) {
+fn write_wal_metrics(app: &AppState, page: &mut Page) {
     let disk = &app.handle.metrics;
     let name = "etcd_disk_wal_fsync_duration_seconds";
     page.head("histogram", name, "WAL fsync latency.");
@@ -95,7 +95,7 @@ fn write_wal_metrics(app: &App, page: &mut Page) {
 }
 
 /// Health check and disk metrics, under etcd's names and Berth's.
-fn write_health_metrics(app: &App, page: &mut Page) {
+fn write_health_metrics(app: &AppState, page: &mut Page) {
     let counters = &app.handle.shared.metrics;
     let get = Metrics::get;
     let healthy = get(&counters.healthy);
@@ -110,7 +110,11 @@ fn write_health_metrics(app: &App, page: &mut Page) {
     }
     let written = app.handle.metrics.bytes_written();
     page.gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.", written);
-    let write = seconds(counters.write_ms(app.handle.clock.now()).saturating_mul(1_000));
+    let write = seconds(
+        counters
+            .current_wal_write_ms(app.handle.clock.now())
+            .saturating_mul(1_000),
+    );
     page.gauge(
         "berth_log_write_seconds",
         "Duration of the WAL write in progress.",
@@ -146,7 +150,7 @@ fn write_health_metrics(app: &App, page: &mut Page) {
 type PeerCounter = (&'static str, &'static str, &'static str, fn(&PeerStats) -> u64);
 
 /// Peer traffic under etcd's metric names. Omitted for a single-member cluster.
-fn write_network_metrics(app: &App, page: &mut Page) {
+fn write_network_metrics(app: &AppState, page: &mut Page) {
     let links = app.handle.cluster.links();
     if links.is_empty() {
         return;
@@ -193,9 +197,9 @@ fn write_network_metrics(app: &App, page: &mut Page) {
 }
 
 /// v2 store metrics, under etcd's names.
-fn write_store_metrics(app: &App, page: &mut Page) {
+fn write_store_metrics(app: &AppState, page: &mut Page) {
     let counters = &app.handle.shared.metrics;
-    let stats = app.handle.published().view.stats();
+    let stats = app.handle.latest_state().view.stats();
     let reads = [
         ("reads_total", "Successful reads.", &counters.gets),
         ("reads_failed_total", "Failed reads.", &counters.failed_gets),
@@ -235,7 +239,7 @@ fn write_store_metrics(app: &App, page: &mut Page) {
     page.gauge("etcd_debugging_store_watchers", "Open watches.", open);
 }
 
-fn write_process_metrics(app: &App, process: &ProcessStats, page: &mut Page) {
+fn write_process_metrics(app: &AppState, process: &ProcessStats, page: &mut Page) {
     page.counter("process_cpu_seconds_total", "Total CPU time.", process.cpu_seconds);
     let started = app.started.unix_timestamp_nanos() / 1_000_000;
     page.gauge(
@@ -258,8 +262,8 @@ fn write_process_metrics(app: &App, process: &ProcessStats, page: &mut Page) {
 }
 
 /// Raft and store state, under Berth's metric names.
-fn write_berth_state_metrics(app: &App, page: &mut Page) {
-    let published = app.handle.published();
+fn write_berth_state_metrics(app: &AppState, page: &mut Page) {
+    let published = app.handle.latest_state();
     let (status, view) = (published.status, &published.view);
     let leads = u64::from(status.role == Role::Leader);
     for (name, help, value) in [
@@ -280,7 +284,7 @@ fn write_berth_state_metrics(app: &App, page: &mut Page) {
 }
 
 /// Voter status of each member.
-fn write_voter_metrics(app: &App, page: &mut Page) {
+fn write_voter_metrics(app: &AppState, page: &mut Page) {
     let membership = app.handle.cluster.membership();
     if membership.is_empty() {
         return;
@@ -298,7 +302,7 @@ fn write_voter_metrics(app: &App, page: &mut Page) {
 }
 
 /// Peer connectivity metrics. Omitted for a single-member cluster.
-fn write_peer_connectivity_metrics(app: &App, page: &mut Page) {
+fn write_peer_connectivity_metrics(app: &AppState, page: &mut Page) {
     let links = app.handle.cluster.links();
     if links.is_empty() {
         return;
@@ -324,7 +328,7 @@ fn write_peer_connectivity_metrics(app: &App, page: &mut Page) {
 }
 
 /// Request, WAL, memory and connection metrics, under Berth's names.
-fn write_berth_traffic_metrics(app: &App, page: &mut Page) {
+fn write_berth_traffic_metrics(app: &AppState, page: &mut Page) {
     let counters = &app.handle.shared.metrics;
     let disk = &app.handle.metrics;
     let get = Metrics::get;
@@ -343,7 +347,7 @@ fn write_berth_traffic_metrics(app: &App, page: &mut Page) {
             "Entries written to the log.",
             get(&counters.entries),
         ),
-        ("log_fsyncs_total", "WAL fsyncs.", disk.fsyncs()),
+        ("log_fsyncs_total", "WAL fsyncs.", disk.fsync_count()),
         ("log_bytes_total", "Bytes written to the log.", disk.bytes_written()),
         (
             "http_cut_connections_total",
@@ -367,12 +371,12 @@ fn write_berth_traffic_metrics(app: &App, page: &mut Page) {
         (
             "memory_clients_bytes",
             "Memory held for connections, requests and responses.",
-            app.handle.shared.budget.used() as u64,
+            app.handle.shared.budget.used_bytes() as u64,
         ),
         (
             "memory_keys_bytes",
             "Memory of the keys of both APIs.",
-            app.handle.published().view.bytes(),
+            app.handle.latest_state().view.memory_bytes(),
         ),
         (
             "memory_keys_limit_bytes",

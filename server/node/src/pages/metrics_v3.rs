@@ -1,22 +1,22 @@
 //! v3 API metrics, under the names that etcd dashboards and alerts expect.
 
-use crate::api::App;
+use crate::api::AppState;
 use crate::metrics::Metrics;
 use crate::v3_shared::{CallCounts, GRPC_CODE_NAMES};
 use berth_wire::prometheus::Page;
 
-pub(super) fn write_metrics(app: &App, page: &mut Page) {
+pub(super) fn write_metrics(app: &AppState, page: &mut Page) {
     write_keyspace_metrics(app, page);
     write_traffic_metrics(app, page);
     write_rpc_metrics(app, page);
 }
 
-fn write_keyspace_metrics(app: &App, page: &mut Page) {
-    let (shared, published) = (&app.handle.shared, app.handle.published());
+fn write_keyspace_metrics(app: &AppState, page: &mut Page) {
+    let (shared, published) = (&app.handle.shared, app.handle.latest_state());
     let keyspace = published.view.v3();
     let (watchers, (slow, pending)) = {
         let watches = shared.v3.watches();
-        (watches.count(), watches.backlog())
+        (watches.count(), watches.lag_counts())
     };
     let size = "Bytes of v3's keys, history and leases.";
     for (name, help, value) in [
@@ -40,7 +40,7 @@ fn write_keyspace_metrics(app: &App, page: &mut Page) {
         (
             "debugging_mvcc_compact_revision",
             "The oldest revision.",
-            keyspace.compacted().cast_unsigned(),
+            keyspace.compacted_revision().cast_unsigned(),
         ),
         ("debugging_mvcc_watcher_total", "Open v3 watches.", watchers as u64),
         (
@@ -56,7 +56,7 @@ fn write_keyspace_metrics(app: &App, page: &mut Page) {
     ] {
         page.gauge(&format!("etcd_{name}"), help, value);
     }
-    let counts = keyspace.counts();
+    let counts = keyspace.write_counts();
     for (name, help, value) in [
         ("mvcc_put_total", "Puts applied.", counts.puts),
         ("mvcc_delete_total", "Deletes applied.", counts.deletes),
@@ -80,7 +80,7 @@ fn write_keyspace_metrics(app: &App, page: &mut Page) {
     }
 }
 
-fn write_traffic_metrics(app: &App, page: &mut Page) {
+fn write_traffic_metrics(app: &AppState, page: &mut Page) {
     let counts = &app.handle.shared.v3.counts;
     for (name, help, count) in [
         ("mvcc_range_total", "Ranges read.", &counts.ranges),
@@ -102,7 +102,7 @@ fn write_traffic_metrics(app: &App, page: &mut Page) {
 }
 
 /// Per-method RPC counters, for methods called over gRPC or the JSON gateway.
-fn write_rpc_metrics(app: &App, page: &mut Page) {
+fn write_rpc_metrics(app: &AppState, page: &mut Page) {
     let Some(all) = app.handle.shared.v3.counts.calls.get() else {
         return;
     };

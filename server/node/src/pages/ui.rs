@@ -5,17 +5,17 @@ use axum::extract::Path;
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 
-const HTML: &str = "text/html; charset=utf-8";
-const SCRIPT: &str = "text/javascript; charset=utf-8";
-const STYLE: &str = "text/css; charset=utf-8";
-const SVG: &str = "image/svg+xml";
+const HTML_CONTENT_TYPE: &str = "text/html; charset=utf-8";
+const JS_CONTENT_TYPE: &str = "text/javascript; charset=utf-8";
+const CSS_CONTENT_TYPE: &str = "text/css; charset=utf-8";
+const SVG_CONTENT_TYPE: &str = "image/svg+xml";
 
 /// Content Security Policy: same-origin resources only, no conversion of strings to script or HTML, and no framing.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+const CSP_HEADER_VALUE: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
 /// An embedded static asset.
-struct File {
+struct StaticAsset {
     name: &'static str,
     kind: &'static str,
     text: &'static str,
@@ -23,52 +23,52 @@ struct File {
 
 macro_rules! files {
     ($($name:literal $kind:expr,)*) => {
-        [$(File { name: $name, kind: $kind, text: include_str!(concat!("ui/", $name)) }),*]
+        [$(StaticAsset { name: $name, kind: $kind, text: include_str!(concat!("ui/", $name)) }),*]
     };
 }
 
-const PAGE: File = File {
+const INDEX_HTML: StaticAsset = StaticAsset {
     name: "",
-    kind: HTML,
+    kind: HTML_CONTENT_TYPE,
     text: include_str!("ui/page.html"),
 };
 
 /// The assets that the UI page loads.
-const FILES: &[File] = &files! {
-    "api.js" SCRIPT,
-    "catalog.js" SCRIPT,
-    "copy.js" SCRIPT,
-    "dialog.js" SCRIPT,
-    "dom.js" SCRIPT,
-    "editor.js" SCRIPT,
-    "empty.js" SCRIPT,
-    "finder.js" SCRIPT,
-    "follow.js" SCRIPT,
-    "format.js" SCRIPT,
-    "groups.js" SCRIPT,
-    "help.js" SCRIPT,
-    "hosts.js" SCRIPT,
-    "icon.svg" SVG,
-    "instance.js" SCRIPT,
-    "keys.js" SCRIPT,
-    "lifetime.js" SCRIPT,
-    "live.js" SCRIPT,
-    "main.js" SCRIPT,
-    "members.js" SCRIPT,
-    "new-key.js" SCRIPT,
-    "panel.js" SCRIPT,
-    "route.js" SCRIPT,
-    "style.css" STYLE,
-    "tree.js" SCRIPT,
-    "trouble.js" SCRIPT,
-    "unchanged.js" SCRIPT,
-    "value.js" SCRIPT,
+const STATIC_ASSETS: &[StaticAsset] = &files! {
+    "api.js" JS_CONTENT_TYPE,
+    "catalog.js" JS_CONTENT_TYPE,
+    "copy.js" JS_CONTENT_TYPE,
+    "dialog.js" JS_CONTENT_TYPE,
+    "dom.js" JS_CONTENT_TYPE,
+    "editor.js" JS_CONTENT_TYPE,
+    "empty.js" JS_CONTENT_TYPE,
+    "finder.js" JS_CONTENT_TYPE,
+    "follow.js" JS_CONTENT_TYPE,
+    "format.js" JS_CONTENT_TYPE,
+    "groups.js" JS_CONTENT_TYPE,
+    "help.js" JS_CONTENT_TYPE,
+    "hosts.js" JS_CONTENT_TYPE,
+    "icon.svg" SVG_CONTENT_TYPE,
+    "instance.js" JS_CONTENT_TYPE,
+    "keys.js" JS_CONTENT_TYPE,
+    "lifetime.js" JS_CONTENT_TYPE,
+    "live.js" JS_CONTENT_TYPE,
+    "main.js" JS_CONTENT_TYPE,
+    "members.js" JS_CONTENT_TYPE,
+    "new-key.js" JS_CONTENT_TYPE,
+    "panel.js" JS_CONTENT_TYPE,
+    "route.js" JS_CONTENT_TYPE,
+    "style.css" CSS_CONTENT_TYPE,
+    "tree.js" JS_CONTENT_TYPE,
+    "trouble.js" JS_CONTENT_TYPE,
+    "unchanged.js" JS_CONTENT_TYPE,
+    "value.js" JS_CONTENT_TYPE,
 };
 
 /// Serves the UI's HTML. Asset URLs are relative, so it also works under a reverse proxy's path prefix.
-pub(crate) async fn page(method: Method, headers: HeaderMap) -> Result<Response, RouteError> {
+pub(crate) async fn serve_index_html(method: Method, headers: HeaderMap) -> Result<Response, RouteError> {
     require_method(&method, "GET,HEAD")?;
-    Ok(PAGE.respond(&headers))
+    Ok(INDEX_HTML.respond(&headers))
 }
 
 /// Redirects `/ui/` to `/ui`, because a trailing slash would break the relative asset URLs.
@@ -77,15 +77,19 @@ pub(crate) async fn redirect_trailing_slash(method: Method, uri: Uri) -> Respons
 }
 
 /// Serves a static asset.
-pub(crate) async fn file(Path(name): Path<String>, method: Method, headers: HeaderMap) -> Result<Response, RouteError> {
-    let Some(file) = FILES.iter().find(|file| file.name == name) else {
+pub(crate) async fn serve_asset(
+    Path(name): Path<String>,
+    method: Method,
+    headers: HeaderMap,
+) -> Result<Response, RouteError> {
+    let Some(file) = STATIC_ASSETS.iter().find(|file| file.name == name) else {
         return Ok(error::page_not_found().await);
     };
     require_method(&method, "GET,HEAD")?;
     Ok(file.respond(&headers))
 }
 
-impl File {
+impl StaticAsset {
     /// An ETag derived from the content.
     fn etag(&self) -> String {
         format!("\"{:08x}-{:x}\"", crc32c::crc32c(self.text.as_bytes()), self.text.len())
@@ -102,7 +106,7 @@ impl File {
         let fixed = [
             (header::CONTENT_TYPE, self.kind),
             (header::CACHE_CONTROL, "no-cache"),
-            (header::CONTENT_SECURITY_POLICY, POLICY),
+            (header::CONTENT_SECURITY_POLICY, CSP_HEADER_VALUE),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (header::REFERRER_POLICY, "no-referrer"),
             (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
@@ -119,18 +123,18 @@ impl File {
 
 #[cfg(test)]
 mod tests {
-    use super::{FILES, File, PAGE, SCRIPT};
+    use super::{INDEX_HTML, JS_CONTENT_TYPE, STATIC_ASSETS, StaticAsset};
     use http::{HeaderMap, HeaderValue, StatusCode, header};
 
-    fn scripts() -> impl Iterator<Item = &'static File> {
-        FILES.iter().filter(|file| file.kind == SCRIPT)
+    fn script_assets() -> impl Iterator<Item = &'static StaticAsset> {
+        STATIC_ASSETS.iter().filter(|file| file.kind == JS_CONTENT_TYPE)
     }
 
     #[test]
     fn all_referenced_assets_are_served() {
-        let is_served = |name: &str| FILES.iter().any(|file| file.name == name);
+        let is_served = |name: &str| STATIC_ASSETS.iter().any(|file| file.name == name);
         let mut imports = 0;
-        for file in scripts() {
+        for file in script_assets() {
             for name in file
                 .text
                 .split("from './")
@@ -141,8 +145,8 @@ mod tests {
                 imports += 1;
             }
         }
-        assert!(imports > FILES.len(), "only {imports} imports were found");
-        let referenced: Vec<&str> = PAGE
+        assert!(imports > STATIC_ASSETS.len(), "only {imports} imports were found");
+        let referenced: Vec<&str> = INDEX_HTML
             .text
             .split("\"ui/")
             .skip(1)
@@ -164,7 +168,7 @@ mod tests {
             "eval(",
             "localStorage",
         ];
-        for file in scripts() {
+        for file in script_assets() {
             assert!(file.text.starts_with("// "), "{} has no header comment", file.name);
             for api in forbidden {
                 assert!(!file.text.contains(api), "{}: {api}", file.name);
@@ -180,9 +184,9 @@ mod tests {
                 header::IF_NONE_MATCH,
                 HeaderValue::from_str(if_none_match).expect("a header"),
             );
-            PAGE.respond(&headers).status()
+            INDEX_HTML.respond(&headers).status()
         };
-        let tag = PAGE.etag();
+        let tag = INDEX_HTML.etag();
         for (if_none_match, status) in [
             (tag.clone(), StatusCode::NOT_MODIFIED),
             (format!("\"a\", W/{tag}"), StatusCode::NOT_MODIFIED),
@@ -191,6 +195,6 @@ mod tests {
         ] {
             assert_eq!(status_for(&if_none_match), status, "{if_none_match}");
         }
-        assert!(FILES.iter().all(|file| file.etag() != tag));
+        assert!(STATIC_ASSETS.iter().all(|file| file.etag() != tag));
     }
 }

@@ -3,7 +3,7 @@
 //! would be lost, so it serves no clients until repaired.
 
 use crate::config::InitialCluster;
-use crate::disk::ClaimMarker;
+use crate::disk::StaleDataMarker;
 use crate::peers::frame::Hello;
 use crate::peers::{Cluster, ClusterInfo, fetch_cluster_info, locked};
 use berth_replica::Millis;
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 /// Another cluster is considered to list this member for this long after one of its peers last tried to
 /// connect. Such peers retry at least once a second.
-const CLAIM_EXPIRY_MS: Millis = 10_000;
+const FOREIGN_CLAIM_EXPIRY_MS: Millis = 10_000;
 
 /// How long a member with no known peers probes the configured ones before serving clients. Live peers
 /// respond in milliseconds; slower ones are detected when they connect.
@@ -28,11 +28,11 @@ pub(crate) struct ForeignClusterClaim {
     last: Mutex<Option<Millis>>,
     /// Whether client requests are rejected because the local data is stale. Persists across restarts.
     blocks_clients: AtomicBool,
-    marker: ClaimMarker,
+    marker: StaleDataMarker,
 }
 
 /// A peer whose cluster has a different ID but lists this member as its own.
-struct Claimant {
+struct ForeignClusterPeer {
     cluster: u64,
     name: String,
     client_urls: Vec<String>,
@@ -41,7 +41,7 @@ struct Claimant {
 }
 
 impl ForeignClusterClaim {
-    pub(super) fn new(marker: ClaimMarker) -> ForeignClusterClaim {
+    pub(super) fn new(marker: StaleDataMarker) -> ForeignClusterClaim {
         let persisted = marker.read();
         if let Some(text) = &persisted {
             tracing::error!("no client is served: {}", text.trim_end());
@@ -62,15 +62,15 @@ impl Cluster {
 
     /// Whether another cluster with a quorum claims this member, because it was restored from a backup or its
     /// data directory was replaced.
-    pub(crate) fn is_claimed(&self) -> bool {
+    pub(crate) fn is_listed_by_foreign_cluster(&self) -> bool {
         let last = *locked(&self.claim.last);
         let now = self.clock.now();
-        !self.serves_clients() || last.is_some_and(|at| now.saturating_sub(at) < CLAIM_EXPIRY_MS)
+        !self.serves_clients() || last.is_some_and(|at| now.saturating_sub(at) < FOREIGN_CLAIM_EXPIRY_MS)
     }
 
     /// Records a hello from another cluster that has a quorum. Blocks on a disk write the first time.
     pub(super) fn record_foreign_hello(&self, hello: &Hello) {
-        self.record_claim(&Claimant {
+        self.record_foreign_cluster_claim(&ForeignClusterPeer {
             cluster: hello.cluster,
             name: hello.about.name.clone(),
             client_urls: hello.about.client_urls.clone(),
@@ -78,7 +78,7 @@ impl Cluster {
         });
     }
 
-    fn record_claim(&self, claimant: &Claimant) {
+    fn record_foreign_cluster_claim(&self, claimant: &ForeignClusterPeer) {
         *locked(&self.claim.last) = Some(self.clock.now());
         // If our own cluster has several members and a leader, it is live, and the caller just has the wrong URL.
         let is_live = self.is_multi_member() && self.has_leader.load(Ordering::Relaxed);
@@ -94,8 +94,8 @@ impl Cluster {
     }
 
     /// Recovery instructions for the operator.
-    fn recovery_instructions(&self, claimant: &Claimant) -> String {
-        let Claimant {
+    fn recovery_instructions(&self, claimant: &ForeignClusterPeer) -> String {
+        let ForeignClusterPeer {
             cluster,
             name,
             client_urls,
@@ -121,7 +121,7 @@ impl Cluster {
 
     /// Resumes serving clients once this member's own cluster has several members and a leader, even if
     /// another cluster listed it. Blocks if the marker file must be removed.
-    pub(super) fn clear_claim(&self) {
+    pub(super) fn clear_foreign_cluster_claim(&self) {
         if self.is_multi_member() && self.claim.blocks_clients.swap(false, Ordering::Relaxed) {
             tracing::info!("serving clients again: this member's own cluster has a quorum");
             if let Err(error) = self.claim.marker.remove() {
@@ -133,7 +133,7 @@ impl Cluster {
 
     /// Asks the configured peers whether their cluster still lists this member, if it has data but no known
     /// peers, as after a restore. Otherwise clients could read stale values before the peers connect.
-    pub(crate) async fn probe_for_claims(self: &Arc<Cluster>, initial: Option<&InitialCluster>) {
+    pub(crate) async fn probe_for_foreign_cluster(self: &Arc<Cluster>, initial: Option<&InitialCluster>) {
         let Some(initial) = initial.filter(|_| self.known_peers.is_empty()) else {
             return;
         };
@@ -161,19 +161,19 @@ impl Cluster {
         if let Ok(Some(claimant)) = timeout(PROBE_TIMEOUT, first_claim).await {
             let cluster = Arc::clone(self);
             // Wait for completion; a panic has already been logged.
-            drop(tokio::task::spawn_blocking(move || cluster.record_claim(&claimant)).await);
+            drop(tokio::task::spawn_blocking(move || cluster.record_foreign_cluster_claim(&claimant)).await);
         }
     }
 
     /// Returns the other cluster's details if `info` describes a cluster that has a leader and lists this
     /// member's peer URL.
-    fn find_claiming_cluster(&self, info: ClusterInfo) -> Option<Claimant> {
+    fn find_claiming_cluster(&self, info: ClusterInfo) -> Option<ForeignClusterPeer> {
         let is_own = |urls: &[String]| urls.iter().any(|url| self.local_member.peer_urls.contains(url));
         let (own, others): (Vec<_>, Vec<_>) = info.members.into_iter().partition(|member| is_own(&member.peer_urls));
         let claimed_id = own.first().filter(|_| info.led)?.id;
         let contact = others.into_iter().find(|member| !member.client_urls.is_empty());
         let (name, client_urls) = contact.map_or_else(Default::default, |member| (member.name, member.client_urls));
-        Some(Claimant {
+        Some(ForeignClusterPeer {
             cluster: info.cluster,
             name,
             client_urls,

@@ -1,6 +1,6 @@
 //! The cluster info request, which a joining member uses to fetch the member list.
 
-use crate::peers::frame::{self, FrameError, FrameKind, Refuse, RejectReason, VERSIONS};
+use crate::peers::frame::{self, FrameError, FrameKind, HandshakeRejected, PROTOCOL_VERSION_RANGE, RejectReason};
 use crate::peers::listener::{self, InboundError};
 use crate::peers::sender::LinkError;
 use crate::peers::wire::{self, PeerStream};
@@ -61,7 +61,7 @@ impl From<MemberInfo> for Member {
 
 /// Fetches the cluster info from a peer URL.
 pub(crate) async fn fetch_cluster_info(url: &str, tls: Option<&Arc<Tls>>) -> Result<ClusterInfo, LinkError> {
-    match timeout(REQUEST_TIMEOUT, exchange(url, tls)).await {
+    match timeout(REQUEST_TIMEOUT, request_cluster_info(url, tls)).await {
         Ok(info) => info,
         Err(_) => Err(LinkError::Timeout),
     }
@@ -90,18 +90,18 @@ pub(super) async fn discover_peer_urls(cluster: Arc<Cluster>, id: u64) {
     discovered_urls.insert(id, found);
 }
 
-async fn exchange(url: &str, tls: Option<&Arc<Tls>>) -> Result<ClusterInfo, LinkError> {
+async fn request_cluster_info(url: &str, tls: Option<&Arc<Tls>>) -> Result<ClusterInfo, LinkError> {
     let mut socket = PeerStream::connect(url, tls).await?;
     let mut bytes = Vec::new();
     let request = ClusterInfoRequest {
-        protocol: frame::Hello::protocol(),
-        versions: VERSIONS,
+        protocol: frame::Hello::protocol_name(),
+        versions: PROTOCOL_VERSION_RANGE,
     };
     frame::append_json_frame(&mut bytes, FrameKind::Question, &request);
     wire::send(&mut socket, &bytes).await?;
     let kind = frame::read(&mut socket, &mut bytes).await?;
     if kind == FrameKind::Refuse {
-        let refuse: Refuse = serde_json::from_slice(&bytes).map_err(FrameError::Document)?;
+        let refuse: HandshakeRejected = serde_json::from_slice(&bytes).map_err(FrameError::Document)?;
         return Err(LinkError::Refused(refuse.reason));
     }
     if kind != FrameKind::ClusterInfo {
@@ -118,15 +118,15 @@ pub(crate) async fn serve(
 ) -> Result<(), InboundError> {
     let request: ClusterInfoRequest = serde_json::from_slice(payload).map_err(FrameError::Document)?;
     let mut bytes = Vec::new();
-    if request.protocol != frame::Hello::protocol()
-        || request.versions.0 > VERSIONS.1
-        || request.versions.1 < VERSIONS.0
+    if request.protocol != frame::Hello::protocol_name()
+        || request.versions.0 > PROTOCOL_VERSION_RANGE.1
+        || request.versions.1 < PROTOCOL_VERSION_RANGE.0
     {
         let reason = RejectReason::Version;
-        frame::append_json_frame(&mut bytes, FrameKind::Refuse, &Refuse { reason });
+        frame::append_json_frame(&mut bytes, FrameKind::Refuse, &HandshakeRejected { reason });
         listener::write_response(socket, &bytes).await?;
         return Err(InboundError::Refused(reason));
     }
-    frame::append_json_frame(&mut bytes, FrameKind::ClusterInfo, &cluster.info());
+    frame::append_json_frame(&mut bytes, FrameKind::ClusterInfo, &cluster.info_for_joining_member());
     listener::write_response(socket, &bytes).await
 }

@@ -38,7 +38,7 @@ pub(crate) async fn send_to_leader(
             return ChangeOutcome::Again;
         }
     };
-    match timeout(limit, exchange(&mut socket, request)).await {
+    match timeout(limit, send_and_await_outcome(&mut socket, request)).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(error)) => {
             tracing::warn!(member = %format_args!("{leader:x}"), %error, "no response from the leader");
@@ -48,7 +48,7 @@ pub(crate) async fn send_to_leader(
     }
 }
 
-async fn exchange(
+async fn send_and_await_outcome(
     socket: &mut (impl AsyncRead + AsyncWrite + Unpin),
     request: &MembershipChange,
 ) -> Result<ChangeOutcome, FrameError> {

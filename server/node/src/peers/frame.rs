@@ -8,10 +8,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 /// The supported range of protocol versions. Peers negotiate the highest common one, which is also the
 /// highest [`berth_store::Kind::level`] of commands that both support.
-pub(crate) const VERSIONS: (u16, u16) = (1, 4);
+pub(crate) const PROTOCOL_VERSION_RANGE: (u16, u16) = (1, 4);
 
 /// Protocol identifier in the hello frame, to reject unrelated traffic.
-const PROTOCOL: &str = "berth-peer";
+const PROTOCOL_NAME: &str = "berth-peer";
 
 /// Size limit for a handshake frame, large enough for the longest allowed member name and URLs.
 const MAX_HELLO_BYTES: usize = 32 << 10;
@@ -20,7 +20,7 @@ const MAX_HELLO_BYTES: usize = 32 << 10;
 const MAX_MEMBERSHIP_BYTES: usize = 1 << 20;
 
 /// Size limit for rejection and failure messages.
-const MAX_TEXT_BYTES: usize = 1 << 10;
+const MAX_ERROR_MESSAGE_BYTES: usize = 1 << 10;
 
 /// Size of a frame header: length (4 bytes), checksum (4) and kind (1).
 pub(crate) const HEADER_BYTES: usize = 9;
@@ -65,7 +65,7 @@ pub(crate) enum FrameKind {
     Verdict,
 }
 
-const KINDS: [(FrameKind, u8, usize); 16] = [
+const FRAME_KIND_TABLE: [(FrameKind, u8, usize); 16] = [
     (FrameKind::Hello, 1, MAX_HELLO_BYTES),
     (FrameKind::Accept, 2, MAX_HELLO_BYTES),
     (FrameKind::Refuse, 3, MAX_HELLO_BYTES),
@@ -77,16 +77,16 @@ const KINDS: [(FrameKind, u8, usize); 16] = [
     (FrameKind::Chunk, 9, CHUNK_BYTES + 8),
     (FrameKind::End, 10, 12),
     (FrameKind::Done, 11, 0),
-    (FrameKind::Failed, 12, MAX_TEXT_BYTES),
-    (FrameKind::Question, 13, MAX_TEXT_BYTES),
+    (FrameKind::Failed, 12, MAX_ERROR_MESSAGE_BYTES),
+    (FrameKind::Question, 13, MAX_ERROR_MESSAGE_BYTES),
     (FrameKind::ClusterInfo, 14, MAX_MEMBERSHIP_BYTES),
     (FrameKind::MembershipChange, 15, MAX_HELLO_BYTES),
-    (FrameKind::Verdict, 16, MAX_TEXT_BYTES),
+    (FrameKind::Verdict, 16, MAX_ERROR_MESSAGE_BYTES),
 ];
 
 impl FrameKind {
     fn byte(self) -> u8 {
-        KINDS
+        FRAME_KIND_TABLE
             .iter()
             .find(|(kind, ..)| *kind == self)
             .map_or(0, |(_, byte, _)| *byte)
@@ -162,7 +162,7 @@ async fn read_filtered(
         payload.extend_from_slice(&header);
         return Err(FrameError::Http);
     }
-    let found = KINDS.iter().find(|(_, known, _)| *known == byte);
+    let found = FRAME_KIND_TABLE.iter().find(|(_, known, _)| *known == byte);
     let (kind, _, limit) = *found.ok_or(FrameError::Kind(byte))?;
     if !is_allowed(kind) {
         return Err(FrameError::Unexpected(kind));
@@ -245,21 +245,21 @@ pub(crate) struct Hello {
 }
 
 impl Hello {
-    pub(crate) fn protocol() -> String {
-        PROTOCOL.to_owned()
+    pub(crate) fn protocol_name() -> String {
+        PROTOCOL_NAME.to_owned()
     }
 
     /// The highest protocol version both sides support, if any.
     pub(crate) fn common_version(&self) -> Option<u16> {
-        let highest = self.versions.1.min(VERSIONS.1);
-        let is_supported = self.protocol == PROTOCOL && highest >= self.versions.0.max(VERSIONS.0);
+        let highest = self.versions.1.min(PROTOCOL_VERSION_RANGE.1);
+        let is_supported = self.protocol == PROTOCOL_NAME && highest >= self.versions.0.max(PROTOCOL_VERSION_RANGE.0);
         is_supported.then_some(highest)
     }
 }
 
 /// The response to an accepted hello.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Accept {
+pub(crate) struct HandshakeAccepted {
     pub(crate) version: u16,
     pub(crate) birth: u64,
     pub(crate) about: MemberAttributes,
@@ -285,15 +285,15 @@ pub(crate) enum RejectReason {
 
 /// The response to a rejected hello.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Refuse {
+pub(crate) struct HandshakeRejected {
     pub(crate) reason: RejectReason,
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{FrameError, FrameKind, KINDS, append_frame, read};
+    use super::{FRAME_KIND_TABLE, FrameError, FrameKind, append_frame, read};
 
-    fn read_back(bytes: &[u8]) -> Result<(FrameKind, Vec<u8>), FrameError> {
+    fn read_frame_from_bytes(bytes: &[u8]) -> Result<(FrameKind, Vec<u8>), FrameError> {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         runtime.expect("a runtime").block_on(async {
             let mut payload = Vec::new();
@@ -304,17 +304,20 @@ mod tests {
 
     #[test]
     fn frames_round_trip_and_corruption_is_detected() {
-        for (kind, _, limit) in KINDS {
+        for (kind, _, limit) in FRAME_KIND_TABLE {
             let payload = vec![7; limit.min(70_000)];
             let mut bytes = Vec::new();
             append_frame(&mut bytes, kind, &payload);
-            assert!(matches!(read_back(&bytes), Ok(found) if found == (kind, payload)));
+            assert!(matches!(read_frame_from_bytes(&bytes), Ok(found) if found == (kind, payload)));
             for at in [0, 4, 8, bytes.len() - 1] {
                 let mut damaged = bytes.clone();
                 damaged[at] ^= 0x40;
-                assert!(read_back(&damaged).is_err(), "{kind:?} with a flipped bit at {at}");
+                assert!(
+                    read_frame_from_bytes(&damaged).is_err(),
+                    "{kind:?} with a flipped bit at {at}"
+                );
             }
-            assert!(read_back(&bytes[..bytes.len() - 1]).is_err());
+            assert!(read_frame_from_bytes(&bytes[..bytes.len() - 1]).is_err());
         }
     }
 
@@ -323,7 +326,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
             .expect("a runtime");
-        for (kind, ..) in KINDS {
+        for (kind, ..) in FRAME_KIND_TABLE {
             let mut bytes = Vec::new();
             append_frame(&mut bytes, kind, &[]);
             // The frame must be rejected before any payload arrives.
@@ -344,12 +347,15 @@ mod tests {
         let mut bytes = u32::MAX.to_be_bytes().to_vec();
         bytes.extend_from_slice(&[0, 0, 0, 0, 6]);
         assert!(matches!(
-            read_back(&bytes),
+            read_frame_from_bytes(&bytes),
             Err(FrameError::Size {
                 kind: FrameKind::Message,
                 ..
             })
         ));
-        assert!(matches!(read_back(b"GET / HTTP/1.1\r\n"), Err(FrameError::Http)));
+        assert!(matches!(
+            read_frame_from_bytes(b"GET / HTTP/1.1\r\n"),
+            Err(FrameError::Http)
+        ));
     }
 }

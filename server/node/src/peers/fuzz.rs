@@ -2,10 +2,11 @@
 //! that never arrive, and no incomplete frames accepted.
 
 use crate::membership::{ChangeOutcome, MembershipChange};
-use crate::mutate::{Mutator, Naming, Noise, ROUNDS, corpus, rounds};
+use crate::mutate::{FuzzRng, Mutator, PrintInputOnPanic, ROUNDS, corpus, rounds};
 use crate::peers::cluster_info::{ClusterInfo, ClusterInfoRequest};
 use crate::peers::frame::{
-    self, Accept, FrameError, FrameKind, HEADER_BYTES, Hello, MemberAttributes, Refuse, RejectReason, StreamKind,
+    self, FrameError, FrameKind, HEADER_BYTES, HandshakeAccepted, HandshakeRejected, Hello, MemberAttributes,
+    RejectReason, StreamKind,
 };
 use berth_replica::decode_message;
 use std::io;
@@ -14,7 +15,7 @@ use std::io;
 const ALLOCATION_STEP_BYTES: usize = 64 << 10;
 const MAX_INPUT_BYTES: usize = 4 << 10;
 
-const DICTIONARY: &[&[u8]] = &[
+const FUZZ_DICTIONARY: &[&[u8]] = &[
     b"\x00\x00\x00\x00",
     b"\xff\xff\xff\xff",
     b"\x00\x00\x10\x00",
@@ -61,14 +62,14 @@ fn encode_frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-fn examples() -> Vec<Vec<u8>> {
+fn sample_frames() -> Vec<Vec<u8>> {
     let about = MemberAttributes {
         name: "a".to_owned(),
         peer_urls: vec!["http://127.0.0.1:2380".to_owned()],
         client_urls: Vec::new(),
     };
     let hello = Hello {
-        protocol: Hello::protocol(),
+        protocol: Hello::protocol_name(),
         versions: (1, 1),
         cluster: 7,
         from: 2,
@@ -78,20 +79,20 @@ fn examples() -> Vec<Vec<u8>> {
         about: about.clone(),
         led: true,
     };
-    let accept = Accept {
+    let accept = HandshakeAccepted {
         version: 1,
         birth: 6,
         about,
     };
     let request = ClusterInfoRequest {
-        protocol: Hello::protocol(),
+        protocol: Hello::protocol_name(),
         versions: (1, 1),
     };
     let reason = RejectReason::Busy;
     let mut all = vec![Vec::new(); 7];
     frame::append_json_frame(&mut all[0], FrameKind::Hello, &hello);
     frame::append_json_frame(&mut all[1], FrameKind::Accept, &accept);
-    frame::append_json_frame(&mut all[2], FrameKind::Refuse, &Refuse { reason });
+    frame::append_json_frame(&mut all[2], FrameKind::Refuse, &HandshakeRejected { reason });
     frame::append_json_frame(&mut all[3], FrameKind::Question, &request);
     frame::append_json_frame(&mut all[4], FrameKind::Verdict, &ChangeOutcome::Made);
     frame::append_frame(&mut all[5], FrameKind::Ping, &[1; 8]);
@@ -106,8 +107,8 @@ fn payload_decodes(kind: FrameKind, payload: &[u8]) -> bool {
             let negotiated = hello.common_version();
             negotiated.is_none_or(|version| version == 1)
         }),
-        FrameKind::Accept => serde_json::from_slice::<Accept>(payload).is_ok(),
-        FrameKind::Refuse => serde_json::from_slice::<Refuse>(payload).is_ok(),
+        FrameKind::Accept => serde_json::from_slice::<HandshakeAccepted>(payload).is_ok(),
+        FrameKind::Refuse => serde_json::from_slice::<HandshakeRejected>(payload).is_ok(),
         FrameKind::Question => serde_json::from_slice::<ClusterInfoRequest>(payload).is_ok(),
         FrameKind::ClusterInfo => serde_json::from_slice::<ClusterInfo>(payload).is_ok(),
         FrameKind::MembershipChange => serde_json::from_slice::<MembershipChange>(payload).is_ok(),
@@ -158,11 +159,11 @@ fn read_all(runtime: &tokio::runtime::Runtime, input: &[u8]) -> (u64, u64) {
 }
 
 /// Usually recomputes the checksum, so that the fuzzer reaches the payload decoders.
-fn maybe_fix_checksum(rng: &mut Noise, mut input: Vec<u8>) -> Vec<u8> {
-    if input.len() < HEADER_BYTES || rng.once_in(3) {
+fn maybe_fix_checksum(rng: &mut FuzzRng, mut input: Vec<u8>) -> Vec<u8> {
+    if input.len() < HEADER_BYTES || rng.one_in(3) {
         return input;
     }
-    let kind = if rng.once_in(4) {
+    let kind = if rng.one_in(4) {
         1 + rng.byte() % 17
     } else {
         input[HEADER_BYTES - 1]
@@ -180,12 +181,12 @@ fn frame_reader_never_panics_or_accepts_invalid_frames() {
         let bad = name.starts_with("bad-");
         assert_eq!((complete > 0, decoded > 0), (!bad, !bad), "{name}");
     }
-    let mut inputs = Mutator::new("frame", examples(), DICTIONARY, MAX_INPUT_BYTES);
+    let mut inputs = Mutator::new("frame", sample_frames(), FUZZ_DICTIONARY, MAX_INPUT_BYTES);
     let (mut complete, mut decoded) = (0, 0);
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let input = maybe_fix_checksum(&mut inputs.noise, input);
-        let _report_on_panic = Naming { round, input: &input };
+        let input = maybe_fix_checksum(&mut inputs.rng, input);
+        let _report_on_panic = PrintInputOnPanic { round, input: &input };
         let (more, newly_decoded) = read_all(&runtime, &input);
         complete += more;
         decoded += newly_decoded;

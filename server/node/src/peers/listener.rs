@@ -3,7 +3,8 @@
 use crate::host_access::HostAccess;
 use crate::listen::BoundListener;
 use crate::peers::frame::{
-    self, Accept, FrameError, FrameKind, Hello, MemberAttributes, Refuse, RejectReason, StreamKind,
+    self, FrameError, FrameKind, HandshakeAccepted, HandshakeRejected, Hello, MemberAttributes, RejectReason,
+    StreamKind,
 };
 use crate::peers::wire::{self, PeerStream};
 use crate::peers::{Cluster, LogSpace, cluster_info, forward_change, http, locked, snapshot};
@@ -40,9 +41,9 @@ const QUOTA_UNIT_BYTES: usize = 1 << 10;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Maximum entries in the table of per-peer receive quotas, which persist across reconnects. The table is
 /// cleared on overflow.
-const MAX_QUOTAS: usize = 64;
+const MAX_PEER_QUOTA_ENTRIES: usize = 64;
 /// Maximum peers whose last rejection is remembered to deduplicate logs. The table is cleared on overflow.
-const MAX_REJECTIONS: usize = 256;
+const MAX_REMEMBERED_REJECTIONS: usize = 256;
 
 /// Handle for shutting down the peer server.
 #[derive(Debug)]
@@ -200,7 +201,7 @@ async fn read_hello(socket: TcpStream, port: &PeerServer) -> Result<Option<(Peer
         && access.is_removed(&host)
     {
         let (mut frame, reason) = (Vec::new(), RejectReason::Removed);
-        frame::append_json_frame(&mut frame, FrameKind::Refuse, &Refuse { reason });
+        frame::append_json_frame(&mut frame, FrameKind::Refuse, &HandshakeRejected { reason });
         write_response(&mut socket, &frame).await?;
         return Err(InboundError::Refused(reason));
     }
@@ -253,7 +254,7 @@ async fn serve_member(mut socket: PeerStream, port: &PeerServer, hello: Hello) -
     match validated.unwrap_or(Err(RejectReason::Busy)) {
         Ok(version) => {
             locked(&port.rejections).remove(&from);
-            let accept = Accept {
+            let accept = HandshakeAccepted {
                 version,
                 birth: port.cluster.data_dir_id,
                 about: MemberAttributes::from_member(&port.cluster.local_member),
@@ -263,7 +264,7 @@ async fn serve_member(mut socket: PeerStream, port: &PeerServer, hello: Hello) -
         }
         Err(reason) => {
             port.log_rejection(from, reason);
-            frame::append_json_frame(&mut payload, FrameKind::Refuse, &Refuse { reason });
+            frame::append_json_frame(&mut payload, FrameKind::Refuse, &HandshakeRejected { reason });
             write_response(&mut socket, &payload).await?;
             return Err(InboundError::Refused(reason));
         }
@@ -271,7 +272,7 @@ async fn serve_member(mut socket: PeerStream, port: &PeerServer, hello: Hello) -
     match stream {
         StreamKind::Control | StreamKind::Bulk => {
             let quota = port.quota(from, stream == StreamKind::Bulk);
-            receive(socket, port, from, &quota).await
+            receive_messages(socket, port, from, &quota).await
         }
         StreamKind::Snapshot => snapshot::receive(socket, &port.cluster, &port.snapshots, from).await,
         StreamKind::MembershipChange => forward_change::serve(&mut socket, &port.cluster).await,
@@ -281,7 +282,7 @@ async fn serve_member(mut socket: PeerStream, port: &PeerServer, hello: Hello) -
 impl PeerServer {
     fn quota(&self, from: u64, bulk: bool) -> Arc<Semaphore> {
         let mut quotas = locked(&self.quotas);
-        if quotas.len() >= MAX_QUOTAS && !quotas.contains_key(&(from, bulk)) {
+        if quotas.len() >= MAX_PEER_QUOTA_ENTRIES && !quotas.contains_key(&(from, bulk)) {
             quotas.clear();
         }
         let quota = quotas.entry((from, bulk));
@@ -291,7 +292,7 @@ impl PeerServer {
     /// Logs a rejected handshake unless the reason repeats.
     fn log_rejection(&self, from: u64, reason: RejectReason) {
         let mut rejections = locked(&self.rejections);
-        if rejections.len() >= MAX_REJECTIONS {
+        if rejections.len() >= MAX_REMEMBERED_REJECTIONS {
             rejections.clear();
         }
         if rejections.insert(from, reason) != Some(reason) {
@@ -312,7 +313,12 @@ pub(crate) fn decode_peer_message(cluster: &Cluster, from: u64, payload: &[u8]) 
 }
 
 /// Receives messages until the connection closes.
-async fn receive(socket: PeerStream, port: &PeerServer, from: u64, quota: &Arc<Semaphore>) -> Result<(), InboundError> {
+async fn receive_messages(
+    socket: PeerStream,
+    port: &PeerServer,
+    from: u64,
+    quota: &Arc<Semaphore>,
+) -> Result<(), InboundError> {
     let mut socket = BufReader::new(socket);
     let cluster = &port.cluster;
     let _open = cluster.inbound.register(from);
@@ -325,7 +331,7 @@ async fn receive(socket: PeerStream, port: &PeerServer, from: u64, quota: &Arc<S
             link.record_received(payload.len() + frame::HEADER_BYTES);
         }
         if kind == FrameKind::Ping {
-            if cluster.is_released(from) {
+            if cluster.is_removal_final(from) {
                 // Close the connection; the peer learns of its removal when it reconnects.
                 return Err(InboundError::Refused(RejectReason::Removed));
             }

@@ -90,7 +90,7 @@ impl Outbox {
     }
 
     /// Notifies the peer of its removal.
-    pub(crate) fn send_removed(&self) -> Result<(), EnqueueError> {
+    pub(crate) fn send_removal_notice(&self) -> Result<(), EnqueueError> {
         let mut direct_socket = locked(&self.direct_socket);
         *direct_socket = None;
         self.queue.try_send(Outgoing::Removed).map_err(|_| EnqueueError)

@@ -1,7 +1,9 @@
 //! An outbound peer connection: connects, sends messages, checks liveness and reconnects.
 
-use crate::clock::wall_ms;
-use crate::peers::frame::{self, Accept, FrameError, FrameKind, Refuse, RejectReason, StreamKind, VERSIONS};
+use crate::clock::unix_time_ms;
+use crate::peers::frame::{
+    self, FrameError, FrameKind, HandshakeAccepted, HandshakeRejected, PROTOCOL_VERSION_RANGE, RejectReason, StreamKind,
+};
 use crate::peers::outbox::{OutboxReceiver, Outgoing};
 use crate::peers::wire::{self, PeerStream};
 use crate::peers::{Cluster, Link, cluster_info, locked, log_space};
@@ -30,7 +32,7 @@ const PING_INTERVAL: Duration = Duration::from_millis(500);
 const PONG_TIMEOUT: Duration = Duration::from_secs(2);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Queued messages are batched into one write up to this size.
-const BATCH_BYTES: usize = 256 << 10;
+const MAX_WRITE_BATCH_BYTES: usize = 256 << 10;
 /// Buffer capacity retained between batches.
 const RETAINED_BUFFER_BYTES: usize = 512 << 10;
 
@@ -200,18 +202,18 @@ async fn handshake(
     stream: StreamKind,
 ) -> Result<PeerStream, LinkError> {
     let mut bytes = Vec::new();
-    frame::append_json_frame(&mut bytes, FrameKind::Hello, &cluster.hello(id, stream));
+    frame::append_json_frame(&mut bytes, FrameKind::Hello, &cluster.build_hello(id, stream));
     wire::send(&mut socket, &bytes).await?;
     let kind = frame::read(&mut socket, &mut bytes).await?;
     if kind == FrameKind::Refuse {
-        let refuse: Refuse = serde_json::from_slice(&bytes).map_err(FrameError::Document)?;
+        let refuse: HandshakeRejected = serde_json::from_slice(&bytes).map_err(FrameError::Document)?;
         return Err(LinkError::Refused(refuse.reason));
     }
     if kind != FrameKind::Accept {
         return Err(FrameError::Unexpected(kind).into());
     }
-    let accept: Accept = serde_json::from_slice(&bytes).map_err(FrameError::Document)?;
-    if accept.version < VERSIONS.0 || accept.version > VERSIONS.1 {
+    let accept: HandshakeAccepted = serde_json::from_slice(&bytes).map_err(FrameError::Document)?;
+    if accept.version < PROTOCOL_VERSION_RANGE.0 || accept.version > PROTOCOL_VERSION_RANGE.1 {
         return Err(LinkError::RejectedLocally(RejectReason::Version));
     }
     let cluster = Arc::clone(cluster);
@@ -265,19 +267,19 @@ pub(super) async fn write_loop(
                 None => return Ok(()),
             },
             _ = pings.tick() => {
-                let now = micros(origin.elapsed());
-                if now.saturating_sub(last_pong.load(Ordering::Relaxed)) > micros(PONG_TIMEOUT) {
+                let now = duration_to_micros(origin.elapsed());
+                if now.saturating_sub(last_pong.load(Ordering::Relaxed)) > duration_to_micros(PONG_TIMEOUT) {
                     return Err(LinkError::Timeout);
                 }
                 ping = Some(now);
-                pings.reset_after(until_next_ping(wall_ms()));
+                pings.reset_after(until_next_ping(unix_time_ms()));
             }
             joined = &mut pong_reader.0 => {
                 return Err(joined.map_or(LinkError::Timeout, LinkError::Frame));
             }
         }
         outbox_rx.disable_direct_writes();
-        while bytes.len() < BATCH_BYTES
+        while bytes.len() < MAX_WRITE_BATCH_BYTES
             && let Some(outgoing) = outbox_rx.try_recv()
         {
             encode_outgoing(&mut bytes, link, &outgoing);
@@ -335,7 +337,7 @@ async fn read_pongs(
     loop {
         match frame::read(&mut reader, &mut payload).await {
             Ok(FrameKind::Pong) => {
-                let now = micros(origin.elapsed());
+                let now = duration_to_micros(origin.elapsed());
                 last_pong.store(now, Ordering::Relaxed);
                 if let (StreamKind::Control, Ok(sent)) = (stream, payload.as_slice().try_into()) {
                     let took = now.saturating_sub(log_space::ping_timestamp(u64::from_be_bytes(sent)));
@@ -348,6 +350,6 @@ async fn read_pongs(
     }
 }
 
-fn micros(time: Duration) -> u64 {
+fn duration_to_micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

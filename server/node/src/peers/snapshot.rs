@@ -22,7 +22,7 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the receiver to finish restoring the snapshot and acknowledge it.
 const ACK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Chunks are batched into writes of this size.
-const BATCH_BYTES: usize = 256 << 10;
+const WRITE_BATCH_BYTES: usize = 256 << 10;
 /// Maximum accepted snapshot size: the current state and the received one must both fit in memory.
 const MAX_SNAPSHOT_BYTES: u64 = 8 << 30;
 
@@ -65,7 +65,7 @@ async fn transfer(cluster: &Arc<Cluster>, link: &Link, message: &Message, store:
     frame::append_frame(&mut bytes, FrameKind::Snapshot, &encode_message(message));
     let (mut count, mut sum, mut total) = (0_u64, 0_u32, 0_u64);
     let mut payload = Vec::new();
-    for (number, chunk) in store.chunks() {
+    for (number, chunk) in store.snapshot_chunks() {
         payload.clear();
         payload.extend_from_slice(&number);
         payload.extend_from_slice(&chunk);
@@ -73,8 +73,8 @@ async fn transfer(cluster: &Arc<Cluster>, link: &Link, message: &Message, store:
         count += 1;
         total += chunk.len() as u64;
         frame::append_frame(&mut bytes, FrameKind::Chunk, &payload);
-        if bytes.len() >= BATCH_BYTES {
-            write(&mut socket, &bytes).await?;
+        if bytes.len() >= WRITE_BATCH_BYTES {
+            write_with_timeout(&mut socket, &bytes).await?;
             link.record_sent(bytes.len());
             bytes.clear();
         }
@@ -83,7 +83,7 @@ async fn transfer(cluster: &Arc<Cluster>, link: &Link, message: &Message, store:
     payload.extend_from_slice(&count.to_be_bytes());
     payload.extend_from_slice(&sum.to_be_bytes());
     frame::append_frame(&mut bytes, FrameKind::End, &payload);
-    write(&mut socket, &bytes).await?;
+    write_with_timeout(&mut socket, &bytes).await?;
     let kind = match timeout(ACK_TIMEOUT, frame::read(&mut socket, &mut bytes)).await {
         Ok(read) => read?,
         Err(_) => return Err(LinkError::Timeout),
@@ -97,7 +97,7 @@ async fn transfer(cluster: &Arc<Cluster>, link: &Link, message: &Message, store:
     }
 }
 
-async fn write(socket: &mut PeerStream, bytes: &[u8]) -> Result<(), LinkError> {
+async fn write_with_timeout(socket: &mut PeerStream, bytes: &[u8]) -> Result<(), LinkError> {
     match timeout(WRITE_TIMEOUT, wire::send(socket, bytes)).await {
         Ok(written) => Ok(written?),
         Err(_) => Err(LinkError::Timeout),

@@ -46,7 +46,7 @@ impl PeerStats {
         self.squares += (millis - before) * (millis - self.average);
     }
 
-    pub(crate) fn deviation(&self) -> f64 {
+    pub(crate) fn round_trip_std_dev(&self) -> f64 {
         (self.squares / count_to_f64(self.samples.max(1))).sqrt()
     }
 }

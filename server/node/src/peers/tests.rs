@@ -53,7 +53,7 @@ fn cluster(dir: &TempDir) -> Arc<Cluster> {
 
 fn hello(change: impl FnOnce(&mut Hello)) -> Hello {
     let mut hello = Hello {
-        protocol: Hello::protocol(),
+        protocol: Hello::protocol_name(),
         versions: (1, 9),
         cluster: 7,
         from: 2,
@@ -96,19 +96,19 @@ fn only_foreign_cluster_with_leader_can_claim_member() {
     let validate = |change: fn(&mut Hello)| cluster.validate_hello(hello(change));
     assert_eq!(validate(|hello| hello.led = true), Ok(4));
     assert_eq!(validate(|hello| hello.cluster = 8), Err(RejectReason::Cluster));
-    assert!(!cluster.is_claimed());
+    assert!(!cluster.is_listed_by_foreign_cluster());
     assert_eq!(
         validate(|hello| (hello.cluster, hello.led) = (8, true)),
         Err(RejectReason::Cluster)
     );
-    assert!(cluster.is_claimed() && !cluster.serves_clients());
+    assert!(cluster.is_listed_by_foreign_cluster() && !cluster.serves_clients());
     // Once the member's own cluster has a leader, a handshake from another cluster is treated as a
     // misconfigured URL, and clients are still served.
     cluster.on_leader_change(true);
     assert!(cluster.serves_clients());
     validate(|hello| (hello.cluster, hello.led) = (8, true)).expect_err("another cluster");
     assert!(cluster.serves_clients());
-    assert!(cluster.hello(2, StreamKind::Bulk).led);
+    assert!(cluster.build_hello(2, StreamKind::Bulk).led);
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn undeliverable_messages_are_dropped_and_peer_reported_unreachable() {
 /// The socket fills up repeatedly, which exercises direct, partial and queued writes.
 #[test]
 fn messages_to_slow_peer_arrive_intact_and_in_order() {
-    const MESSAGES: u64 = 3_000;
+    const MESSAGE_COUNT: u64 = 3_000;
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = cluster(&dir);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
@@ -248,7 +248,7 @@ fn messages_to_slow_peer_arrive_intact_and_in_order() {
         let mut socket = BufReader::new(receiver);
         let (mut payload, mut pong) = (Vec::new(), Vec::new());
         let mut next = 0;
-        while next < MESSAGES {
+        while next < MESSAGE_COUNT {
             let kind = frame::read(&mut socket, &mut payload).await.expect("a frame");
             if kind == FrameKind::Ping {
                 pong.clear();
@@ -261,7 +261,7 @@ fn messages_to_slow_peer_arrive_intact_and_in_order() {
             next += 1;
         }
     });
-    for index in 0..MESSAGES {
+    for index in 0..MESSAGE_COUNT {
         let data = vec![7; usize::try_from(index % 40).expect("small") * 500];
         link.queued_bytes.fetch_add(data.len(), Ordering::Relaxed);
         let message = || Message {
@@ -289,11 +289,11 @@ fn messages_to_slow_peer_arrive_intact_and_in_order() {
 fn feature_level_requires_support_from_all_members() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = cluster(&dir);
-    let missing = || cluster.member_lacking_level(2, 1);
+    let missing = || cluster.member_below_feature_level(2, 1);
     assert_eq!(missing().as_deref(), Some("b"), "no handshakes yet");
-    assert_eq!(cluster.member_lacking_level(2, 2), None, "the log proves it");
+    assert_eq!(cluster.member_below_feature_level(2, 2), None, "the log proves it");
     assert_eq!(
-        cluster.member_lacking_level(3, 2).as_deref(),
+        cluster.member_below_feature_level(3, 2).as_deref(),
         Some("b"),
         "the log does not prove a higher level"
     );
@@ -306,7 +306,7 @@ fn feature_level_requires_support_from_all_members() {
     assert_eq!(missing(), None);
     cluster.validate_hello(third(1)).expect("handshake accepted");
     assert_eq!(missing().as_deref(), Some("c"), "the peer was downgraded");
-    let proved = cluster.member_lacking_level(2, 2);
+    let proved = cluster.member_below_feature_level(2, 2);
     assert_eq!(
         proved.as_deref(),
         Some("c"),

@@ -1,7 +1,7 @@
 //! HTTP request forwarding in the proxy.
 
 use crate::api::body::{self, FormError, MAX_FORM_BYTES};
-use crate::budget::{Account, Budget, MemoryShares, memory_limit};
+use crate::budget::{ConnectionMemory, MemoryBudget, MemoryShares, memory_limit};
 use crate::peers::wire;
 use crate::proxy::ProxyConfig;
 use crate::proxy::health::EjectableBody;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A request that waits longer for its response, such as a lock request, stops blocking other clients' uploads.
-const UPLOAD_POOL_TIMEOUT: Duration = Duration::from_secs(2);
+const UPLOAD_MEMORY_HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Path of the proxy's status endpoint.
 const STATUS_PATH: &str = "/v2/config/local/proxy";
@@ -59,7 +59,7 @@ pub(super) struct Gateway {
     members: Arc<Members>,
     read_only: bool,
     /// Memory budget for request bodies, which are buffered until a member responds.
-    budget: Arc<Budget>,
+    budget: Arc<MemoryBudget>,
 }
 
 impl Gateway {
@@ -67,7 +67,7 @@ impl Gateway {
         Gateway {
             members,
             read_only: config.read_only,
-            budget: Arc::new(Budget::new(MemoryShares::new(memory_limit(), 0))),
+            budget: Arc::new(MemoryBudget::new(MemoryShares::new(memory_limit(), 0))),
         }
     }
 
@@ -100,7 +100,7 @@ impl Gateway {
         &self,
         request: Request<Incoming>,
         client: SocketAddr,
-        account: &Arc<Account>,
+        account: &Arc<ConnectionMemory>,
     ) -> Response<Body> {
         let (mut head, body) = request.into_parts();
         let expects_continue = head.headers.contains_key(header::EXPECT);
@@ -111,15 +111,15 @@ impl Gateway {
         strip_hop_by_hop(&mut head.headers);
         append_forwarded_for(&mut head.headers, client);
         let mut response = std::pin::pin!(self.forward(&head, body));
-        if let Ok(response) = tokio::time::timeout(UPLOAD_POOL_TIMEOUT, &mut response).await {
+        if let Ok(response) = tokio::time::timeout(UPLOAD_MEMORY_HOLD_TIMEOUT, &mut response).await {
             return response;
         }
-        upload.move_to_account();
+        upload.release_pool_permits();
         response.await
     }
 
     async fn forward(&self, head: &http::request::Parts, body: Bytes) -> Response<Body> {
-        let urls = self.members.available();
+        let urls = self.members.available_urls();
         if urls.is_empty() {
             return json_error_response(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -129,7 +129,7 @@ impl Gateway {
         for url in &urls {
             let mut request = Request::new(Full::new(body.clone()));
             *request.method_mut() = head.method.clone();
-            *request.uri_mut() = origin_form(&head.uri);
+            *request.uri_mut() = strip_scheme_and_host(&head.uri);
             *request.headers_mut() = head.headers.clone();
             if !head.headers.contains_key(header::HOST)
                 && let Some((_, address)) = wire::split_url(url)
@@ -221,7 +221,7 @@ fn with_connection_close(mut response: Response<Body>) -> Response<Body> {
 }
 
 /// Strips the scheme and host from a request target.
-fn origin_form(uri: &http::Uri) -> http::Uri {
+fn strip_scheme_and_host(uri: &http::Uri) -> http::Uri {
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
     target.parse().unwrap_or_default()
 }
@@ -295,6 +295,6 @@ mod tests {
                 "x-forwarded-for=10.0.0.1, 10.0.0.2, 127.0.0.1"
             ]
         );
-        assert_eq!(origin_form(&"http://h:1/a?b=c".parse().unwrap()), "/a?b=c");
+        assert_eq!(strip_scheme_and_host(&"http://h:1/a?b=c".parse().unwrap()), "/a?b=c");
     }
 }

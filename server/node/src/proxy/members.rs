@@ -8,7 +8,7 @@ use crate::peers::{fetch_cluster_info, wire};
 use crate::proxy::ProxyConfig;
 use crate::proxy::upstream::Upstream;
 use crate::random::random;
-use crate::tls::{ClientTls, ClientTlsSettings, NamedFile, Port, Setting, Tls};
+use crate::tls::{ClientTls, ClientTlsSettings, FileFlag, Port, Setting, Tls};
 use berth_wire::etcd::{Member, MembersBody};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 /// Timeout for one member list request.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Size limit for a member list response, far above any real one.
-const MAX_LIST_BYTES: usize = 256 << 10;
+const MAX_MEMBER_LIST_BYTES: usize = 256 << 10;
 /// Maximum tracked members; longer lists are truncated.
 const MAX_MEMBERS: usize = 64;
 /// Refresh interval until the member list has been fetched once.
@@ -77,7 +77,7 @@ impl Members {
         let peers = &config.tls.peers;
         let named = |path: &Option<PathBuf>, setting| {
             let flag = Port::Peers.flag(setting);
-            path.clone().map(|path| NamedFile { flag, path })
+            path.clone().map(|path| FileFlag { flag, path })
         };
         let peer_client_tls = ClientTlsSettings {
             ca: named(&peers.trusted_ca, Setting::TrustedCa),
@@ -114,7 +114,7 @@ impl Members {
     }
 
     /// The URLs of the available members, in the order to try them.
-    pub(super) fn available(&self) -> Vec<String> {
+    pub(super) fn available_urls(&self) -> Vec<String> {
         let now = Instant::now();
         let endpoints = self.lock();
         let ready = endpoints.iter().filter(|endpoint| {
@@ -170,7 +170,7 @@ impl Members {
         let list: Vec<&str> = fresh.iter().map(|endpoint| endpoint.url.as_str()).collect();
         tracing::info!(members = list.join(","), "forwarding requests to these members");
         let urls: Vec<String> = fresh.iter().map(|endpoint| endpoint.url.clone()).collect();
-        self.upstream.keep_only(&urls);
+        self.upstream.retain_connections_to(&urls);
         *endpoints = fresh;
     }
 
@@ -199,7 +199,7 @@ impl Members {
 
     /// Checks that a member has the expected cluster ID before tunneling gRPC to it, since the proxy cannot
     /// inspect tunneled responses.
-    pub(super) async fn serves_cluster(&self, url: &str) -> bool {
+    pub(super) async fn verify_cluster_id(&self, url: &str) -> bool {
         let Some((headers, _)) = fetch_members(&self.upstream, url, "/v2/members").await else {
             self.mark_failed(url);
             return false;
@@ -311,7 +311,9 @@ async fn initial_urls(config: &ProxyConfig) -> Result<(Vec<String>, Vec<String>)
         }
     }
     if let Some((url, proxy)) = config.discovery.as_ref().filter(|_| !has_saved) {
-        peer_urls.extend(peer_urls_of(&bootstrap::watch(url, proxy.as_deref()).await?));
+        peer_urls.extend(peer_urls_of(
+            &bootstrap::discover_without_registering(url, proxy.as_deref()).await?,
+        ));
     }
     if has_saved {
         peer_urls = saved.peer_urls;
@@ -343,7 +345,7 @@ async fn fetch_members(upstream: &Arc<Upstream>, url: &str, path: &str) -> Optio
         return None;
     }
     let (head, body) = response.into_parts();
-    let body = Limited::new(body, MAX_LIST_BYTES).collect().await.ok()?;
+    let body = Limited::new(body, MAX_MEMBER_LIST_BYTES).collect().await.ok()?;
     let body = body.to_bytes();
     let document = serde_json::from_slice(&body).map(|MembersBody { members }| members);
     let members = document.or_else(|_| serde_json::from_slice(&body)).ok()?;

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 /// Reads just enough to detect the HTTP/2 preface. `None` if the client disconnects first.
-pub(super) async fn sniff<S: AsyncRead + Unpin>(mut socket: S) -> Option<(bool, PrefixedStream<S>)> {
+pub(super) async fn detect_http2_preface<S: AsyncRead + Unpin>(mut socket: S) -> Option<(bool, PrefixedStream<S>)> {
     let mut first = BytesMut::with_capacity(HTTP2_PREFACE.len());
     while first.len() < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(&first) {
         socket.read_buf(&mut first).await.ok().filter(|count| *count > 0)?;
@@ -20,9 +20,9 @@ pub(super) async fn sniff<S: AsyncRead + Unpin>(mut socket: S) -> Option<(bool, 
 
 /// Copies bytes between the client and a member until the connection closes.
 pub(super) async fn relay(mut client: impl AsyncRead + AsyncWrite + Unpin, members: &Members) {
-    for url in members.available() {
+    for url in members.available_urls() {
         let serves = tokio::select! {
-            serves = members.serves_cluster(&url) => serves,
+            serves = members.verify_cluster_id(&url) => serves,
             () = members.until_ejected(&url) => false,
         };
         if !serves {

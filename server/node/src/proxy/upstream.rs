@@ -75,7 +75,7 @@ impl Upstream {
         url: &str,
         mut request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, UpstreamError> {
-        while let Some(mut sender) = self.take(url) {
+        while let Some(mut sender) = self.take_idle_connection(url) {
             // If the pooled connection was closed meanwhile, the unsent request is handed back.
             let Some(sent) = self.with_read_timeout(sender.try_send_request(request)).await else {
                 return Err(UpstreamError::Timeout);
@@ -145,7 +145,7 @@ impl Upstream {
         Ok(sender)
     }
 
-    fn take(&self, url: &str) -> Option<Sender> {
+    fn take_idle_connection(&self, url: &str) -> Option<Sender> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let pooled = idle.get_mut(url)?;
         while let Some((since, sender)) = pooled.pop() {
@@ -173,7 +173,7 @@ impl Upstream {
     }
 
     /// Drops idle connections to members not in `urls`.
-    pub(super) fn keep_only(&self, urls: &[String]) {
+    pub(super) fn retain_connections_to(&self, urls: &[String]) {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|url, _| urls.contains(url));
     }

@@ -2,7 +2,7 @@
 
 use crate::tls::verify::NameNotAllowed;
 use crate::tls::{Port, Setting, TlsError, TlsSettings, material, names, verify};
-use berth_tls::{Reload, TlsAcceptError, accept_tls, await_hello, common_name};
+use berth_tls::{Reloadable, TlsAcceptError, accept_tls, common_name, reject_plain_http};
 use rustls::client::Resumption;
 use rustls::server::NoServerSessionStorage;
 use rustls::{CertificateError, ClientConfig, OtherError, ServerConfig};
@@ -79,7 +79,7 @@ impl HandshakeError {
 
 /// The rustls configs built from the certificate files.
 #[derive(Debug)]
-struct Configs {
+struct RustlsConfigs {
     server: Arc<ServerConfig>,
     client: Option<Arc<ClientConfig>>,
 }
@@ -96,7 +96,7 @@ struct LogRateLimit {
 pub(crate) struct Tls {
     port: Port,
     settings: TlsSettings,
-    configs: Reload<Configs>,
+    configs: Reloadable<RustlsConfigs>,
     logged: Mutex<LogRateLimit>,
     handshake_slots: Semaphore,
 }
@@ -106,7 +106,7 @@ impl Tls {
     pub(crate) fn open(port: Port, settings: TlsSettings) -> Result<Tls, TlsError> {
         Ok(Tls {
             port,
-            configs: Reload::new(settings.files(), || configs(port, &settings))?,
+            configs: Reloadable::new(settings.files(), || build_rustls_configs(port, &settings))?,
             logged: Mutex::new(LogRateLimit {
                 since: Instant::now(),
                 count: 0,
@@ -123,7 +123,7 @@ impl Tls {
     }
 
     /// The current configs, reloaded first if a check is due.
-    async fn configs(self: &Arc<Self>) -> Arc<Configs> {
+    async fn current_configs(self: &Arc<Self>) -> Arc<RustlsConfigs> {
         if self.configs.is_check_due() {
             let tls = Arc::clone(self);
             // Ignore a join error: the reload task is only cancelled when the process is shutting down.
@@ -135,7 +135,10 @@ impl Tls {
     /// Reloads the files if they changed. On failure, logs once and keeps the old config.
     fn reload_if_changed(&self) {
         let certificate = self.port.flag(Setting::Cert);
-        match self.configs.reload_if_changed(|| configs(self.port, &self.settings)) {
+        match self
+            .configs
+            .reload_if_changed(|| build_rustls_configs(self.port, &self.settings))
+        {
             None => {}
             Some(Ok(())) => tracing::info!(flag = certificate, "certificates reloaded"),
             Some(Err(error)) => tracing::error!(
@@ -163,10 +166,12 @@ impl Tls {
         self: &Arc<Self>,
         socket: TcpStream,
     ) -> Result<tokio_rustls::server::TlsStream<TcpStream>, HandshakeError> {
-        let socket = await_hello(socket).await.map_err(HandshakeError::from_accept_error)?;
+        let socket = reject_plain_http(socket)
+            .await
+            .map_err(HandshakeError::from_accept_error)?;
         // The semaphore is never closed.
         let _permit = self.handshake_slots.acquire().await.ok();
-        let config = Arc::clone(&self.configs().await.server);
+        let config = Arc::clone(&self.current_configs().await.server);
         accept_tls(socket, config)
             .await
             .map_err(HandshakeError::from_accept_error)
@@ -201,7 +206,7 @@ impl Tls {
         let plain = host.trim_start_matches('[').trim_end_matches(']');
         let name =
             ServerName::try_from(plain.to_owned()).map_err(|_| HandshakeError::InvalidServerName(host.to_owned()))?;
-        let config = self.configs().await.client.clone();
+        let config = self.current_configs().await.client.clone();
         let connector = TlsConnector::from(config.ok_or(HandshakeError::NoPeerCa)?);
         match timeout(HANDSHAKE_TIMEOUT, connector.connect(name, socket)).await {
             Ok(Ok(stream)) => Ok(TlsStream::Client(stream)),
@@ -234,7 +239,7 @@ impl Tls {
 }
 
 /// The common name of the verified client certificate.
-pub(crate) fn client_name(stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Option<Arc<str>> {
+pub(crate) fn client_common_name(stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Option<Arc<str>> {
     common_name(client_certificate(stream)?)
 }
 
@@ -244,12 +249,14 @@ fn client_certificate(stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Op
 }
 
 /// Builds a port's rustls configs from its files.
-fn configs(port: Port, settings: &TlsSettings) -> Result<Configs, TlsError> {
+fn build_rustls_configs(port: Port, settings: &TlsSettings) -> Result<RustlsConfigs, TlsError> {
     let provider = Arc::new(settings.protocol.provider());
     let versions = settings.protocol.versions();
-    let material = material::read(port, settings, &provider)?;
+    let material = material::load_certificates(port, settings, &provider)?;
     let algorithm = material.identity.algorithm();
-    settings.protocol.check_key(port.flag(Setting::Cert), algorithm)?;
+    settings
+        .protocol
+        .check_key_algorithm(port.flag(Setting::Cert), algorithm)?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions)
         .map_err(TlsError::Setup)?;
@@ -266,7 +273,7 @@ fn configs(port: Port, settings: &TlsSettings) -> Result<Configs, TlsError> {
     if port == Port::Clients {
         // Prefer HTTP/1.1 in ALPN, so that only gRPC clients, which offer nothing else, get HTTP/2.
         server.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
-        return Ok(Configs {
+        return Ok(RustlsConfigs {
             server: Arc::new(server),
             client: None,
         });
@@ -285,7 +292,7 @@ fn configs(port: Port, settings: &TlsSettings) -> Result<Configs, TlsError> {
             Some(Arc::new(client))
         }
     };
-    Ok(Configs {
+    Ok(RustlsConfigs {
         server: Arc::new(server),
         client,
     })

@@ -2,7 +2,9 @@
 
 use crate::tls::accept::{HANDSHAKE_TIMEOUT, HandshakeError};
 use crate::tls::{TlsError, material};
-use berth_tls::{CA_BUNDLE_ENV, CaServerVerifier, Pem, Reload, TrustedCas, VERSIONS, system_ca_bundle};
+use berth_tls::{
+    CA_BUNDLE_ENV, CaServerVerifier, Pem, Reloadable, SUPPORTED_TLS_VERSIONS, TrustedCas, system_ca_bundle,
+};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use std::path::PathBuf;
@@ -13,7 +15,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 /// A file path and the flag that specified it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NamedFile {
+pub struct FileFlag {
     /// The flag, for error messages.
     pub flag: &'static str,
     /// The path of the PEM file.
@@ -24,11 +26,11 @@ pub struct NamedFile {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientTlsSettings {
     /// The trusted CAs; defaults to the system CAs.
-    pub ca: Option<NamedFile>,
+    pub ca: Option<FileFlag>,
     /// The client certificate with any intermediates, presented on request.
-    pub cert: Option<NamedFile>,
+    pub cert: Option<FileFlag>,
     /// The client certificate's private key.
-    pub key: Option<NamedFile>,
+    pub key: Option<FileFlag>,
 }
 
 impl ClientTlsSettings {
@@ -43,7 +45,7 @@ impl ClientTlsSettings {
 pub(crate) struct ClientTls {
     settings: ClientTlsSettings,
     /// `None` if no CA is configured and the system has no CA bundle.
-    config: Reload<Option<Arc<ClientConfig>>>,
+    config: Reloadable<Option<Arc<ClientConfig>>>,
 }
 
 impl ClientTls {
@@ -53,14 +55,14 @@ impl ClientTls {
     /// A file is unusable. A missing system CA bundle is only reported on connect.
     pub(crate) fn open(settings: ClientTlsSettings) -> Result<ClientTls, TlsError> {
         Ok(ClientTls {
-            config: Reload::new(settings.files(), || config(&settings))?,
+            config: Reloadable::new(settings.files(), || build_client_config(&settings))?,
             settings,
         })
     }
 
     /// Reloads the files if they changed. On failure, keeps the old config.
     fn reload_if_changed(&self) {
-        match self.config.reload_if_changed(|| config(&self.settings)) {
+        match self.config.reload_if_changed(|| build_client_config(&self.settings)) {
             None => {}
             Some(Ok(())) => tracing::info!("outbound TLS certificates reloaded"),
             Some(Err(error)) => tracing::error!(
@@ -93,10 +95,10 @@ impl ClientTls {
     }
 }
 
-fn config(settings: &ClientTlsSettings) -> Result<Option<Arc<ClientConfig>>, TlsError> {
+fn build_client_config(settings: &ClientTlsSettings) -> Result<Option<Arc<ClientConfig>>, TlsError> {
     let provider = Arc::new(berth_tls::provider());
     let trusted_cas = match &settings.ca {
-        Some(NamedFile { flag, path }) => {
+        Some(FileFlag { flag, path }) => {
             let pem = Pem::read(path).map_err(|error| error.with_option_name(flag))?;
             let certificates = pem.certificates().map_err(|error| error.with_option_name(flag))?;
             let trusted = TrustedCas::new(certificates, Arc::clone(&provider));
@@ -114,14 +116,14 @@ fn config(settings: &ClientTlsSettings) -> Result<Option<Arc<ClientConfig>>, Tls
         }
     };
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(VERSIONS)
+        .with_protocol_versions(SUPPORTED_TLS_VERSIONS)
         .map_err(TlsError::Setup)?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(CaServerVerifier::new(Arc::new(trusted_cas))));
     let mut config = match (&settings.cert, &settings.key) {
         (None, None) => builder.with_no_client_auth(),
         (Some(cert), Some(key)) => {
-            let identity = material::identity((cert.flag, &cert.path), (key.flag, &key.path), &provider)?;
+            let identity = material::load_cert_and_key((cert.flag, &cert.path), (key.flag, &key.path), &provider)?;
             builder.with_client_cert_resolver(identity.resolver())
         }
         (Some(given), None) | (None, Some(given)) => {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// A port's parsed certificate, key and trusted CAs.
-pub(crate) struct Material {
+pub(crate) struct LoadedCertificates {
     pub(crate) identity: TlsIdentity,
     pub(crate) trusted_cas: Option<Arc<TrustedCas>>,
 }
@@ -21,7 +21,11 @@ impl TlsSettings {
 }
 
 /// Loads all TLS files of a port that has a certificate.
-pub(crate) fn read(port: Port, settings: &TlsSettings, provider: &Arc<CryptoProvider>) -> Result<Material, TlsError> {
+pub(crate) fn load_certificates(
+    port: Port,
+    settings: &TlsSettings,
+    provider: &Arc<CryptoProvider>,
+) -> Result<LoadedCertificates, TlsError> {
     let (Some(cert), Some(key)) = (&settings.cert, &settings.key) else {
         return Err(TlsError::NoCertificate {
             flag: port.flag(Setting::Cert),
@@ -29,16 +33,16 @@ pub(crate) fn read(port: Port, settings: &TlsSettings, provider: &Arc<CryptoProv
         });
     };
     let flag = |setting| port.flag(setting);
-    let identity = identity((flag(Setting::Cert), cert), (flag(Setting::Key), key), provider)?;
+    let identity = load_cert_and_key((flag(Setting::Cert), cert), (flag(Setting::Key), key), provider)?;
     let trusted_cas = match &settings.trusted_ca {
         Some(path) => Some(load_trusted_cas(port, path, settings.crl.as_deref(), provider)?),
         None => None,
     };
-    Ok(Material { identity, trusted_cas })
+    Ok(LoadedCertificates { identity, trusted_cas })
 }
 
 /// Loads a certificate and its key. Each path is paired with its flag, for error messages.
-pub(super) fn identity(
+pub(super) fn load_cert_and_key(
     (cert_flag, cert): (&'static str, &Path),
     (key_flag, key): (&'static str, &Path),
     provider: &CryptoProvider,

@@ -89,7 +89,7 @@ impl TlsProtocol {
                 }
             }
         }
-        protocol.check()?;
+        protocol.require_usable_suite()?;
         Ok(protocol)
     }
 
@@ -104,7 +104,7 @@ impl TlsProtocol {
     }
 
     /// Rejects a list with no usable suite.
-    fn check(&self) -> Result<(), TlsError> {
+    fn require_usable_suite(&self) -> Result<(), TlsError> {
         let is_listed = !self.suites.is_empty() || !self.ignored_suites.is_empty();
         let used = self.provider().cipher_suites;
         if is_listed && !used.iter().any(|suite| self.suites.contains(&suite.suite())) {
@@ -146,7 +146,7 @@ impl TlsProtocol {
     }
 
     /// Rejects a key type that no enabled suite supports, since every handshake would fail.
-    pub(super) fn check_key(&self, flag: &'static str, key: SignatureAlgorithm) -> Result<(), TlsError> {
+    pub(super) fn check_key_algorithm(&self, flag: &'static str, key: SignatureAlgorithm) -> Result<(), TlsError> {
         let suites = self.provider().cipher_suites;
         if suites.iter().any(|suite| suite.usable_for_signature_algorithm(key)) {
             return Ok(());
@@ -196,7 +196,7 @@ mod tests {
     use rustls::SignatureAlgorithm;
 
     /// Describes the enabled versions and suites, or returns the error message.
-    fn check(suites: &str, min: &str, max: &str) -> String {
+    fn describe_tls_flags(suites: &str, min: &str, max: &str) -> String {
         match TlsProtocol::new(suites, min, max) {
             Ok(protocol) => {
                 let used = protocol.provider().cipher_suites;
@@ -218,16 +218,16 @@ mod tests {
 
     #[test]
     fn flags_select_versions_and_suites() {
-        const GCM: &str = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
-        const AES13: &str = "TLS_AES_256_GCM_SHA384";
+        const TLS12_SUITE: &str = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
+        const TLS13_SUITE: &str = "TLS_AES_256_GCM_SHA384";
         for (suites, min, max, expected) in [
             ("", "", "", "TLSv1_3 TLSv1_2 9".to_owned()),
             ("", "TLS1.2", "TLS1.3", "TLSv1_3 TLSv1_2 9".to_owned()),
             ("", "TLS1.3", "", "TLSv1_3 3".to_owned()),
             ("", "", "TLS1.2", "TLSv1_2 6".to_owned()),
-            (GCM, "", "TLS1.2", format!("TLSv1_2 {GCM}")),
-            (GCM, "", "", "TLSv1_3 TLSv1_2 4".to_owned()),
-            (AES13, "", "", format!("TLSv1_3 {AES13}")),
+            (TLS12_SUITE, "", "TLS1.2", format!("TLSv1_2 {TLS12_SUITE}")),
+            (TLS12_SUITE, "", "", "TLSv1_3 TLSv1_2 4".to_owned()),
+            (TLS13_SUITE, "", "", format!("TLSv1_3 {TLS13_SUITE}")),
             (
                 "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305",
                 "",
@@ -235,10 +235,13 @@ mod tests {
                 "TLSv1_2 TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256".to_owned(),
             ),
         ] {
-            assert_eq!(check(suites, min, max), expected, "{suites} {min} {max}");
+            assert_eq!(describe_tls_flags(suites, min, max), expected, "{suites} {min} {max}");
         }
-        let both = format!("{AES13}, {GCM},TLS_RSA_WITH_AES_128_CBC_SHA,");
-        assert_eq!(check(&both, "", ""), format!("TLSv1_3 TLSv1_2 {AES13} {GCM}"));
+        let both = format!("{TLS13_SUITE}, {TLS12_SUITE},TLS_RSA_WITH_AES_128_CBC_SHA,");
+        assert_eq!(
+            describe_tls_flags(&both, "", ""),
+            format!("TLSv1_3 TLSv1_2 {TLS13_SUITE} {TLS12_SUITE}")
+        );
         for (suites, min, max, expected) in [
             (
                 "nonsense",
@@ -258,8 +261,8 @@ mod tests {
                 "",
                 "--cipher-suites: none of them is supported",
             ),
-            (GCM, "TLS1.3", "", "--cipher-suites: none of them is supported"),
-            (AES13, "", "TLS1.2", "--cipher-suites: none of them is supported"),
+            (TLS12_SUITE, "TLS1.3", "", "--cipher-suites: none of them is supported"),
+            (TLS13_SUITE, "", "TLS1.2", "--cipher-suites: none of them is supported"),
             (
                 "",
                 "TLS1.1",
@@ -273,11 +276,11 @@ mod tests {
                 "--tls-min-version: it is above --tls-max-version",
             ),
         ] {
-            let message = check(suites, min, max);
+            let message = describe_tls_flags(suites, min, max);
             assert!(message.starts_with(expected), "{suites} {min} {max}: {message}");
         }
-        let many = vec![GCM; 129].join(",");
-        assert!(check(&many, "", "").contains("more than 128"));
+        let many = vec![TLS12_SUITE; 129].join(",");
+        assert!(describe_tls_flags(&many, "", "").contains("more than 128"));
     }
 
     #[test]
@@ -289,9 +292,13 @@ mod tests {
             (of(rsa, ""), true),
             (of("", "TLS1.2"), true),
         ] {
-            let checked = protocol.check_key("--cert-file", SignatureAlgorithm::ECDSA);
+            let checked = protocol.check_key_algorithm("--cert-file", SignatureAlgorithm::ECDSA);
             assert_eq!(checked.is_ok(), works, "{protocol:?}: {checked:?}");
-            assert!(protocol.check_key("--cert-file", SignatureAlgorithm::RSA).is_ok());
+            assert!(
+                protocol
+                    .check_key_algorithm("--cert-file", SignatureAlgorithm::RSA)
+                    .is_ok()
+            );
         }
     }
 }

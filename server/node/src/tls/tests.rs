@@ -1,7 +1,7 @@
 //! Tests for certificate loading, malformed certificates and name matching.
 
 use super::{Port, Tls, TlsSettings, names};
-use crate::mutate::{Mutator, Naming, ROUNDS, rounds};
+use crate::mutate::{Mutator, PrintInputOnPanic, ROUNDS, rounds};
 use berth_tls::{common_name, matches_host};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
 use rustls_pki_types::CertificateDer;
@@ -65,7 +65,7 @@ fn mutated_certificates_are_parsed_safely() {
     let mut mutator = Mutator::new("certificate", Vec::new(), &dictionary, 2_000);
     for round in 0..rounds(ROUNDS) {
         let input = mutator.next();
-        let _report_on_panic = Naming { round, input: &input };
+        let _report_on_panic = PrintInputOnPanic { round, input: &input };
         let bytes = CertificateDer::from(input.as_slice());
         let named = common_name(&bytes);
         assert!(named.is_none_or(|name| !name.is_empty() && name.len() <= 256));

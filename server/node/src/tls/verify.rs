@@ -1,7 +1,7 @@
 //! Certificate verification for both directions: signed by a trusted CA, not revoked, and issued for an allowed name.
 
 use crate::tls::TlsSettings;
-use crate::tls::material::Material;
+use crate::tls::material::LoadedCertificates;
 use berth_tls::{CaClientVerifier, CaServerVerifier, InsecureVerifier, common_name, matches_host};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -56,7 +56,10 @@ struct ClientVerifier {
 }
 
 /// A port's client certificate verifier; `None` if client certificates are not required.
-pub(crate) fn client_verifier(settings: &TlsSettings, material: &Material) -> Option<Arc<dyn ClientCertVerifier>> {
+pub(crate) fn client_verifier(
+    settings: &TlsSettings,
+    material: &LoadedCertificates,
+) -> Option<Arc<dyn ClientCertVerifier>> {
     let trusted_cas = material.trusted_cas.as_ref().filter(|_| settings.require_client_cert)?;
     Some(Arc::new(ClientVerifier {
         inner: CaClientVerifier::new(Arc::clone(trusted_cas)),
@@ -115,7 +118,7 @@ struct ServerVerifier {
 /// Self-signed certificates provide encryption but no authentication.
 pub(crate) fn server_verifier(
     settings: &TlsSettings,
-    material: &Material,
+    material: &LoadedCertificates,
     provider: &Arc<CryptoProvider>,
 ) -> Option<Arc<dyn ServerCertVerifier>> {
     match &material.trusted_cas {

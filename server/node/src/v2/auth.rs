@@ -10,10 +10,11 @@ mod documents;
 mod tests;
 
 use crate::api::auth::{
-    Principal, RequestCredentials, WatchGuard, authenticate_by_certificate, is_host, principal, unauthorized,
+    Principal, RequestCredentials, WatchPermissionCheck, authenticate_by_certificate, authenticate_by_host_key,
+    authenticate_request, unauthorized,
 };
 use crate::api::error::KeysError;
-use crate::api::{App, hosts_key};
+use crate::api::{AppState, hosts_key};
 use crate::v2::keys_parse::KeysRequest;
 use berth_store::{Access, Auth, Kind, ROOT};
 use http::Method;
@@ -23,43 +24,43 @@ use http::Method;
 pub(crate) struct AuthorizedRequest {
     pub(crate) request: KeysRequest,
     /// For a watch, rechecks permissions while it stays open.
-    pub(crate) guard: Option<Box<WatchGuard>>,
+    pub(crate) guard: Option<Box<WatchPermissionCheck>>,
 }
 
 /// Authorizes a keys request for `path` as requested. May wait for password verification.
 pub(crate) async fn authorize(
-    app: &App,
+    app: &AppState,
     credentials: RequestCredentials<'_>,
     path: &[u8],
     request: KeysRequest,
 ) -> Result<AuthorizedRequest, KeysError> {
-    if is_host(app, credentials) {
+    if authenticate_by_host_key(app, credentials) {
         return Ok(AuthorizedRequest { request, guard: None });
     }
     check_reserved_keys(app, path, &request)?;
-    let (published, principal) = principal(app, credentials).await?;
+    let (published, principal) = authenticate_request(app, credentials).await?;
     check_permission(published.view.auth(), principal, path, request)
 }
 
 /// Authenticates before a large body is read, so that the upload counts against the user's memory quota
 /// rather than the one shared by unauthenticated clients.
-pub(crate) async fn authenticate_before_upload(app: &App, credentials: RequestCredentials<'_>) {
-    if !is_host(app, credentials) {
+pub(crate) async fn authenticate_before_upload(app: &AppState, credentials: RequestCredentials<'_>) {
+    if !authenticate_by_host_key(app, credentials) {
         // Invalid credentials are rejected after the body is read.
-        drop(principal(app, credentials).await);
+        drop(authenticate_request(app, credentials).await);
     }
 }
 
-fn check_reserved_keys(app: &App, path: &[u8], request: &KeysRequest) -> Result<(), KeysError> {
+fn check_reserved_keys(app: &AppState, path: &[u8], request: &KeysRequest) -> Result<(), KeysError> {
     let (access, recursive) = required_access(request);
     app.hosts_key
         .as_ref()
-        .map_or(Ok(()), |_| hosts_key::check(path, access, recursive))
+        .map_or(Ok(()), |_| hosts_key::deny_cluster_dir_access(path, access, recursive))
 }
 
 /// Synchronously authorizes a request that has no password.
 pub(crate) fn authorize_without_password(
-    app: &App,
+    app: &AppState,
     cert_name: Option<&str>,
     path: &[u8],
     request: KeysRequest,
@@ -77,19 +78,19 @@ pub(crate) fn authorize_without_password(
 
 /// Authorizes access to several keys, each given as (path, access, recursive).
 pub(crate) async fn authorize_all(
-    app: &App,
+    app: &AppState,
     credentials: RequestCredentials<'_>,
     accesses: &[(&[u8], Access, bool)],
 ) -> Result<(), KeysError> {
-    if is_host(app, credentials) {
+    if authenticate_by_host_key(app, credentials) {
         return Ok(());
     }
     if app.hosts_key.is_some() {
         for (path, access, recursive) in accesses {
-            hosts_key::check(path, *access, *recursive)?;
+            hosts_key::deny_cluster_dir_access(path, *access, *recursive)?;
         }
     }
-    let (published, principal) = principal(app, credentials).await?;
+    let (published, principal) = authenticate_request(app, credentials).await?;
     let auth = published.view.auth();
     let is_allowed =
         |(path, access, recursive): &(&[u8], Access, bool)| principal.is_allowed(auth, path, *access, *recursive);
@@ -101,7 +102,7 @@ pub(crate) async fn authorize_all(
 
 /// Authorizes a lock request against the key of its queue.
 pub(crate) async fn authorize_lock(
-    app: &App,
+    app: &AppState,
     credentials: RequestCredentials<'_>,
     queue: &[u8],
     method: &Method,
@@ -115,11 +116,11 @@ pub(crate) async fn authorize_lock(
 }
 
 /// Requires the root role if auth is enabled.
-pub(crate) async fn require_root(app: &App, credentials: RequestCredentials<'_>) -> Result<(), KeysError> {
-    if is_host(app, credentials) {
+pub(crate) async fn require_root(app: &AppState, credentials: RequestCredentials<'_>) -> Result<(), KeysError> {
+    if authenticate_by_host_key(app, credentials) {
         return Ok(());
     }
-    let (published, principal) = principal(app, credentials).await?;
+    let (published, principal) = authenticate_request(app, credentials).await?;
     match principal {
         _ if !published.view.auth().is_enabled() => Ok(()),
         Principal::User(user) if user.has_role(ROOT) => Ok(()),
@@ -160,6 +161,6 @@ fn check_permission(
         return Err(unauthorized());
     }
     let guard = matches!(request, KeysRequest::Watch { .. })
-        .then(|| Box::new(WatchGuard::new(auth, principal, path, recursive)));
+        .then(|| Box::new(WatchPermissionCheck::new(auth, principal, path, recursive)));
     Ok(AuthorizedRequest { request, guard })
 }

@@ -3,14 +3,14 @@
 use crate::api::auth::RequestCredentials;
 use crate::api::body::{self, Body};
 use crate::api::error::{self, KeysError, request_error};
-use crate::api::{ApiResponse, App, X_ETCD_CLUSTER_ID, X_ETCD_INDEX};
-use crate::budget::{Account, ConnectionClass, Permit, Reservation, Upload};
+use crate::api::{ApiResponse, AppState, X_ETCD_CLUSTER_ID, X_ETCD_INDEX};
+use crate::budget::{ConnectionClass, ConnectionMemory, Permit, RequestBodyMemory, Reservation};
 use crate::handle::{AdmissionError, Handle};
 use crate::http::form;
 use crate::http::timeouts::ConnectionState;
 use crate::keys_render;
 use crate::metrics::Metrics;
-use crate::requests::{Published, WatchRequest};
+use crate::requests::{PublishedState, WatchRequest};
 use crate::v2::auth::{self, AuthorizedRequest};
 use crate::v2::keys_parse::{self, KeysRequest};
 use crate::v2::watch;
@@ -33,7 +33,7 @@ const ALLOWED_METHODS: &str = "HEAD,GET,PUT,POST,DELETE";
 
 /// Handles a keys request. `key` is the decoded path after `/v2/keys`.
 pub(crate) async fn respond(
-    app: &App,
+    app: &AppState,
     state: &Arc<ConnectionState>,
     key: &[u8],
     request: Request<Incoming>,
@@ -50,7 +50,7 @@ pub(crate) async fn respond(
 }
 
 /// A successful keys response.
-pub(crate) struct Success {
+pub(crate) struct KeysResponse {
     pub(crate) status: StatusCode,
     /// The store's index.
     pub(crate) index: u64,
@@ -61,12 +61,12 @@ pub(crate) struct Success {
 }
 
 async fn try_respond(
-    app: &App,
+    app: &AppState,
     state: &Arc<ConnectionState>,
     key: &[u8],
     parts: Parts,
     incoming: Incoming,
-) -> Result<Success, KeysError> {
+) -> Result<KeysResponse, KeysError> {
     let mut reserved = None;
     let mut form = None;
     let content_type = parts.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
@@ -90,11 +90,11 @@ async fn try_respond(
 
 /// Reads a form or JSON request body.
 pub(crate) async fn read_body(
-    app: &App,
+    app: &AppState,
     state: &ConnectionState,
     parts: &Parts,
     incoming: Incoming,
-) -> Result<(Bytes, Upload), KeysError> {
+) -> Result<(Bytes, RequestBodyMemory), KeysError> {
     if body::may_be_large(&incoming) {
         auth::authenticate_before_upload(app, RequestCredentials::new(&parts.headers, &parts.extensions)).await;
     }
@@ -106,13 +106,13 @@ pub(crate) async fn read_body(
 
 /// Executes an authorized request.
 pub(crate) async fn execute(
-    app: &App,
+    app: &AppState,
     state: &Arc<ConnectionState>,
     authorized: AuthorizedRequest,
-) -> Result<Success, KeysError> {
+) -> Result<KeysResponse, KeysError> {
     let AuthorizedRequest { request, guard } = authorized;
     match request {
-        KeysRequest::Get { key, recursive, quorum } => get(app, &state.account, &key, recursive, quorum).await,
+        KeysRequest::Get { key, recursive, quorum } => execute_get(app, &state.account, &key, recursive, quorum).await,
         KeysRequest::Write { kind, brief } => write(app, &state.account, kind, brief).await,
         KeysRequest::Watch {
             key,
@@ -141,17 +141,17 @@ pub(crate) fn has_form(method: &Method, content_type: Option<&[u8]>) -> Result<b
     form::is_form(content_type).map_err(|cause| request_error(code::INVALID_FORM, cause).into())
 }
 
-async fn get(
-    app: &App,
-    account: &Arc<Account>,
+async fn execute_get(
+    app: &AppState,
+    account: &Arc<ConnectionMemory>,
     key: &Key,
     recursive: bool,
     quorum: bool,
-) -> Result<Success, KeysError> {
+) -> Result<KeysResponse, KeysError> {
     if quorum {
         app.handle.quorum_read().await??;
     }
-    let read = read(app, account, key, recursive).await?;
+    let read = read_key(app, account, key, recursive).await?;
     let metrics = &app.handle.shared.metrics;
     Metrics::add(
         if read.is_ok() {
@@ -166,12 +166,12 @@ async fn get(
 
 /// Reads a v2 key or directory. If the response has to wait for memory, the store snapshot is released during
 /// the wait and the key is read again afterwards.
-async fn read(
-    app: &App,
-    account: &Arc<Account>,
+async fn read_key(
+    app: &AppState,
+    account: &Arc<ConnectionMemory>,
     key: &Key,
     recursive: bool,
-) -> Result<Result<Success, StoreError>, KeysError> {
+) -> Result<Result<KeysResponse, StoreError>, KeysError> {
     let mut memory = ResponseMemory {
         account: Arc::clone(account),
         reserved: None,
@@ -205,20 +205,21 @@ async fn read(
 
 /// The memory reservation for a get response.
 struct ResponseMemory {
-    account: Arc<Account>,
+    account: Arc<ConnectionMemory>,
     reserved: Option<(usize, Reservation)>,
 }
 
 enum RenderOutcome {
-    Done(Success),
+    Done(KeysResponse),
     NeedsMemory(usize),
     TooLarge,
 }
 
 impl ResponseMemory {
-    fn render(&mut self, handle: &Handle, published: &Published, node: &NodeView) -> RenderOutcome {
+    fn render(&mut self, handle: &Handle, published: &PublishedState, node: &NodeView) -> RenderOutcome {
         let bytes = keys_render::get_response_len(node);
-        if bytes > handle.shared.budget.shares.max_response && self.account.class() != ConnectionClass::Host {
+        if bytes > handle.shared.budget.shares.max_response && self.account.connection_class() != ConnectionClass::Host
+        {
             return RenderOutcome::TooLarge;
         }
         let reserved = self
@@ -229,18 +230,22 @@ impl ResponseMemory {
             return RenderOutcome::NeedsMemory(bytes);
         };
         let now = published.times.cluster_now(&published.view, handle.clock.now());
-        RenderOutcome::Done(Success {
+        RenderOutcome::Done(KeysResponse {
             status: StatusCode::OK,
             index: published.view.index(),
             raft: (published.status.applied, published.status.term),
-            body: Body::Full(reservation.attach(keys_render::get_response(node, published.times, now))),
+            body: Body::Full(reservation.attach_to_buffer(keys_render::render_get_response(
+                node,
+                published.times,
+                now,
+            ))),
         })
     }
 }
 
 /// Reads and renders a large listing on the blocking pool, from an immutable published view.
 async fn render_large_listing(
-    app: &App,
+    app: &AppState,
     mut memory: ResponseMemory,
     key: Key,
     recursive: bool,
@@ -249,15 +254,23 @@ async fn render_large_listing(
     let permit = Arc::clone(&app.long_listings).acquire_owned().await;
     let handle = app.handle.clone();
     let read = spawn_blocking(move || {
-        let (_permit, published) = (permit, handle.published());
+        let (_permit, published) = (permit, handle.latest_state());
         Ok(memory.render(&handle, &published, &published.view.get(&key, recursive)?))
     });
     // The task is cancelled only on runtime shutdown.
     read.await.map_err(|_| AdmissionError::Stopped.into())
 }
 
-async fn write(app: &App, account: &Arc<Account>, kind: Kind, brief: bool) -> Result<Success, KeysError> {
-    let reply = app.handle.propose_as(account.class(), kind, Permit::default()).await?;
+async fn write(
+    app: &AppState,
+    account: &Arc<ConnectionMemory>,
+    kind: Kind,
+    brief: bool,
+) -> Result<KeysResponse, KeysError> {
+    let reply = app
+        .handle
+        .propose_as(account.connection_class(), kind, Permit::default())
+        .await?;
     let applied = reply.outcome?;
     let times = app.handle.shared.published.load().times;
     // A client write produces exactly one event.
@@ -270,14 +283,14 @@ async fn write(app: &App, account: &Arc<Account>, kind: Kind, brief: bool) -> Re
         StatusCode::OK
     };
     let body = if brief {
-        keys_render::action_only(event.action).into()
+        keys_render::render_action_only(event.action).into()
     } else {
         account
-            .reserve(keys_render::events_len(&applied.events))
+            .reserve(keys_render::estimate_events_json_len(&applied.events))
             .await
-            .attach(keys_render::event(event, times))
+            .attach_to_buffer(keys_render::render_event(event, times))
     };
-    Ok(Success {
+    Ok(KeysResponse {
         status,
         index: event.index,
         raft: (reply.applied, reply.term),
@@ -285,9 +298,9 @@ async fn write(app: &App, account: &Arc<Account>, kind: Kind, brief: bool) -> Re
     })
 }
 
-impl Success {
+impl KeysResponse {
     /// Builds the HTTP response with etcd's cluster, index and Raft headers.
-    pub(crate) fn into_api_response(self, app: &App) -> ApiResponse {
+    pub(crate) fn into_api_response(self, app: &AppState) -> ApiResponse {
         let mut response = ApiResponse::new(self.body);
         *response.status_mut() = self.status;
         let headers = response.headers_mut();

@@ -43,7 +43,7 @@ pub(crate) fn parse(
 ) -> Result<KeysRequest, StoreError> {
     if *method == Method::GET && query.is_empty() && body.is_none() {
         // Fast path: a GET without parameters, the most common request.
-        let key = Key::parse(path).map_err(|error| bad_key(&error))?;
+        let key = Key::parse(path).map_err(|error| invalid_key_error(&error))?;
         return Ok(KeysRequest::Get {
             key,
             recursive: false,
@@ -51,12 +51,12 @@ pub(crate) fn parse(
         });
     }
     let form = form::parse(body, query).map_err(|cause| request_error(code::INVALID_FORM, cause))?;
-    let given = Parameters::check(method, form)?;
-    let key = Key::parse(path).map_err(|error| bad_key(&error))?;
+    let given = Parameters::from_form(method, form)?;
+    let key = Key::parse(path).map_err(|error| invalid_key_error(&error))?;
     if *method == Method::POST {
         // The generated in-order key must also be within the key limits.
         let child = [key.as_bytes(), b"/", &[b'0'; IN_ORDER_NAME_LEN]].concat();
-        Key::parse(child).map_err(|error| bad_key(&error))?;
+        Key::parse(child).map_err(|error| invalid_key_error(&error))?;
     }
     Ok(given.into_request(method, key))
 }
@@ -79,7 +79,7 @@ struct Parameters<'a> {
 }
 
 impl<'a> Parameters<'a> {
-    fn check(method: &Method, form: Form<'a>) -> Result<Parameters<'a>, StoreError> {
+    fn from_form(method: &Method, form: Form<'a>) -> Result<Parameters<'a>, StoreError> {
         let prev_index = parse_u64(form.prev_index.as_deref(), code::INDEX_NOT_A_NUMBER, "prevIndex")?;
         let wait_index = parse_u64(form.wait_index.as_deref(), code::INDEX_NOT_A_NUMBER, "waitIndex")?;
         let recursive = parse_bool_parameter(form.recursive.as_deref(), "recursive")?;
@@ -238,7 +238,7 @@ fn parse_bool(raw: &[u8], cause: impl FnOnce() -> String) -> Result<bool, StoreE
     }
 }
 
-fn bad_key(error: &KeyError) -> StoreError {
+fn invalid_key_error(error: &KeyError) -> StoreError {
     request_error(code::INVALID_FIELD, error)
 }
 

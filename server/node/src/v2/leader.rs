@@ -1,7 +1,7 @@
 //! `/mod/v2/leader/NAME`: leader election on top of the lock of that name. The holder is the leader, and the
 //! lock's value is its name.
 
-use crate::api::App;
+use crate::api::AppState;
 use crate::api::auth::RequestCredentials;
 use crate::api::error::{LockError, require_method};
 use crate::v2::lock::queue::{EntrySelector, Queue};
@@ -11,15 +11,18 @@ use axum::response::Response;
 use http::Method;
 use std::sync::Arc;
 
-const PREFIX: &[u8] = b"/mod/v2/leader/";
+const LEADER_PATH_PREFIX: &[u8] = b"/mod/v2/leader/";
 
 /// Error code: `name` is missing.
 const NAME_REQUIRED: u16 = 206;
 
 /// PUT waits until `name` is the leader, GET returns the leader's name, and DELETE resigns.
-pub(crate) async fn leader(State(app): State<Arc<App>>, request: Request) -> Result<Response, LockError> {
+pub(crate) async fn serve_leader_election(
+    State(app): State<Arc<AppState>>,
+    request: Request,
+) -> Result<Response, LockError> {
     require_method(request.method(), "GET,PUT,DELETE")?;
-    let queue = Queue::new(&app.handle, &lock_name_from_uri(request.uri(), PREFIX)?)?;
+    let queue = Queue::new(&app.handle, &lock_name_from_uri(request.uri(), LEADER_PATH_PREFIX)?)?;
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
     authorize(&app, &queue, credentials, request.method()).await?;
     let method = request.method().clone();

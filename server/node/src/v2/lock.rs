@@ -2,7 +2,7 @@
 
 pub(crate) mod queue;
 
-use crate::api::App;
+use crate::api::AppState;
 use crate::api::auth::RequestCredentials;
 use crate::api::error::{LockError, require_method};
 use crate::http::{form, path};
@@ -15,7 +15,7 @@ use queue::{EntrySelector, LockRequest, Queue, QueueEntry};
 use std::sync::Arc;
 use std::time::Duration;
 
-const PREFIX: &[u8] = b"/mod/v2/lock/";
+const LOCK_PATH_PREFIX: &[u8] = b"/mod/v2/lock/";
 
 /// Form size limit; larger forms get a 413. A lock's value is only a name.
 const MAX_FORM_BYTES: usize = 64 << 10;
@@ -34,9 +34,9 @@ const INDEX_OR_VALUE_REQUIRED: u16 = 207;
 const INDEX_AND_VALUE_CONFLICT: u16 = 208;
 
 /// POST acquires the lock, PUT renews it, DELETE releases it, and GET returns the holder.
-pub(crate) async fn lock(State(app): State<Arc<App>>, request: Request) -> Result<Response, LockError> {
+pub(crate) async fn serve_lock(State(app): State<Arc<AppState>>, request: Request) -> Result<Response, LockError> {
     require_method(request.method(), "GET,POST,PUT,DELETE")?;
-    let queue = Queue::new(&app.handle, &lock_name_from_uri(request.uri(), PREFIX)?)?;
+    let queue = Queue::new(&app.handle, &lock_name_from_uri(request.uri(), LOCK_PATH_PREFIX)?)?;
     let credentials = RequestCredentials::new(request.headers(), request.extensions());
     authorize(&app, &queue, credentials, request.method()).await?;
     let method = request.method().clone();
@@ -71,7 +71,7 @@ pub(crate) async fn lock(State(app): State<Arc<App>>, request: Request) -> Resul
 
 /// Authorizes the request against the key of the lock's queue.
 pub(crate) async fn authorize(
-    app: &App,
+    app: &AppState,
     queue: &Queue<'_>,
     credentials: RequestCredentials<'_>,
     method: &Method,

@@ -6,7 +6,7 @@ mod syntax;
 pub(crate) use request::require_json;
 
 use crate::api::error::{RouteError, require_method};
-use crate::api::{App, X_ETCD_CLUSTER_ID};
+use crate::api::{AppState, X_ETCD_CLUSTER_ID};
 use crate::handle::Handle;
 use crate::membership::{ChangeOutcome, MembershipChange};
 use axum::extract::{Path, Request, State};
@@ -19,11 +19,11 @@ use std::sync::Arc;
 const ALLOWED_METHODS: &str = "GET,POST,DELETE,PUT";
 
 /// Path segment that selects the leader instead of a member ID.
-const LEADER: &str = "leader";
+const LEADER_PATH_SEGMENT: &str = "leader";
 
-impl App {
+impl AppState {
     /// All members, sorted by ID.
-    fn members(&self) -> Vec<Member> {
+    fn list_members(&self) -> Vec<Member> {
         let members = self.handle.cluster.members_for_clients().into_iter();
         members
             .map(|member| Member {
@@ -60,19 +60,19 @@ impl App {
     }
 
     /// The leader, if there is one.
-    fn leader(&self) -> Option<Member> {
-        let leader = format!("{:x}", self.handle.published().status.leader);
-        self.members().into_iter().find(|member| member.id == leader)
+    fn current_leader(&self) -> Option<Member> {
+        let leader = format!("{:x}", self.handle.latest_state().status.leader);
+        self.list_members().into_iter().find(|member| member.id == leader)
     }
 
-    async fn add(&self, request: Request) -> Result<Response, RouteError> {
-        let peer_urls = request::peer_urls(request).await?;
+    async fn add_member(&self, request: Request) -> Result<Response, RouteError> {
+        let peer_urls = request::read_peer_urls(request).await?;
         let id = crate::random::random().map_err(|_| RouteError::Internal)?.max(1);
         let change = MembershipChange::Add {
             id,
             peer_urls: peer_urls.clone(),
         };
-        check_outcome(self.handle.change(change).await, "")?;
+        check_outcome(self.handle.change_membership(change).await, "")?;
         let member = Member {
             id: format!("{id:x}"),
             name: String::new(),
@@ -82,28 +82,33 @@ impl App {
         Ok(self.json_response(StatusCode::CREATED, &member))
     }
 
-    async fn remove(&self, text: &str) -> Result<Response, RouteError> {
+    async fn remove_member(&self, text: &str) -> Result<Response, RouteError> {
         let change = MembershipChange::Remove {
             id: parse_member_id(text)?,
         };
-        let outcome = self.handle.change(change).await;
+        let outcome = self.handle.change_membership(change).await;
         if outcome == ChangeOutcome::Gone {
             return Err(RouteError::MemberRemoved(text.to_owned()));
         }
         check_outcome(outcome, text).map(|()| self.no_content())
     }
 
-    async fn update(&self, text: &str, request: Request) -> Result<Response, RouteError> {
+    async fn update_member(&self, text: &str, request: Request) -> Result<Response, RouteError> {
         let id = parse_member_id(text)?;
-        let peer_urls = request::peer_urls(request).await?;
-        check_outcome(self.handle.change(MembershipChange::Move { id, peer_urls }).await, text)
-            .map(|()| self.no_content())
+        let peer_urls = request::read_peer_urls(request).await?;
+        check_outcome(
+            self.handle
+                .change_membership(MembershipChange::Move { id, peer_urls })
+                .await,
+            text,
+        )
+        .map(|()| self.no_content())
     }
 
     async fn transfer_leadership(&self, request: Request) -> Result<Response, RouteError> {
-        let text = request::next_leader(request).await?;
+        let text = request::read_new_leader_id(request).await?;
         let id = text.as_deref().map(parse_member_id).transpose()?;
-        let outcome = self.handle.change(MembershipChange::Lead { id }).await;
+        let outcome = self.handle.change_membership(MembershipChange::Lead { id }).await;
         if let ChangeOutcome::Unsafe(reason) = outcome {
             return Err(RouteError::Conflict(reason));
         }
@@ -126,7 +131,7 @@ fn check_outcome(outcome: ChangeOutcome, text: &str) -> Result<(), RouteError> {
         ChangeOutcome::Unknown => Err(RouteError::NoMember(text.to_owned())),
         ChangeOutcome::UrlTaken => Err(RouteError::PeerUrlExists),
         ChangeOutcome::IdTaken => Err(RouteError::MemberExists),
-        ChangeOutcome::Unsafe(reason) if reason == Handle::PLAIN_URL_ERROR => Err(RouteError::Conflict(reason)),
+        ChangeOutcome::Unsafe(reason) if reason == Handle::HTTPS_REQUIRED_ERROR => Err(RouteError::Conflict(reason)),
         ChangeOutcome::Unsafe(reason) => {
             tracing::warn!(reason, "membership change rejected");
             Err(RouteError::Internal)
@@ -136,10 +141,15 @@ fn check_outcome(outcome: ChangeOutcome, text: &str) -> Result<(), RouteError> {
 }
 
 /// Lists members (GET) or adds one (POST).
-pub(crate) async fn members(State(app): State<Arc<App>>, request: Request) -> Response {
+pub(crate) async fn serve_members(State(app): State<Arc<AppState>>, request: Request) -> Response {
     let response = match *request.method() {
-        Method::GET => Ok(app.json_response(StatusCode::OK, &MembersBody { members: app.members() })),
-        Method::POST => app.add(request).await,
+        Method::GET => Ok(app.json_response(
+            StatusCode::OK,
+            &MembersBody {
+                members: app.list_members(),
+            },
+        )),
+        Method::POST => app.add_member(request).await,
         // DELETE and PUT require a member ID.
         Method::DELETE | Method::PUT => Err(RouteError::Method("")),
         _ => Err(RouteError::Method(ALLOWED_METHODS)),
@@ -149,29 +159,33 @@ pub(crate) async fn members(State(app): State<Arc<App>>, request: Request) -> Re
 
 /// Handles `/v2/members/{id}`. GET supports only `leader`. PUT on `leader` transfers leadership, which is a
 /// Berth extension.
-pub(crate) async fn member(State(app): State<Arc<App>>, Path(rest): Path<String>, request: Request) -> Response {
+pub(crate) async fn serve_member(
+    State(app): State<Arc<AppState>>,
+    Path(rest): Path<String>,
+    request: Request,
+) -> Response {
     let response = match (request.method(), rest.as_str()) {
-        (&Method::GET, LEADER) => match app.leader() {
+        (&Method::GET, LEADER_PATH_SEGMENT) => match app.current_leader() {
             Some(leader) => Ok(app.json_response(StatusCode::OK, &leader)),
             None => Err(RouteError::DuringElection),
         },
         (&Method::GET, _) => Err(RouteError::NotFound),
-        (&Method::POST, _) => app.add(request).await,
-        (&Method::DELETE, id) => app.remove(id).await,
-        (&Method::PUT, LEADER) => app.transfer_leadership(request).await,
-        (&Method::PUT, id) => app.update(id, request).await,
+        (&Method::POST, _) => app.add_member(request).await,
+        (&Method::DELETE, id) => app.remove_member(id).await,
+        (&Method::PUT, LEADER_PATH_SEGMENT) => app.transfer_leadership(request).await,
+        (&Method::PUT, id) => app.update_member(id, request).await,
         _ => Err(RouteError::Method(ALLOWED_METHODS)),
     };
     response.unwrap_or_else(|error| app.error_response(error))
 }
 
 /// `/berth/members`: the member list plus leader and learner status, which etcd's v2 list lacks.
-pub(crate) async fn member_roles(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
+pub(crate) async fn member_roles(State(app): State<Arc<AppState>>, method: Method) -> Result<Response, RouteError> {
     require_method(&method, "GET,HEAD")?;
-    let leader = app.leader().map(|leader| leader.id);
+    let leader = app.current_leader().map(|leader| leader.id);
     let membership = app.handle.cluster.membership();
     let learners: Vec<String> = membership.learners.iter().map(|id| format!("{id:x}")).collect();
-    let members = app.members().into_iter().map(|member| Standing {
+    let members = app.list_members().into_iter().map(|member| Standing {
         is_leader: leader.as_ref() == Some(&member.id),
         is_learner: learners.contains(&member.id),
         member,
@@ -183,7 +197,7 @@ pub(crate) async fn member_roles(State(app): State<Arc<App>>, method: Method) ->
 }
 
 /// The client URLs as text, sorted.
-pub(crate) async fn machines(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
+pub(crate) async fn serve_machines(State(app): State<Arc<AppState>>, method: Method) -> Result<Response, RouteError> {
     require_method(&method, "GET,HEAD")?;
     let members = app.handle.cluster.members_for_clients().into_iter();
     let mut urls: Vec<String> = members.flat_map(|member| member.client_urls).collect();

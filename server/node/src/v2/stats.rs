@@ -1,7 +1,7 @@
 //! The `/v2/stats` endpoints: `self`, `leader` and `store`.
 
 use crate::api::error::{RouteError, require_method};
-use crate::api::{App, role_name};
+use crate::api::{AppState, role_name};
 use crate::metrics::Metrics;
 use crate::peers::PeerStats;
 use axum::extract::State;
@@ -36,13 +36,13 @@ struct LeaderInfo {
 }
 
 /// `/v2/stats/self`: this member's state and its view of the leader's uptime.
-pub(crate) async fn self_stats(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
+pub(crate) async fn serve_self_stats(State(app): State<Arc<AppState>>, method: Method) -> Result<Response, RouteError> {
     require_method(&method, "GET")?;
-    let status = app.handle.published().status;
+    let status = app.handle.latest_state().status;
     let cluster = &app.handle.cluster;
     let leader_changed_at = Duration::from_millis(cluster.leader_changed_at());
     let timestamp = |timestamp: time::OffsetDateTime| timestamp.format(&Rfc3339).unwrap_or_default();
-    let (sent, received) = cluster.append_counts();
+    let (sent, received) = cluster.append_message_counts();
     Ok(json_response(&SelfStats {
         name: app.name.clone(),
         id: app.member_id.clone(),
@@ -50,7 +50,7 @@ pub(crate) async fn self_stats(State(app): State<Arc<App>>, method: Method) -> R
         start_time: timestamp(app.started),
         leader_info: LeaderInfo {
             leader: format!("{:x}", status.leader),
-            uptime: go_duration(app.handle.clock.uptime().saturating_sub(leader_changed_at)),
+            uptime: format_go_duration(app.handle.clock.uptime().saturating_sub(leader_changed_at)),
             start_time: timestamp(app.started + leader_changed_at),
         },
         recv_append_request_cnt: received,
@@ -61,13 +61,13 @@ pub(crate) async fn self_stats(State(app): State<Arc<App>>, method: Method) -> R
 #[derive(Serialize)]
 struct LeaderStats {
     leader: String,
-    followers: BTreeMap<String, Follower>,
+    followers: BTreeMap<String, FollowerStats>,
 }
 
 #[derive(Serialize)]
-struct Follower {
+struct FollowerStats {
     latency: Latency,
-    counts: Counts,
+    counts: AppendRequestCounts,
 }
 
 /// Round-trip latency in milliseconds.
@@ -82,7 +82,7 @@ struct Latency {
 }
 
 #[derive(Serialize)]
-struct Counts {
+struct AppendRequestCounts {
     fail: u64,
     success: u64,
 }
@@ -90,13 +90,13 @@ struct Counts {
 /// The minimum latency that etcd reports before the first sample.
 const UNMEASURED_MIN_LATENCY: f64 = 9_223_372_036_854_775_807.0;
 
-impl From<PeerStats> for Follower {
-    fn from(stats: PeerStats) -> Follower {
-        Follower {
+impl From<PeerStats> for FollowerStats {
+    fn from(stats: PeerStats) -> FollowerStats {
+        FollowerStats {
             latency: Latency {
                 current: stats.current,
                 average: stats.average,
-                standard_deviation: stats.deviation(),
+                standard_deviation: stats.round_trip_std_dev(),
                 minimum: if stats.samples == 0 {
                     UNMEASURED_MIN_LATENCY
                 } else {
@@ -104,7 +104,7 @@ impl From<PeerStats> for Follower {
                 },
                 maximum: stats.maximum,
             },
-            counts: Counts {
+            counts: AppendRequestCounts {
                 fail: stats.failed,
                 success: stats.sent,
             },
@@ -113,9 +113,12 @@ impl From<PeerStats> for Follower {
 }
 
 /// `/v2/stats/leader`: round-trip latency and append counts per follower.
-pub(crate) async fn leader(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
+pub(crate) async fn serve_leader_stats(
+    State(app): State<Arc<AppState>>,
+    method: Method,
+) -> Result<Response, RouteError> {
     require_method(&method, "GET")?;
-    if app.handle.published().status.role != Role::Leader {
+    if app.handle.latest_state().status.role != Role::Leader {
         return Err(RouteError::NotLeader);
     }
     let links = app.handle.cluster.links();
@@ -150,9 +153,12 @@ struct StoreStats {
 }
 
 /// `/v2/stats/store`: the store's write counters, plus this member's read and watch counters.
-pub(crate) async fn store(State(app): State<Arc<App>>, method: Method) -> Result<Response, RouteError> {
+pub(crate) async fn serve_store_stats(
+    State(app): State<Arc<AppState>>,
+    method: Method,
+) -> Result<Response, RouteError> {
     require_method(&method, "GET")?;
-    let stats = app.handle.published().view.stats();
+    let stats = app.handle.latest_state().view.stats();
     let metrics = &app.handle.shared.metrics;
     Ok(json_response(&StoreStats {
         gets_success: Metrics::get(&metrics.gets),
@@ -181,7 +187,7 @@ fn json_response(document: &impl Serialize) -> Response {
 }
 
 /// Formats a duration like Go: `1h2m3.4s`, `850ms`.
-fn go_duration(duration: Duration) -> String {
+fn format_go_duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     if nanos < 1_000_000_000 {
         let (unit, name) = match nanos {
@@ -217,7 +223,7 @@ fn format_decimal(number: u128, unit: u128) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::go_duration;
+    use super::format_go_duration;
     use std::time::Duration;
 
     #[test]
@@ -233,7 +239,7 @@ mod tests {
             (3_723_400_000_000, "1h2m3.4s"),
             (3_600_000_000_000, "1h0m0s"),
         ] {
-            assert_eq!(go_duration(Duration::from_nanos(nanos)), text);
+            assert_eq!(format_go_duration(Duration::from_nanos(nanos)), text);
         }
     }
 }

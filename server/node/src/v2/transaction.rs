@@ -3,14 +3,14 @@
 use crate::api::auth::RequestCredentials;
 use crate::api::body::{self, Body};
 use crate::api::error::{KeysError, request_error, require_method};
-use crate::api::{ApiResponse, App};
+use crate::api::{ApiResponse, AppState};
 use crate::budget::Permit;
 use crate::http::timeouts::ConnectionState;
 use crate::keys_render;
-use crate::v2::keys::{Success, read_body};
+use crate::v2::keys::{KeysResponse, read_body};
 use crate::v2::{auth, keys_parse, members};
 use axum::response::IntoResponse as _;
-use berth_store::{Access, Condition, Key, Kind, MAX_TTL_SECONDS, Put, Requirement, StoreError, Transaction, code};
+use berth_store::{Access, Condition, Key, Kind, MAX_TTL_SECONDS, Precondition, Put, StoreError, Transaction, code};
 use berth_wire::transaction::{self as wire, DeleteWrite, SetWrite, Write};
 use http::{Request, StatusCode, header};
 use hyper::body::Incoming;
@@ -19,10 +19,10 @@ use std::sync::Arc;
 /// Maximum conditions plus writes per transaction, since applying it blocks other requests.
 const MAX_CONDITIONS_AND_WRITES: usize = 100;
 
-pub(crate) const PATH: &[u8] = b"/berth/transaction";
+pub(crate) const ENDPOINT_PATH: &[u8] = b"/berth/transaction";
 
 /// Handles a request to `/berth/transaction`.
-pub(crate) async fn respond(app: &App, state: &Arc<ConnectionState>, request: Request<Incoming>) -> ApiResponse {
+pub(crate) async fn respond(app: &AppState, state: &Arc<ConnectionState>, request: Request<Incoming>) -> ApiResponse {
     let acceptable = require_method(request.method(), "POST").and_then(|()| members::require_json(request.headers()));
     if let Err(error) = acceptable {
         let expects_continue = request.headers().contains_key(header::EXPECT);
@@ -38,10 +38,10 @@ pub(crate) async fn respond(app: &App, state: &Arc<ConnectionState>, request: Re
 }
 
 async fn try_respond(
-    app: &App,
+    app: &AppState,
     state: &Arc<ConnectionState>,
     request: Request<Incoming>,
-) -> Result<Success, KeysError> {
+) -> Result<KeysResponse, KeysError> {
     let (head, incoming) = request.into_parts();
     let (document, upload) = read_body(app, state, &head, incoming).await?;
     let transaction = parse(&document)?;
@@ -55,14 +55,14 @@ async fn try_respond(
     }
     let reply = app
         .handle
-        .propose_as(state.account.class(), kind, Permit::default())
+        .propose_as(state.account.connection_class(), kind, Permit::default())
         .await?;
     drop(upload);
     let applied = reply.outcome?;
     let times = app.handle.shared.published.load().times;
     let index = applied.events.last().map_or(reply.index, |event| event.index);
     let mut events = applied.events;
-    if keys_render::events_len(&events) > app.handle.shared.budget.shares.max_response {
+    if keys_render::estimate_events_json_len(&events) > app.handle.shared.budget.shares.max_response {
         // The response would exceed the size limit. The writes are already applied, so omit the values
         // instead of failing.
         for event in events.iter_mut().map(Arc::make_mut) {
@@ -73,19 +73,25 @@ async fn try_respond(
                 .for_each(|node| node.value = None);
         }
     }
-    let reservation = state.account.reserve(keys_render::events_len(&events)).await;
-    Ok(Success {
+    let reservation = state
+        .account
+        .reserve(keys_render::estimate_events_json_len(&events))
+        .await;
+    Ok(KeysResponse {
         status: StatusCode::OK,
         index,
         raft: (reply.applied, reply.term),
-        body: Body::Full(reservation.attach(keys_render::transaction(index, &events, times))),
+        body: Body::Full(reservation.attach_to_buffer(keys_render::render_transaction(index, &events, times))),
     })
 }
 
 /// The permissions that a transaction needs, as (path, access, recursive) per key.
 fn required_permissions(transaction: &Transaction) -> Vec<(&[u8], Access, bool)> {
     let conditions = transaction.conditions.iter().map(|condition| &condition.key);
-    let leases = transaction.writes.iter().filter_map(|kind| kind.put()?.lease.as_ref());
+    let leases = transaction
+        .writes
+        .iter()
+        .filter_map(|kind| kind.single_put()?.lease.as_ref());
     let read = conditions
         .chain(leases)
         .map(|key| (key.as_bytes(), Access::Read, false));
@@ -123,7 +129,7 @@ pub(crate) fn parse(document: &[u8]) -> Result<Transaction, StoreError> {
     })
 }
 
-fn parse_requirement(requested: wire::Condition) -> Result<Requirement, StoreError> {
+fn parse_requirement(requested: wire::Condition) -> Result<Precondition, StoreError> {
     let invalid = |reason: &str| request_error(code::INVALID_FIELD, format_args!("{}: {reason}", requested.key));
     let compares = requested.prev_value.is_some() || requested.prev_index.is_some();
     match requested.prev_exist {
@@ -133,7 +139,7 @@ fn parse_requirement(requested: wire::Condition) -> Result<Requirement, StoreErr
         }
         None | Some(_) => {}
     }
-    Ok(Requirement {
+    Ok(Precondition {
         key: parse_key(&requested.key)?,
         exists: requested.prev_exist,
         condition: parse_condition(&requested.key, requested.prev_value.as_deref(), requested.prev_index)?,

@@ -4,13 +4,15 @@ use super::failure::RpcFailure;
 use super::inbound::ApiMessage;
 use super::outbound::{Encoding, Reply};
 use super::token;
-use crate::api::{App, auth};
-use crate::budget::{Account, ConnectionClass, MemoryGuard, Permit, Reservation, StatePin, Upload};
-use crate::requests::{Published, Shared};
+use crate::api::{AppState, auth};
+use crate::budget::{
+    ConnectionClass, ConnectionMemory, MemoryGuard, Permit, RequestBodyMemory, Reservation, StoreVersionPin,
+};
+use crate::requests::{PublishedState, SharedNodeState};
 use crate::v3_shared::ServingState;
 use berth_etcd3::{Done, Error, ResponseHeader};
 use berth_mvcc::{Keyspace, TxnOutcome};
-use berth_store::{Caller, CallerPermissions, Kind, V3_LEVEL, V3Command, V3Write};
+use berth_store::{Caller, CallerPermissions, Kind, V3_FEATURE_LEVEL, V3Command, V3Write};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use http::{HeaderMap, header};
@@ -40,13 +42,13 @@ impl std::ops::Deref for Call {
 
 #[derive(Debug)]
 pub(super) struct CallState {
-    pub(super) app: Arc<App>,
+    pub(super) app: Arc<AppState>,
     pub(super) encoding: Encoding,
     pub(super) headers: HeaderMap,
     /// The common name of the client's certificate.
     cert_name: Option<Arc<str>>,
     charge: MemoryGuard,
-    upload: Mutex<Option<Upload>>,
+    upload: Mutex<Option<RequestBodyMemory>>,
 }
 
 /// Whether a read must reflect all previously acknowledged writes.
@@ -84,8 +86,8 @@ pub(super) fn allow_any_user(_: &CallerPermissions<'_>, _: &Keyspace) -> Result<
 
 impl Call {
     pub(super) fn new(
-        app: &Arc<App>,
-        account: &Arc<Account>,
+        app: &Arc<AppState>,
+        account: &Arc<ConnectionMemory>,
         encoding: Encoding,
         headers: HeaderMap,
         cert_name: Option<Arc<str>>,
@@ -104,33 +106,35 @@ impl Call {
         }))
     }
 
-    pub(super) fn account(&self) -> &Arc<Account> {
+    pub(super) fn connection_memory(&self) -> &Arc<ConnectionMemory> {
         &self.charge.account
     }
 
     /// The memory reservation for the request body.
-    pub(super) fn upload(&self) -> MutexGuard<'_, Option<Upload>> {
+    pub(super) fn request_body_memory(&self) -> MutexGuard<'_, Option<RequestBodyMemory>> {
         self.upload.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reserves memory for a response. If that requires waiting, the request's memory is first returned to
     /// the shared pools, so that a slow client cannot block other clients' uploads.
     pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
-        if let Some(reservation) = self.account().try_reserve(bytes) {
+        if let Some(reservation) = self.connection_memory().try_reserve(bytes) {
             return reservation;
         }
-        self.release_pools();
-        self.account().reserve(bytes).await
+        self.release_upload_permits();
+        self.connection_memory().reserve(bytes).await
     }
 
-    fn release_pools(&self) {
-        self.upload().iter_mut().for_each(Upload::move_to_account);
+    fn release_upload_permits(&self) {
+        self.request_body_memory()
+            .iter_mut()
+            .for_each(RequestBodyMemory::release_pool_permits);
     }
 
     /// Authenticates before a large request is read, so that it counts against the user's memory quota rather
     /// than the one shared by unauthenticated clients.
     pub(super) async fn authenticate_before_upload(&self) {
-        if self.account().class() == ConnectionClass::Unauthenticated {
+        if self.connection_memory().connection_class() == ConnectionClass::Unauthenticated {
             // The handler rejects invalid credentials later.
             drop(Box::pin(self.authorize_locally(&allow_any_user)).await);
         }
@@ -138,8 +142,9 @@ impl Call {
 
     /// Records in the memory budget that this call keeps the current store version alive, as it does while
     /// waiting for a permit or for the client.
-    pub(super) fn pin_state(&self) -> StatePin {
-        self.account().pin(self.shared().published.load().view.bytes())
+    pub(super) fn pin_store_version(&self) -> StoreVersionPin {
+        self.connection_memory()
+            .pin_store_version(self.shared().published.load().view.memory_bytes())
     }
 
     /// Whether all members support a feature level.
@@ -147,7 +152,7 @@ impl Call {
         self.app
             .handle
             .cluster
-            .member_lacking_level(level, self.shared().published.load().level)
+            .member_below_feature_level(level, self.shared().published.load().level)
             .is_none()
     }
 
@@ -156,10 +161,10 @@ impl Call {
         let reservation = self
             .reserve(self.encoding.estimate_encoded_len(message.encoded_len()))
             .await;
-        Reply::Complete(reservation.attach(self.encoding.encode_unary(message)))
+        Reply::Complete(reservation.attach_to_buffer(self.encoding.encode_unary(message)))
     }
 
-    pub(super) fn shared(&self) -> &Arc<Shared> {
+    pub(super) fn shared(&self) -> &Arc<SharedNodeState> {
         &self.app.handle.shared
     }
 
@@ -190,7 +195,7 @@ impl Call {
 
     /// Checks that the call may proceed. With `uses_keyspace`, all members must support v3, since an older
     /// one would crash on the first v3 entry.
-    pub(super) async fn admit(&self, uses_keyspace: bool) -> Result<(), RpcFailure> {
+    pub(super) async fn check_can_serve(&self, uses_keyspace: bool) -> Result<(), RpcFailure> {
         let handle = &self.app.handle;
         handle.check_serves_clients()?;
         // Fail only after a long time without a leader, not during an election. Watchers of a dead leader
@@ -202,12 +207,19 @@ impl Call {
         for _ in 0..MAX_VERSION_POLLS {
             let confirmed_level = self.shared().published.load().level;
             if !uses_keyspace
-                || confirmed_level >= V3_LEVEL
-                || handle.cluster.member_lacking_level(V3_LEVEL, confirmed_level).is_none()
+                || confirmed_level >= V3_FEATURE_LEVEL
+                || handle
+                    .cluster
+                    .member_below_feature_level(V3_FEATURE_LEVEL, confirmed_level)
+                    .is_none()
             {
                 return Ok(());
             }
-            if handle.cluster.member_lacking_level(V3_LEVEL, V3_LEVEL).is_some() {
+            if handle
+                .cluster
+                .member_below_feature_level(V3_FEATURE_LEVEL, V3_FEATURE_LEVEL)
+                .is_some()
+            {
                 break;
             }
             Box::pin(tokio::time::sleep(VERSION_POLL_INTERVAL)).await;
@@ -223,13 +235,13 @@ impl Call {
     }
 
     /// Waits until the published state contains all previously acknowledged writes.
-    pub(super) async fn catch_up(&self) -> Result<(), RpcFailure> {
+    pub(super) async fn wait_for_quorum_read(&self) -> Result<(), RpcFailure> {
         self.check_has_leader()?;
         Ok(self.app.handle.quorum_read().await??)
     }
 
     /// Authenticates the caller against the users in `published`.
-    async fn caller(&self, published: &Published) -> Result<Caller, RpcFailure> {
+    async fn authenticate_caller(&self, published: &PublishedState) -> Result<Caller, RpcFailure> {
         let users = published.view.auth();
         if self
             .app
@@ -268,13 +280,18 @@ impl Call {
         }
     }
 
-    async fn authorize_locally(&self, check: &impl PermissionCheck) -> Result<(Caller, Arc<Published>), RpcFailure> {
-        let published = self.app.handle.published();
-        let caller = self.caller(&published).await?;
+    async fn authorize_locally(
+        &self,
+        check: &impl PermissionCheck,
+    ) -> Result<(Caller, Arc<PublishedState>), RpcFailure> {
+        let published = self.app.handle.latest_state();
+        let caller = self.authenticate_caller(&published).await?;
         match caller {
             Caller::Anonymous => {}
-            Caller::Cluster => self.account().promote(ConnectionClass::Host),
-            Caller::Certified(_) | Caller::LoggedIn { .. } => self.account().promote(ConnectionClass::User),
+            Caller::Cluster => self.connection_memory().raise_connection_class(ConnectionClass::Host),
+            Caller::Certified(_) | Caller::LoggedIn { .. } => {
+                self.connection_memory().raise_connection_class(ConnectionClass::User)
+            }
         }
         check(&published.view.auth().caller_permissions(&caller)?, published.view.v3())?;
         Ok((caller, published))
@@ -282,7 +299,10 @@ impl Call {
 
     /// Authorizes the caller against local state. On denial, retries after a quorum read, in case a new grant
     /// has not been applied here yet.
-    pub(super) async fn authorize(&self, check: impl PermissionCheck) -> Result<(Caller, Arc<Published>), RpcFailure> {
+    pub(super) async fn authorize(
+        &self,
+        check: impl PermissionCheck,
+    ) -> Result<(Caller, Arc<PublishedState>), RpcFailure> {
         match self.authorize_locally(&check).await {
             Err(error) => Box::pin(self.authorize_after_catch_up(&check, error)).await,
             permitted => permitted,
@@ -293,8 +313,8 @@ impl Call {
         &self,
         check: &impl PermissionCheck,
         error: RpcFailure,
-    ) -> Result<(Caller, Arc<Published>), RpcFailure> {
-        self.catch_up().await.map_err(|_| error)?;
+    ) -> Result<(Caller, Arc<PublishedState>), RpcFailure> {
+        self.wait_for_quorum_read().await.map_err(|_| error)?;
         self.authorize_locally(check).await
     }
 
@@ -303,11 +323,11 @@ impl Call {
         &self,
         consistency: ReadConsistency,
         check: impl PermissionCheck,
-    ) -> Result<(Caller, Arc<Published>), RpcFailure> {
+    ) -> Result<(Caller, Arc<PublishedState>), RpcFailure> {
         if consistency == ReadConsistency::Serializable {
             return self.authorize(check).await;
         }
-        self.catch_up().await?;
+        self.wait_for_quorum_read().await?;
         self.authorize_locally(&check).await
     }
 
@@ -326,7 +346,11 @@ impl Call {
     ) -> Result<WriteResult, RpcFailure> {
         self.check_has_leader()?;
         let kind = Kind::V3(V3Command { caller, write });
-        let reply = self.app.handle.propose_as(self.account().class(), kind, permit).await?;
+        let reply = self
+            .app
+            .handle
+            .propose_as(self.connection_memory().connection_class(), kind, permit)
+            .await?;
         let applied = reply.outcome?.v3.ok_or(Error::Timeout)?;
         Ok(WriteResult {
             outcome: applied.outcome?,
@@ -345,14 +369,14 @@ impl Call {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, RpcFailure> {
-        let _state = self.pin_state();
+        let _state = self.pin_store_version();
         let permit = Arc::clone(&self.app.long_listings).acquire_owned().await;
         let done = tokio::task::spawn_blocking(move || (work(), permit)).await;
         Ok(done.map_err(|_| Error::Stopped)?.0)
     }
 
     /// Resolves with an error when a long-lived call must end because of shutdown or leader loss.
-    pub(super) fn interrupted(&self) -> impl Future<Output = RpcFailure> + use<> {
+    pub(super) fn wait_for_interruption(&self) -> impl Future<Output = RpcFailure> + use<> {
         let mut condition = self.shared().v3.condition.subscribe();
         let needs_leader = self.needs_leader();
         async move {
@@ -370,8 +394,8 @@ impl Call {
         &self,
         chunks: impl Stream<Item = Result<Bytes, RpcFailure>> + Send + 'static,
     ) -> Reply {
-        self.release_pools();
-        let (mut chunks, mut interrupted) = (chunks.boxed(), Box::pin(self.interrupted()));
+        self.release_upload_permits();
+        let (mut chunks, mut interrupted) = (chunks.boxed(), Box::pin(self.wait_for_interruption()));
         let guarded = stream::poll_fn(move |context| match interrupted.as_mut().poll(context) {
             std::task::Poll::Ready(failure) => std::task::Poll::Ready(Some(Err(failure))),
             std::task::Poll::Pending => chunks.poll_next_unpin(context),

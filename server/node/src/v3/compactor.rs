@@ -30,9 +30,10 @@ pub(crate) async fn run_auto_compaction(handle: Handle, policy: AutoCompaction) 
         super::token::create_secret_if_due(&handle).await;
         compactor.quota = handle.shared.v3.quota();
         let due = {
-            let published = handle.published();
+            let published = handle.latest_state();
             let keyspace = published.view.v3();
-            let due = compactor.revision_to_compact(handle.clock.now(), keyspace, handle.shared.v3.is_full(keyspace));
+            let due =
+                compactor.revision_to_compact(handle.clock.now(), keyspace, handle.shared.v3.is_out_of_space(keyspace));
             due.filter(|_| published.status.leader == published.status.id)
         };
         if let Some(revision) = due {
@@ -102,12 +103,12 @@ impl Compactor {
                     retention
                 });
                 // Compact recent history only if nothing else frees space.
-                let is_last_resort = is_full && history > 0 && by_age <= Some(keyspace.compacted());
+                let is_last_resort = is_full && history > 0 && by_age <= Some(keyspace.compacted_revision());
                 if is_last_resort { was_full_at } else { by_age }
             }
         };
         // Never compact at revision 1, so that a store that does not use v3 gets no v3 log entry.
-        target.filter(|target| *target > keyspace.compacted().max(1))
+        target.filter(|target| *target > keyspace.compacted_revision().max(1))
     }
 }
 

@@ -5,7 +5,7 @@ use berth_etcd3::kv::{Operation, TxnRequest};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 /// Across all nesting levels, a transaction may have this multiple of `--max-txn-ops` conditions and operations.
-const NESTING_FACTOR: usize = 64;
+const NESTED_OPS_LIMIT_FACTOR: usize = 64;
 
 /// Memory used by one decoded condition or operation.
 pub(super) const DECODED_OPERATION_BYTES: usize = 256;
@@ -18,7 +18,7 @@ const JSON_FIELDS_PER_OPERATION: usize = 14;
 const MAX_DEPTH: u32 = 100;
 
 pub(super) fn max_compares_and_ops(txn_ops: usize) -> usize {
-    txn_ops.max(128).saturating_mul(NESTING_FACTOR)
+    txn_ops.max(128).saturating_mul(NESTED_OPS_LIMIT_FACTOR)
 }
 
 /// Counts a transaction's conditions and operations, including nested ones.
@@ -36,24 +36,24 @@ pub(super) fn count_compares_and_ops(txn: &TxnRequest) -> usize {
 
 /// Counts the conditions and operations of a protobuf-encoded transaction, up to the first error.
 pub(super) fn count_protobuf_compares_and_ops(txn: &[u8]) -> usize {
-    fn count(txn: &[u8], depth: u32) -> usize {
+    fn count_ops_recursively(txn: &[u8], depth: u32) -> usize {
         let nested = |operation| {
-            fields(operation)
+            length_delimited_fields(operation)
                 .filter(|(number, _)| *number == 4)
-                .map(|(_, txn)| count(txn, depth + 1))
+                .map(|(_, txn)| count_ops_recursively(txn, depth + 1))
                 .sum::<usize>()
         };
-        let parts = fields(txn).map(|(number, bytes)| match number {
+        let parts = length_delimited_fields(txn).map(|(number, bytes)| match number {
             2 | 3 if depth < MAX_DEPTH => 1 + nested(bytes),
             _ => 1,
         });
         parts.sum()
     }
-    count(txn, 0)
+    count_ops_recursively(txn, 0)
 }
 
 /// Iterates over a protobuf message's length-delimited fields, up to the first error.
-fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+fn length_delimited_fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         while !message.is_empty() {
             let (number, kind) = decode_key(&mut message).ok()?;

@@ -6,7 +6,7 @@ use super::failure::RpcFailure;
 use super::outbound::Reply;
 use super::{kv, lease};
 use crate::budget::MemoryGuard;
-use crate::requests::Shared;
+use crate::requests::SharedNodeState;
 use crate::v3_shared::WatchNotifier;
 use berth_etcd3::Message as _;
 use berth_etcd3::concurrency::{
@@ -29,10 +29,10 @@ use std::sync::Arc;
 const DEFAULT_LEASE_SECONDS: i64 = 60;
 
 /// Copies of the lock name held per waiter or observer, for memory accounting.
-const NAME_COPIES: usize = 4;
+const NAME_COPIES_PER_WAITER: usize = 4;
 
 /// Bytes of changes fetched per batch. A single revision may exceed it.
-const BATCH_BYTES: u64 = 4 << 10;
+const WATCH_BATCH_BYTES: u64 = 4 << 10;
 
 pub(super) async fn lock(call: Call, request: LockRequest) -> Result<LockResponse, RpcFailure> {
     let (header, entry) = acquire(call, request.name, request.lease, None).await?;
@@ -41,7 +41,7 @@ pub(super) async fn lock(call: Call, request: LockRequest) -> Result<LockRespons
 
 pub(super) async fn unlock(call: Call, request: UnlockRequest) -> Result<Done, RpcFailure> {
     let header = Some(
-        kv::run(&call, TxnRequest::with_single_operation(delete(request.key)))
+        kv::run_txn(&call, TxnRequest::with_single_operation(delete_request(request.key)))
             .await?
             .0,
     );
@@ -56,9 +56,9 @@ pub(super) async fn campaign(call: Call, request: CampaignRequest) -> Result<Cam
 
 pub(super) async fn proclaim(call: Call, request: ProclaimRequest) -> Result<Done, RpcFailure> {
     let leader = request.leader.ok_or(Error::MissingLeaderKey)?;
-    let (header, outcome) = kv::run(
+    let (header, outcome) = kv::run_txn(
         &call,
-        txn_if_create_revision_matches(&leader, put(&leader, request.value)),
+        txn_if_create_revision_matches(&leader, put_request(&leader, request.value)),
     )
     .await?;
     let header = Some(header);
@@ -71,9 +71,9 @@ pub(super) async fn proclaim(call: Call, request: ProclaimRequest) -> Result<Don
 pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<Done, RpcFailure> {
     let leader = request.leader.ok_or(Error::MissingLeaderKey)?;
     let header = Some(
-        kv::run(
+        kv::run_txn(
             &call,
-            txn_if_create_revision_matches(&leader, delete(leader.key.clone())),
+            txn_if_create_revision_matches(&leader, delete_request(leader.key.clone())),
         )
         .await?
         .0,
@@ -83,7 +83,7 @@ pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<Done, R
 
 pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<Reply, RpcFailure> {
     let queue = queue_key_range(&request.name);
-    let keyspace = read(&call, &queue, ReadConsistency::Linearizable).await?;
+    let keyspace = read_keyspace(&call, &queue, ReadConsistency::Linearizable).await?;
     let leader = keyspace
         .versions_in_span(queue.span())
         .min_by_key(|version| version.create_revision());
@@ -98,7 +98,7 @@ pub(super) async fn leader(call: Call, request: LeaderRequest) -> Result<Reply, 
 /// Streams the current leader, its value updates, and each subsequent leader.
 pub(super) async fn observe(call: Call, request: LeaderRequest) -> Result<Reply, RpcFailure> {
     let queue = queue_key_range(&request.name);
-    let keyspace = read(&call, &queue, ReadConsistency::Linearizable).await?;
+    let keyspace = read_keyspace(&call, &queue, ReadConsistency::Linearizable).await?;
     let call = Arc::new(call);
     let candidates = keyspace.versions_in_span(queue.span());
     let mut observer = Observer {
@@ -110,7 +110,7 @@ pub(super) async fn observe(call: Call, request: LeaderRequest) -> Result<Reply,
         queue,
         last_reported: None,
         unsent: VecDeque::new(),
-        charge: call.account().track_memory(0),
+        charge: call.connection_memory().track_memory(0),
     };
     observer.report_leader(keyspace.revision());
     Ok(
@@ -134,7 +134,7 @@ impl Observer {
     async fn next(&mut self) -> Result<Bytes, RpcFailure> {
         while self.unsent.is_empty() {
             let changes = self.changes.next().await?;
-            read(&self.call, &self.queue, ReadConsistency::Serializable).await?;
+            read_keyspace(&self.call, &self.queue, ReadConsistency::Serializable).await?;
             for revision in changes.chunk_by(|a, b| a.version.mod_revision() == b.version.mod_revision()) {
                 for Change { version, .. } in revision {
                     self.candidates.remove(version.key());
@@ -148,10 +148,10 @@ impl Observer {
         let (response, encoding) = (self.unsent.pop_front().unwrap_or_default(), self.call.encoding);
         let reservation = self
             .call
-            .account()
+            .connection_memory()
             .reserve(encoding.estimate_encoded_len(response.encoded_len()))
             .await;
-        Ok(reservation.attach(encoding.encode_streamed(&response).into()))
+        Ok(reservation.attach_to_buffer(encoding.encode_streamed(&response).into()))
     }
 
     fn report_leader(&mut self, revision: i64) {
@@ -168,7 +168,8 @@ impl Observer {
         // them towards the connection's memory usage.
         let candidates =
             usize::try_from(self.candidates.values().map(Version::bytes).sum::<u64>()).unwrap_or(usize::MAX);
-        self.charge.set(candidates + NAME_COPIES * self.queue.key.len());
+        self.charge
+            .set(candidates + NAME_COPIES_PER_WAITER * self.queue.key.len());
     }
 }
 
@@ -179,20 +180,17 @@ async fn acquire(
     lease: i64,
     value: Option<Bytes>,
 ) -> Result<(Option<ResponseHeader>, LeaderKey), RpcFailure> {
-    let _names = call.account().track_memory(NAME_COPIES * name.len());
+    let memory = call.connection_memory();
+    let _names = memory.track_memory(NAME_COPIES_PER_WAITER * name.len());
     let queue = queue_key_range(&name);
-    read(&call, &queue, ReadConsistency::Serializable).await?;
+    read_keyspace(&call, &queue, ReadConsistency::Serializable).await?;
     let lease = match lease {
         0 => {
-            lease::create(
-                &call,
-                LeaseGrantRequest {
-                    ttl: DEFAULT_LEASE_SECONDS,
-                    id: 0,
-                },
-            )
-            .await?
-            .id
+            let request = LeaseGrantRequest {
+                ttl: DEFAULT_LEASE_SECONDS,
+                id: 0,
+            };
+            lease::create_lease(&call, request).await?.id
         }
         lease => lease,
     };
@@ -213,13 +211,13 @@ async fn acquire(
     let mut waiter = call
         .shared()
         .budget
-        .detach(bytes, enqueuing)
+        .run_detached(bytes, enqueuing)
         .await
         .ok_or(Error::Stopped)??;
     let entry = waiter.entry.clone();
     let wait = async {
         loop {
-            let keyspace = read(&call, &queue, ReadConsistency::Serializable).await?;
+            let keyspace = read_keyspace(&call, &queue, ReadConsistency::Serializable).await?;
             if keyspace
                 .get(&entry.key)
                 .is_none_or(|own| own.create_revision() != entry.rev)
@@ -246,7 +244,7 @@ async fn acquire(
     };
     let header = tokio::select! {
         header = wait => header,
-        failure = call.interrupted() => Err(failure),
+        failure = call.wait_for_interruption() => Err(failure),
     }?;
     waiter.acquired = true;
     Ok((Some(header), entry))
@@ -257,15 +255,15 @@ async fn enqueue(call: Arc<Call>, mut entry: LeaderKey, value: Option<Bytes>) ->
         key: entry.key.clone(),
         ..RangeRequest::default()
     });
-    let mut txn = txn_if_create_revision_matches(&entry, put(&entry, value.clone().unwrap_or_default()));
+    let mut txn = txn_if_create_revision_matches(&entry, put_request(&entry, value.clone().unwrap_or_default()));
     txn.failure.extend(
         value
-            .map(|value| put(&entry, value).into())
+            .map(|value| put_request(&entry, value).into())
             .into_iter()
             .chain([own.clone()]),
     );
     txn.success.push(own);
-    let (header, outcome) = kv::run(&call, txn).await?;
+    let (header, outcome) = kv::run_txn(&call, txn).await?;
     let own = outcome
         .response(header)?
         .responses
@@ -288,10 +286,10 @@ impl Drop for Waiter {
         if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !self.acquired) {
             let (call, txn) = (
                 Arc::clone(&self.call),
-                txn_if_create_revision_matches(&self.entry, delete(self.entry.key.clone())),
+                txn_if_create_revision_matches(&self.entry, delete_request(self.entry.key.clone())),
             );
             // If this fails, the key expires with its lease.
-            runtime.spawn(async move { drop(kv::run(&call, txn).await) });
+            runtime.spawn(async move { drop(kv::run_txn(&call, txn).await) });
         }
     }
 }
@@ -306,7 +304,11 @@ fn queue_key_range(name: &[u8]) -> WatchSpec {
     }
 }
 
-async fn read(call: &Call, queue: &WatchSpec, consistency: ReadConsistency) -> Result<Arc<Keyspace>, RpcFailure> {
+async fn read_keyspace(
+    call: &Call,
+    queue: &WatchSpec,
+    consistency: ReadConsistency,
+) -> Result<Arc<Keyspace>, RpcFailure> {
     let may_read = |permissions: &CallerPermissions<'_>, _: &Keyspace| {
         permissions.check(Span::new(&queue.key, &queue.end), Access::Read)
     };
@@ -330,7 +332,7 @@ fn txn_if_create_revision_matches(entry: &LeaderKey, operation: impl Into<Reques
     txn
 }
 
-fn put(entry: &LeaderKey, value: Bytes) -> PutRequest {
+fn put_request(entry: &LeaderKey, value: Bytes) -> PutRequest {
     PutRequest {
         key: entry.key.clone(),
         value,
@@ -339,7 +341,7 @@ fn put(entry: &LeaderKey, value: Bytes) -> PutRequest {
     }
 }
 
-fn delete(key: Bytes) -> DeleteRangeRequest {
+fn delete_request(key: Bytes) -> DeleteRangeRequest {
     DeleteRangeRequest {
         key,
         ..DeleteRangeRequest::default()
@@ -348,14 +350,18 @@ fn delete(key: Bytes) -> DeleteRangeRequest {
 
 /// Watches that the server opens for its own lock and election handling, closed on drop.
 struct InternalWatches {
-    shared: Arc<Shared>,
+    shared: Arc<SharedNodeState>,
     notifier: Arc<WatchNotifier>,
     slots: Vec<WatchSlot>,
 }
 
 impl InternalWatches {
     /// Opens watches that start after the keyspace's current revision.
-    fn open(shared: &Arc<Shared>, interests: impl IntoIterator<Item = WatchSpec>, after: &Keyspace) -> InternalWatches {
+    fn open(
+        shared: &Arc<SharedNodeState>,
+        interests: impl IntoIterator<Item = WatchSpec>,
+        after: &Keyspace,
+    ) -> InternalWatches {
         let (notifier, start) = (Arc::<WatchNotifier>::default(), after.revision() + 1);
         let open = |interest| {
             shared
@@ -380,7 +386,7 @@ impl InternalWatches {
                     .shared
                     .v3
                     .watches()
-                    .next_batch(*slot, BATCH_BYTES)
+                    .next_batch(*slot, WATCH_BATCH_BYTES)
                     .map_err(|_| Error::Compacted)?;
                 if !batch.changes.is_empty() {
                     return Ok(batch.changes);

@@ -2,11 +2,11 @@
 
 use super::call::Call;
 use super::failure::RpcFailure;
-use super::inbound::Inbound;
+use super::inbound::RpcRequestBody;
 use super::outbound::{Encoding, Reply, ResponseStream};
 use super::services::InFlightCall;
 use crate::api::body::{self, Body};
-use crate::api::{ApiResponse, App, error};
+use crate::api::{ApiResponse, AppState, error};
 use crate::http::timeouts::ConnectionState;
 use berth_grpc::Code;
 use bytes::{Bytes, BytesMut};
@@ -31,7 +31,7 @@ pub(crate) fn method_path(path: &[u8]) -> Option<&[u8]> {
 
 /// Handles a JSON gateway request. `path` is the part after `/v3/`, as returned by [`method_path`].
 pub(crate) async fn respond(
-    app: &Arc<App>,
+    app: &Arc<AppState>,
     state: &Arc<ConnectionState>,
     path: &[u8],
     request: Request<Incoming>,
@@ -42,7 +42,7 @@ pub(crate) async fn respond(
     } else if is_disallowed_origin(app, &head.headers) {
         Err(error::plain_text_response(StatusCode::FORBIDDEN, ORIGIN_NOT_ALLOWED))
     } else {
-        let running = InFlightCall::by_path(path, &app.handle.shared, &state.account);
+        let running = InFlightCall::start_by_gateway_path(path, &app.handle.shared, &state.account);
         running.ok_or_else(|| error::plain_text_response(StatusCode::NOT_FOUND, "Not Found\n"))
     };
     let mut running = match running {
@@ -63,12 +63,12 @@ pub(crate) async fn respond(
         &state.account,
         Encoding::Json,
         head.headers,
-        state.client_name().cloned(),
+        state.client_common_name().cloned(),
     );
     let reply = tokio::select! {
         biased;
         failure = wait_for_deadline(deadline) => Err(failure),
-        reply = running.run(call, Inbound::Json(incoming, BytesMut::new())) => reply,
+        reply = running.run(call, RpcRequestBody::Json(incoming, BytesMut::new())) => reply,
     };
     match reply {
         Ok(Reply::Complete(document)) => json_response(StatusCode::OK, Body::Full(document)),
@@ -109,13 +109,13 @@ fn with_deadline(deadline: Option<Instant>, mut chunks: ResponseStream) -> Respo
 }
 
 /// Whether the request's `Origin` is neither this member's own nor allowed by CORS.
-fn is_disallowed_origin(app: &App, headers: &HeaderMap) -> bool {
+fn is_disallowed_origin(app: &AppState, headers: &HeaderMap) -> bool {
     let Some(origin) = headers.get(header::ORIGIN) else {
         return false;
     };
     let site = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
     let is_own = site.is_some_and(|(_, site)| headers.get(header::HOST).is_some_and(|host| host == site));
-    !is_own && app.cors.origin(headers).is_none()
+    !is_own && app.cors.allow_origin_header(headers).is_none()
 }
 
 fn json_response(status: StatusCode, body: Body) -> ApiResponse {

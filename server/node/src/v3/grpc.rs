@@ -2,11 +2,11 @@
 
 use super::call::Call;
 use super::failure::RpcFailure;
-use super::inbound::Inbound;
+use super::inbound::RpcRequestBody;
 use super::outbound::{Encoding, Reply};
-use super::services::{InFlightCall, KV};
-use crate::api::App;
-use crate::budget::Account;
+use super::services::{InFlightCall, KV_SERVICE_NAME};
+use crate::api::AppState;
+use crate::budget::ConnectionMemory;
 use berth_grpc::{Code, MessageReader, Status};
 use berth_http2::{RequestBody, Service};
 use bytes::Bytes;
@@ -20,8 +20,8 @@ use std::task::{Context, Poll, ready};
 
 /// Serves the RPCs of one connection.
 pub(crate) struct GrpcService {
-    pub(crate) app: Arc<App>,
-    pub(crate) account: Arc<Account>,
+    pub(crate) app: Arc<AppState>,
+    pub(crate) account: Arc<ConnectionMemory>,
     /// The common name of the client's certificate.
     pub(crate) cert_name: Option<Arc<str>>,
 }
@@ -31,11 +31,12 @@ impl Service for GrpcService {
     type Call = BoxFuture<'static, Result<GrpcResponse, Status>>;
 
     fn completes_independently(&self, path: &str) -> bool {
-        path.strip_prefix('/').is_some_and(|path| path.starts_with(KV))
+        path.strip_prefix('/')
+            .is_some_and(|path| path.starts_with(KV_SERVICE_NAME))
     }
 
     fn call(&self, path: &str, headers: HeaderMap, body: RequestBody) -> Self::Call {
-        let Some(mut running) = InFlightCall::by_name(path, &self.app.handle.shared, &self.account) else {
+        let Some(mut running) = InFlightCall::start_by_grpc_path(path, &self.app.handle.shared, &self.account) else {
             // Truncate the path in the error message. With HPACK a client can resend a long path in a single
             // byte, so echoing it in full would amplify memory use.
             let status = Status::new(Code::Unimplemented, format!("unknown method {path:.200}"));
@@ -56,7 +57,7 @@ impl Service for GrpcService {
         let account = Arc::clone(&self.account);
         Box::pin(async move {
             let reply = {
-                let mut response = pin!(running.run(call, Inbound::Grpc(MessageReader::new(body))));
+                let mut response = pin!(running.run(call, RpcRequestBody::Grpc(MessageReader::new(body))));
                 poll_fn(|context| {
                     if account.is_closed() {
                         Poll::Pending

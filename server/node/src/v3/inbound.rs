@@ -4,7 +4,7 @@ use super::call::Call;
 use super::complexity;
 use super::failure::RpcFailure;
 use crate::api::body::{self, FormError};
-use crate::budget::{MemoryGuard, SMALL_REQUEST_BYTES, Stalled, Upload};
+use crate::budget::{MemoryGuard, RequestBodyMemory, SMALL_REQUEST_BYTES, UploadStalled};
 use crate::metrics::Metrics;
 use berth_etcd3::json::{self, Json};
 use berth_etcd3::kv::TxnRequest;
@@ -19,10 +19,10 @@ use std::any::TypeId;
 
 /// The gRPC message limit exceeds the request limit by this much, as in etcd, so a slightly oversized request
 /// gets etcd's error instead of gRPC's.
-const OVERHEAD_BYTES: usize = 512 << 10;
+const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
 
 /// Size limit for a streamed request, which only carries a lease ID or a watch range.
-const MAX_STREAMED_BYTES: usize = 64 << 10;
+const MAX_STREAMED_REQUEST_BYTES: usize = 64 << 10;
 
 /// A v3 API message, encodable as protobuf and JSON.
 pub(super) trait ApiMessage: Message + Json + 'static {}
@@ -31,26 +31,29 @@ impl<M: Message + Json + 'static> ApiMessage for M {}
 
 /// The request body of an RPC.
 #[derive(Debug)]
-pub(super) enum Inbound {
+pub(super) enum RpcRequestBody {
     Grpc(MessageReader<RequestBody>),
     /// Concatenated JSON values, and a buffer for the partially read one.
     Json(Incoming, BytesMut),
 }
 
-impl Inbound {
+impl RpcRequestBody {
     /// Reads the single request of a unary call, and returns it with its memory reservation.
-    pub(super) async fn read_unary<M: ApiMessage>(self, call: &Call) -> Result<(M, Upload), RpcFailure> {
-        let limit = call.shared().limits.v3.request_bytes + OVERHEAD_BYTES;
+    pub(super) async fn read_unary<M: ApiMessage>(self, call: &Call) -> Result<(M, RequestBodyMemory), RpcFailure> {
+        let limit = call.shared().limits.v3.request_bytes + GRPC_OVERHEAD_BYTES;
         match self {
-            Inbound::Grpc(mut messages) => {
+            RpcRequestBody::Grpc(mut messages) => {
                 let is_txn = TypeId::of::<M>() == TypeId::of::<TxnRequest>();
-                let upload = receive(call, &mut messages, limit, is_txn).await?;
+                let upload = buffer_first_message(call, &mut messages, limit, is_txn).await?;
                 Ok((messages.next().await?.ok_or_else(missing_request_error)?, upload))
             }
-            Inbound::Json(incoming, _) => {
+            RpcRequestBody::Json(incoming, _) => {
                 // Allow for base64's 4/3 expansion.
                 let (value, upload) = Box::pin(receive_json(call, incoming, limit / 3 * 4)).await?;
-                Ok((value.as_ref().map(from_value).transpose()?.unwrap_or_default(), upload))
+                Ok((
+                    value.as_ref().map(decode_json_message).transpose()?.unwrap_or_default(),
+                    upload,
+                ))
             }
         }
     }
@@ -59,24 +62,24 @@ impl Inbound {
     /// bytes in the connection's memory usage.
     pub(super) async fn next<M: ApiMessage>(&mut self, buffer: &mut MemoryGuard) -> Result<Option<M>, RpcFailure> {
         let (incoming, read) = match self {
-            Inbound::Grpc(messages) => {
+            RpcRequestBody::Grpc(messages) => {
                 // Stop counting the buffer's memory only once it is fully drained: even one unread byte keeps
                 // all of it allocated.
-                if messages.is_drained() {
+                if messages.is_buffer_empty() {
                     buffer.set(0);
                 }
                 let Some(length) = messages.next_length().await? else {
                     return Ok(None);
                 };
-                check_length(length, MAX_STREAMED_BYTES)?;
+                check_length(length, MAX_STREAMED_REQUEST_BYTES)?;
                 loop {
-                    buffer.set(buffer.bytes().max(messages.buffered().len()));
-                    if messages.buffered().len() >= length || !messages.read().await? {
+                    buffer.set(buffer.bytes().max(messages.buffered_payload().len()));
+                    if messages.buffered_payload().len() >= length || !messages.read_body_frame().await? {
                         return Ok(messages.next().await?);
                     }
                 }
             }
-            Inbound::Json(incoming, read) => (incoming, read),
+            RpcRequestBody::Json(incoming, read) => (incoming, read),
         };
         loop {
             buffer.set(buffer.bytes().max(read.capacity()));
@@ -84,10 +87,10 @@ impl Inbound {
             match documents.next() {
                 Some(Ok(value)) => {
                     read.advance(documents.byte_offset());
-                    return from_value(&value).map(Some);
+                    return decode_json_message(&value).map(Some);
                 }
                 Some(Err(error)) if !error.is_eof() => return Err(invalid_argument(error)),
-                Some(Err(_)) => check_length(read.len(), 2 * MAX_STREAMED_BYTES)?,
+                Some(Err(_)) => check_length(read.len(), 2 * MAX_STREAMED_REQUEST_BYTES)?,
                 None => read.clear(),
             }
             match incoming.frame().await {
@@ -111,47 +114,51 @@ fn check_length(length: usize, limit: usize) -> Result<(), RpcFailure> {
 }
 
 /// Reads until the first message is fully buffered.
-async fn receive(
+async fn buffer_first_message(
     call: &Call,
     messages: &mut MessageReader<RequestBody>,
     limit: usize,
     is_txn: bool,
-) -> Result<Upload, RpcFailure> {
+) -> Result<RequestBodyMemory, RpcFailure> {
     let length = messages.next_length().await?.ok_or_else(missing_request_error)?;
     check_length(length, limit)?;
     Metrics::add(&call.shared().v3.counts.received_bytes, length as u64);
     if length > SMALL_REQUEST_BYTES {
-        let _read = call.account().track_memory(messages.buffered().len());
+        let _read = call.connection_memory().track_memory(messages.buffered_payload().len());
         call.authenticate_before_upload().await;
     }
-    let mut upload = Upload::new(call.account(), length);
+    let mut upload = RequestBodyMemory::new(call.connection_memory(), length);
     loop {
         upload
-            .record_received(messages.buffered().len())
+            .record_received(messages.buffered_payload().len())
             .await
             .map_err(|_| crate::handle::AdmissionError::Overloaded)?;
-        if let Some(message) = messages.buffered().get(..length) {
+        if let Some(message) = messages.buffered_payload().get(..length) {
             if is_txn {
                 account_for_txn_operations(call, &mut upload, complexity::count_protobuf_compares_and_ops(message))?;
             }
             return Ok(upload);
         }
-        if !Box::pin(upload.receive(messages.read())).await?? {
+        if !Box::pin(upload.receive(messages.read_body_frame())).await?? {
             return Err(missing_request_error());
         }
     }
 }
 
 /// Reads the body and parses its first JSON value, if any.
-async fn receive_json(call: &Call, incoming: Incoming, limit: usize) -> Result<(Option<Value>, Upload), RpcFailure> {
+async fn receive_json(
+    call: &Call,
+    incoming: Incoming,
+    limit: usize,
+) -> Result<(Option<Value>, RequestBodyMemory), RpcFailure> {
     if body::may_be_large(&incoming) {
         call.authenticate_before_upload().await;
     }
-    let read = body::read(incoming, false, limit, call.account()).await;
+    let read = body::read(incoming, false, limit, call.connection_memory()).await;
     let (document, mut upload) = read.map_err(|error| match error {
         FormError::TooLarge => Error::RequestTooLarge.into(),
         FormError::Truncated => invalid_argument("the request ends too early"),
-        FormError::Stalled => Stalled.into(),
+        FormError::Stalled => UploadStalled.into(),
         FormError::Overloaded => Error::TooManyRequests.into(),
     })?;
     Metrics::add(&call.shared().v3.counts.received_bytes, document.len() as u64);
@@ -160,16 +167,16 @@ async fn receive_json(call: &Call, incoming: Incoming, limit: usize) -> Result<(
     Ok((value.transpose().map_err(invalid_argument)?, upload))
 }
 
-fn account_for_txn_operations(call: &Call, upload: &mut Upload, parts: usize) -> Result<(), Error> {
+fn account_for_txn_operations(call: &Call, upload: &mut RequestBodyMemory, parts: usize) -> Result<(), Error> {
     if parts > complexity::max_compares_and_ops(call.shared().limits.v3.txn_ops) {
         return Err(Error::TooManyOps);
     }
-    upload.add(parts * complexity::DECODED_OPERATION_BYTES);
+    upload.track_extra_bytes(parts * complexity::DECODED_OPERATION_BYTES);
     Ok(())
 }
 
-impl From<Stalled> for RpcFailure {
-    fn from(_: Stalled) -> RpcFailure {
+impl From<UploadStalled> for RpcFailure {
+    fn from(_: UploadStalled) -> RpcFailure {
         RpcFailure::new(Code::DeadlineExceeded, "timed out reading the request")
     }
 }
@@ -178,7 +185,7 @@ fn missing_request_error() -> RpcFailure {
     RpcFailure::new(Code::InvalidArgument, "the call has no request")
 }
 
-fn from_value<M: ApiMessage>(value: &Value) -> Result<M, RpcFailure> {
+fn decode_json_message<M: ApiMessage>(value: &Value) -> Result<M, RpcFailure> {
     json::from_value(value).map_err(invalid_argument)
 }
 

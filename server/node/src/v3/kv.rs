@@ -11,11 +11,11 @@ use berth_etcd3::kv::{
 };
 use berth_etcd3::{Done, Error, Message as _, ResponseHeader};
 use berth_grpc::Code;
-use berth_mvcc::{Cost, Keyspace, OpResult, TxnOutcome, Version, check_txn};
-use berth_store::{Caller, CallerPermissions, LIMITS_LEVEL, RANGE_BYTES, V3Write};
+use berth_mvcc::{Keyspace, OpResult, TxnCost, TxnOutcome, Version, check_txn};
+use berth_store::{Caller, CallerPermissions, RANGE_READ_OVERHEAD_BYTES, TXN_LIMITS_FEATURE_LEVEL, V3Write};
 use std::sync::Arc;
 
-/// Limit on the work a transaction may do, since applying it blocks other writes. Measured in [`Cost`] steps;
+/// Limit on the work a transaction may do, since applying it blocks other writes. Measured in [`TxnCost`] steps;
 /// raised to twice the number of keys in the store if that is larger.
 const MAX_TXN_STEPS: u64 = 1_000_000;
 
@@ -31,7 +31,7 @@ const RANGE_STEP_LIMIT_FACTOR: u64 = 16;
 const MAX_INLINE_RESPONSE_BYTES: usize = 4 << 20;
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply, RpcFailure> {
-    let (header, mut outcome) = run(&call, TxnRequest::with_single_operation(request)).await?;
+    let (header, mut outcome) = run_txn(&call, TxnRequest::with_single_operation(request)).await?;
     let Some((_, OpResult::Put(previous))) = outcome.results.pop() else {
         return Err(Error::Timeout.into());
     };
@@ -43,7 +43,7 @@ pub(super) async fn put(call: Call, request: PutRequest) -> Result<Reply, RpcFai
 }
 
 pub(super) async fn delete(call: Call, request: DeleteRangeRequest) -> Result<Reply, RpcFailure> {
-    reply(&call, TxnRequest::with_single_operation(request), |mut txn| {
+    run_txn_and_respond(&call, TxnRequest::with_single_operation(request), |mut txn| {
         let deleted = txn.responses.pop().and_then(|response| response.response_delete_range);
         let mut deleted = *deleted.unwrap_or_default();
         deleted.header = txn.header;
@@ -53,23 +53,29 @@ pub(super) async fn delete(call: Call, request: DeleteRangeRequest) -> Result<Re
 }
 
 pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<Reply, RpcFailure> {
-    reply(&call, request, |txn| txn).await
+    run_txn_and_respond(&call, request, |txn| txn).await
 }
 
 pub(super) async fn compact(call: Call, request: CompactionRequest) -> Result<Done, RpcFailure> {
     call.admin_write(V3Write::Compact(request.revision)).await
 }
 
-async fn reply<A: ApiMessage>(call: &Call, txn: TxnRequest, shape: fn(TxnResponse) -> A) -> Result<Reply, RpcFailure> {
+async fn run_txn_and_respond<A: ApiMessage>(
+    call: &Call,
+    txn: TxnRequest,
+    shape: fn(TxnResponse) -> A,
+) -> Result<Reply, RpcFailure> {
     let (writes, mut ranges) = (txn.has_writes(), 0_usize);
     txn.any_operation(&mut |operation| {
         ranges += usize::from(writes && matches!(operation, Operation::Range(_)));
         false
     });
-    let _states = call.account().track_memory(ranges.saturating_sub(1) * RANGE_BYTES);
-    let (header, outcome) = run(call, txn).await?;
+    let _states = call
+        .connection_memory()
+        .track_memory(ranges.saturating_sub(1) * RANGE_READ_OVERHEAD_BYTES);
+    let (header, outcome) = run_txn(call, txn).await?;
     let (encoding, is_short) = (call.encoding, outcome.is_cheap());
-    let reserved = reserve(call, outcome, is_short).await;
+    let reserved = reserve_response_memory(call, outcome, is_short).await;
     let (outcome, bytes, reservation) = reserved.map_err(|mut failure| {
         if writes {
             failure.text = format!("the transaction was applied, but {}", failure.text).into();
@@ -77,9 +83,9 @@ async fn reply<A: ApiMessage>(call: &Call, txn: TxnRequest, shape: fn(TxnRespons
         failure
     })?;
     let encode = move || {
-        Ok(Reply::Complete(
-            reservation.attach(encoding.encode_unary(&shape(outcome.response(header)?))),
-        ))
+        Ok(Reply::Complete(reservation.attach_to_buffer(
+            encoding.encode_unary(&shape(outcome.response(header)?)),
+        )))
     };
     if is_short && bytes <= MAX_INLINE_RESPONSE_BYTES {
         encode()
@@ -89,12 +95,12 @@ async fn reply<A: ApiMessage>(call: &Call, txn: TxnRequest, shape: fn(TxnRespons
 }
 
 /// Computes the response size and reserves memory for it.
-async fn reserve(
+async fn reserve_response_memory(
     call: &Call,
     outcome: TxnOutcome,
     is_short: bool,
 ) -> Result<(TxnOutcome, usize, Reservation), RpcFailure> {
-    let mut steps = RANGE_STEP_LIMIT_FACTOR * max_steps(call.shared().published.load().view.v3());
+    let mut steps = RANGE_STEP_LIMIT_FACTOR * txn_work_limit(call.shared().published.load().view.v3());
     let measure = move || (outcome.response_bytes(&mut steps), outcome);
     let (bytes, outcome) = if is_short {
         measure()
@@ -112,10 +118,10 @@ async fn reserve(
         );
         return Err(RpcFailure::new(Code::ResourceExhausted, text));
     }
-    let reservation = match call.account().try_reserve(bytes) {
+    let reservation = match call.connection_memory().try_reserve(bytes) {
         Some(reservation) => reservation,
         None => {
-            let _state = call.pin_state();
+            let _state = call.pin_store_version();
             call.reserve(bytes).await
         }
     };
@@ -123,20 +129,20 @@ async fn reserve(
 }
 
 /// Runs a transaction: through the log if it may write, else on the published state.
-pub(super) async fn run(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, TxnOutcome), RpcFailure> {
+pub(super) async fn run_txn(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, TxnOutcome), RpcFailure> {
     check_txn(&txn, call.shared().limits.v3.txn_ops)?;
     if complexity::count_compares_and_ops(&txn) > complexity::max_compares_and_ops(call.shared().limits.v3.txn_ops) {
         return Err(Error::TooManyOps.into());
     }
     if !txn.has_writes() {
-        return Box::pin(read(call, txn)).await;
+        return Box::pin(run_read_only_txn(call, txn)).await;
     }
     if txn.encoded_len() > call.shared().limits.v3.request_bytes {
         return Err(Error::RequestTooLarge.into());
     }
     let may_run = |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_txn(&txn, keyspace);
     let caller = call.authorize(may_run).await?.0;
-    let WriteResult { header, outcome } = if Cost::depends_on_state(&txn) {
+    let WriteResult { header, outcome } = if TxnCost::depends_on_state(&txn) {
         Box::pin(write_within_limits(call, caller, txn)).await?
     } else {
         call.write(caller, V3Write::Txn(txn)).await?
@@ -144,7 +150,7 @@ pub(super) async fn run(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader,
     Ok((header, outcome.ok_or(Error::Timeout)?))
 }
 
-fn max_steps(keyspace: &Keyspace) -> u64 {
+fn txn_work_limit(keyspace: &Keyspace) -> u64 {
     MAX_TXN_STEPS.max(2 * keyspace.key_count() as u64)
 }
 
@@ -154,7 +160,7 @@ async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Re
     let keyspace = || Arc::clone(call.shared().published.load().view.v3());
     let quota = call.shared().limits.v3.quota_bytes;
     let limited = |txn, max_steps| {
-        if call.cluster_supports(LIMITS_LEVEL) {
+        if call.cluster_supports(TXN_LIMITS_FEATURE_LEVEL) {
             V3Write::LimitedTxn { txn, max_steps, quota }
         } else {
             V3Write::Txn(txn)
@@ -173,14 +179,14 @@ async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Re
     }
     let permit = call.app.costly_txns.take(1).await;
     let keyspace = keyspace();
-    let max_steps = max_steps(&keyspace);
+    let max_steps = txn_work_limit(&keyspace);
     let txn = call
         .run_blocking(move || keyspace.check_cost(&txn, max_steps, quota).map(|()| txn))
         .await??;
     call.write_with_permit(caller, limited(txn, max_steps), permit).await
 }
 
-async fn read(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, TxnOutcome), RpcFailure> {
+async fn run_read_only_txn(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, TxnOutcome), RpcFailure> {
     let may_run = |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_txn(&txn, keyspace);
     let is_serializable = |operation: Operation<'_>| matches!(operation, Operation::Range(range) if range.serializable);
     let consistency = if txn.any_operation(&mut { is_serializable })
@@ -197,7 +203,7 @@ async fn read(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, TxnOutcom
     } else {
         call.run_blocking(move || {
             keyspace
-                .check_cost(&txn, max_steps(&keyspace), 0)
+                .check_cost(&txn, txn_work_limit(&keyspace), 0)
                 .and_then(|()| keyspace.txn(&txn))
         })
         .await?

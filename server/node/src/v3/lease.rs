@@ -2,7 +2,7 @@
 
 use super::call::{Call, ReadConsistency, allow_any_user};
 use super::failure::RpcFailure;
-use super::inbound::Inbound;
+use super::inbound::RpcRequestBody;
 use super::outbound::Reply;
 use crate::metrics::Metrics;
 use berth_etcd3::lease::{
@@ -20,13 +20,13 @@ use std::sync::Arc;
 const MAX_CONCURRENT_RENEWALS: usize = 256;
 
 /// Memory counted for each lease renewal in flight.
-const RENEWAL_BYTES: usize = 1 << 10;
+const RENEWAL_OVERHEAD_BYTES: usize = 1 << 10;
 
 pub(super) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<LeaseResponse, RpcFailure> {
-    create(&call, request).await
+    create_lease(&call, request).await
 }
 
-pub(super) async fn create(call: &Call, request: LeaseGrantRequest) -> Result<LeaseResponse, RpcFailure> {
+pub(super) async fn create_lease(call: &Call, request: LeaseGrantRequest) -> Result<LeaseResponse, RpcFailure> {
     let id = match request.id {
         0 => (crate::random::random().map_err(|_| Error::Stopped)? >> 1)
             .max(1)
@@ -49,10 +49,10 @@ pub(super) async fn revoke(call: Call, LeaseId { id }: LeaseId) -> Result<Done, 
         .into_header_only_response())
 }
 
-pub(super) fn keep_alive(call: Call, inbound: Inbound) -> Reply {
+pub(super) fn keep_alive(call: Call, inbound: RpcRequestBody) -> Reply {
     let call = Arc::new(call);
     let requests = stream::try_unfold(
-        (inbound, call.account().track_memory(0)),
+        (inbound, call.connection_memory().track_memory(0)),
         async |(mut inbound, mut buffer)| {
             let request = inbound.next::<LeaseId>(&mut buffer).await?;
             Ok(request.map(|request| (request, (inbound, buffer))))
@@ -65,14 +65,14 @@ pub(super) fn keep_alive(call: Call, inbound: Inbound) -> Reply {
 
 /// Renews a lease. A missing lease is reported as TTL 0, not as an error.
 async fn renew(call: Arc<Call>, id: i64) -> Result<Bytes, RpcFailure> {
-    let _renewal = call.account().track_memory(RENEWAL_BYTES);
+    let _renewal = call.connection_memory().track_memory(RENEWAL_OVERHEAD_BYTES);
     call.authorize(allow_any_user).await?;
     query_leader(&call, id, true).await?;
     Metrics::add(&call.shared().v3.counts.renewals, 1);
     let ttl = call
         .app
         .handle
-        .published()
+        .latest_state()
         .view
         .v3()
         .lease(id)

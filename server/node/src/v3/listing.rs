@@ -4,7 +4,7 @@
 use super::call::{Call, ReadConsistency};
 use super::failure::RpcFailure;
 use super::outbound::{Encoding, Reply};
-use crate::budget::Account;
+use crate::budget::ConnectionMemory;
 use crate::metrics::Metrics;
 use berth_etcd3::kv::{KeyValue, RangeRequest, RangeResponse};
 use berth_etcd3::{Message as _, ResponseHeader, json};
@@ -16,7 +16,7 @@ use futures_util::{StreamExt as _, stream};
 use std::sync::Arc;
 
 /// Target bytes of keys and values per chunk. A single key may exceed it.
-const CHUNK_BYTES: usize = 64 << 10;
+const RESPONSE_CHUNK_BYTES: usize = 64 << 10;
 
 /// Per-key overhead in a chunk: in memory before encoding, and in encoded form.
 const KEY_OVERHEAD_BYTES: usize = 160;
@@ -38,23 +38,23 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply, Rp
     Metrics::add(&call.shared().v3.counts.ranges, 1);
     let (header, encoding) = (call.header_at(keyspace.revision()), call.encoding);
     let is_short = keyspace.is_cheap_range(&request);
-    let read = move || Listing::new(keyspace.range(&request)?, header, encoding);
+    let read = move || ChunkedRangeResponse::new(keyspace.range(&request)?, header, encoding);
     let listing = if is_short {
         read()?
     } else {
         Box::pin(call.run_blocking(read)).await??
     };
     if listing.rest.is_drained() {
-        let Listing { first, rest, .. } = listing;
+        let ChunkedRangeResponse { first, rest, .. } = listing;
         drop(rest);
         let _keys = call
-            .account()
+            .connection_memory()
             .track_memory(first.kvs.len().saturating_sub(1) * KEY_OVERHEAD_BYTES);
         return Ok(call.respond(&first).await);
     }
     let held = (
-        call.pin_state(),
-        call.account()
+        call.pin_store_version(),
+        call.connection_memory()
             .track_memory(listing.rest.unshared_bytes() + listing.first.kvs.len() * KEY_OVERHEAD_BYTES),
     );
     let chunks = stream::unfold((listing, held), async |(mut listing, held)| {
@@ -66,7 +66,7 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply, Rp
     Ok(Reply::Streaming(chunks.boxed()))
 }
 
-struct Listing {
+struct ChunkedRangeResponse {
     /// The response with the first chunk's keys. Its header becomes `None` once that chunk is sent.
     first: RangeResponse,
     rest: RangeResult,
@@ -75,8 +75,12 @@ struct Listing {
     rest_bytes: usize,
 }
 
-impl Listing {
-    fn new(mut rest: RangeResult, header: ResponseHeader, encoding: Encoding) -> Result<Listing, RpcFailure> {
+impl ChunkedRangeResponse {
+    fn new(
+        mut rest: RangeResult,
+        header: ResponseHeader,
+        encoding: Encoding,
+    ) -> Result<ChunkedRangeResponse, RpcFailure> {
         let first = RangeResponse {
             header: Some(header),
             kvs: take_chunk(&mut rest),
@@ -91,7 +95,7 @@ impl Listing {
                 return Err(RpcFailure::new(Code::ResourceExhausted, text));
             }
         }
-        Ok(Listing {
+        Ok(ChunkedRangeResponse {
             first,
             rest,
             encoding,
@@ -99,7 +103,7 @@ impl Listing {
         })
     }
 
-    async fn next(&mut self, account: &Arc<Account>) -> Option<Bytes> {
+    async fn next(&mut self, account: &Arc<ConnectionMemory>) -> Option<Bytes> {
         let part = match self.first.header.take() {
             None if self.rest.is_drained() => return None,
             None => kvs_response(take_chunk(&mut self.rest)),
@@ -115,7 +119,7 @@ impl Listing {
             .map(|kv| kv.key.len() + kv.value.len() + ENCODED_OVERHEAD_BYTES)
             .sum();
         let reservation = account.reserve(self.encoding.estimate_encoded_len(bytes)).await;
-        Some(reservation.attach(self.encode(&part)))
+        Some(reservation.attach_to_buffer(self.encode(&part)))
     }
 
     fn encode(&self, part: &RangeResponse) -> Vec<u8> {
@@ -124,7 +128,7 @@ impl Listing {
             (Encoding::Grpc, None) => return part.encode_to_vec(),
             (Encoding::Grpc, Some(_)) => {
                 return [
-                    &berth_grpc::prefix(part.encoded_len() + self.rest_bytes)[..],
+                    &berth_grpc::encode_length_prefix(part.encoded_len() + self.rest_bytes)[..],
                     &part.encode_to_vec(),
                 ]
                 .concat();
@@ -144,7 +148,7 @@ impl Listing {
 
 fn take_chunk(remaining: &mut RangeResult) -> Vec<KeyValue> {
     let (mut kvs, mut bytes) = (Vec::new(), 0);
-    while bytes < CHUNK_BYTES
+    while bytes < RESPONSE_CHUNK_BYTES
         && let Some(kv) = remaining.next()
     {
         bytes += kv.encoded_len();

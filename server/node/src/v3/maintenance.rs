@@ -16,18 +16,18 @@ use futures_util::{StreamExt as _, stream};
 /// Minimum reported database size, because etcdctl divides by it.
 const MIN_DB_SIZE_BYTES: u64 = 4_096;
 
-const SERVING: HealthCheckResponse = HealthCheckResponse {
+const HEALTHY_RESPONSE: HealthCheckResponse = HealthCheckResponse {
     status: ServingStatus::Serving as i32,
 };
 
 pub(super) async fn status(call: Call, _: Empty) -> Result<StatusResponse, RpcFailure> {
-    let published = call.app.handle.published();
+    let published = call.app.handle.latest_state();
     let (status, keyspace) = (published.status, published.view.v3());
     let mut errors = Vec::new();
     if status.leader == 0 {
         errors.push(Error::NoLeader.to_string());
     }
-    if call.shared().v3.is_full(keyspace) {
+    if call.shared().v3.is_out_of_space(keyspace) {
         errors.push(format!("memberID:{} alarm:NOSPACE ", status.id));
     }
     let bytes = keyspace.bytes().max(MIN_DB_SIZE_BYTES).cast_signed();
@@ -54,14 +54,14 @@ pub(super) async fn alarm(call: Call, request: AlarmRequest) -> Result<AlarmResp
             return Err(RpcFailure::new(Code::Unimplemented, text));
         }
     };
-    call.catch_up().await?;
-    let (published, shared) = (call.app.handle.published(), &call.shared().v3);
+    call.wait_for_quorum_read().await?;
+    let (published, shared) = (call.app.handle.latest_state(), &call.shared().v3);
     let keyspace = published.view.v3();
     let matches_type = [AlarmType::None as i32, AlarmType::NoSpace as i32].contains(&request.alarm);
     let mut is_reported = matches_type && shared.has_alarm(keyspace);
     if disarms && is_reported {
-        shared.disarm(keyspace);
-        is_reported = !shared.is_full(keyspace);
+        shared.disarm_nospace_alarm(keyspace);
+        is_reported = !shared.is_out_of_space(keyspace);
     }
     let own = AlarmMember {
         member_id: published.status.id,
@@ -80,9 +80,11 @@ pub(super) async fn defragment(call: Call, _: Empty) -> Result<Done, RpcFailure>
 }
 
 pub(super) async fn check_health(_: Call, _: Empty) -> Result<HealthCheckResponse, RpcFailure> {
-    Ok(SERVING)
+    Ok(HEALTHY_RESPONSE)
 }
 
 pub(super) async fn watch_health(call: Call, _: Empty) -> Result<Reply, RpcFailure> {
-    Ok(call.respond_streaming(stream::iter([Ok(call.encoding.encode_streamed(&SERVING))]).chain(stream::pending())))
+    Ok(call.respond_streaming(
+        stream::iter([Ok(call.encoding.encode_streamed(&HEALTHY_RESPONSE))]).chain(stream::pending()),
+    ))
 }

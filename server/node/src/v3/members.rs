@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use super::call::{Call, require_root};
 use super::failure::RpcFailure;
-use crate::api::member_urls::checked_urls;
+use crate::api::member_urls::validate_and_sort_urls;
 use crate::membership::{ChangeOutcome, MembershipChange};
 use berth_etcd3::cluster::{
     Member, MemberAddRequest, MemberAddResponse, MemberId, MemberListRequest, MemberUpdateRequest, MembersResponse,
@@ -19,7 +19,7 @@ use berth_store::V3Write;
 
 pub(super) async fn list(call: Call, request: MemberListRequest) -> Result<MembersResponse, RpcFailure> {
     if request.linearizable {
-        call.catch_up().await?;
+        call.wait_for_quorum_read().await?;
     }
     Ok(members_response(&call))
 }
@@ -53,14 +53,18 @@ pub(super) async fn update(call: Call, request: MemberUpdateRequest) -> Result<M
 
 pub(super) async fn promote(call: Call, MemberId { id }: MemberId) -> Result<MembersResponse, RpcFailure> {
     call.authorize(require_root).await?;
-    call.catch_up().await?;
+    call.wait_for_quorum_read().await?;
     if !call.app.handle.cluster.membership().contains(id) {
         return Err(Error::MemberNotFound.into());
     }
     if !is_learner(&call, id) {
         return Err(Error::MemberNotLearner.into());
     }
-    let outcome = call.app.handle.change(MembershipChange::Promote { id }).await;
+    let outcome = call
+        .app
+        .handle
+        .change_membership(MembershipChange::Promote { id })
+        .await;
     check_outcome(outcome, |_| Error::LearnerNotReady.into()).map(|()| members_response(&call))
 }
 
@@ -70,7 +74,7 @@ pub(super) async fn move_leader(call: Call, request: MoveLeaderRequest) -> Resul
         return Err(Error::NotLeader.into());
     }
     let id = Some(request.target_id);
-    match call.app.handle.change(MembershipChange::Lead { id }).await {
+    match call.app.handle.change_membership(MembershipChange::Lead { id }).await {
         ChangeOutcome::Unknown => Err(Error::BadLeaderTransferee.into()),
         outcome @ (ChangeOutcome::Made
         | ChangeOutcome::Again
@@ -86,7 +90,7 @@ pub(super) async fn move_leader(call: Call, request: MoveLeaderRequest) -> Resul
 /// Whether a member waits for a client to promote it.
 pub(super) fn is_learner(call: &Call, id: u64) -> bool {
     let handle = &call.app.handle;
-    handle.cluster.membership().learners.contains(&id) && handle.published().view.needs_manual_promotion(id)
+    handle.cluster.membership().learners.contains(&id) && handle.latest_state().view.needs_manual_promotion(id)
 }
 
 fn members_response(call: &Call) -> MembersResponse {
@@ -97,7 +101,7 @@ fn members_response(call: &Call) -> MembersResponse {
         let peer_url = member.peer_urls.first().filter(|_| is_down);
         let client_urls = member.client_urls.iter().map(|url| {
             peer_url
-                .and_then(|peer_url| with_peer_host(url, peer_url))
+                .and_then(|peer_url| replace_loopback_host(url, peer_url))
                 .unwrap_or_else(|| url.clone())
         });
         Member {
@@ -118,7 +122,7 @@ fn members_response(call: &Call) -> MembersResponse {
 /// Replaces a loopback client URL's host with that of the member's peer URL. All `berth up` hosts advertise
 /// the same loopback URL, so `etcdctl endpoint health --cluster` would otherwise reach the local member
 /// instead of one that is down.
-fn with_peer_host(client_url: &str, peer_url: &str) -> Option<String> {
+fn replace_loopback_host(client_url: &str, peer_url: &str) -> Option<String> {
     let (scheme, address) = client_url.split_once("://")?;
     let address = address
         .trim_end_matches('/')
@@ -130,7 +134,7 @@ fn with_peer_host(client_url: &str, peer_url: &str) -> Option<String> {
 }
 
 fn parse_peer_urls(texts: &[String]) -> Result<Vec<String>, Error> {
-    checked_urls(texts.iter().map(|text| text.trim()).collect()).map_err(|_| Error::MemberBadUrls)
+    validate_and_sort_urls(texts.iter().map(|text| text.trim()).collect()).map_err(|_| Error::MemberBadUrls)
 }
 
 async fn change_membership(call: &Call, change: MembershipChange) -> Result<MembersResponse, RpcFailure> {
@@ -141,7 +145,7 @@ async fn change_membership(call: &Call, change: MembershipChange) -> Result<Memb
             format!("membership change rejected: {reason}"),
         )
     };
-    check_outcome(call.app.handle.change(change).await, on_unsafe).map(|()| members_response(call))
+    check_outcome(call.app.handle.change_membership(change).await, on_unsafe).map(|()| members_response(call))
 }
 
 fn check_outcome(outcome: ChangeOutcome, on_unsafe: impl FnOnce(String) -> RpcFailure) -> Result<(), RpcFailure> {

@@ -35,7 +35,7 @@ impl Encoding {
     pub(super) fn encode_unary(self, message: &impl ApiMessage) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
-            Encoding::Grpc => berth_grpc::append(message, &mut out),
+            Encoding::Grpc => berth_grpc::append_framed_message(message, &mut out),
             Encoding::Json => out = json::to_string(message).into(),
         }
         out
@@ -44,7 +44,7 @@ impl Encoding {
     /// Appends one message of a response stream.
     pub(super) fn append(self, message: &impl ApiMessage, out: &mut Vec<u8>) {
         match self {
-            Encoding::Grpc => berth_grpc::append(message, out),
+            Encoding::Grpc => berth_grpc::append_framed_message(message, out),
             Encoding::Json => {
                 out.extend_from_slice(b"{\"result\":");
                 out.extend_from_slice(json::to_string(message).as_bytes());

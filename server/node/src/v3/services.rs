@@ -2,19 +2,19 @@
 
 use super::call::Call;
 use super::failure::RpcFailure;
-use super::inbound::{ApiMessage, Inbound};
+use super::inbound::{ApiMessage, RpcRequestBody};
 use super::outbound::Reply;
 use super::{concurrency, kv, lease, listing, maintenance, members, snapshot, users, watch};
-use crate::budget::{Account, MemoryGuard, Reservation};
+use crate::budget::{ConnectionMemory, MemoryGuard, Reservation};
 use crate::metrics::Metrics;
-use crate::requests::Shared;
+use crate::requests::SharedNodeState;
 use crate::v3_shared::CallCounts;
 use berth_grpc::Code;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 
 /// The `KV` service, whose calls never wait on another call.
-pub(super) const KV: &str = "etcdserverpb.KV";
+pub(super) const KV_SERVICE_NAME: &str = "etcdserverpb.KV";
 
 /// Fixed memory overhead counted for each open RPC. It also covers a small response.
 const CALL_OVERHEAD_BYTES: usize = 5 << 10;
@@ -24,7 +24,7 @@ struct Method {
     name: &'static str,
     paths: &'static [&'static str],
     kind: &'static str,
-    run: fn(Call, Inbound) -> BoxFuture<'static, Result<Reply, RpcFailure>>,
+    run: fn(Call, RpcRequestBody) -> BoxFuture<'static, Result<Reply, RpcFailure>>,
 }
 
 macro_rules! methods {
@@ -42,7 +42,7 @@ macro_rules! methods {
     (@kind $unary:ident) => { "unary" };
     (@run bidi $call:ident $inbound:ident $handler:path) => { async { Ok($handler($call, $inbound)) } };
     (@run unary $call:ident $inbound:ident $handler:path) => { unary($call, $inbound, $handler) };
-    (@run $encodes:ident $call:ident $inbound:ident $handler:path) => { with_request($call, $inbound, $handler) };
+    (@run $encodes:ident $call:ident $inbound:ident $handler:path) => { read_request_and_handle($call, $inbound, $handler) };
 }
 
 // `long` marks a unary handler that encodes its own response, because it may be large.
@@ -117,27 +117,27 @@ methods! {
 /// Methods served even while some members do not support v3.
 const ALWAYS_AVAILABLE_METHODS: [&str; 3] = ["Status", "MemberList", "Check"];
 
-async fn with_request<Q: ApiMessage, A, F: Future<Output = Result<A, RpcFailure>>>(
+async fn read_request_and_handle<Q: ApiMessage, A, F: Future<Output = Result<A, RpcFailure>>>(
     call: Call,
-    inbound: Inbound,
+    inbound: RpcRequestBody,
     handler: impl FnOnce(Call, Q) -> F,
 ) -> Result<A, RpcFailure> {
     let (request, upload) = inbound.read_unary(&call).await?;
-    *call.upload() = Some(upload);
+    *call.request_body_memory() = Some(upload);
     handler(call, request).await
 }
 
 async fn unary<Q: ApiMessage, A: ApiMessage, F: Future<Output = Result<A, RpcFailure>>>(
     call: Call,
-    inbound: Inbound,
+    inbound: RpcRequestBody,
     handler: impl FnOnce(Call, Q) -> F,
 ) -> Result<Reply, RpcFailure> {
-    let (encoding, charge) = (call.encoding, call.account().track_memory(0));
+    let (encoding, charge) = (call.encoding, call.connection_memory().track_memory(0));
     let limit = call.shared().budget.shares.max_response / 2;
     let (request, mut upload) = inbound.read_unary(&call).await?;
     // The handler may block indefinitely, as `Lock` does, so return the request's memory to the shared pools
     // and count it against the connection instead.
-    upload.move_to_account();
+    upload.release_pool_permits();
     let response = handler(call, request).await?;
     if encoding.estimate_encoded_len(response.encoded_len()) > limit {
         return Err(RpcFailure::new(
@@ -149,14 +149,14 @@ async fn unary<Q: ApiMessage, A: ApiMessage, F: Future<Output = Result<A, RpcFai
     // Count the response's memory without waiting for the pool. The response is already allocated and shares
     // nothing with the store, so waiting would save no memory.
     Ok(Reply::Complete(
-        Reservation::Charged(charge).attach(encoding.encode_unary(&response)),
+        Reservation::Charged(charge).attach_to_buffer(encoding.encode_unary(&response)),
     ))
 }
 
 /// An RPC in progress. Records its status code in the metrics on drop.
 #[derive(Debug)]
 pub(super) struct InFlightCall {
-    shared: Arc<Shared>,
+    shared: Arc<SharedNodeState>,
     method: usize,
     pub(super) charge: MemoryGuard,
     /// The gRPC status code; `Cancelled` until the call completes.
@@ -165,7 +165,11 @@ pub(super) struct InFlightCall {
 
 impl InFlightCall {
     /// Starts a call by its gRPC path, `/SERVICE/METHOD`.
-    pub(super) fn by_name(path: &str, shared: &Arc<Shared>, account: &Arc<Account>) -> Option<InFlightCall> {
+    pub(super) fn start_by_grpc_path(
+        path: &str,
+        shared: &Arc<SharedNodeState>,
+        account: &Arc<ConnectionMemory>,
+    ) -> Option<InFlightCall> {
         let (service, name) = path.strip_prefix('/')?.split_once('/')?;
         InFlightCall::start(shared, account, |method| {
             method.name == name && method.service == service
@@ -173,20 +177,28 @@ impl InFlightCall {
     }
 
     /// Starts a call by its JSON gateway path under `/v3/`.
-    pub(super) fn by_path(path: &[u8], shared: &Arc<Shared>, account: &Arc<Account>) -> Option<InFlightCall> {
+    pub(super) fn start_by_gateway_path(
+        path: &[u8],
+        shared: &Arc<SharedNodeState>,
+        account: &Arc<ConnectionMemory>,
+    ) -> Option<InFlightCall> {
         InFlightCall::start(shared, account, |method| {
             method.paths.iter().any(|known| known.as_bytes() == path)
         })
     }
 
-    fn start(shared: &Arc<Shared>, account: &Arc<Account>, is_match: impl Fn(&Method) -> bool) -> Option<InFlightCall> {
+    fn start(
+        shared: &Arc<SharedNodeState>,
+        account: &Arc<ConnectionMemory>,
+        is_match: impl Fn(&Method) -> bool,
+    ) -> Option<InFlightCall> {
         let running = InFlightCall {
             method: METHODS.iter().position(is_match)?,
             charge: account.track_memory(CALL_OVERHEAD_BYTES),
             shared: Arc::clone(shared),
             code: Code::Cancelled as i32,
         };
-        Metrics::add(&running.counts().started, 1);
+        Metrics::add(&running.method_counters().started, 1);
         Some(running)
     }
 
@@ -196,9 +208,12 @@ impl InFlightCall {
     }
 
     /// Runs the handler.
-    pub(super) async fn run(&mut self, call: Call, inbound: Inbound) -> Result<Reply, RpcFailure> {
+    pub(super) async fn run(&mut self, call: Call, inbound: RpcRequestBody) -> Result<Reply, RpcFailure> {
         let method = &METHODS[self.method];
-        let reply = match call.admit(!ALWAYS_AVAILABLE_METHODS.contains(&method.name)).await {
+        let reply = match call
+            .check_can_serve(!ALWAYS_AVAILABLE_METHODS.contains(&method.name))
+            .await
+        {
             Ok(()) => (method.run)(call, inbound).await,
             Err(error) => Err(error),
         };
@@ -218,7 +233,7 @@ impl InFlightCall {
         Metrics::add(&self.shared.v3.counts.sent_bytes, bytes.len() as u64);
     }
 
-    fn counts(&self) -> &CallCounts {
+    fn method_counters(&self) -> &CallCounts {
         let new = |method: &Method| CallCounts {
             service: method.service,
             method: method.name,
@@ -238,7 +253,7 @@ impl Drop for InFlightCall {
     fn drop(&mut self) {
         let handled = usize::try_from(self.code)
             .ok()
-            .and_then(|code| self.counts().handled.get(code));
+            .and_then(|code| self.method_counters().handled.get(code));
         handled.inspect(|handled| Metrics::add(handled, 1));
     }
 }

@@ -4,7 +4,7 @@ use super::call::{Call, require_root};
 use super::failure::RpcFailure;
 use super::outbound::Reply;
 use crate::backup::etcd::{EtcdHistory, export_tables};
-use berth_bolt::Export;
+use berth_bolt::SnapshotExport;
 use berth_etcd3::maintenance::{HashKvRequest, HashKvResponse, HashResponse, SnapshotResponse};
 use berth_etcd3::{Empty, Error};
 use berth_grpc::Code;
@@ -33,16 +33,16 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, RpcFailure> 
     };
     let permit = Arc::clone(&call.app.backups).try_acquire_owned().map_err(busy)?;
     // Ignore a failed quorum read and use the local state: operators need a snapshot most when there is no quorum.
-    drop(call.catch_up().await);
+    drop(call.wait_for_quorum_read().await);
     let (_, published) = call.authorize(require_root).await?;
     let revision = published.view.v3().revision();
     tracing::info!(revision, "taking a snapshot in etcd's format");
     let (header, encoding) = (call.header_at(revision), call.encoding);
-    let state = call.pin_state();
+    let state = call.pin_store_version();
     let (sender, mut chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     tokio::task::spawn_blocking(move || {
         let _held = (permit, state);
-        let written = write(&published.view, |blob, remaining_bytes| {
+        let written = send_database_chunks(&published.view, |blob, remaining_bytes| {
             let chunk = SnapshotResponse {
                 header: Some(header.clone()),
                 remaining_bytes,
@@ -60,9 +60,9 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, RpcFailure> 
 }
 
 /// Sends the database in chunks, each with the remaining byte count, followed by its checksum.
-fn write(view: &View, mut send: impl FnMut(&[u8], u64) -> io::Result<()>) -> io::Result<()> {
+fn send_database_chunks(view: &View, mut send: impl FnMut(&[u8], u64) -> io::Result<()>) -> io::Result<()> {
     let (tables, stored) = (export_tables(view), EtcdHistory(view.v3()));
-    let export = Export::new(&tables, &stored)?;
+    let export = SnapshotExport::new(&tables, &stored)?;
     let chunks = ChunkWriter {
         send: &mut send,
         remaining: export.bytes(),
@@ -92,7 +92,7 @@ impl<F: FnMut(&[u8], u64) -> io::Result<()>> Write for ChunkWriter<F> {
 pub(super) async fn hash(call: Call, _: Empty) -> Result<HashResponse, RpcFailure> {
     let (_, published) = call.authorize(require_root).await?;
     let header = Some(call.header_at(published.view.v3().revision()));
-    let hash = move || berth_bolt::hash(&export_tables(&published.view), &EtcdHistory(published.view.v3()));
+    let hash = move || berth_bolt::hash_all_buckets(&export_tables(&published.view), &EtcdHistory(published.view.v3()));
     let hash = call.run_blocking(hash).await?;
     Ok(HashResponse { header, hash })
 }
@@ -103,7 +103,7 @@ pub(super) async fn hash_kv(call: Call, request: HashKvRequest) -> Result<HashKv
     let revision = match request.revision {
         0 => keyspace.revision(),
         requested if requested > keyspace.revision() => return Err(Error::FutureRevision.into()),
-        requested if (1..keyspace.compacted()).contains(&requested) => return Err(Error::Compacted.into()),
+        requested if (1..keyspace.compacted_revision()).contains(&requested) => return Err(Error::Compacted.into()),
         requested => requested,
     };
     let header = Some(call.header_at(keyspace.revision()));

@@ -6,11 +6,14 @@
 use super::call::Call;
 use super::failure::RpcFailure;
 use crate::handle::Handle;
-use crate::requests::Published;
+use crate::requests::PublishedState;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use berth_etcd3::Error;
-use berth_store::{Auth, Caller, Kind, LIMITS_LEVEL, NO_PASSWORD, TokenKey, User, V3_LEVEL, V3Command, V3Write, View};
+use berth_store::{
+    Auth, Caller, Kind, NO_PASSWORD, TXN_LIMITS_FEATURE_LEVEL, TokenKey, User, V3_FEATURE_LEVEL, V3Command, V3Write,
+    View,
+};
 use ring::{hmac, rand};
 
 fn new_secret() -> Option<V3Write> {
@@ -24,11 +27,16 @@ fn new_secret() -> Option<V3Write> {
 /// tokens, signed with the password hash alone.
 pub(super) async fn create_secret_if_due(handle: &Handle) {
     let is_due = {
-        let Published {
+        let PublishedState {
             view, status, level, ..
-        } = &*handle.published();
-        let is_needed = view.auth().is_enabled() && view.token_key().is_none() && *level >= V3_LEVEL;
-        is_needed && status.leader == status.id && handle.cluster.member_lacking_level(LIMITS_LEVEL, *level).is_none()
+        } = &*handle.latest_state();
+        let is_needed = view.auth().is_enabled() && view.token_key().is_none() && *level >= V3_FEATURE_LEVEL;
+        is_needed
+            && status.leader == status.id
+            && handle
+                .cluster
+                .member_below_feature_level(TXN_LIMITS_FEATURE_LEVEL, *level)
+                .is_none()
     };
     if is_due && let Some(write) = new_secret() {
         // Ignore a failed proposal: the next periodic check tries to create the secret again.
@@ -55,12 +63,12 @@ impl Signer {
     /// created yet; no token is valid then.
     pub(super) fn from_view(call: &Call, view: &View) -> Option<Signer> {
         let (cluster, secret) = (call.app.handle.identity.cluster, view.token_key().copied());
-        (secret.is_some() || !call.cluster_supports(LIMITS_LEVEL)).then_some(Signer { cluster, secret })
+        (secret.is_some() || !call.cluster_supports(TXN_LIMITS_FEATURE_LEVEL)).then_some(Signer { cluster, secret })
     }
 
     /// The signer for a login, creating the secret first if needed.
     pub(super) async fn for_login(call: &Call) -> Result<Signer, RpcFailure> {
-        let current = || Signer::from_view(call, &call.app.handle.published().view);
+        let current = || Signer::from_view(call, &call.app.handle.latest_state().view);
         if current().is_none() {
             call.write(Caller::Cluster, new_secret().ok_or(Error::Stopped)?).await?;
         }

@@ -13,9 +13,9 @@ use berth_etcd3::{Done, Empty, Error};
 use berth_store::{Access, NO_PASSWORD, UserChange, V3Write};
 
 pub(super) async fn authenticate(call: Call, request: Credentials) -> Result<AuthenticateResponse, RpcFailure> {
-    call.catch_up().await?;
+    call.wait_for_quorum_read().await?;
     let user = {
-        let published = call.app.handle.published();
+        let published = call.app.handle.latest_state();
         let users = published.view.auth();
         if !users.is_enabled() {
             return Err(Error::AuthNotEnabled.into());
@@ -37,7 +37,7 @@ pub(super) async fn authenticate(call: Call, request: Credentials) -> Result<Aut
 
 pub(super) async fn enable(call: Call, _: Empty) -> Result<Done, RpcFailure> {
     let done = apply_user_change(&call, UserChange::Enable).await?;
-    let published = call.app.handle.published();
+    let published = call.app.handle.latest_state();
     let guests_may = |access| published.view.auth().permits_guest(b"/", access);
     if guests_may(Access::Read) || guests_may(Access::Write) {
         tracing::warn!(
@@ -54,8 +54,8 @@ pub(super) async fn disable(call: Call, _: Empty) -> Result<Done, RpcFailure> {
 /// Reports whether auth is enabled. Needs no credentials, as in v2, because clients use it to find out
 /// whether to log in.
 pub(super) async fn status(call: Call, _: Empty) -> Result<AuthStatusResponse, RpcFailure> {
-    call.catch_up().await?;
-    let published = call.app.handle.published();
+    call.wait_for_quorum_read().await?;
+    let published = call.app.handle.latest_state();
     Ok(AuthStatusResponse {
         header: call.header(),
         enabled: published.view.auth().is_enabled(),

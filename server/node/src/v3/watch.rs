@@ -3,7 +3,7 @@
 
 use super::call::Call;
 use super::failure::RpcFailure;
-use super::inbound::Inbound;
+use super::inbound::RpcRequestBody;
 use super::outbound::{Encoding, Reply};
 use crate::budget::MemoryGuard;
 use crate::metrics::Metrics;
@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 /// The watch ID of a response that concerns no watch, or all of them.
-const NO_WATCH: i64 = -1;
+const NO_WATCH_ID: i64 = -1;
 
 /// Maximum watches per member.
 const MAX_WATCHES: usize = 1_000_000;
@@ -30,10 +30,10 @@ const MAX_WATCHES: usize = 1_000_000;
 /// compares every change against each one.
 const MAX_RANGES: usize = 4_096;
 
-/// Memory counted per watch, excluding its keys. A watch on a key range also counts `QUEUE_BYTES` for its
+/// Memory counted per watch, excluding its keys. A watch on a key range also counts `CHANGE_QUEUE_OVERHEAD_BYTES` for its
 /// change queue, since overlapping ranges may each queue the same changes.
-const WATCH_BYTES: usize = 1 << 10;
-const QUEUE_BYTES: usize = 16 << 10;
+const WATCH_OVERHEAD_BYTES: usize = 1 << 10;
+const CHANGE_QUEUE_OVERHEAD_BYTES: usize = 16 << 10;
 
 /// Maximum event bytes per response; a single revision may exceed it. Python and Java gRPC clients reject
 /// messages over 4 MiB.
@@ -41,7 +41,7 @@ const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
 /// Maximum event bytes collected and encoded at a time before they are written to the connection. A single
 /// response may exceed it.
-const CHUNK_BYTES: u64 = 1 << 20;
+const MAX_EVENT_BYTES_PER_WRITE: u64 = 1 << 20;
 
 /// Maximum watches whose events are collected while holding the watch registry lock once, since the event
 /// loop may be waiting for that lock.
@@ -53,7 +53,7 @@ const MAX_SCAN_TIME: Duration = Duration::from_millis(2);
 /// Tokio's timer resolution; shorter delays are skipped.
 const MIN_BATCH_DELAY: Duration = Duration::from_millis(1);
 
-pub(super) fn watch(call: Call, inbound: Inbound) -> Reply {
+pub(super) fn watch(call: Call, inbound: RpcRequestBody) -> Reply {
     let call = Arc::new(call);
     let period = call.shared().limits.v3.progress_interval;
     let mut progress = tokio::time::interval_at(Instant::now() + period, period);
@@ -61,7 +61,7 @@ pub(super) fn watch(call: Call, inbound: Inbound) -> Reply {
     let watches = WatchStream {
         call: Arc::clone(&call),
         inbound: Some(inbound),
-        buffer: call.account().track_memory(0),
+        buffer: call.connection_memory().track_memory(0),
         notifier: Arc::default(),
         open: BTreeMap::new(),
         next_id: 0,
@@ -129,7 +129,7 @@ impl QueuedResponse {
 
     /// The memory attributed to this response: the size of its change list divided by the number of holders,
     /// since watches on the same range share that list.
-    fn own_bytes(&self) -> usize {
+    fn attributed_memory_bytes(&self) -> usize {
         match self {
             QueuedResponse::Control(_) => 0,
             QueuedResponse::Events { batch, .. } => {
@@ -142,7 +142,7 @@ impl QueuedResponse {
 struct WatchStream {
     call: Arc<Call>,
     /// `None` after the client half-closes the stream; its watches continue.
-    inbound: Option<Inbound>,
+    inbound: Option<RpcRequestBody>,
     buffer: MemoryGuard,
     notifier: Arc<WatchNotifier>,
     open: BTreeMap<i64, Watch>,
@@ -154,7 +154,7 @@ struct WatchStream {
     wants_progress: bool,
     /// The auth state version against which all watches were last checked.
     auth_version: u64,
-    /// After high-fan-out events, further events are batched until this time; see [`crate::send_cost::SendCost`].
+    /// After high-fan-out events, further events are batched until this time; see [`crate::send_cost::EventSendTimeAverage`].
     batch_until: Option<Instant>,
 }
 
@@ -182,7 +182,7 @@ impl WatchStream {
             }
             self.collect_events();
         }
-        let account = self.call.account();
+        let account = self.call.connection_memory();
         let bytes = self
             .responses
             .iter()
@@ -191,7 +191,8 @@ impl WatchStream {
         let reservation = match account.try_reserve(bytes) {
             Some(reservation) => reservation,
             None => {
-                let _lists = account.track_memory(self.responses.iter().map(QueuedResponse::own_bytes).sum());
+                let _lists =
+                    account.track_memory(self.responses.iter().map(QueuedResponse::attributed_memory_bytes).sum());
                 account.reserve(bytes).await
             }
         };
@@ -205,7 +206,7 @@ impl WatchStream {
                 chunk.reserve((chunk.len() * self.responses.len()).min(bytes));
             }
         }
-        Ok(reservation.attach(chunk))
+        Ok(reservation.attach_to_buffer(chunk))
     }
 
     async fn handle_request(&mut self, request: Option<WatchRequest>) {
@@ -215,7 +216,7 @@ impl WatchStream {
         };
         if let Some(create) = request.create_request {
             if let Err(cancel_reason) = self.create(create).await {
-                self.queue_control(NO_WATCH, None, |control| {
+                self.queue_control_response(NO_WATCH_ID, None, |control| {
                     (control.created, control.canceled, control.cancel_reason) = (true, true, cancel_reason);
                 });
             }
@@ -265,12 +266,16 @@ impl WatchStream {
             }
             watches.open(interest.clone(), (Arc::clone(&self.notifier), id))
         };
-        let queue_bytes = if interest.is_range() { QUEUE_BYTES } else { 0 };
+        let queue_bytes = if interest.is_range() {
+            CHANGE_QUEUE_OVERHEAD_BYTES
+        } else {
+            0
+        };
         let watch = Watch {
             _charge: self
                 .call
-                .account()
-                .track_memory(WATCH_BYTES + queue_bytes + interest.key.len() + interest.end.len()),
+                .connection_memory()
+                .track_memory(WATCH_OVERHEAD_BYTES + queue_bytes + interest.key.len() + interest.end.len()),
             slot,
             interest,
             caller,
@@ -282,7 +287,7 @@ impl WatchStream {
         };
         self.open.insert(id, watch);
         self.ready.push_back(id);
-        self.queue_control(id, Some(revision), |control| control.created = true);
+        self.queue_control_response(id, Some(revision), |control| control.created = true);
         Ok(())
     }
 
@@ -297,14 +302,14 @@ impl WatchStream {
     fn cancel(&mut self, id: i64, cancel_reason: String) {
         if let Some(watch) = self.open.remove(&id) {
             self.call.shared().v3.watches().close(watch.slot);
-            self.queue_control(id, None, |control| {
+            self.queue_control_response(id, None, |control| {
                 (control.canceled, control.cancel_reason) = (true, cancel_reason)
             });
         }
     }
 
     /// Queues a response without events, at `revision` or the current one.
-    fn queue_control(&mut self, id: i64, revision: Option<i64>, fill: impl FnOnce(&mut WatchResponse)) {
+    fn queue_control_response(&mut self, id: i64, revision: Option<i64>, fill: impl FnOnce(&mut WatchResponse)) {
         let mut control = WatchResponse {
             header: revision.map_or_else(|| self.call.header(), |revision| Some(self.call.header_at(revision))),
             watch_id: id,
@@ -352,7 +357,8 @@ impl WatchStream {
         self.ready.extend(self.notifier.take());
         let (mut bytes, mut scanning_since) = (0, None::<Instant>);
         for _ in 0..self.ready.len().min(MAX_WATCHES_PER_PASS) {
-            if bytes >= CHUNK_BYTES || scanning_since.is_some_and(|since| since.elapsed() > MAX_SCAN_TIME) {
+            if bytes >= MAX_EVENT_BYTES_PER_WRITE || scanning_since.is_some_and(|since| since.elapsed() > MAX_SCAN_TIME)
+            {
                 break;
             }
             let Some(id) = self.ready.pop_front() else { break };
@@ -365,14 +371,14 @@ impl WatchStream {
                     if batch.fanout == 0 {
                         scanning_since.get_or_insert_with(Instant::now);
                     }
-                    self.deliver(id, batch);
+                    self.queue_event_batch(id, batch);
                 }
                 Err(WatchCompacted(compacted)) => {
                     watches.close(slot);
                     self.open.remove(&id);
                     // Put revision 0 in the header of the "compacted" response. Clients resume from the
                     // header's revision, so the current one would make them skip events.
-                    self.queue_control(id, Some(0), |control| {
+                    self.queue_control_response(id, Some(0), |control| {
                         (control.canceled, control.compact_revision) = (true, compacted)
                     });
                 }
@@ -385,7 +391,7 @@ impl WatchStream {
             // Skip the progress notification if a watch starts at a future revision. Its client would
             // otherwise resume from a revision before the one it asked for.
             if self.open.values().all(|watch| watch.interest.start <= revision + 1) {
-                self.queue_control(NO_WATCH, Some(revision), |_| {});
+                self.queue_control_response(NO_WATCH_ID, Some(revision), |_| {});
             }
         }
         self.recheck_permissions();
@@ -407,7 +413,7 @@ impl WatchStream {
         }
     }
 
-    fn deliver(&mut self, id: i64, batch: Batch) {
+    fn queue_event_batch(&mut self, id: i64, batch: Batch) {
         let Some(watch) = self.open.get_mut(&id) else {
             return;
         };
@@ -428,7 +434,7 @@ impl WatchStream {
                 in_fragments: watch.in_fragments,
             });
         } else if !batch.more && std::mem::take(&mut watch.progress_due) && watch.interest.start <= batch.through + 1 {
-            self.queue_control(id, Some(batch.through), |_| {});
+            self.queue_control_response(id, Some(batch.through), |_| {});
         }
     }
 
@@ -450,9 +456,9 @@ impl WatchStream {
             ..WatchResponse::default()
         };
         if call.encoding == Encoding::Grpc && !in_fragments {
-            let (mut common, mut own) = (shared.v3.encoder(), EventEncoder::default());
+            let (mut common, mut own) = (shared.v3.try_lock_event_encoder(), EventEncoder::default());
             let encoder = common.as_deref_mut().unwrap_or(&mut own);
-            return berth_grpc::append_with(&response, out, |out| {
+            return berth_grpc::append_with_extra_fields(&response, out, |out| {
                 encoder.append(batch.changes, with_previous, out);
             });
         }

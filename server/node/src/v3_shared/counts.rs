@@ -25,7 +25,7 @@ pub(crate) const GRPC_CODE_NAMES: [&str; 17] = [
 ];
 
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct V3Counters {
     /// Per-method counters, initialized on the first RPC.
     pub(crate) calls: OnceLock<Box<[CallCounts]>>,
     /// Message bytes received from clients.

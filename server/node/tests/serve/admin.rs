@@ -1,7 +1,7 @@
 //! Tests for metrics, debug variables, the log level endpoint and CORS.
 
 use crate::client::{HttpResponse, Server};
-use berth_node::{LogLevel, SetLogLevel};
+use berth_node::{LogLevel, LogLevelCallback};
 use std::sync::{Arc, Mutex};
 
 fn request_with_headers(server: &Server, request: &str, headers: &str, body: &str) -> HttpResponse {
@@ -91,7 +91,7 @@ fn log_level_endpoint_invokes_callback() {
     let levels = Arc::new(Mutex::new(Vec::new()));
     let recorded = Arc::clone(&levels);
     let server = Server::start_with_config(|config| {
-        config.set_log_level = Some(SetLogLevel::new(move |level| {
+        config.set_log_level = Some(LogLevelCallback::new(move |level| {
             recorded.lock().unwrap().push(level);
             level != LogLevel::Trace
         }));

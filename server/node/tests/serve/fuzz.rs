@@ -4,23 +4,23 @@
 mod mutate;
 
 use crate::client::{Client, HttpResponse, Server, TIMEOUT};
-use mutate::{Mutator, Naming, Noise, rounds};
+use mutate::{FuzzRng, Mutator, PrintInputOnPanic, rounds};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 /// Number of well-formed requests with a random method, path and parameters.
-const REQUESTS: u64 = 24_000;
+const RANDOM_REQUEST_COUNT: u64 = 24_000;
 /// Number of mutated request heads, each sent on a new connection.
-const HEAD_ROUNDS: u64 = 3_000;
+const MUTATED_REQUEST_COUNT: u64 = 3_000;
 /// Requests per pipelined batch.
 const PIPELINE_DEPTH: u64 = 48;
 /// Concurrent connections.
-const CLIENTS: u64 = 3;
+const CONCURRENT_CLIENTS: u64 = 3;
 
 /// Key paths for random requests. None has an invalid percent escape, which would close the connection and
 /// abort the pipelined batch.
-const PATHS: &[&str] = &[
+const KEY_PATHS: &[&str] = &[
     "",
     "/",
     "/a",
@@ -62,7 +62,7 @@ const OTHER_PATHS: &[&str] = &[
 const METHODS: &[&str] = &[
     "GET", "GET", "PUT", "PUT", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH",
 ];
-const NAMES: &[&str] = &[
+const PARAMETER_NAMES: &[&str] = &[
     "value",
     "value",
     "ttl",
@@ -81,7 +81,7 @@ const NAMES: &[&str] = &[
     "v%61lue",
     "",
 ];
-const VALUES: &[&str] = &[
+const PARAMETER_VALUES: &[&str] = &[
     "true",
     "false",
     "1",
@@ -107,23 +107,23 @@ const VALUES: &[&str] = &[
     "maybe",
 ];
 
-fn random_form_fields(rng: &mut Noise) -> String {
-    let fields = (0..rng.below(5)).map(|_| format!("{}={}", rng.pick(NAMES), rng.pick(VALUES)));
+fn random_form_fields(rng: &mut FuzzRng) -> String {
+    let fields = (0..rng.below(5)).map(|_| format!("{}={}", rng.pick(PARAMETER_NAMES), rng.pick(PARAMETER_VALUES)));
     fields.collect::<Vec<_>>().join("&")
 }
 
 /// Returns a random request and whether it is a HEAD request.
-fn random_request(rng: &mut Noise) -> (String, bool) {
+fn random_request(rng: &mut FuzzRng) -> (String, bool) {
     let method = *rng.pick(METHODS);
-    let path = if rng.once_in(12) {
+    let path = if rng.one_in(12) {
         (*rng.pick(OTHER_PATHS)).to_owned()
     } else {
-        format!("/v2/keys{}", rng.pick(PATHS))
+        format!("/v2/keys{}", rng.pick(KEY_PATHS))
     };
     let query = random_form_fields(rng);
     // Send a body only if the server will read it, so that the connection stays usable.
     let is_unclean = ["//", "..", "%2e", "%zz"].iter().any(|part| path.contains(part));
-    let sends_form = path.starts_with("/v2/keys") && !is_unclean && matches!(method, "PUT" | "POST") && !rng.once_in(4);
+    let sends_form = path.starts_with("/v2/keys") && !is_unclean && matches!(method, "PUT" | "POST") && !rng.one_in(4);
     let form = if sends_form {
         random_form_fields(rng)
     } else {
@@ -141,7 +141,7 @@ fn random_request(rng: &mut Noise) -> (String, bool) {
 }
 
 /// Checks that the status is a documented one, never a 5xx, and that JSON bodies parse.
-fn check(response: &HttpResponse, request: &str) {
+fn assert_valid_response(response: &HttpResponse, request: &str) {
     let allowed = [200, 201, 301, 307, 400, 401, 403, 404, 405, 412, 413, 414, 415];
     assert!(allowed.contains(&response.status), "{response:?} to {request}");
     // Only the members API rejects a `Content-Type` with 415.
@@ -158,20 +158,20 @@ fn check(response: &HttpResponse, request: &str) {
 }
 
 fn send_batches(address: SocketAddr, number: u64) -> BTreeMap<u16, u64> {
-    let mut rng = Noise::new(&format!("requests {number}"));
+    let mut rng = FuzzRng::new(&format!("requests {number}"));
     let mut client = Client::connect(address);
     let mut statuses = BTreeMap::new();
-    for _ in 0..rounds(REQUESTS) / CLIENTS / PIPELINE_DEPTH {
+    for _ in 0..rounds(RANDOM_REQUEST_COUNT) / CONCURRENT_CLIENTS / PIPELINE_DEPTH {
         let batch: Vec<_> = (0..PIPELINE_DEPTH).map(|_| random_request(&mut rng)).collect();
         let bytes: String = batch.iter().map(|(request, _)| request.as_str()).collect();
         client.send(bytes.as_bytes());
         for (round, (request, head_only)) in batch.iter().enumerate() {
-            let _report_on_panic = Naming {
+            let _report_on_panic = PrintInputOnPanic {
                 round: round as u64,
                 input: request.as_bytes(),
             };
             let response = client.read_response(*head_only);
-            check(&response, request);
+            assert_valid_response(&response, request);
             *statuses.entry(response.status).or_default() += 1;
         }
     }
@@ -182,7 +182,7 @@ fn send_batches(address: SocketAddr, number: u64) -> BTreeMap<u16, u64> {
 fn every_pipelined_random_request_gets_valid_response() {
     let server = Server::start();
     let address = server.address();
-    let clients: Vec<_> = (0..CLIENTS)
+    let clients: Vec<_> = (0..CONCURRENT_CLIENTS)
         .map(|number| std::thread::spawn(move || send_batches(address, number)))
         .collect();
     let mut all: BTreeMap<u16, u64> = BTreeMap::new();
@@ -210,7 +210,7 @@ fn every_pipelined_random_request_gets_valid_response() {
 }
 
 /// Sends bytes, half-closes the connection, and returns the first response's status.
-fn first_status(address: SocketAddr, bytes: &[u8]) -> Option<u16> {
+fn send_and_read_status(address: SocketAddr, bytes: &[u8]) -> Option<u16> {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     // The server may respond and close before reading everything.
@@ -258,19 +258,23 @@ fn mutated_request_heads_cause_no_server_errors() {
     let mut inputs = Mutator::new("head", seeds, dictionary, 4 << 10);
     let mut statuses: BTreeMap<Option<u16>, u64> = BTreeMap::new();
     let address = server.address();
-    for round in 0..rounds(HEAD_ROUNDS).min(10 * HEAD_ROUNDS) {
+    for round in 0..rounds(MUTATED_REQUEST_COUNT).min(10 * MUTATED_REQUEST_COUNT) {
         let input = inputs.next();
-        let _report_on_panic = Naming { round, input: &input };
+        let _report_on_panic = PrintInputOnPanic { round, input: &input };
         // The HTTP/2 preface gets a SETTINGS frame instead of a status line.
         if input.starts_with(b"PRI * HTTP/2.0\r\n\r\n") {
             continue;
         }
-        let status = first_status(address, &input);
+        let status = send_and_read_status(address, &input);
         assert!(status.is_none_or(|status| status < 500), "{status:?}");
         *statuses.entry(status).or_default() += 1;
     }
     println!("{statuses:?}");
-    assert!(statuses.get(&Some(400)).is_some_and(|times| *times > HEAD_ROUNDS / 20));
+    assert!(
+        statuses
+            .get(&Some(400))
+            .is_some_and(|times| *times > MUTATED_REQUEST_COUNT / 20)
+    );
     assert_eq!(server.request("PUT", "/v2/keys/after", "value=1").status, 201);
 }
 
@@ -305,8 +309,8 @@ fn fuzz_json_gateway_always_responds_with_json() {
                     .all(|value| value.is_ok())
         };
         let input = std::iter::repeat_with(|| mutator.next()).find(is_wanted).unwrap();
-        let _report_on_panic = Naming { round, input: &input };
-        let method = mutator.noise.pick(&methods);
+        let _report_on_panic = PrintInputOnPanic { round, input: &input };
+        let method = mutator.rng.pick(&methods);
         let head = format!(
             "POST /v3/{method} HTTP/1.0\r\nGrpc-Timeout: 10m\r\nContent-Length: {}\r\n\r\n",
             input.len()

@@ -21,7 +21,9 @@ async fn send_ranges(server: &Server, calls: usize) -> (Vec<ResponseFuture>, Joi
         let head = http::Request::post("http://test/etcdserverpb.KV/Range").header("content-type", "application/grpc");
         client = client.ready().await.unwrap();
         let (response, mut request) = client.send_request(head.body(()).unwrap(), false).unwrap();
-        request.send_data(berth_grpc::framed(&range), true).unwrap();
+        request
+            .send_data(berth_grpc::encode_framed_message(&range), true)
+            .unwrap();
         responses.push(response);
     }
     (responses, connection)

@@ -3,7 +3,7 @@
 use crate::client::{Client, HttpResponse, Server, TIMEOUT, wait_until};
 use std::time::{Duration, Instant};
 
-const LOCK: &str = "/mod/v2/lock/l";
+const LOCK_PATH: &str = "/mod/v2/lock/l";
 
 /// The indexes of a lock's queue entries, in order.
 fn queue_indexes(server: &Server, name: &str) -> Vec<u64> {
@@ -25,7 +25,7 @@ fn acquired_index(response: &HttpResponse) -> u64 {
 fn start_lock_waiter(server: &Server, form: &str) -> Client {
     let before = queue_indexes(server, "l").len();
     let mut client = server.client();
-    let head = format!("POST {LOCK}?{form} HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n");
+    let head = format!("POST {LOCK_PATH}?{form} HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n");
     client.send(head.as_bytes());
     wait_until("a queue entry", || {
         (queue_indexes(server, "l").len() > before).then_some(())
@@ -36,29 +36,29 @@ fn start_lock_waiter(server: &Server, form: &str) -> Client {
 #[test]
 fn lock_is_acquired_renewed_and_released() {
     let server = Server::start();
-    let never = server.request("GET", LOCK, "");
+    let never = server.request("GET", LOCK_PATH, "");
     assert_eq!(
         (never.status, never.body.as_str()),
         (500, "100: Key not found (/_etcd/mod/lock/l) [3]\n")
     );
-    let index = acquired_index(&server.request("POST", LOCK, "ttl=100&value=me"));
+    let index = acquired_index(&server.request("POST", LOCK_PATH, "ttl=100&value=me"));
     assert_eq!(queue_indexes(&server, "l"), [index]);
     for (field, body) in [
         ("", "me".to_owned()),
         ("?field=value", "me".to_owned()),
         ("?field=index", index.to_string()),
     ] {
-        let response = server.request("GET", &format!("{LOCK}{field}"), "");
+        let response = server.request("GET", &format!("{LOCK_PATH}{field}"), "");
         assert_eq!((response.status, response.body), (200, body), "{field}");
         assert_eq!(
             server
-                .request("GET", &format!("{LOCK}{field}"), "")
+                .request("GET", &format!("{LOCK_PATH}{field}"), "")
                 .header("Content-Type"),
             Some("text/plain; charset=utf-8")
         );
     }
     assert_eq!(
-        acquired_index(&server.request("POST", LOCK, "ttl=200&value=me")),
+        acquired_index(&server.request("POST", LOCK_PATH, "ttl=200&value=me")),
         index,
         "the same value again"
     );
@@ -66,36 +66,43 @@ fn lock_is_acquired_renewed_and_released() {
     let ttl = || server.request("GET", &key, "").json()["node"]["ttl"].as_u64().unwrap();
     assert!((190..=200).contains(&ttl()));
     for (query, min_ttl) in [(format!("index={index}"), 290), ("value=me".to_owned(), 390)] {
-        let renewed = server.request("PUT", &format!("{LOCK}?ttl={}&{query}", min_ttl + 10), "");
+        let renewed = server.request("PUT", &format!("{LOCK_PATH}?ttl={}&{query}", min_ttl + 10), "");
         assert_eq!((renewed.status, renewed.body.as_str()), (200, ""), "{query}");
         assert!((min_ttl..=min_ttl + 10).contains(&ttl()), "{query}");
     }
-    let released = server.request("DELETE", &format!("{LOCK}?value=me"), "");
+    let released = server.request("DELETE", &format!("{LOCK_PATH}?value=me"), "");
     assert_eq!((released.status, released.body.as_str()), (200, ""));
-    let unlocked = server.request("GET", LOCK, "");
+    let unlocked = server.request("GET", LOCK_PATH, "");
     assert_eq!((unlocked.status, unlocked.body.as_str()), (200, ""));
     assert_eq!(
-        server.request("PUT", &format!("{LOCK}?ttl=1&index={index}"), "").status,
+        server
+            .request("PUT", &format!("{LOCK_PATH}?ttl=1&index={index}"), "")
+            .status,
         500
     );
-    assert_eq!(server.request("DELETE", &format!("{LOCK}?index=x"), "").status, 500);
-    acquired_index(&server.request("POST", LOCK, "ttl=100"));
-    assert_eq!(server.request("GET", LOCK, "").body, "-");
+    assert_eq!(
+        server.request("DELETE", &format!("{LOCK_PATH}?index=x"), "").status,
+        500
+    );
+    acquired_index(&server.request("POST", LOCK_PATH, "ttl=100"));
+    assert_eq!(server.request("GET", LOCK_PATH, "").body, "-");
 }
 
 #[test]
 fn waiters_acquire_lock_in_fifo_order() {
     let server = Server::start();
-    let mut holder = acquired_index(&server.request("POST", LOCK, "ttl=100"));
+    let mut holder = acquired_index(&server.request("POST", LOCK_PATH, "ttl=100"));
     let mut waiters: Vec<Client> = (0..5).map(|_| start_lock_waiter(&server, "ttl=100")).collect();
     let order = queue_indexes(&server, "l");
     assert_eq!(order.len(), 6);
     for (at, client) in waiters.iter_mut().enumerate() {
         assert_eq!(holder, order[at]);
-        let response = server.request("GET", &format!("{LOCK}?field=index"), "");
+        let response = server.request("GET", &format!("{LOCK_PATH}?field=index"), "");
         assert_eq!(response.body, holder.to_string());
         assert_eq!(
-            server.request("DELETE", &format!("{LOCK}?index={holder}"), "").status,
+            server
+                .request("DELETE", &format!("{LOCK_PATH}?index={holder}"), "")
+                .status,
             200
         );
         holder = acquired_index(&client.read_response(false));
@@ -106,7 +113,7 @@ fn waiters_acquire_lock_in_fifo_order() {
 #[test]
 fn disconnected_waiter_leaves_queue() {
     let server = Server::start();
-    let holder = acquired_index(&server.request("POST", LOCK, "ttl=100"));
+    let holder = acquired_index(&server.request("POST", LOCK_PATH, "ttl=100"));
     let first = start_lock_waiter(&server, "ttl=100");
     let mut second = start_lock_waiter(&server, "ttl=100");
     drop(first);
@@ -114,14 +121,16 @@ fn disconnected_waiter_leaves_queue() {
         (queue_indexes(&server, "l").len() == 2).then_some(())
     });
     assert_eq!(
-        server.request("DELETE", &format!("{LOCK}?index={holder}"), "").status,
+        server
+            .request("DELETE", &format!("{LOCK_PATH}?index={holder}"), "")
+            .status,
         200
     );
     let next = acquired_index(&second.read_response(false));
     // An acquired lock survives its holder's disconnect.
     drop(second);
     assert_eq!(
-        server.request("GET", &format!("{LOCK}?field=index"), "").body,
+        server.request("GET", &format!("{LOCK_PATH}?field=index"), "").body,
         next.to_string()
     );
 }
@@ -129,7 +138,7 @@ fn disconnected_waiter_leaves_queue() {
 #[test]
 fn queue_entry_is_renewed_while_waiting() {
     let server = Server::start();
-    let holder = acquired_index(&server.request("POST", LOCK, "ttl=100"));
+    let holder = acquired_index(&server.request("POST", LOCK_PATH, "ttl=100"));
     let mut client = start_lock_waiter(&server, "ttl=1&value=patient");
     let started = Instant::now();
     // Wait more than two TTLs; without renewals the entry would have expired.
@@ -138,7 +147,9 @@ fn queue_entry_is_renewed_while_waiting() {
         (started.elapsed() > Duration::from_millis(2_500)).then_some(())
     });
     assert_eq!(
-        server.request("DELETE", &format!("{LOCK}?index={holder}"), "").status,
+        server
+            .request("DELETE", &format!("{LOCK_PATH}?index={holder}"), "")
+            .status,
         200
     );
     acquired_index(&client.read_response(false));
@@ -148,10 +159,10 @@ fn queue_entry_is_renewed_while_waiting() {
 #[test]
 fn timeout_removes_queue_entry() {
     let server = Server::start();
-    acquired_index(&server.request("POST", LOCK, "ttl=100&timeout=0"));
+    acquired_index(&server.request("POST", LOCK_PATH, "ttl=100&timeout=0"));
     for timeout in [0, 1] {
         let started = Instant::now();
-        let rejected = server.request("POST", LOCK, &format!("ttl=100&timeout={timeout}"));
+        let rejected = server.request("POST", LOCK_PATH, &format!("ttl=100&timeout={timeout}"));
         assert_eq!(
             (rejected.status, rejected.body.as_str()),
             (500, "the lock was not free in time\n")
@@ -164,11 +175,13 @@ fn timeout_removes_queue_entry() {
 #[test]
 fn waiter_gets_error_when_its_entry_is_deleted() {
     let server = Server::start();
-    let holder = acquired_index(&server.request("POST", LOCK, "ttl=100"));
+    let holder = acquired_index(&server.request("POST", LOCK_PATH, "ttl=100"));
     let mut client = start_lock_waiter(&server, "ttl=1");
     let entry = queue_indexes(&server, "l")[1];
     assert_eq!(
-        server.request("DELETE", &format!("{LOCK}?index={entry}"), "").status,
+        server
+            .request("DELETE", &format!("{LOCK_PATH}?index={entry}"), "")
+            .status,
         200
     );
     let response = client.read_response(false);
@@ -184,7 +197,7 @@ fn waiter_gets_error_when_its_entry_is_deleted() {
 #[test]
 fn shutdown_fails_pending_lock_requests() {
     let mut server = Server::start();
-    acquired_index(&server.request("POST", LOCK, "ttl=100"));
+    acquired_index(&server.request("POST", LOCK_PATH, "ttl=100"));
     let mut client = start_lock_waiter(&server, "ttl=100");
     let started = Instant::now();
     server.start_shutdown();
@@ -195,14 +208,14 @@ fn shutdown_fails_pending_lock_requests() {
 #[test]
 fn lock_with_zero_ttl_never_expires() {
     let server = Server::start();
-    let index = acquired_index(&server.request("POST", LOCK, "ttl=0&value=me"));
+    let index = acquired_index(&server.request("POST", LOCK_PATH, "ttl=0&value=me"));
     let queue = "/v2/keys/_etcd/mod/lock/l";
     let listed = server.request("GET", queue, "").json();
     let entry = &listed["node"]["nodes"][0];
     assert_eq!(entry["value"], "me", "{listed}");
     assert!(entry["ttl"].is_null(), "{listed}");
     // Some clients send both `index` and `value`.
-    let renewed = server.request("PUT", LOCK, &format!("ttl=100&index={index}&value=me"));
+    let renewed = server.request("PUT", LOCK_PATH, &format!("ttl=100&index={index}&value=me"));
     assert_eq!(renewed.status, 200, "{renewed:?}");
     assert!(server.request("GET", queue, "").json()["node"]["nodes"][0]["ttl"].is_i64());
 }

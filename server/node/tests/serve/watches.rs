@@ -2,7 +2,7 @@
 
 use crate::client::{Client, Server, wait_until};
 
-fn watch(server: &Server, target: &str) -> Client {
+fn start_watch(server: &Server, target: &str) -> Client {
     let mut client = server.client();
     client.send(format!("GET {target} HTTP/1.1\r\nHost: t\r\n\r\n").as_bytes());
     client
@@ -12,7 +12,7 @@ fn watch(server: &Server, target: &str) -> Client {
 fn long_poll_sends_headers_immediately_then_one_event() {
     let server = Server::start();
     server.request("PUT", "/v2/keys/before", "value=1");
-    let mut poll = watch(&server, "/v2/keys/w?wait=true");
+    let mut poll = start_watch(&server, "/v2/keys/w?wait=true");
     let head = poll.read_headers();
     assert_eq!((head.status, head.header("X-Etcd-Index")), (200, Some("4")));
     server.request("PUT", "/v2/keys/other", "value=1");
@@ -34,7 +34,7 @@ fn stream_replays_history_then_live_events() {
     for number in 1..=300 {
         server.request("PUT", "/v2/keys/k", &format!("value={number}"));
     }
-    let mut stream = watch(&server, "/v2/keys/k?wait=true&stream=true&waitIndex=5");
+    let mut stream = start_watch(&server, "/v2/keys/k?wait=true&stream=true&waitIndex=5");
     assert_eq!(stream.read_headers().status, 200);
     server.request("PUT", "/v2/keys/k", "value=301");
     let mut seen = Vec::new();
@@ -58,8 +58,8 @@ fn idle_watch_receives_progress_notifications() {
     let written = server.request("PUT", "/v2/keys/other", "value=1").json();
     let progress =
         |index: &serde_json::Value| serde_json::json!({ "action": "progress", "node": { "modifiedIndex": index } });
-    let mut poll = watch(&server, "/v2/keys/w?wait=true&progress=1");
-    let mut stream = watch(&server, "/v2/keys/w?wait=true&stream=true&progress=1");
+    let mut poll = start_watch(&server, "/v2/keys/w?wait=true&progress=1");
+    let mut stream = start_watch(&server, "/v2/keys/w?wait=true&stream=true&progress=1");
     assert_eq!((poll.read_headers().status, stream.read_headers().status), (200, 200));
     assert_eq!(poll.remaining_events(), [progress(&written["node"]["modifiedIndex"])]);
     let seen = poll.request("PUT", "/v2/keys/w", "value=seen").json();
@@ -74,7 +74,7 @@ fn idle_watch_receives_progress_notifications() {
 #[test]
 fn recursive_watch_receives_descendant_events() {
     let server = Server::start();
-    let mut stream = watch(&server, "/v2/keys/a?wait=true&recursive=true&stream=true");
+    let mut stream = start_watch(&server, "/v2/keys/a?wait=true&recursive=true&stream=true");
     stream.read_headers();
     for (method, target, form) in [
         ("PUT", "/v2/keys/ab", "value=1"),
@@ -116,7 +116,7 @@ fn client_disconnect_closes_watch() {
     let watchers = |server: &Server| server.request("GET", "/v2/stats/store", "").json()["watchers"].as_u64();
     let polls: Vec<Client> = (0..10)
         .map(|number| {
-            let mut poll = watch(&server, &format!("/v2/keys/quiet{number}?wait=true"));
+            let mut poll = start_watch(&server, &format!("/v2/keys/quiet{number}?wait=true"));
             poll.read_headers();
             poll
         })
@@ -129,7 +129,7 @@ fn client_disconnect_closes_watch() {
 #[test]
 fn unread_stream_is_closed() {
     let server = Server::start();
-    let mut stream = watch(&server, "/v2/keys/big?wait=true&stream=true");
+    let mut stream = start_watch(&server, "/v2/keys/big?wait=true&stream=true");
     stream.read_headers();
     let form = format!("value={}", "x".repeat(1 << 18));
     let mut client = server.client();

@@ -1,9 +1,12 @@
 //! Tests for each validation error, and for entry encoding round trips.
 
-use super::{ConfEntry, LeaderView, MAX_MEMBERS, decode, encode, leave_joint, membership_change, validate_change};
-use crate::entry::Origin;
+use super::{
+    ChangeValidationContext, ConfEntry, MAX_MEMBERS, decode, decode_membership_change, encode,
+    leave_joint_consensus_entry, validate_change,
+};
+use crate::entry::ProposalId;
 use crate::error::ChangeError;
-use crate::members::{Change, Member, Membership};
+use crate::members::{Member, Membership, RaftMembershipChange};
 
 /// Voters 1 to 3, learner 4, and removed member 9.
 fn membership() -> Membership {
@@ -16,8 +19,13 @@ fn membership() -> Membership {
 }
 
 /// Validates a change on leader 1, whose log has 1000 entries; the learner has `caught_up` of them.
-fn validate(change: &Change, membership: &Membership, up: &[u64], caught_up: u64) -> Result<(), ChangeError> {
-    let view = LeaderView {
+fn validate(
+    change: &RaftMembershipChange,
+    membership: &Membership,
+    up: &[u64],
+    caught_up: u64,
+) -> Result<(), ChangeError> {
+    let view = ChangeValidationContext {
         membership,
         matched: &|id| if id == 4 { caught_up } else { 1_000 },
         alive: &|id| up.contains(&id),
@@ -27,8 +35,8 @@ fn validate(change: &Change, membership: &Membership, up: &[u64], caught_up: u64
     validate_change(change, &view)
 }
 
-fn add_learner(id: u64, url: &str) -> Change {
-    Change::AddLearner(Member {
+fn add_learner(id: u64, url: &str) -> RaftMembershipChange {
+    RaftMembershipChange::AddLearner(Member {
         peer_urls: vec![url.to_owned()],
         ..Member::with_id(id)
     })
@@ -60,7 +68,7 @@ fn validates_additions() {
 
 #[test]
 fn validates_promotions() {
-    let promote = |id| Change::Promote { id };
+    let promote = |id| RaftMembershipChange::Promote { id };
     assert_eq!(validate(&promote(4), &membership(), &[1, 2, 4], 900), Ok(()));
     let lagging = ChangeError::NotCaughtUp {
         id: 4,
@@ -87,7 +95,7 @@ fn validates_promotions() {
 
 #[test]
 fn validates_removals() {
-    let remove = |id| Change::Remove { id };
+    let remove = |id| RaftMembershipChange::Remove { id };
     assert_eq!(validate(&remove(3), &membership(), &[1, 2], 0), Ok(()));
     assert_eq!(validate(&remove(4), &membership(), &[1], 0), Ok(()));
     // Both remaining voters would be needed for a quorum, and one is down.
@@ -107,7 +115,7 @@ fn validates_removals() {
 
 #[test]
 fn validates_replacements_and_updates() {
-    let replace = |old, new| Change::Replace { old, new };
+    let replace = |old, new| RaftMembershipChange::Replace { old, new };
     assert_eq!(validate(&replace(3, 4), &membership(), &[1, 2, 4], 900), Ok(()));
     let no_voter = Err(ChangeError::NotAVoter { id: 4 });
     assert_eq!(validate(&replace(4, 4), &membership(), &[1, 2, 4], 900), no_voter);
@@ -122,7 +130,7 @@ fn validates_replacements_and_updates() {
     let risk = Err(ChangeError::QuorumAtRisk { up: 1, needed: 2 });
     assert_eq!(validate(&replace(3, 4), &membership(), &[1, 4], 900), risk);
     let moved = |id| {
-        Change::Update(Member {
+        RaftMembershipChange::Update(Member {
             peer_urls: vec!["http://b:1".to_owned()],
             ..Member::with_id(id)
         })
@@ -140,13 +148,16 @@ fn validates_replacements_and_updates() {
 
 #[test]
 fn entries_round_trip_and_reject_truncation() {
-    let origin = Origin {
+    let origin = ProposalId {
         incarnation: 3,
         sequence: 7,
     };
-    for change in [add_learner(5, "http://e:1"), Change::Replace { old: 1, new: 4 }] {
+    for change in [
+        add_learner(5, "http://e:1"),
+        RaftMembershipChange::Replace { old: 1, new: 4 },
+    ] {
         let entry = encode(origin, &change, &membership());
-        assert_eq!(membership_change(&entry), Some(Some(change.clone())));
+        assert_eq!(decode_membership_change(&entry), Some(Some(change.clone())));
         let Ok(ConfEntry::Change {
             origin: found, before, ..
         }) = decode(&entry)
@@ -154,7 +165,7 @@ fn entries_round_trip_and_reject_truncation() {
             panic!("{entry:?} does not decode");
         };
         assert_eq!(found, origin);
-        let is_addition = matches!(change, Change::AddLearner(_));
+        let is_addition = matches!(change, RaftMembershipChange::AddLearner(_));
         assert_eq!(before, is_addition.then(|| Box::new(membership())));
         for length in 0..entry.context.len() {
             let mut truncated = entry.clone();
@@ -162,6 +173,6 @@ fn entries_round_trip_and_reject_truncation() {
             assert!(decode(&truncated).is_err(), "{length}");
         }
     }
-    assert_eq!(membership_change(&leave_joint()), Some(None));
-    assert_eq!(membership_change(&raft::eraftpb::Entry::default()), None);
+    assert_eq!(decode_membership_change(&leave_joint_consensus_entry()), Some(None));
+    assert_eq!(decode_membership_change(&raft::eraftpb::Entry::default()), None);
 }

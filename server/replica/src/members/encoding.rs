@@ -1,10 +1,10 @@
 //! Binary encoding of members, changes and memberships: a version byte, then big-endian integers and
 //! length-prefixed lists.
 
-use super::{Change, MAX_NAME_BYTES, MAX_URL_BYTES, MAX_URLS, Member, Membership};
+use super::{MAX_NAME_BYTES, MAX_URL_BYTES, MAX_URLS, Member, Membership, RaftMembershipChange};
 use std::collections::BTreeSet;
 
-const VERSION: u8 = 1;
+const ENCODING_VERSION: u8 = 1;
 
 /// Maximum length of a decoded list of member IDs. No cluster has this many, so a longer list indicates corruption.
 const MAX_IDS: u64 = 1 << 20;
@@ -13,14 +13,14 @@ fn put_u64(out: &mut Vec<u8>, number: u64) {
     out.extend_from_slice(&number.to_be_bytes());
 }
 
-fn put_text(out: &mut Vec<u8>, text: &str) {
+fn put_string(out: &mut Vec<u8>, text: &str) {
     put_u64(out, text.len() as u64);
     out.extend_from_slice(text.as_bytes());
 }
 
-fn put_texts(out: &mut Vec<u8>, texts: &[String]) {
+fn put_string_list(out: &mut Vec<u8>, texts: &[String]) {
     put_u64(out, texts.len() as u64);
-    texts.iter().for_each(|text| put_text(out, text));
+    texts.iter().for_each(|text| put_string(out, text));
 }
 
 fn put_ids(out: &mut Vec<u8>, ids: &BTreeSet<u64>) {
@@ -30,13 +30,13 @@ fn put_ids(out: &mut Vec<u8>, ids: &BTreeSet<u64>) {
 
 fn put_member(out: &mut Vec<u8>, member: &Member) {
     put_u64(out, member.id);
-    put_text(out, &member.name);
-    put_texts(out, &member.peer_urls);
-    put_texts(out, &member.client_urls);
+    put_string(out, &member.name);
+    put_string_list(out, &member.peer_urls);
+    put_string_list(out, &member.client_urls);
 }
 
 pub(super) fn encode_membership(membership: &Membership) -> Vec<u8> {
-    let mut out = vec![VERSION, u8::from(membership.auto_leave)];
+    let mut out = vec![ENCODING_VERSION, u8::from(membership.auto_leave)];
     for ids in [
         &membership.voters,
         &membership.learners,
@@ -54,27 +54,27 @@ pub(super) fn encode_membership(membership: &Membership) -> Vec<u8> {
     out
 }
 
-pub(super) fn encode_change(change: &Change) -> Vec<u8> {
-    let mut out = vec![VERSION];
+pub(super) fn encode_change(change: &RaftMembershipChange) -> Vec<u8> {
+    let mut out = vec![ENCODING_VERSION];
     match change {
-        Change::AddLearner(member) => {
+        RaftMembershipChange::AddLearner(member) => {
             out.push(1);
             put_member(&mut out, member);
         }
-        Change::Promote { id } => {
+        RaftMembershipChange::Promote { id } => {
             out.push(2);
             put_u64(&mut out, *id);
         }
-        Change::Remove { id } => {
+        RaftMembershipChange::Remove { id } => {
             out.push(3);
             put_u64(&mut out, *id);
         }
-        Change::Replace { old, new } => {
+        RaftMembershipChange::Replace { old, new } => {
             out.push(4);
             put_u64(&mut out, *old);
             put_u64(&mut out, *new);
         }
-        Change::Update(member) => {
+        RaftMembershipChange::Update(member) => {
             out.push(5);
             put_member(&mut out, member);
         }
@@ -132,7 +132,7 @@ impl<'a> Reader<'a> {
     }
 
     fn check_version(&mut self) -> Option<()> {
-        (self.read_byte()? == VERSION).then_some(())
+        (self.read_byte()? == ENCODING_VERSION).then_some(())
     }
 
     fn require_end_of_input<T>(self, value: T) -> Option<T> {
@@ -164,18 +164,18 @@ pub(super) fn read_membership(bytes: &[u8]) -> Option<Membership> {
     reader.require_end_of_input(membership)
 }
 
-pub(super) fn read_change(bytes: &[u8]) -> Option<Change> {
+pub(super) fn read_change(bytes: &[u8]) -> Option<RaftMembershipChange> {
     let mut reader = Reader { rest: bytes };
     reader.check_version()?;
     let change = match reader.read_byte()? {
-        1 => Change::AddLearner(reader.read_member()?),
-        2 => Change::Promote { id: reader.read_u64()? },
-        3 => Change::Remove { id: reader.read_u64()? },
-        4 => Change::Replace {
+        1 => RaftMembershipChange::AddLearner(reader.read_member()?),
+        2 => RaftMembershipChange::Promote { id: reader.read_u64()? },
+        3 => RaftMembershipChange::Remove { id: reader.read_u64()? },
+        4 => RaftMembershipChange::Replace {
             old: reader.read_u64()?,
             new: reader.read_u64()?,
         },
-        5 => Change::Update(reader.read_member()?),
+        5 => RaftMembershipChange::Update(reader.read_member()?),
         _ => return None,
     };
     reader.require_end_of_input(change)

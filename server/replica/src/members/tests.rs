@@ -1,6 +1,6 @@
 //! Tests of membership encoding and validation.
 
-use super::{Change, Member, Membership};
+use super::{Member, Membership, RaftMembershipChange};
 
 fn sample_membership() -> Membership {
     let mut membership = Membership::bootstrap(&[1, 2, 3]);
@@ -26,13 +26,13 @@ fn memberships_and_changes_round_trip() {
     );
     let member = membership.members[&4].clone();
     for change in [
-        Change::AddLearner(member.clone()),
-        Change::Promote { id: 4 },
-        Change::Remove { id: u64::MAX },
-        Change::Replace { old: 1, new: 4 },
-        Change::Update(member),
+        RaftMembershipChange::AddLearner(member.clone()),
+        RaftMembershipChange::Promote { id: 4 },
+        RaftMembershipChange::Remove { id: u64::MAX },
+        RaftMembershipChange::Replace { old: 1, new: 4 },
+        RaftMembershipChange::Update(member),
     ] {
-        assert_eq!(Change::decode(&change.encode()), Some(change));
+        assert_eq!(RaftMembershipChange::decode(&change.encode()), Some(change));
     }
 }
 

@@ -3,7 +3,7 @@
 
 use crate::change::ConfEntry;
 use crate::error::ChangeError;
-use crate::members::{Change, Membership};
+use crate::members::{Membership, RaftMembershipChange};
 use crate::ready::Consensus;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
 
@@ -55,7 +55,7 @@ impl Consensus {
             // This member is joining; ignore changes that precede its own addition.
             let own = self.node.raft.id;
             let before = before.filter(|before| !before.contains(own) && !before.removed.contains(&own));
-            let Some(before) = before.filter(|_| adds_self(change.as_ref(), own)) else {
+            let Some(before) = before.filter(|_| change_adds_this_member(change.as_ref(), own)) else {
                 return Ok(());
             };
             self.init_configuration(&before)?;
@@ -65,7 +65,7 @@ impl Consensus {
             return Ok(());
         }
         let conf = self.node.apply_conf_change(&raft)?;
-        if let Some(Change::AddLearner(member) | Change::Update(member)) = change {
+        if let Some(RaftMembershipChange::AddLearner(member) | RaftMembershipChange::Update(member)) = change {
             self.membership.members.insert(member.id, member);
         }
         self.membership.apply_conf_state(&conf);
@@ -107,7 +107,7 @@ impl Consensus {
 
     /// Whether this leader is about to apply its own removal. Entries appended after that would be in no
     /// other log, and would prevent it from voting for any candidate.
-    pub(super) fn is_leaving(&self) -> bool {
+    pub(super) fn is_leader_being_removed(&self) -> bool {
         let (raft, own) = (&self.node.raft, self.node.raft.id);
         let is_outgoing = self.membership.is_joint() && !self.membership.voters.contains(&own);
         self.is_leader()
@@ -134,6 +134,6 @@ impl Consensus {
 }
 
 /// Whether the change adds this member.
-fn adds_self(change: Option<&Change>, own: u64) -> bool {
-    matches!(change, Some(Change::AddLearner(member)) if member.id == own)
+fn change_adds_this_member(change: Option<&RaftMembershipChange>, own: u64) -> bool {
+    matches!(change, Some(RaftMembershipChange::AddLearner(member)) if member.id == own)
 }

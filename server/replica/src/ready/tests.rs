@@ -69,7 +69,7 @@ fn a_member_does_not_campaign_before_its_snapshot_is_durable() {
 }
 
 /// Steps an append from the leader in term 1; returns the index and commit of each response.
-fn append_responses(consensus: &mut Consensus, index: u64, entries: Vec<Entry>, commit: u64) -> Vec<(u64, u64)> {
+fn deliver_append(consensus: &mut Consensus, index: u64, entries: Vec<Entry>, commit: u64) -> Vec<(u64, u64)> {
     let mut message = Message {
         from: 1,
         to: 2,
@@ -108,10 +108,10 @@ fn commit_only_append_gets_no_response() {
         index,
         ..Entry::default()
     };
-    assert_eq!(append_responses(&mut consensus, 0, vec![entry(1)], 0), [(1, 0)]);
-    assert_eq!(append_responses(&mut consensus, 1, Vec::new(), 1), []);
+    assert_eq!(deliver_append(&mut consensus, 0, vec![entry(1)], 0), [(1, 0)]);
+    assert_eq!(deliver_append(&mut consensus, 1, Vec::new(), 1), []);
     assert_eq!(consensus.status(1).commit, 1);
     // A repeated append means that the leader missed the first response.
-    assert_eq!(append_responses(&mut consensus, 1, Vec::new(), 1), [(1, 1)]);
-    assert_eq!(append_responses(&mut consensus, 1, vec![entry(2)], 1), [(2, 1)]);
+    assert_eq!(deliver_append(&mut consensus, 1, Vec::new(), 1), [(1, 1)]);
+    assert_eq!(deliver_append(&mut consensus, 1, vec![entry(2)], 1), [(2, 1)]);
 }

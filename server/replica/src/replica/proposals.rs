@@ -1,8 +1,8 @@
 //! Proposing writes, both local and forwarded by peers.
 
-use super::{INTERNAL_SEQUENCE, Replica};
+use super::{INTERNAL_PROPOSAL_SEQUENCE, Replica};
 use crate::codec::MAX_ENTRY_BYTES;
-use crate::entry::{self, Origin};
+use crate::entry::{self, ProposalId};
 use crate::error::ReplyError;
 use crate::input::RequestId;
 use berth_store::Command;
@@ -19,16 +19,16 @@ const ENTRY_OVERHEAD: usize = 64;
 impl Replica {
     pub(super) fn propose(&mut self, id: RequestId, command: Command) {
         if self.is_removed() {
-            return self.reply(id, Err(ReplyError::NoLeader));
+            return self.reply_to_proposal(id, Err(ReplyError::NoLeader));
         }
         if self.pending.len() >= self.config.limits.max_pending {
-            return self.reply(id, Err(ReplyError::Overloaded));
+            return self.reply_to_proposal(id, Err(ReplyError::Overloaded));
         }
         let command = self.with_cluster_time(command);
         let deadline = self.now + self.config.limits.request_timeout_ms;
         let sequence = self.pending.add(id, deadline);
         let entry = entry::encode(
-            Origin {
+            ProposalId {
                 incarnation: self.config.incarnation,
                 sequence,
             },
@@ -36,7 +36,7 @@ impl Replica {
         );
         if entry.data.len() > MAX_ENTRY_BYTES - ENTRY_OVERHEAD {
             self.pending.remove(sequence);
-            return self.reply(id, Err(ReplyError::TooLarge));
+            return self.reply_to_proposal(id, Err(ReplyError::TooLarge));
         }
         self.batch.push(entry);
     }
@@ -61,7 +61,7 @@ impl Replica {
             let Ok((origin, command)) = entry::decode(&entry) else {
                 continue;
             };
-            let is_wanted = match self.own_sequence(&entry) {
+            let is_wanted = match self.own_proposal_sequence(&entry) {
                 Some(sequence) => self.pending.contains(sequence),
                 None => self.leader_term.is_none() || self.forwards.accept(origin),
             };
@@ -100,7 +100,7 @@ impl Replica {
     }
 
     fn propose_chunk(&mut self, chunk: Vec<Entry>) {
-        let own: Vec<Option<u64>> = chunk.iter().map(|entry| self.own_sequence(entry)).collect();
+        let own: Vec<Option<u64>> = chunk.iter().map(|entry| self.own_proposal_sequence(entry)).collect();
         match self.consensus.propose(chunk) {
             Ok(Some(first)) => {
                 for (sequence, index) in own.into_iter().zip(first..) {
@@ -124,16 +124,16 @@ impl Replica {
                     .filter_map(|sequence| self.pending.remove(sequence))
                     .collect::<Vec<_>>()
                 {
-                    self.reply(id, Err(error.clone()));
+                    self.reply_to_proposal(id, Err(error.clone()));
                 }
             }
         }
     }
 
     /// The entry's sequence number, if it is a client request that this member proposed since its last start.
-    pub(super) fn own_sequence(&self, entry: &Entry) -> Option<u64> {
-        let origin = Origin::decode(&entry.context).ok()?;
-        let own = origin.incarnation == self.config.incarnation && origin.sequence != INTERNAL_SEQUENCE;
+    pub(super) fn own_proposal_sequence(&self, entry: &Entry) -> Option<u64> {
+        let origin = ProposalId::decode(&entry.context).ok()?;
+        let own = origin.incarnation == self.config.incarnation && origin.sequence != INTERNAL_PROPOSAL_SEQUENCE;
         own.then_some(origin.sequence)
     }
 }

@@ -17,7 +17,7 @@ impl Replica {
     }
 
     /// Entry bytes applied since the in-progress snapshot started. The log cannot be compacted until it finishes.
-    pub fn snapshot_backlog(&self) -> u64 {
+    pub fn bytes_applied_during_snapshot(&self) -> u64 {
         self.snapshots.bytes_applied_during_snapshot()
     }
 
@@ -32,7 +32,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn send(&mut self, message: Message) {
+    pub(super) fn send_message(&mut self, message: Message) {
         if message.get_msg_type() != MessageType::MsgSnapshot {
             return self.effects.push(Effect::Send(message));
         }
@@ -52,12 +52,12 @@ impl Replica {
     }
 
     /// Replaces the state with a received snapshot that is now durable.
-    pub(super) fn install(&mut self, meta: &SnapshotMeta, store: Store) {
+    pub(super) fn install_snapshot(&mut self, meta: &SnapshotMeta, store: Store) {
         if meta.index <= self.applied {
             return;
         }
         let previous_index = self.store.index();
-        self.level = self.level.max(meta.level).max(store.level());
+        self.level = self.level.max(meta.level).max(store.feature_level());
         self.store = store;
         self.ticks_with_leader = TicksWithLeader::default();
         self.applied = meta.index;
@@ -66,13 +66,13 @@ impl Replica {
         self.effects.push(Effect::Compact { through: meta.index });
         self.watches.catch_up(previous_index, &self.store, &mut self.effects);
         for id in self.pending.drain_through(meta.index) {
-            self.reply(id, Err(ReplyError::Unknown));
+            self.reply_to_proposal(id, Err(ReplyError::Unknown));
         }
         self.resolve_skipped_changes(meta.index);
         self.serve_reads();
     }
 
-    pub(super) fn snapshot_saved(&mut self, index: u64) {
+    pub(super) fn on_snapshot_saved(&mut self, index: u64) {
         if !self.snapshots.finish(index) {
             return;
         }
@@ -87,7 +87,7 @@ impl Replica {
     }
 
     /// Requests a snapshot write when one is due, and prepares a snapshot to send when a member lags too far behind.
-    pub(super) fn take_snapshots(&mut self) {
+    pub(super) fn take_snapshot_if_needed(&mut self) {
         if self.membership().is_empty() {
             // A joining member has no state to snapshot yet.
             return;

@@ -1,14 +1,14 @@
 //! Renewal and expiry of v3 leases in the replica.
 
-use super::{INTERNAL_SEQUENCE, Replica};
-use crate::entry::{self, Origin};
+use super::{INTERNAL_PROPOSAL_SEQUENCE, Replica};
+use crate::entry::{self, ProposalId};
 use crate::leases;
 use berth_store::{Caller, Command, Kind, V3Command, V3Write};
 use raft::eraftpb::{Entry, Message, MessageType};
 
 impl Replica {
     /// Starts a ReadIndex round for all queued reads.
-    pub(super) fn start_read_round(&mut self) {
+    pub(super) fn send_read_index_request(&mut self) {
         let Some((context, queries)) = self.reads.start_round() else {
             return;
         };
@@ -33,7 +33,7 @@ impl Replica {
             && let [context, queries] = round.entries.as_mut_slice()
         {
             let Some(ttls) = self.leases.handle_queries(&queries.data) else {
-                return self.leases.defer(round);
+                return self.leases.defer_read_index(round);
             };
             if round.from == 0 {
                 self.reads.set_ttls(&context.data, leases::decode_ttls(&ttls));
@@ -65,9 +65,9 @@ impl Replica {
             caller: Caller::Cluster,
             write: V3Write::Expire(due),
         })));
-        let origin = Origin {
+        let origin = ProposalId {
             incarnation: self.config.incarnation,
-            sequence: INTERNAL_SEQUENCE,
+            sequence: INTERNAL_PROPOSAL_SEQUENCE,
         };
         let proposed = self.consensus.propose(vec![entry::encode(origin, &command)]);
         if proposed.is_err() {
@@ -79,7 +79,7 @@ impl Replica {
     }
 
     /// Updates lease deadlines after applying a v3 command from an entry of `term`.
-    pub(super) fn sync_leases(&mut self, write: &V3Write, term: u64) {
+    pub(super) fn sync_lease_deadlines(&mut self, write: &V3Write, term: u64) {
         self.sync_leadership();
         let Some(leader_term) = self.leader_term else {
             return;
@@ -105,7 +105,7 @@ impl Replica {
     }
 
     /// Steps the ReadIndex rounds that were deferred for a lease expiry; returns true if there were any.
-    pub(super) fn release_rounds(&mut self) -> bool {
+    pub(super) fn resume_deferred_reads(&mut self) -> bool {
         let rounds = std::mem::take(&mut self.released_rounds);
         let any = !rounds.is_empty();
         rounds.into_iter().for_each(|round| self.step_read_index(round));

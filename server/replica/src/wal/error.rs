@@ -56,7 +56,7 @@ pub enum WalError {
 }
 
 /// Creates a corruption error.
-pub(super) fn corrupt(path: &Path, offset: usize, reason: &'static str) -> WalError {
+pub(super) fn corruption_error(path: &Path, offset: usize, reason: &'static str) -> WalError {
     WalError::Corrupt {
         path: path.to_path_buf(),
         offset: offset as u64,

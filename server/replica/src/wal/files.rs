@@ -38,5 +38,5 @@ pub trait Files {
     /// Syncs a directory's entries.
     fn sync_dir(&self, dir: &Path) -> Result<(), Self::Error>;
     /// Returns a nonzero, unpredictable salt that no earlier segment has used.
-    fn salt(&self) -> Result<u64, Self::Error>;
+    fn generate_salt(&self) -> Result<u64, Self::Error>;
 }

@@ -8,7 +8,7 @@ use crate::effect::SnapshotMeta;
 use crate::wal::error::WalError;
 use crate::wal::files::Files;
 use crate::wal::record::{self, HEADER_BYTES, Kind, Record, RecordPosition};
-use crate::wal::replay::Replay;
+use crate::wal::replay::ReplayedLog;
 use crate::wal::segment::{self, SEGMENT_HEADER_BYTES};
 use crate::wal::spare::SpareSegment;
 use raft::eraftpb::{Entry, HardState};
@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
 /// Space reserved at the end of a segment for the seal record.
-const SEAL_BYTES: usize = HEADER_BYTES;
+const SEAL_RECORD_BYTES: usize = HEADER_BYTES;
 
 /// Size of the hard state record at the start of a segment.
 const HARD_STATE_BYTES: usize = HEADER_BYTES + 24;
@@ -83,7 +83,7 @@ impl<F: Files> Journal<F> {
         segment_bytes: u64,
         older: VecDeque<SealedSegment>,
         current: Segment<F::File>,
-        replay: &Replay,
+        replay: &ReplayedLog,
     ) -> Journal<F> {
         Journal {
             files,
@@ -145,7 +145,7 @@ impl<F: Files> Journal<F> {
         mut records: Vec<Record>,
         hard_state: Option<&HardState>,
     ) -> Result<(), F::Error> {
-        let capacity = self.segment_bytes - SEGMENT_HEADER_BYTES - SEAL_BYTES - 2 * HARD_STATE_BYTES;
+        let capacity = self.segment_bytes - SEGMENT_HEADER_BYTES - SEAL_RECORD_BYTES - 2 * HARD_STATE_BYTES;
         let mut size: usize = records.iter().map(Record::disk_size).sum();
         if size > capacity && records.len() > 1 {
             if let Some(state) = hard_state {
@@ -180,8 +180,8 @@ impl<F: Files> Journal<F> {
 
     fn write_batch(&mut self, next_segment: &mut SegmentSupplier<'_, F>, records: &[Record]) -> Result<(), F::Error> {
         let size: usize = records.iter().map(Record::disk_size).sum();
-        if !self.current.is_empty() && self.current.offset + size + SEAL_BYTES > self.segment_bytes {
-            self.roll(next_segment)?;
+        if !self.current.is_empty() && self.current.offset + size + SEAL_RECORD_BYTES > self.segment_bytes {
+            self.rotate_segment(next_segment)?;
         }
         if self.current.is_empty() {
             let hard_state = Record::hard_state(&self.hard_state);
@@ -218,7 +218,7 @@ impl<F: Files> Journal<F> {
     }
 
     /// Seals and syncs the current segment, then switches to the next.
-    fn roll(&mut self, next_segment: &mut SegmentSupplier<'_, F>) -> Result<(), F::Error> {
+    fn rotate_segment(&mut self, next_segment: &mut SegmentSupplier<'_, F>) -> Result<(), F::Error> {
         let spare = next_segment()?;
         self.write_to_current(std::iter::once(&Record::seal()))?;
         self.sync_current()?;
@@ -263,7 +263,7 @@ impl<F: Files> Journal<F> {
 }
 
 /// Durably removes the oldest segment, so that a crash cannot leave a gap in the segment sequence.
-pub fn remove<F: Files>(files: &F, dir: &Path, segment: &Path) -> Result<(), F::Error> {
+pub fn remove_segment<F: Files>(files: &F, dir: &Path, segment: &Path) -> Result<(), F::Error> {
     files.remove(segment)?;
     files.sync_dir(dir)
 }

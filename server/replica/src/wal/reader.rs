@@ -1,10 +1,10 @@
 //! Opens the WAL: reads the segments in order and classifies them as sealed, current or preallocated.
 
-use crate::wal::error::corrupt;
+use crate::wal::error::corruption_error;
 use crate::wal::files::Files;
 use crate::wal::journal::{Journal, SealedSegment, Segment};
-use crate::wal::replay::Replay;
-use crate::wal::segment::{self, MAX_SEGMENT_BYTES, Scan};
+use crate::wal::replay::ReplayedLog;
+use crate::wal::segment::{self, MAX_SEGMENT_BYTES, SegmentScan};
 use crate::wal::spare::{self, SpareSegment, TEMP_SEGMENT_NAME};
 use std::collections::VecDeque;
 use std::path::Path;
@@ -15,7 +15,7 @@ pub struct OpenedJournal<F: Files> {
     /// The WAL, ready for appending.
     pub journal: Journal<F>,
     /// The replayed contents.
-    pub replay: Replay,
+    pub replay: ReplayedLog,
     /// Preallocated segments, in order of use.
     pub spares: VecDeque<SpareSegment<F::File>>,
     /// The number of the next segment to allocate.
@@ -58,7 +58,7 @@ struct Reader<'a, F: Files> {
     files: &'a F,
     dir: &'a Path,
     segment_bytes: u64,
-    replay: Replay,
+    replay: ReplayedLog,
     older: VecDeque<SealedSegment>,
     current: Option<Segment<F::File>>,
     spares: VecDeque<SpareSegment<F::File>>,
@@ -71,7 +71,7 @@ impl<'a, F: Files> Reader<'a, F> {
             files,
             dir,
             segment_bytes,
-            replay: Replay::default(),
+            replay: ReplayedLog::default(),
             older: VecDeque::new(),
             current: None,
             spares: VecDeque::new(),
@@ -87,20 +87,20 @@ impl<'a, F: Files> Reader<'a, F> {
         let mut before = None;
         for (number, path) in numbered {
             if before.is_some_and(|before| number != before + 1) {
-                return Err(corrupt(path, 0, "a segment before this one is missing").into());
+                return Err(corruption_error(path, 0, "a segment before this one is missing").into());
             }
             before = Some(number);
             self.read(number, path)?;
         }
         if before.is_none() && !fresh {
-            return Err(corrupt(self.dir, 0, "this member's log is missing").into());
+            return Err(corruption_error(self.dir, 0, "this member's log is missing").into());
         }
         Ok(())
     }
 
     fn read(&mut self, number: u64, path: &Path) -> Result<(), F::Error> {
         let bytes = self.files.read(path, MAX_SEGMENT_BYTES)?;
-        if self.current.is_some() && segment::is_blank(&bytes) {
+        if self.current.is_some() && segment::is_all_zeros(&bytes) {
             return self.files.remove(path);
         }
         let seed = segment::check_header(path, number, &bytes)?;
@@ -109,11 +109,11 @@ impl<'a, F: Files> Reader<'a, F> {
         match &self.current {
             Some(open) if scan.used => {
                 let reason = "the log continues in the next segment, but this one is not sealed";
-                return Err(corrupt(&open.path, open.offset, reason).into());
+                return Err(corruption_error(&open.path, open.offset, reason).into());
             }
             Some(_) => {
                 let spare = SpareSegment { number, file, seed };
-                return self.take_spare(spare, path, &scan, bytes.len());
+                return self.keep_or_remove_spare(spare, path, &scan, bytes.len());
             }
             None => {}
         }
@@ -130,7 +130,7 @@ impl<'a, F: Files> Reader<'a, F> {
             });
             return Ok(());
         }
-        self.repair(path, &file, &scan, bytes.len() as u64)?;
+        self.erase_torn_write(path, &file, &scan, bytes.len() as u64)?;
         self.current = Some(Segment {
             path: path.to_path_buf(),
             file,
@@ -143,7 +143,13 @@ impl<'a, F: Files> Reader<'a, F> {
     }
 
     /// Zeroes the remains of a torn write, so that they are not mistaken for records once the log grows to that offset.
-    fn repair(&self, path: &Path, file: &F::File, scan: &Scan<'_>, length: u64) -> Result<(), F::Error> {
+    fn erase_torn_write(
+        &self,
+        path: &Path,
+        file: &F::File,
+        scan: &SegmentScan<'_>,
+        length: u64,
+    ) -> Result<(), F::Error> {
         if scan.dirty {
             tracing::warn!(
                 segment = %path.display(),
@@ -155,11 +161,11 @@ impl<'a, F: Files> Reader<'a, F> {
         self.files.write_zeros(file, path, length, self.segment_bytes)
     }
 
-    fn take_spare(
+    fn keep_or_remove_spare(
         &mut self,
         spare: SpareSegment<F::File>,
         path: &Path,
-        scan: &Scan<'_>,
+        scan: &SegmentScan<'_>,
         length: usize,
     ) -> Result<(), F::Error> {
         if spare.number != self.next || scan.dirty || (length as u64) < self.segment_bytes {

@@ -9,10 +9,10 @@ use raft::eraftpb::HardState;
 pub const HEADER_BYTES: usize = 40;
 
 /// Record alignment, which reduces the offsets to check when searching for a record.
-pub const ALIGN: usize = 8;
+pub const RECORD_ALIGNMENT: usize = 8;
 
 /// Flags the last record of a batch; a batch without it is incomplete and is discarded.
-const FLAG_LAST: u32 = 1;
+const FLAG_LAST_IN_BATCH: u32 = 1;
 
 const HARD_STATE_BYTES: usize = 24;
 
@@ -106,7 +106,7 @@ pub(super) fn read_hard_state(data: &[u8]) -> Option<HardState> {
 
 /// The on-disk size of a record with this payload length.
 pub(super) fn disk_size(data: usize) -> usize {
-    HEADER_BYTES + data.next_multiple_of(ALIGN)
+    HEADER_BYTES + data.next_multiple_of(RECORD_ALIGNMENT)
 }
 
 /// A record's position in its segment and batch.
@@ -126,11 +126,14 @@ pub struct RecordPosition {
 pub fn write(out: &mut Vec<u8>, record: &Record, position: &RecordPosition) {
     let start = out.len();
     let length = u32::try_from(record.data.len()).expect("an entry is bounded far below 4 GiB");
-    let padding = record.data.len().next_multiple_of(ALIGN) - record.data.len();
+    let padding = record.data.len().next_multiple_of(RECORD_ALIGNMENT) - record.data.len();
     let initial = initial_crc(position.seed, position.offset);
-    let data_crc = crc32c::crc32c_append(crc32c::crc32c_append(initial, &record.data), &[0; ALIGN][..padding]);
+    let data_crc = crc32c::crc32c_append(
+        crc32c::crc32c_append(initial, &record.data),
+        &[0; RECORD_ALIGNMENT][..padding],
+    );
     out.extend_from_slice(&[0; 4]);
-    let flags = if position.last { FLAG_LAST } else { 0 };
+    let flags = if position.last { FLAG_LAST_IN_BATCH } else { 0 };
     for number in [data_crc, length, position.synced, record.kind.type_code(), flags] {
         out.extend_from_slice(&number.to_le_bytes());
     }
@@ -211,7 +214,7 @@ impl Header {
             4 => Kind::Seal,
             _ => return None,
         };
-        (self.flags & !FLAG_LAST == 0).then_some((kind, self.flags == FLAG_LAST))
+        (self.flags & !FLAG_LAST_IN_BATCH == 0).then_some((kind, self.flags == FLAG_LAST_IN_BATCH))
     }
 }
 

@@ -2,11 +2,11 @@
 
 use crate::config::Recovered;
 use crate::effect::SnapshotMeta;
-use crate::wal::error::corrupt;
+use crate::wal::error::corruption_error;
 use crate::wal::files::Files;
 use crate::wal::journal::Journal;
-use crate::wal::replay::{LogSuffix, Replay};
-use crate::wal::retention::Position;
+use crate::wal::replay::{LogSuffix, ReplayedLog};
+use crate::wal::retention::LogPosition;
 use crate::wal::spare::SpareSegment;
 use berth_store::Store;
 use std::path::Path;
@@ -17,16 +17,16 @@ pub trait SavedSnapshots {
     type Error: std::error::Error + 'static;
 
     /// The published snapshots, newest first.
-    fn newest_first(&self) -> Vec<Position>;
+    fn newest_first(&self) -> Vec<LogPosition>;
     /// Reads a snapshot.
-    fn load(&self, position: Position) -> Result<(SnapshotMeta, Store), Self::Error>;
+    fn load(&self, position: LogPosition) -> Result<(SnapshotMeta, Store), Self::Error>;
     /// Retries a snapshot that [`Self::load`] rejected, with fewer checks. Used only if the member cannot
     /// start without it.
-    fn salvage(&self, _position: Position) -> Option<(SnapshotMeta, Store)> {
+    fn salvage(&self, _position: LogPosition) -> Option<(SnapshotMeta, Store)> {
         None
     }
     /// Quarantines an unreadable snapshot so that it is no longer used.
-    fn quarantine(&self, position: Position) -> Result<(), Self::Error>;
+    fn quarantine(&self, position: LogPosition) -> Result<(), Self::Error>;
     /// Whether the error forbids falling back to an older snapshot: this one is intact but incompatible with
     /// this program.
     fn is_fatal(error: &Self::Error) -> bool;
@@ -39,7 +39,7 @@ type LoadedSnapshot = Option<(SnapshotMeta, Store)>;
 pub fn recover<F: Files, I: SavedSnapshots<Error = F::Error>>(
     journal: &mut Journal<F>,
     next_segment: &mut dyn FnMut() -> Result<SpareSegment<F::File>, F::Error>,
-    mut replay: Replay,
+    mut replay: ReplayedLog,
     snapshots: &I,
 ) -> Result<Recovered, F::Error> {
     let (snapshot, suffix) = select_snapshot::<F, I>(journal.dir(), &mut replay, snapshots)?;
@@ -48,7 +48,7 @@ pub fn recover<F: Files, I: SavedSnapshots<Error = F::Error>>(
     let last = suffix.entries.last().map_or(index, |entry| entry.index);
     if hard_state.commit > last {
         let reason = "committed entries are missing at the end of the log";
-        return Err(corrupt(journal.dir(), 0, reason).into());
+        return Err(corruption_error(journal.dir(), 0, reason).into());
     }
     hard_state.commit = hard_state.commit.max(index);
     if hard_state.term < term {
@@ -69,10 +69,10 @@ pub fn recover<F: Files, I: SavedSnapshots<Error = F::Error>>(
 /// The newest snapshot that can be read, and the part of the log that follows it.
 fn select_snapshot<F: Files, I: SavedSnapshots<Error = F::Error>>(
     log_dir: &Path,
-    replay: &mut Replay,
+    replay: &mut ReplayedLog,
     snapshots: &I,
 ) -> Result<(LoadedSnapshot, LogSuffix), F::Error> {
-    let mut unreadable: Vec<(Position, F::Error)> = Vec::new();
+    let mut unreadable: Vec<(LogPosition, F::Error)> = Vec::new();
     let mut newest = None;
     for position in snapshots.newest_first() {
         match snapshots.load(position) {
@@ -104,7 +104,7 @@ fn select_snapshot<F: Files, I: SavedSnapshots<Error = F::Error>>(
         }
         Err(reason) => match unreadable.into_iter().next() {
             Some((_, error)) => Err(error),
-            None => Err(corrupt(log_dir, 0, reason).into()),
+            None => Err(corruption_error(log_dir, 0, reason).into()),
         },
     }
 }

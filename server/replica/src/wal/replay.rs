@@ -2,7 +2,7 @@
 
 use crate::codec::decode_entry;
 use crate::effect::SnapshotMeta;
-use crate::wal::error::{WalError, corrupt};
+use crate::wal::error::{WalError, corruption_error};
 use crate::wal::record::{self, Kind};
 use crate::wal::segment::ScannedRecord;
 use raft::eraftpb::{Entry, HardState};
@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// The replayed contents of a WAL.
 #[derive(Debug, Default)]
-pub struct Replay {
+pub struct ReplayedLog {
     /// The log entries, contiguous.
     pub entries: Vec<Entry>,
     /// Index and term of the received snapshot that precedes the entries.
@@ -29,7 +29,7 @@ pub struct LogSuffix {
     pub needs_snapshot_record: bool,
 }
 
-impl Replay {
+impl ReplayedLog {
     /// The last log index.
     pub fn last_index(&self) -> u64 {
         let base = self.base.map_or(0, |(index, _)| index);
@@ -43,7 +43,7 @@ impl Replay {
 
     /// Replays the next record.
     pub fn apply(&mut self, path: &Path, scanned: &ScannedRecord<'_>) -> Result<(), WalError> {
-        let damaged = |reason| corrupt(path, scanned.offset, reason);
+        let damaged = |reason| corruption_error(path, scanned.offset, reason);
         match scanned.kind {
             Kind::Entry => {
                 let entry = decode_entry(scanned.data).map_err(|_| damaged("the entry cannot be decoded"))?;
@@ -133,14 +133,14 @@ impl Replay {
 
 #[cfg(test)]
 mod tests {
-    use super::Replay;
+    use super::ReplayedLog;
     use crate::effect::SnapshotMeta;
     use raft::eraftpb::Entry;
 
     fn replay(base: Option<(u64, u64)>, entries: &[(u64, u64)]) -> Option<Vec<(u64, u64)>> {
-        let mut replay = Replay {
+        let mut replay = ReplayedLog {
             base,
-            ..Replay::default()
+            ..ReplayedLog::default()
         };
         for (index, term) in entries {
             let entry = Entry {
@@ -159,9 +159,9 @@ mod tests {
         // A segment started at entry 10, a new leader overwrote entries from 8 on, and earlier segments were compacted.
         let cut = [(10, 1), (11, 1), (8, 2), (9, 2), (10, 2)];
         assert_eq!(replay(None, &cut), Some(vec![(8, 2), (9, 2), (10, 2)]));
-        let mut kept = Replay {
+        let mut kept = ReplayedLog {
             entries: vec![],
-            ..Replay::default()
+            ..ReplayedLog::default()
         };
         for (index, term) in [(10, 1), (8, 2), (9, 2)] {
             let entry = Entry {

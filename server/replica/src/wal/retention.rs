@@ -5,30 +5,30 @@
 const RETAINED_SNAPSHOTS: usize = 2;
 
 /// A log position: index and term. Later positions compare greater.
-pub type Position = (u64, u64);
+pub type LogPosition = (u64, u64);
 
 /// The snapshots kept on disk, tracked by log position.
 #[derive(Clone, Debug, Default)]
 pub struct RetainedSnapshots {
     /// Log positions of the retained snapshots, oldest first.
-    positions: Vec<Position>,
+    positions: Vec<LogPosition>,
 }
 
 impl RetainedSnapshots {
     /// Creates the list from the snapshots found on disk.
-    pub fn new(found: impl IntoIterator<Item = Position>) -> RetainedSnapshots {
-        let mut kept: Vec<Position> = found.into_iter().collect();
+    pub fn new(found: impl IntoIterator<Item = LogPosition>) -> RetainedSnapshots {
+        let mut kept: Vec<LogPosition> = found.into_iter().collect();
         kept.sort_unstable();
         RetainedSnapshots { positions: kept }
     }
 
     /// Formats a snapshot's name from its index and term.
-    pub fn format_name((index, term): Position) -> String {
+    pub fn format_name((index, term): LogPosition) -> String {
         format!("{index:016x}-{term:016x}")
     }
 
     /// Parses the log position from a snapshot name; `None` for other names.
-    pub fn parse_name(name: &str) -> Option<Position> {
+    pub fn parse_name(name: &str) -> Option<LogPosition> {
         let (index, term) = name.split_once('-')?;
         if index.len() != 16 || term.len() != 16 {
             return None;
@@ -40,12 +40,12 @@ impl RetainedSnapshots {
     }
 
     /// Whether a snapshot exists at this position.
-    pub fn contains(&self, position: Position) -> bool {
+    pub fn contains(&self, position: LogPosition) -> bool {
         self.positions.contains(&position)
     }
 
     /// Records a snapshot that is durable under its final name; returns the snapshots to delete.
-    pub fn publish(&mut self, position: Position) -> Vec<Position> {
+    pub fn add_and_prune(&mut self, position: LogPosition) -> Vec<LogPosition> {
         self.positions.push(position);
         self.positions.sort_unstable();
         let surplus = self.positions.len().saturating_sub(RETAINED_SNAPSHOTS);
@@ -53,12 +53,12 @@ impl RetainedSnapshots {
     }
 
     /// Removes a snapshot from the list.
-    pub fn remove(&mut self, position: Position) {
+    pub fn remove(&mut self, position: LogPosition) {
         self.positions.retain(|kept| *kept != position);
     }
 
     /// The snapshot positions, newest first.
-    pub fn newest_first(&self) -> Vec<Position> {
+    pub fn newest_first(&self) -> Vec<LogPosition> {
         self.positions.iter().rev().copied().collect()
     }
 
@@ -77,9 +77,9 @@ mod tests {
     fn retains_two_snapshots_and_the_log_since_the_older_one() {
         let mut kept = RetainedSnapshots::new([(7, 1)]);
         assert_eq!(kept.first_index_to_keep(), 0);
-        assert!(kept.publish((9, 1)).is_empty());
+        assert!(kept.add_and_prune((9, 1)).is_empty());
         assert_eq!(kept.first_index_to_keep(), 7);
-        assert_eq!(kept.publish((12, 2)), [(7, 1)]);
+        assert_eq!(kept.add_and_prune((12, 2)), [(7, 1)]);
         assert_eq!(kept.newest_first(), [(12, 2), (9, 1)]);
         kept.remove((12, 2));
         assert_eq!((kept.first_index_to_keep(), kept.contains((12, 2))), (0, false));

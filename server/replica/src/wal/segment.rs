@@ -1,7 +1,7 @@
 //! The WAL segment format: the header, scanning the records, and telling a torn tail from corruption.
 
-use crate::wal::error::{WalError, corrupt};
-use crate::wal::record::{ALIGN, Header, Kind, u32_at, u64_at};
+use crate::wal::error::{WalError, corruption_error};
+use crate::wal::record::{Header, Kind, RECORD_ALIGNMENT, u32_at, u64_at};
 use std::path::{Path, PathBuf};
 
 /// Size of a segment header: magic (8 bytes), version, checksum (4 each), segment number, salt (8 each).
@@ -47,7 +47,7 @@ pub fn parse_segment_number(path: &Path) -> Option<u64> {
 }
 
 /// Whether all bytes are zero.
-pub fn is_blank(bytes: &[u8]) -> bool {
+pub fn is_all_zeros(bytes: &[u8]) -> bool {
     // Comparing slices is faster than comparing byte by byte.
     static ZEROS: [u8; 4096] = [0; 4096];
     bytes.chunks(ZEROS.len()).all(|chunk| chunk == &ZEROS[..chunk.len()])
@@ -55,7 +55,7 @@ pub fn is_blank(bytes: &[u8]) -> bool {
 
 /// Validates a segment header and returns the checksum seed.
 pub fn check_header(path: &Path, number: u64, bytes: &[u8]) -> Result<u32, WalError> {
-    let damaged = |reason| corrupt(path, 0, reason);
+    let damaged = |reason| corruption_error(path, 0, reason);
     let stored = bytes
         .get(..SEGMENT_HEADER_BYTES)
         .ok_or_else(|| damaged("no segment header"))?;
@@ -94,7 +94,7 @@ pub struct ScannedRecord<'a> {
 
 /// The result of scanning a segment.
 #[derive(Debug)]
-pub struct Scan<'a> {
+pub struct SegmentScan<'a> {
     /// The records of all complete batches, in order.
     pub records: Vec<ScannedRecord<'a>>,
     /// The end offset of the last complete batch.
@@ -109,8 +109,8 @@ pub struct Scan<'a> {
 
 /// Scans a segment. Data after the last complete batch is a torn write, unless a later record shows that this
 /// offset had been synced; then it is corruption.
-pub fn scan<'a>(path: &Path, seed: u32, bytes: &'a [u8]) -> Result<Scan<'a>, WalError> {
-    let mut scan = Scan {
+pub fn scan<'a>(path: &Path, seed: u32, bytes: &'a [u8]) -> Result<SegmentScan<'a>, WalError> {
+    let mut scan = SegmentScan {
         records: Vec::new(),
         end: SEGMENT_HEADER_BYTES,
         sealed: false,
@@ -146,22 +146,22 @@ pub fn scan<'a>(path: &Path, seed: u32, bytes: &'a [u8]) -> Result<Scan<'a>, Wal
     }
     scan.used = at > SEGMENT_HEADER_BYTES;
     if !scan.sealed {
-        check_tail(path, seed, bytes, &mut scan)?;
+        check_torn_tail(path, seed, bytes, &mut scan)?;
     }
     Ok(scan)
 }
 
-fn check_tail(path: &Path, seed: u32, bytes: &[u8], scan: &mut Scan<'_>) -> Result<(), WalError> {
+fn check_torn_tail(path: &Path, seed: u32, bytes: &[u8], scan: &mut SegmentScan<'_>) -> Result<(), WalError> {
     let tail = bytes.get(scan.end..).unwrap_or_default();
-    scan.dirty = !is_blank(tail);
+    scan.dirty = !is_all_zeros(tail);
     if !scan.dirty {
         return Ok(());
     }
-    for offset in (scan.end..bytes.len()).step_by(ALIGN) {
+    for offset in (scan.end..bytes.len()).step_by(RECORD_ALIGNMENT) {
         if let Some(header) = Header::parse_at(bytes, seed, offset) {
             scan.used = true;
             if header.synced > scan.end && header.synced <= offset {
-                return Err(corrupt(
+                return Err(corruption_error(
                     path,
                     scan.end,
                     "no valid record, but later records show that this offset was synced",

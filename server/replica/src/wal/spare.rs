@@ -40,7 +40,7 @@ fn create_zeroed_segment<F: Files>(
     bytes: u64,
     temp_path: &Path,
 ) -> Result<SpareSegment<F::File>, F::Error> {
-    let header = segment::encode_segment_header(number, files.salt()?);
+    let header = segment::encode_segment_header(number, files.generate_salt()?);
     let file = files.create(temp_path)?;
     files.write_zeros(&file, temp_path, 0, bytes)?;
     files.write(&file, temp_path, &header, 0)?;

@@ -1,7 +1,7 @@
 //! Planted storage bugs: incomplete writes, a reader that accepts invalid records, and synced data lost in a crash.
 
 use crate::disk::Disk;
-use crate::model::Model;
+use crate::model::DiskModel;
 use crate::plant::PlantedBug;
 use berth_replica::wal::{self, Files as _};
 use berth_replica::{Persist, Recovered, SnapshotMeta};
@@ -71,7 +71,7 @@ impl Disk {
     /// Erases the disk and its reference model.
     pub(crate) fn wipe(&mut self) {
         self.files.0.borrow_mut().wipe();
-        self.model = Model::default();
+        self.model = DiskModel::default();
         self.initialized = false;
     }
 
@@ -97,7 +97,9 @@ impl Disk {
 
     /// Rewrites the WAL with a modification applied.
     fn rewrite_wal(&mut self, change: impl FnOnce(&mut Recovered)) {
-        let Ok(mut recovered) = self.read() else { return };
+        let Ok(mut recovered) = self.recover_from_files() else {
+            return;
+        };
         change(&mut recovered);
         self.running = None;
         let old: Vec<PathBuf> = {
@@ -110,7 +112,7 @@ impl Disk {
         };
         let written = old.iter().try_for_each(|path| self.files.remove(path));
         self.initialized = false;
-        if written.is_err() || self.read().is_err() {
+        if written.is_err() || self.recover_from_files().is_err() {
             return;
         }
         let snapshot = recovered.snapshot.map(|(mark, store)| (mark, Box::new(store)));
@@ -122,8 +124,8 @@ impl Disk {
             must_sync: true,
             send_after: Vec::new(),
         };
-        self.model = Model::default();
-        if self.execute(&persist).is_ok() {
+        self.model = DiskModel::default();
+        if self.execute_write(&persist).is_ok() {
             self.running = None;
         }
     }

@@ -3,7 +3,7 @@
 use super::{
     Auth, MAX_AUTH_BYTES, MAX_AUTH_NAME_BYTES, MAX_HASH_BYTES, MAX_PATTERN_BYTES, Permissions, ROOT, Role, User,
 };
-use crate::apply::{Applied, Store};
+use crate::apply::{ApplyOutcome, Store};
 use crate::error::{StoreError, code};
 use std::collections::BTreeSet;
 
@@ -95,9 +95,9 @@ type AuthChangeError = (u16, String);
 impl Store {
     /// Applies a change to users or roles. As in etcd, which stores them as nodes, it consumes indexes
     /// without producing visible events.
-    pub(crate) fn change_auth(&mut self, change: &AuthChange) -> Result<Applied, StoreError> {
+    pub(crate) fn change_auth(&mut self, change: &AuthChange) -> Result<ApplyOutcome, StoreError> {
         let mut auth = self.auth.clone();
-        let (outcome, indexes) = match auth.change(change) {
+        let (outcome, indexes) = match auth.apply_change(change) {
             Ok(done) => done,
             Err((code, cause)) => return self.reject(code, cause),
         };
@@ -115,16 +115,16 @@ impl Store {
         for _ in 0..first + indexes {
             self.increment_index();
         }
-        Ok(Applied {
+        Ok(ApplyOutcome {
             auth: Some(outcome),
-            ..Applied::default()
+            ..ApplyOutcome::default()
         })
     }
 }
 
 impl Auth {
     /// Applies the change; returns the outcome and the number of indexes it consumes.
-    fn change(&mut self, change: &AuthChange) -> Result<(AuthOutcome, u64), AuthChangeError> {
+    fn apply_change(&mut self, change: &AuthChange) -> Result<(AuthOutcome, u64), AuthChangeError> {
         match change {
             AuthChange::CreateUser { name, hash, roles } => {
                 self.create_user(name, hash.as_deref(), Some(roles.clone()), false)
@@ -144,7 +144,7 @@ impl Auth {
             AuthChange::UpdateRole { name, grant, revoke } => self.update_role(name, grant.as_ref(), revoke.as_ref()),
             AuthChange::DeleteRole { name } => self.delete_role(name),
             AuthChange::Enable => self.enable(),
-            AuthChange::Disable if !self.enabled => conflict("already disabled"),
+            AuthChange::Disable if !self.enabled => conflict_error("already disabled"),
             AuthChange::Disable => {
                 self.enabled = false;
                 Ok((AuthOutcome::Done, 1))
@@ -163,7 +163,7 @@ impl Auth {
             return invalid_change_error(format!("Cannot create user {name} with an empty password"));
         };
         if self.users.contains_key(name) {
-            return conflict(format!("User {name} already exists."));
+            return conflict_error(format!("User {name} already exists."));
         }
         let user = User {
             name: name.to_owned(),
@@ -186,12 +186,12 @@ impl Auth {
         let mut roles: BTreeSet<String> = old.roles.iter().flatten().cloned().collect();
         for role in grant {
             if !roles.insert(role.clone()) {
-                return conflict(format!("Granting duplicate role {role} for user {name}"));
+                return conflict_error(format!("Granting duplicate role {role} for user {name}"));
             }
         }
         for role in revoke {
             if !roles.remove(role) {
-                return conflict(format!("Revoking ungranted role {role} for user {name}"));
+                return conflict_error(format!("Revoking ungranted role {role} for user {name}"));
             }
         }
         let new = User {
@@ -215,7 +215,7 @@ impl Auth {
 
     fn delete_user(&mut self, name: &str) -> Result<(AuthOutcome, u64), AuthChangeError> {
         if self.enabled && name == ROOT {
-            return forbidden("Cannot delete root user while auth is enabled.");
+            return forbidden_error("Cannot delete root user while auth is enabled.");
         }
         if !self.remove_user(name) {
             return not_found_error(format!("User {name} does not exist"));
@@ -224,9 +224,9 @@ impl Auth {
     }
 
     fn create_role(&mut self, role: &Role) -> Result<(AuthOutcome, u64), AuthChangeError> {
-        check_modifiable(&role.name)?;
+        check_role_modifiable(&role.name)?;
         if self.roles.contains_key(&role.name) {
-            return conflict(format!("Role {} already exists.", role.name));
+            return conflict_error(format!("Role {} already exists.", role.name));
         }
         self.save_role(role.clone(), true)
     }
@@ -237,7 +237,7 @@ impl Auth {
         grant: Option<&Permissions>,
         revoke: Option<&Permissions>,
     ) -> Result<(AuthOutcome, u64), AuthChangeError> {
-        check_modifiable(name)?;
+        check_role_modifiable(name)?;
         let Some(old) = self.roles.get(name).cloned() else {
             return not_found_error(format!("Role {name} does not exist."));
         };
@@ -273,7 +273,7 @@ impl Auth {
     }
 
     fn delete_role(&mut self, name: &str) -> Result<(AuthOutcome, u64), AuthChangeError> {
-        check_modifiable(name)?;
+        check_role_modifiable(name)?;
         if !self.remove_role(name) {
             return not_found_error(format!("Role {name} doesn't exist."));
         }
@@ -283,10 +283,10 @@ impl Auth {
 
     fn enable(&mut self) -> Result<(AuthOutcome, u64), AuthChangeError> {
         if self.enabled {
-            return conflict("already enabled");
+            return conflict_error("already enabled");
         }
         if !self.users.contains_key(ROOT) {
-            return conflict("No root user available, please create one");
+            return conflict_error("No root user available, please create one");
         }
         let indexes = 1 + u64::from(self.enable_with_guest_role());
         Ok((AuthOutcome::Done, indexes))
@@ -302,7 +302,7 @@ fn add_patterns(
     let mut patterns: BTreeSet<String> = list.into_iter().flatten().collect();
     for pattern in more.into_iter().flatten() {
         if !patterns.insert(pattern.clone()) {
-            return conflict(format!("Granting duplicate {kind} permission {pattern}"));
+            return conflict_error(format!("Granting duplicate {kind} permission {pattern}"));
         }
     }
     Ok(Some(patterns.into_iter().collect()))
@@ -338,9 +338,9 @@ fn is_valid_name(name: &str) -> bool {
     (1..=MAX_AUTH_NAME_BYTES).contains(&name.len())
 }
 
-fn check_modifiable(role: &str) -> Result<(), AuthChangeError> {
+fn check_role_modifiable(role: &str) -> Result<(), AuthChangeError> {
     if role == ROOT {
-        return forbidden(format!("Cannot modify role {role}: is root role."));
+        return forbidden_error(format!("Cannot modify role {role}: is root role."));
     }
     Ok(())
 }
@@ -353,7 +353,7 @@ fn invalid_change_error<T>(text: impl std::fmt::Display) -> Result<T, AuthChange
     auth_error(code::AUTH_INVALID, text)
 }
 
-fn forbidden<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
+fn forbidden_error<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
     auth_error(code::AUTH_FORBIDDEN, text)
 }
 
@@ -361,6 +361,6 @@ fn not_found_error<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError
     auth_error(code::AUTH_NOT_FOUND, text)
 }
 
-fn conflict<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
+fn conflict_error<T>(text: impl std::fmt::Display) -> Result<T, AuthChangeError> {
     auth_error(code::AUTH_CONFLICT, text)
 }

@@ -4,33 +4,33 @@ use super::{Auth, AuthChange, Permissions, Role, User};
 use crate::codec::{CodecError, Reader, Writer};
 
 /// Snapshot record tags: the enabled flag, a user, a role.
-pub(crate) const TAG_AUTH: u8 = 6;
-pub(crate) const TAG_USER: u8 = 7;
-pub(crate) const TAG_ROLE: u8 = 8;
+pub(crate) const TAG_AUTH_ENABLED_RECORD: u8 = 6;
+pub(crate) const TAG_USER_RECORD: u8 = 7;
+pub(crate) const TAG_ROLE_RECORD: u8 = 8;
 
-const CREATE_USER: u8 = 1;
-const PUT_USER: u8 = 2;
-const UPDATE_USER: u8 = 3;
-const DELETE_USER: u8 = 4;
-const CREATE_ROLE: u8 = 5;
-const UPDATE_ROLE: u8 = 6;
-const DELETE_ROLE: u8 = 7;
-const ENABLE: u8 = 8;
-const DISABLE: u8 = 9;
+const TAG_CREATE_USER: u8 = 1;
+const TAG_PUT_USER: u8 = 2;
+const TAG_UPDATE_USER: u8 = 3;
+const TAG_DELETE_USER: u8 = 4;
+const TAG_CREATE_ROLE: u8 = 5;
+const TAG_UPDATE_ROLE: u8 = 6;
+const TAG_DELETE_ROLE: u8 = 7;
+const TAG_ENABLE_AUTH: u8 = 8;
+const TAG_DISABLE_AUTH: u8 = 9;
 
 /// Flags an optional value as present.
-const PRESENT: u8 = 1;
+const FLAG_PRESENT: u8 = 1;
 
 pub(crate) fn write_change(out: &mut Writer, change: &AuthChange) {
     match change {
         AuthChange::CreateUser { name, hash, roles } => {
-            out.byte(CREATE_USER);
+            out.byte(TAG_CREATE_USER);
             write_string(out, name);
             write_optional(out, hash.as_ref(), |out, hash| write_string(out, hash));
             write_list(out, roles);
         }
         AuthChange::PutUser { name, hash } => {
-            out.byte(PUT_USER);
+            out.byte(TAG_PUT_USER);
             write_string(out, name);
             write_optional(out, hash.as_ref(), |out, hash| write_string(out, hash));
         }
@@ -40,85 +40,85 @@ pub(crate) fn write_change(out: &mut Writer, change: &AuthChange) {
             grant,
             revoke,
         } => {
-            out.byte(UPDATE_USER);
+            out.byte(TAG_UPDATE_USER);
             write_string(out, name);
             write_optional(out, hash.as_ref(), |out, hash| write_string(out, hash));
             write_list(out, grant);
             write_list(out, revoke);
         }
         AuthChange::DeleteUser { name } => {
-            out.byte(DELETE_USER);
+            out.byte(TAG_DELETE_USER);
             write_string(out, name);
         }
         AuthChange::CreateRole(role) => {
-            out.byte(CREATE_ROLE);
+            out.byte(TAG_CREATE_ROLE);
             write_role(out, role);
         }
         AuthChange::UpdateRole { name, grant, revoke } => {
-            out.byte(UPDATE_ROLE);
+            out.byte(TAG_UPDATE_ROLE);
             write_string(out, name);
             write_optional(out, grant.as_ref(), write_permissions);
             write_optional(out, revoke.as_ref(), write_permissions);
         }
         AuthChange::DeleteRole { name } => {
-            out.byte(DELETE_ROLE);
+            out.byte(TAG_DELETE_ROLE);
             write_string(out, name);
         }
-        AuthChange::Enable => out.byte(ENABLE),
-        AuthChange::Disable => out.byte(DISABLE),
+        AuthChange::Enable => out.byte(TAG_ENABLE_AUTH),
+        AuthChange::Disable => out.byte(TAG_DISABLE_AUTH),
     }
 }
 
 pub(crate) fn read_change(from: &mut Reader<'_>) -> Result<AuthChange, CodecError> {
     Ok(match from.byte()? {
-        CREATE_USER => AuthChange::CreateUser {
+        TAG_CREATE_USER => AuthChange::CreateUser {
             name: from.read_string()?,
             hash: read_optional(from, |from| from.read_string())?,
             roles: read_list(from)?,
         },
-        PUT_USER => AuthChange::PutUser {
+        TAG_PUT_USER => AuthChange::PutUser {
             name: from.read_string()?,
             hash: read_optional(from, |from| from.read_string())?,
         },
-        UPDATE_USER => AuthChange::UpdateUser {
+        TAG_UPDATE_USER => AuthChange::UpdateUser {
             name: from.read_string()?,
             hash: read_optional(from, |from| from.read_string())?,
             grant: read_list(from)?,
             revoke: read_list(from)?,
         },
-        DELETE_USER => AuthChange::DeleteUser {
+        TAG_DELETE_USER => AuthChange::DeleteUser {
             name: from.read_string()?,
         },
-        CREATE_ROLE => AuthChange::CreateRole(read_role(from)?),
-        UPDATE_ROLE => AuthChange::UpdateRole {
+        TAG_CREATE_ROLE => AuthChange::CreateRole(read_role(from)?),
+        TAG_UPDATE_ROLE => AuthChange::UpdateRole {
             name: from.read_string()?,
             grant: read_optional(from, read_permissions)?,
             revoke: read_optional(from, read_permissions)?,
         },
-        DELETE_ROLE => AuthChange::DeleteRole {
+        TAG_DELETE_ROLE => AuthChange::DeleteRole {
             name: from.read_string()?,
         },
-        ENABLE => AuthChange::Enable,
-        DISABLE => AuthChange::Disable,
+        TAG_ENABLE_AUTH => AuthChange::Enable,
+        TAG_DISABLE_AUTH => AuthChange::Disable,
         tag => return Err(CodecError::Tag { tag }),
     })
 }
 
-pub(crate) fn auth_record(auth: &Auth) -> Vec<u8> {
+pub(crate) fn encode_auth_record(auth: &Auth) -> Vec<u8> {
     let mut out = Writer::default();
-    out.byte(TAG_AUTH);
-    out.byte(u8::from(auth.is_enabled()) * PRESENT);
+    out.byte(TAG_AUTH_ENABLED_RECORD);
+    out.byte(u8::from(auth.is_enabled()) * FLAG_PRESENT);
     out.finish()
 }
 
 /// Reads whether authentication is enabled.
-pub(crate) fn read_auth(from: &mut Reader<'_>) -> Result<bool, CodecError> {
-    Ok(from.flags(PRESENT)? == PRESENT)
+pub(crate) fn read_auth_enabled(from: &mut Reader<'_>) -> Result<bool, CodecError> {
+    Ok(from.flags(FLAG_PRESENT)? == FLAG_PRESENT)
 }
 
-pub(crate) fn user_record(user: &User) -> Vec<u8> {
+pub(crate) fn encode_user_record(user: &User) -> Vec<u8> {
     let mut out = Writer::default();
-    out.byte(TAG_USER);
+    out.byte(TAG_USER_RECORD);
     write_string(&mut out, &user.name);
     write_string(&mut out, &user.hash);
     write_optional(&mut out, user.roles.as_ref(), |out, roles| write_list(out, roles));
@@ -133,9 +133,9 @@ pub(crate) fn read_user(from: &mut Reader<'_>) -> Result<User, CodecError> {
     })
 }
 
-pub(crate) fn role_record(role: &Role) -> Vec<u8> {
+pub(crate) fn encode_role_record(role: &Role) -> Vec<u8> {
     let mut out = Writer::default();
-    out.byte(TAG_ROLE);
+    out.byte(TAG_ROLE_RECORD);
     write_role(&mut out, role);
     out.finish()
 }
@@ -170,7 +170,7 @@ fn write_string(out: &mut Writer, text: &str) {
 }
 
 fn write_optional<T>(out: &mut Writer, value: Option<&T>, write: impl FnOnce(&mut Writer, &T)) {
-    out.byte(u8::from(value.is_some()) * PRESENT);
+    out.byte(u8::from(value.is_some()) * FLAG_PRESENT);
     if let Some(value) = value {
         write(out, value);
     }
@@ -180,7 +180,7 @@ fn read_optional<T>(
     from: &mut Reader<'_>,
     read: impl FnOnce(&mut Reader<'_>) -> Result<T, CodecError>,
 ) -> Result<Option<T>, CodecError> {
-    if from.flags(PRESENT)? == 0 {
+    if from.flags(FLAG_PRESENT)? == 0 {
         return Ok(None);
     }
     read(from).map(Some)

@@ -14,14 +14,14 @@ fn permissions(read: &[&str], write: &[&str]) -> Permissions {
     }
 }
 
-fn role(name: &str, read: &[&str], write: &[&str]) -> AuthChange {
+fn create_role_change(name: &str, read: &[&str], write: &[&str]) -> AuthChange {
     AuthChange::CreateRole(Role {
         name: name.to_owned(),
         permissions: permissions(read, write),
     })
 }
 
-fn user(name: &str, roles: &[&str]) -> AuthChange {
+fn create_user_change(name: &str, roles: &[&str]) -> AuthChange {
     AuthChange::CreateUser {
         name: name.to_owned(),
         hash: Some("hash".to_owned()),
@@ -29,12 +29,12 @@ fn user(name: &str, roles: &[&str]) -> AuthChange {
     }
 }
 
-fn change(store: &mut Store, change: AuthChange) -> Result<AuthOutcome, StoreError> {
+fn apply_auth_change(store: &mut Store, change: AuthChange) -> Result<AuthOutcome, StoreError> {
     let command = Command::from(Kind::Auth(change));
     assert_eq!(Command::decode(&command.encode()), Ok(command.clone()));
     let applied = store.apply(&command)?;
     assert!(applied.events.is_empty());
-    let restored = restore(store.chunks()).expect("a snapshot");
+    let restored = restore(store.snapshot_chunks()).expect("a snapshot");
     assert_eq!(restored.digest(), store.digest());
     assert_eq!(restored.auth(), store.auth());
     Ok(applied.auth.expect("an outcome"))
@@ -43,7 +43,7 @@ fn change(store: &mut Store, change: AuthChange) -> Result<AuthOutcome, StoreErr
 fn store_with(changes: Vec<AuthChange>) -> Store {
     let mut store = Store::new();
     for each in changes {
-        change(&mut store, each).expect("a change");
+        apply_auth_change(&mut store, each).expect("a change");
     }
     store
 }
@@ -52,7 +52,10 @@ fn store_with(changes: Vec<AuthChange>) -> Store {
 fn patterns_match_as_in_etcd() {
     let read = ["/foodir/*", "/fookey"];
     let write = ["/bardir/*", "/barkey"];
-    let store = store_with(vec![role("r", &read, &write), user("u", &["r", "nobody"])]);
+    let store = store_with(vec![
+        create_role_change("r", &read, &write),
+        create_user_change("u", &["r", "nobody"]),
+    ]);
     let auth = store.auth();
     let user = auth.effective_user("u").expect("a user");
     let may = |path: &str, access, recursive| auth.permits(&user, path.as_bytes(), access, recursive);
@@ -97,19 +100,19 @@ fn key_access_is_determined_by_roles() {
         let names: Vec<&str> = roles.iter().map(|(name, _)| *name).collect();
         let mut changes: Vec<AuthChange> = roles
             .iter()
-            .map(|(name, pattern)| role(name, &[pattern], &[]))
+            .map(|(name, pattern)| create_role_change(name, &[pattern], &[]))
             .collect();
-        changes.push(user("u", &names));
+        changes.push(create_user_change("u", &names));
         let store = store_with(changes);
         let user = store.auth().effective_user("u").expect("a user");
         let may = |recursive| store.auth().permits(&user, b"/foo", Access::Read, recursive);
         assert_eq!((may(false), may(true)), (key, below), "{roles:?}");
     }
-    let root = store_with(vec![user("root", &["x"])]);
+    let root = store_with(vec![create_user_change("root", &["x"])]);
     let user = root.auth().effective_user("root").expect("a user");
     assert_eq!(user.roles, Some(to_strings(&["x", "root"])));
     assert!(root.auth().permits(&user, b"", Access::Write, true));
-    let guest = store_with(vec![role("guest", &["/foo"], &[])]);
+    let guest = store_with(vec![create_role_change("guest", &["/foo"], &[])]);
     assert!(guest.auth().permits_guest(b"/foo", Access::Read));
     assert!(!guest.auth().permits_guest(b"/foo", Access::Write) && !guest.auth().permits_guest(b"/bar", Access::Read));
     assert!(!Auth::default().permits_guest(b"/foo", Access::Read));
@@ -118,17 +121,17 @@ fn key_access_is_determined_by_roles() {
 #[test]
 fn only_successful_changes_consume_indexes() {
     let mut store = Store::new();
-    let refused = change(&mut store, AuthChange::Enable).expect_err("no root");
+    let refused = apply_auth_change(&mut store, AuthChange::Enable).expect_err("no root");
     assert_eq!((refused.code, store.index()), (code::AUTH_CONFLICT, 0));
-    change(&mut store, user("root", &[])).expect("a user");
+    apply_auth_change(&mut store, create_user_change("root", &[])).expect("a user");
     assert_eq!(store.index(), 5, "the directories and the user");
-    change(&mut store, AuthChange::Enable).expect("on");
+    apply_auth_change(&mut store, AuthChange::Enable).expect("on");
     assert_eq!(store.index(), 7, "the guest role and the enabled flag");
     assert!(store.auth().is_enabled() && store.auth().role("guest").is_some());
     let name = "root".to_owned();
-    let refused = change(&mut store, AuthChange::DeleteUser { name }).expect_err("on");
+    let refused = apply_auth_change(&mut store, AuthChange::DeleteUser { name }).expect_err("on");
     assert_eq!(refused.cause, "auth: Cannot delete root user while auth is enabled.");
-    change(&mut store, AuthChange::Disable).expect("off");
+    apply_auth_change(&mut store, AuthChange::Disable).expect("off");
     assert_eq!(store.index(), 8);
     assert!(store.auth().role("guest").is_some());
 }
@@ -136,8 +139,13 @@ fn only_successful_changes_consume_indexes() {
 #[test]
 fn store_without_auth_keeps_snapshot_version_1() {
     let mut touched = Store::new();
-    change(&mut touched, role("r", &[], &[])).expect("a role");
-    let bytes = |store: &Store| store.chunks().flat_map(|(_, chunk)| chunk).collect::<Vec<u8>>();
+    apply_auth_change(&mut touched, create_role_change("r", &[], &[])).expect("a role");
+    let bytes = |store: &Store| {
+        store
+            .snapshot_chunks()
+            .flat_map(|(_, chunk)| chunk)
+            .collect::<Vec<u8>>()
+    };
     // The version byte follows the header's length and tag.
     assert_eq!((bytes(&Store::new())[2], bytes(&touched)[2]), (1, 2));
 }
@@ -147,22 +155,22 @@ fn size_limits_are_enforced() {
     let mut store = Store::new();
     let long = "n".repeat(MAX_AUTH_NAME_BYTES + 1);
     for refused in [
-        user(&long, &[]),
-        user("u", &[&long]),
-        user("", &[]),
-        role("r", &[""], &[]),
-        role(&long, &[], &[]),
+        create_user_change(&long, &[]),
+        create_user_change("u", &[&long]),
+        create_user_change("", &[]),
+        create_role_change("r", &[""], &[]),
+        create_role_change(&long, &[], &[]),
     ] {
-        let error = change(&mut store, refused).expect_err("too long");
+        let error = apply_auth_change(&mut store, refused).expect_err("too long");
         assert_eq!((error.code, store.index()), (code::AUTH_INVALID, 0));
     }
     let pattern = "/p".repeat(4 << 10);
     let mut roles = 0;
-    while change(&mut store, role(&format!("r{roles}"), &[&pattern], &[])).is_ok() {
+    while apply_auth_change(&mut store, create_role_change(&format!("r{roles}"), &[&pattern], &[])).is_ok() {
         roles += 1;
     }
     assert!(roles > 200 && roles * pattern.len() < MAX_AUTH_BYTES, "{roles}");
     let name = "r0".to_owned();
-    change(&mut store, AuthChange::DeleteRole { name }).expect("within the limit");
-    change(&mut store, role("again", &[&pattern], &[])).expect("within the limit");
+    apply_auth_change(&mut store, AuthChange::DeleteRole { name }).expect("within the limit");
+    apply_auth_change(&mut store, create_role_change("again", &[&pattern], &[])).expect("within the limit");
 }

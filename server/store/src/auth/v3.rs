@@ -62,7 +62,7 @@ pub enum UserChange {
 impl UserChange {
     /// Total bytes of the names and keys in this change. They can be large, since their length limits are
     /// only checked at apply time.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn size_in_bytes(&self) -> usize {
         match self {
             Self::AddUser { name, .. }
             | Self::ChangePassword { name, .. }
@@ -81,7 +81,7 @@ impl UserChange {
 impl Store {
     /// Changes users or roles without authorization. Only for a store that has no log entries yet.
     pub fn change_users(&mut self, change: &UserChange) -> Result<(), Error> {
-        self.auth.change_v3(change)
+        self.auth.apply_v3_change_atomically(change)
     }
 }
 
@@ -114,7 +114,7 @@ impl Auth {
     }
 
     /// Applies a change atomically.
-    pub(crate) fn change_v3(&mut self, change: &UserChange) -> Result<(), Error> {
+    pub(crate) fn apply_v3_change_atomically(&mut self, change: &UserChange) -> Result<(), Error> {
         let mut auth = self.clone();
         auth.apply_user_change(change)?;
         if auth.bytes > MAX_AUTH_BYTES && auth.bytes > self.bytes {
@@ -150,7 +150,7 @@ impl Auth {
             UserChange::AddRole(role) => self.add_role(role),
             UserChange::DeleteRole(role) => self.drop_role(role),
             UserChange::GrantPermission(role, permission) => {
-                let mut list = self.permissions_without(role, permission)?;
+                let mut list = self.permissions_except_range(role, permission)?;
                 list.insert(
                     list.partition_point(|each| each.key <= permission.key),
                     permission.clone(),
@@ -159,7 +159,7 @@ impl Auth {
                 Ok(())
             }
             UserChange::RevokePermission(role, permission) => {
-                let list = self.permissions_without(role, permission)?;
+                let list = self.permissions_except_range(role, permission)?;
                 if list.len() == self.permissions_of(role)?.len() {
                     return Err(Error::PermissionNotGranted);
                 }
@@ -240,7 +240,7 @@ impl Auth {
         Ok(())
     }
 
-    fn permissions_without(&self, role: &str, other: &Permission) -> Result<Vec<Permission>, Error> {
+    fn permissions_except_range(&self, role: &str, other: &Permission) -> Result<Vec<Permission>, Error> {
         let differs = |each: &&Permission| each.key != other.key || each.range_end != other.range_end;
         Ok(self.permissions_of(role)?.iter().filter(differs).cloned().collect())
     }

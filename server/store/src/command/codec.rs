@@ -38,8 +38,8 @@ impl Command {
         let cluster_ms = from.varint()?;
         let kind = match from.byte()? {
             TAG_TICK => Kind::Tick,
-            TAG_IN_ORDER => Kind::CreateInOrder(read_put(&mut from)?),
-            TAG_BUMP => Kind::Bump,
+            TAG_CREATE_IN_ORDER => Kind::CreateInOrder(read_put(&mut from)?),
+            TAG_BUMP_INDEX => Kind::Bump,
             TAG_AUTH => Kind::Auth(read_change(&mut from)?),
             TAG_TRANSACTION => Kind::Transaction(read_transaction(&mut from)?),
             TAG_V3 => Kind::V3(v3::read_command(&mut from)?),
@@ -53,12 +53,12 @@ impl Command {
 const TAG_SET: u8 = 1;
 const TAG_CREATE: u8 = 2;
 const TAG_UPDATE: u8 = 3;
-const TAG_SWAP: u8 = 4;
-const TAG_IN_ORDER: u8 = 5;
+const TAG_COMPARE_AND_SWAP: u8 = 4;
+const TAG_CREATE_IN_ORDER: u8 = 5;
 const TAG_DELETE: u8 = 6;
-const TAG_COMPARE_DELETE: u8 = 7;
+const TAG_COMPARE_AND_DELETE: u8 = 7;
 const TAG_TICK: u8 = 8;
-const TAG_BUMP: u8 = 9;
+const TAG_BUMP_INDEX: u8 = 9;
 const TAG_AUTH: u8 = 10;
 const TAG_TRANSACTION: u8 = 11;
 const TAG_V3: u8 = 12;
@@ -81,22 +81,22 @@ pub(crate) fn write_kind(out: &mut Writer, kind: &Kind) {
         Kind::Create(put) => write_put(out, TAG_CREATE, put),
         Kind::Update(put) => write_put(out, TAG_UPDATE, put),
         Kind::CompareAndSwap(put, condition) => {
-            write_put(out, TAG_SWAP, put);
+            write_put(out, TAG_COMPARE_AND_SWAP, put);
             write_condition(out, condition);
         }
-        Kind::CreateInOrder(put) => write_put(out, TAG_IN_ORDER, put),
+        Kind::CreateInOrder(put) => write_put(out, TAG_CREATE_IN_ORDER, put),
         Kind::Delete { key, dir, recursive } => {
             out.byte(TAG_DELETE);
             out.bytes(key.as_bytes());
             out.byte(u8::from(*dir) * FLAG_DIR + u8::from(*recursive) * FLAG_RECURSIVE);
         }
         Kind::CompareAndDelete { key, condition } => {
-            out.byte(TAG_COMPARE_DELETE);
+            out.byte(TAG_COMPARE_AND_DELETE);
             out.bytes(key.as_bytes());
             write_condition(out, condition);
         }
         Kind::Tick => out.byte(TAG_TICK),
-        Kind::Bump => out.byte(TAG_BUMP),
+        Kind::Bump => out.byte(TAG_BUMP_INDEX),
         Kind::Auth(change) => {
             out.byte(TAG_AUTH);
             write_change(out, change);
@@ -118,7 +118,7 @@ pub(crate) fn read_key_write(from: &mut Reader<'_>, tag: u8) -> Result<Kind, Cod
         TAG_SET => Kind::Set(read_put(from)?),
         TAG_CREATE => Kind::Create(read_put(from)?),
         TAG_UPDATE => Kind::Update(read_put(from)?),
-        TAG_SWAP => Kind::CompareAndSwap(read_put(from)?, read_condition(from)?),
+        TAG_COMPARE_AND_SWAP => Kind::CompareAndSwap(read_put(from)?, read_condition(from)?),
         TAG_DELETE => {
             let key = from.key()?;
             let flags = from.flags(FLAG_DIR | FLAG_RECURSIVE)?;
@@ -128,7 +128,7 @@ pub(crate) fn read_key_write(from: &mut Reader<'_>, tag: u8) -> Result<Kind, Cod
                 recursive: flags & FLAG_RECURSIVE != 0,
             }
         }
-        TAG_COMPARE_DELETE => Kind::CompareAndDelete {
+        TAG_COMPARE_AND_DELETE => Kind::CompareAndDelete {
             key: from.key()?,
             condition: read_condition(from)?,
         },

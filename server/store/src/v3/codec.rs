@@ -5,95 +5,95 @@ use crate::auth::{Caller, UserChange};
 use crate::codec::{CodecError, Reader, Writer};
 use berth_etcd3::Message;
 
-const ANONYMOUS: u8 = 0;
-const CLUSTER: u8 = 1;
-const CERTIFIED: u8 = 2;
-const LOGGED_IN: u8 = 3;
+const TAG_CALLER_ANONYMOUS: u8 = 0;
+const TAG_CALLER_CLUSTER: u8 = 1;
+const TAG_CALLER_CERTIFICATE: u8 = 2;
+const TAG_CALLER_LOGGED_IN: u8 = 3;
 
-const TXN: u8 = 1;
-const COMPACT: u8 = 2;
-const GRANT: u8 = 3;
-const REVOKE: u8 = 4;
-const EXPIRE: u8 = 5;
-const MARK_MANUAL_LEARNER: u8 = 6;
-const ADD_USER: u8 = 7;
-const DELETE_USER: u8 = 8;
-const CHANGE_PASSWORD: u8 = 9;
-const GRANT_ROLE: u8 = 10;
-const REVOKE_ROLE: u8 = 11;
-const ADD_ROLE: u8 = 12;
-const DELETE_ROLE: u8 = 13;
-const GRANT_PERMISSION: u8 = 14;
-const REVOKE_PERMISSION: u8 = 15;
-const ENABLE: u8 = 16;
-const DISABLE: u8 = 17;
-const LIMITED_TXN: u8 = 18;
-const SET_TOKEN_KEY: u8 = 19;
+const TAG_TXN: u8 = 1;
+const TAG_COMPACT: u8 = 2;
+const TAG_GRANT_LEASE: u8 = 3;
+const TAG_REVOKE_LEASE: u8 = 4;
+const TAG_EXPIRE_LEASES: u8 = 5;
+const TAG_MARK_MANUAL_LEARNER: u8 = 6;
+const TAG_ADD_USER: u8 = 7;
+const TAG_DELETE_USER: u8 = 8;
+const TAG_CHANGE_PASSWORD: u8 = 9;
+const TAG_GRANT_ROLE: u8 = 10;
+const TAG_REVOKE_ROLE: u8 = 11;
+const TAG_ADD_ROLE: u8 = 12;
+const TAG_DELETE_ROLE: u8 = 13;
+const TAG_GRANT_PERMISSION: u8 = 14;
+const TAG_REVOKE_PERMISSION: u8 = 15;
+const TAG_ENABLE_AUTH: u8 = 16;
+const TAG_DISABLE_AUTH: u8 = 17;
+const TAG_LIMITED_TXN: u8 = 18;
+const TAG_SET_TOKEN_KEY: u8 = 19;
 
 pub(crate) fn write_command(out: &mut Writer, command: &V3Command) {
     match &command.caller {
-        Caller::Anonymous => out.byte(ANONYMOUS),
-        Caller::Cluster => out.byte(CLUSTER),
-        Caller::Certified(name) => write_tagged_strings(out, CERTIFIED, &[name]),
+        Caller::Anonymous => out.byte(TAG_CALLER_ANONYMOUS),
+        Caller::Cluster => out.byte(TAG_CALLER_CLUSTER),
+        Caller::Certified(name) => write_tagged_strings(out, TAG_CALLER_CERTIFICATE, &[name]),
         Caller::LoggedIn {
             name,
             password_fingerprint: password,
         } => {
-            write_tagged_strings(out, LOGGED_IN, &[name]);
+            write_tagged_strings(out, TAG_CALLER_LOGGED_IN, &[name]);
             out.varint(*password);
         }
     }
     match &command.write {
         V3Write::Txn(txn) => {
-            out.byte(TXN);
+            out.byte(TAG_TXN);
             out.varint(txn.encoded_len() as u64);
             txn.encode_raw(out.buffer());
         }
         V3Write::LimitedTxn { txn, max_steps, quota } => {
-            out.byte(LIMITED_TXN);
+            out.byte(TAG_LIMITED_TXN);
             out.bytes(&txn.encode_to_vec());
             out.varint(*max_steps);
             out.varint(*quota);
         }
         V3Write::SetTokenKey(key) => {
-            out.byte(SET_TOKEN_KEY);
+            out.byte(TAG_SET_TOKEN_KEY);
             out.bytes(&key.0);
         }
-        V3Write::Compact(revision) => write_tagged_integers(out, COMPACT, &[*revision]),
-        V3Write::Grant { id, ttl } => write_tagged_integers(out, GRANT, &[*id, *ttl]),
-        V3Write::Revoke(id) => write_tagged_integers(out, REVOKE, &[*id]),
+        V3Write::Compact(revision) => write_tagged_integers(out, TAG_COMPACT, &[*revision]),
+        V3Write::Grant { id, ttl } => write_tagged_integers(out, TAG_GRANT_LEASE, &[*id, *ttl]),
+        V3Write::Revoke(id) => write_tagged_integers(out, TAG_REVOKE_LEASE, &[*id]),
         V3Write::Expire(leases) => {
-            out.byte(EXPIRE);
+            out.byte(TAG_EXPIRE_LEASES);
             out.varint(leases.len() as u64);
             for (id, serial) in leases {
                 out.write_i64(*id);
                 out.varint(*serial);
             }
         }
-        V3Write::MarkManualLearner(id) => write_tagged_integers(out, MARK_MANUAL_LEARNER, &[id.cast_signed()]),
-        V3Write::Users(change) => write_users(out, change),
+        V3Write::MarkManualLearner(id) => write_tagged_integers(out, TAG_MARK_MANUAL_LEARNER, &[id.cast_signed()]),
+        V3Write::Users(change) => write_user_change(out, change),
     }
 }
 
-fn write_users(out: &mut Writer, change: &UserChange) {
+fn write_user_change(out: &mut Writer, change: &UserChange) {
     match change {
-        UserChange::AddUser { name, hash } => write_tagged_strings(out, ADD_USER, &[name, hash]),
-        UserChange::DeleteUser(name) => write_tagged_strings(out, DELETE_USER, &[name]),
-        UserChange::ChangePassword { name, hash } => write_tagged_strings(out, CHANGE_PASSWORD, &[name, hash]),
-        UserChange::GrantRole { user, role } => write_tagged_strings(out, GRANT_ROLE, &[user, role]),
-        UserChange::RevokeRole { user, role } => write_tagged_strings(out, REVOKE_ROLE, &[user, role]),
-        UserChange::AddRole(role) => write_tagged_strings(out, ADD_ROLE, &[role]),
-        UserChange::DeleteRole(role) => write_tagged_strings(out, DELETE_ROLE, &[role]),
+        UserChange::AddUser { name, hash } => write_tagged_strings(out, TAG_ADD_USER, &[name, hash]),
+        UserChange::DeleteUser(name) => write_tagged_strings(out, TAG_DELETE_USER, &[name]),
+        UserChange::ChangePassword { name, hash } => write_tagged_strings(out, TAG_CHANGE_PASSWORD, &[name, hash]),
+        UserChange::GrantRole { user, role } => write_tagged_strings(out, TAG_GRANT_ROLE, &[user, role]),
+        UserChange::RevokeRole { user, role } => write_tagged_strings(out, TAG_REVOKE_ROLE, &[user, role]),
+        UserChange::AddRole(role) => write_tagged_strings(out, TAG_ADD_ROLE, &[role]),
+        UserChange::DeleteRole(role) => write_tagged_strings(out, TAG_DELETE_ROLE, &[role]),
         UserChange::GrantPermission(role, permission) => {
-            write_tagged_strings(out, GRANT_PERMISSION, &[role]);
+            write_tagged_strings(out, TAG_GRANT_PERMISSION, &[role]);
             out.bytes(&permission.encode_to_vec());
         }
         UserChange::RevokePermission(role, permission) => {
-            write_tagged_strings(out, REVOKE_PERMISSION, &[role]);
+            write_tagged_strings(out, TAG_REVOKE_PERMISSION, &[role]);
             out.bytes(&permission.encode_to_vec());
         }
-        UserChange::Enable => out.byte(ENABLE),
-        UserChange::Disable => out.byte(DISABLE),
+        UserChange::Enable => out.byte(TAG_ENABLE_AUTH),
+        UserChange::Disable => out.byte(TAG_DISABLE_AUTH),
     }
 }
 
@@ -109,65 +109,65 @@ fn write_tagged_integers(out: &mut Writer, tag: u8, numbers: &[i64]) {
 
 pub(crate) fn read_command(from: &mut Reader<'_>) -> Result<V3Command, CodecError> {
     let caller = match from.byte()? {
-        ANONYMOUS => Caller::Anonymous,
-        CLUSTER => Caller::Cluster,
-        CERTIFIED => Caller::Certified(from.read_string()?),
-        LOGGED_IN => Caller::LoggedIn {
+        TAG_CALLER_ANONYMOUS => Caller::Anonymous,
+        TAG_CALLER_CLUSTER => Caller::Cluster,
+        TAG_CALLER_CERTIFICATE => Caller::Certified(from.read_string()?),
+        TAG_CALLER_LOGGED_IN => Caller::LoggedIn {
             name: from.read_string()?,
             password_fingerprint: from.varint()?,
         },
         tag => return Err(CodecError::Tag { tag }),
     };
     let write = match from.byte()? {
-        TXN => V3Write::Txn(read_message(from)?),
-        LIMITED_TXN => V3Write::LimitedTxn {
+        TAG_TXN => V3Write::Txn(read_message(from)?),
+        TAG_LIMITED_TXN => V3Write::LimitedTxn {
             txn: read_message(from)?,
             max_steps: from.varint()?,
             quota: from.varint()?,
         },
-        SET_TOKEN_KEY => V3Write::SetTokenKey(read_token_key(from)?),
-        COMPACT => V3Write::Compact(from.read_i64()?),
-        GRANT => V3Write::Grant {
+        TAG_SET_TOKEN_KEY => V3Write::SetTokenKey(read_token_key(from)?),
+        TAG_COMPACT => V3Write::Compact(from.read_i64()?),
+        TAG_GRANT_LEASE => V3Write::Grant {
             id: from.read_i64()?,
             ttl: from.read_i64()?,
         },
-        REVOKE => V3Write::Revoke(from.read_i64()?),
-        EXPIRE => {
+        TAG_REVOKE_LEASE => V3Write::Revoke(from.read_i64()?),
+        TAG_EXPIRE_LEASES => {
             // Each lease consumes input, so a bogus count fails at the end of the input.
             let leases = (0..from.varint()?).map(|_| Ok((from.read_i64()?, from.varint()?)));
             V3Write::Expire(leases.collect::<Result<_, CodecError>>()?)
         }
-        MARK_MANUAL_LEARNER => V3Write::MarkManualLearner(from.varint()?),
-        tag => V3Write::Users(read_users(from, tag)?),
+        TAG_MARK_MANUAL_LEARNER => V3Write::MarkManualLearner(from.varint()?),
+        tag => V3Write::Users(read_user_change(from, tag)?),
     };
     Ok(V3Command { caller, write })
 }
 
-fn read_users(from: &mut Reader<'_>, tag: u8) -> Result<UserChange, CodecError> {
+fn read_user_change(from: &mut Reader<'_>, tag: u8) -> Result<UserChange, CodecError> {
     Ok(match tag {
-        ADD_USER => UserChange::AddUser {
+        TAG_ADD_USER => UserChange::AddUser {
             name: from.read_string()?,
             hash: from.read_string()?,
         },
-        DELETE_USER => UserChange::DeleteUser(from.read_string()?),
-        CHANGE_PASSWORD => UserChange::ChangePassword {
+        TAG_DELETE_USER => UserChange::DeleteUser(from.read_string()?),
+        TAG_CHANGE_PASSWORD => UserChange::ChangePassword {
             name: from.read_string()?,
             hash: from.read_string()?,
         },
-        GRANT_ROLE => UserChange::GrantRole {
+        TAG_GRANT_ROLE => UserChange::GrantRole {
             user: from.read_string()?,
             role: from.read_string()?,
         },
-        REVOKE_ROLE => UserChange::RevokeRole {
+        TAG_REVOKE_ROLE => UserChange::RevokeRole {
             user: from.read_string()?,
             role: from.read_string()?,
         },
-        ADD_ROLE => UserChange::AddRole(from.read_string()?),
-        DELETE_ROLE => UserChange::DeleteRole(from.read_string()?),
-        GRANT_PERMISSION => UserChange::GrantPermission(from.read_string()?, read_message(from)?),
-        REVOKE_PERMISSION => UserChange::RevokePermission(from.read_string()?, read_message(from)?),
-        ENABLE => UserChange::Enable,
-        DISABLE => UserChange::Disable,
+        TAG_ADD_ROLE => UserChange::AddRole(from.read_string()?),
+        TAG_DELETE_ROLE => UserChange::DeleteRole(from.read_string()?),
+        TAG_GRANT_PERMISSION => UserChange::GrantPermission(from.read_string()?, read_message(from)?),
+        TAG_REVOKE_PERMISSION => UserChange::RevokePermission(from.read_string()?, read_message(from)?),
+        TAG_ENABLE_AUTH => UserChange::Enable,
+        TAG_DISABLE_AUTH => UserChange::Disable,
         tag => return Err(CodecError::Tag { tag }),
     })
 }

@@ -7,14 +7,14 @@ use crate::codec::Reader;
 use crate::snapshot::{RecordStream, SnapshotError};
 use berth_etcd3::Message as _;
 use berth_etcd3::auth::AuthRoleGetResponse;
-use berth_mvcc::{Builder, Versions};
+use berth_mvcc::{Builder, KeyVersionIter};
 use std::sync::Arc;
 
 const TAG_HEADER: u8 = 10;
 const TAG_PERMISSIONS: u8 = 11;
 const TAG_LEARNER: u8 = 12;
 const TAG_LEASE: u8 = 13;
-const TAG_VERSION: u8 = 14;
+const TAG_KEY_VERSION: u8 = 14;
 const TAG_TOKEN_KEY: u8 = 15;
 
 /// Whether the tag belongs to a v3 record.
@@ -27,7 +27,7 @@ pub(crate) fn is_v3_record_tag(tag: u8) -> bool {
 pub(crate) enum RecordCursor {
     Header,
     LeasesAfter(Option<i64>),
-    Versions(Versions),
+    Versions(KeyVersionIter),
 }
 
 impl RecordCursor {
@@ -38,7 +38,7 @@ impl RecordCursor {
             RecordCursor::Header => {
                 records.write(TAG_HEADER, |out| {
                     out.write_i64(keyspace.revision());
-                    out.write_i64(keyspace.compacted());
+                    out.write_i64(keyspace.compacted_revision());
                     out.varint(keyspace.grant_count());
                     out.varint(store.auth.revision());
                     out.varint(keyspace.digest());
@@ -78,7 +78,7 @@ impl RecordCursor {
             RecordCursor::Versions(mut versions) => {
                 while !records.has_chunk() {
                     let version = versions.next()?;
-                    records.write(TAG_VERSION, |out| {
+                    records.write(TAG_KEY_VERSION, |out| {
                         out.varint(version.sub_revision().into());
                         out.varint(version.message_len() as u64);
                         version.append_message(out.buffer());
@@ -122,7 +122,7 @@ impl KeyspaceRestorer {
             (TAG_LEASE, Some((builder, _))) => {
                 builder.add_lease(from.read_i64()?, from.read_i64()?, Some(from.varint()?))?
             }
-            (TAG_VERSION, Some((builder, _))) => {
+            (TAG_KEY_VERSION, Some((builder, _))) => {
                 let order = u32::try_from(from.varint()?).map_err(|_| crate::codec::CodecError::Number)?;
                 builder.add_version(&read_message(from)?, order)?;
             }

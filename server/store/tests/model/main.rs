@@ -9,10 +9,10 @@
 mod naive;
 
 use berth_store::{
-    Applied, Command, Condition, Event, Key, Kind, NodeView, Put, RegisterOutcome, Requirement, Store, Transaction,
-    WatchId, Watches, restore,
+    ApplyOutcome, Command, Condition, Event, Key, Kind, NodeView, Precondition, Put, RegisterOutcome, Store,
+    Transaction, WatchId, Watches, restore,
 };
-use naive::{NaiveStore, NaiveWatch, path};
+use naive::{NaiveStore, NaiveWatch, path_components};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,19 +36,19 @@ enum Step {
     Restore,
 }
 
-fn keys() -> impl Strategy<Value = Key> {
+fn key_strategy() -> impl Strategy<Value = Key> {
     let name = prop::sample::select(vec!["a", "b", "a!", "_h"]);
     prop::collection::vec(name, 0..4).prop_map(|names| Key::parse(names.join("/")).unwrap())
 }
 
-fn values() -> impl Strategy<Value = berth_store::Value> {
+fn value_strategy() -> impl Strategy<Value = berth_store::Value> {
     prop::sample::select(vec!["", "x", "y"]).prop_map(|text| text.as_bytes().into())
 }
 
-fn puts() -> impl Strategy<Value = Put> {
+fn put_strategy() -> impl Strategy<Value = Put> {
     let ttl = prop_oneof![3 => Just(None), 2 => (0_u64..4).prop_map(Some)];
     let flags = (prop::bool::weighted(0.3), prop::bool::weighted(0.2));
-    (keys(), values(), ttl, flags).prop_map(|(key, value, ttl, (dir, refresh))| {
+    (key_strategy(), value_strategy(), ttl, flags).prop_map(|(key, value, ttl, (dir, refresh))| {
         // The API allows no value with a refresh.
         let value = if refresh { berth_store::Value::default() } else { value };
         Put {
@@ -62,39 +62,40 @@ fn puts() -> impl Strategy<Value = Put> {
     })
 }
 
-fn conditions() -> impl Strategy<Value = Condition> {
-    (prop::option::of(values()), 0_u64..12).prop_map(|(prev_value, prev_index)| Condition { prev_value, prev_index })
+fn condition_strategy() -> impl Strategy<Value = Condition> {
+    (prop::option::of(value_strategy()), 0_u64..12)
+        .prop_map(|(prev_value, prev_index)| Condition { prev_value, prev_index })
 }
 
 fn arbitrary_operation() -> impl Strategy<Value = Kind> {
     prop_oneof![
-        16 => single_writes(),
-        2 => puts().prop_map(Kind::CreateInOrder),
+        16 => single_write_strategy(),
+        2 => put_strategy().prop_map(Kind::CreateInOrder),
         3 => Just(Kind::Tick),
         1 => Just(Kind::Bump),
     ]
 }
 
 /// Writes of one explicit key.
-fn single_writes() -> impl Strategy<Value = Kind> {
+fn single_write_strategy() -> impl Strategy<Value = Kind> {
     prop_oneof![
-        6 => puts().prop_map(Kind::Set),
-        2 => puts().prop_map(Kind::Create),
-        3 => puts().prop_map(Kind::Update),
-        2 => (puts(), conditions()).prop_map(|(put, condition)| Kind::CompareAndSwap(put, condition)),
-        2 => (keys(), any::<bool>(), any::<bool>())
+        6 => put_strategy().prop_map(Kind::Set),
+        2 => put_strategy().prop_map(Kind::Create),
+        3 => put_strategy().prop_map(Kind::Update),
+        2 => (put_strategy(), condition_strategy()).prop_map(|(put, condition)| Kind::CompareAndSwap(put, condition)),
+        2 => (key_strategy(), any::<bool>(), any::<bool>())
             .prop_map(|(key, dir, recursive)| Kind::Delete { key, dir, recursive }),
-        1 => (keys(), conditions()).prop_map(|(key, condition)| Kind::CompareAndDelete { key, condition }),
+        1 => (key_strategy(), condition_strategy()).prop_map(|(key, condition)| Kind::CompareAndDelete { key, condition }),
     ]
 }
 
-fn requirements() -> impl Strategy<Value = Requirement> {
+fn precondition_strategy() -> impl Strategy<Value = Precondition> {
     let exists = prop_oneof![
         2 => Just(None),
         3 => Just(Some(true)),
         2 => Just(Some(false)),
     ];
-    (keys(), exists, conditions()).prop_map(|(key, exists, condition)| Requirement {
+    (key_strategy(), exists, condition_strategy()).prop_map(|(key, exists, condition)| Precondition {
         key,
         exists,
         condition: if exists.is_none() {
@@ -106,14 +107,14 @@ fn requirements() -> impl Strategy<Value = Requirement> {
 }
 
 /// Writes for a transaction, many of them attached to leases.
-fn writes() -> impl Strategy<Value = Kind> {
+fn transaction_write_strategy() -> impl Strategy<Value = Kind> {
     let near = prop::sample::select(vec!["a", "b", "b/a"]).prop_map(|name| Key::parse(name).unwrap());
     let leases = prop_oneof![
         3 => Just(None),
         3 => near.prop_map(Some),
-        1 => keys().prop_map(Some),
+        1 => key_strategy().prop_map(Some),
     ];
-    (single_writes(), leases).prop_map(|(mut kind, lease)| {
+    (single_write_strategy(), leases).prop_map(|(mut kind, lease)| {
         if let Kind::Set(put) | Kind::Create(put) | Kind::Update(put) | Kind::CompareAndSwap(put, _) = &mut kind {
             put.lease = lease;
         }
@@ -121,35 +122,35 @@ fn writes() -> impl Strategy<Value = Kind> {
     })
 }
 
-fn transactions() -> impl Strategy<Value = Kind> {
+fn transaction_strategy() -> impl Strategy<Value = Kind> {
     let conditions = prop_oneof![
         3 => Just(Vec::new()),
-        1 => prop::collection::vec(requirements(), 1..3),
+        1 => prop::collection::vec(precondition_strategy(), 1..3),
     ];
-    (conditions, prop::collection::vec(writes(), 1..4))
+    (conditions, prop::collection::vec(transaction_write_strategy(), 1..4))
         .prop_map(|(conditions, writes)| Kind::Transaction(Transaction { conditions, writes }))
 }
 
-fn commands() -> impl Strategy<Value = Command> {
+fn command_strategy() -> impl Strategy<Value = Command> {
     // Command timestamps need not increase, but the store's time must never decrease.
-    let kinds = prop_oneof![3 => arbitrary_operation(), 2 => transactions()];
+    let kinds = prop_oneof![3 => arbitrary_operation(), 2 => transaction_strategy()];
     (0_u64..20_000, kinds).prop_map(|(cluster_ms, kind)| Command { cluster_ms, kind })
 }
 
-fn steps() -> impl Strategy<Value = Step> {
+fn step_strategy() -> impl Strategy<Value = Step> {
     let since = prop::option::of(0_u64..40);
     prop_oneof![
-        12 => commands().prop_map(Step::Apply),
-        3 => (keys(), any::<bool>(), any::<bool>(), since)
+        12 => command_strategy().prop_map(Step::Apply),
+        3 => (key_strategy(), any::<bool>(), any::<bool>(), since)
             .prop_map(|(key, recursive, stream, since)| Step::Watch { key, recursive, stream, since }),
         1 => (0_u64..10).prop_map(Step::Unwatch),
-        2 => (keys(), any::<bool>()).prop_map(|(key, recursive)| Step::Get { key, recursive }),
+        2 => (key_strategy(), any::<bool>()).prop_map(|(key, recursive)| Step::Get { key, recursive }),
         1 => Just(Step::Restore),
     ]
 }
 
 #[derive(Default)]
-struct Run {
+struct ModelComparison {
     store: Store,
     watches: Watches,
     model: NaiveStore,
@@ -157,10 +158,10 @@ struct Run {
     watched: u64,
 }
 
-impl Run {
+impl ModelComparison {
     fn step(&mut self, step: &Step) {
         match step {
-            Step::Apply(command) => self.apply(command),
+            Step::Apply(command) => self.apply_and_compare(command),
             Step::Watch {
                 key,
                 recursive,
@@ -173,7 +174,7 @@ impl Run {
             }
             Step::Get { key, recursive } => self.get(key, *recursive),
             Step::Restore => {
-                let restored = restore(self.store.chunks()).unwrap();
+                let restored = restore(self.store.snapshot_chunks()).unwrap();
                 assert_eq!(restored.digest(), self.store.digest());
                 assert_eq!(restored.next_deadline(), self.store.next_deadline());
                 self.store = restored;
@@ -182,7 +183,7 @@ impl Run {
         assert_eq!(self.watches.len(), self.open.len());
     }
 
-    fn apply(&mut self, command: &Command) {
+    fn apply_and_compare(&mut self, command: &Command) {
         assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(command));
         let view = self.store.view();
         let before = view.get(&Key::root(), true).unwrap();
@@ -210,7 +211,7 @@ impl Run {
         assert_eq!(view.get(&Key::root(), true).unwrap(), before, "a view must not change");
     }
 
-    fn check_notifications(&mut self, applied: &Applied, events: &[(Event, naive::Entry)]) {
+    fn check_notifications(&mut self, applied: &ApplyOutcome, events: &[(Event, naive::Entry)]) {
         let mut expected = Vec::new();
         for (event, before) in events {
             for (id, watch) in self.open.clone() {
@@ -235,7 +236,7 @@ impl Run {
         self.watched += 1;
         let first = since.filter(|since| *since > 0).unwrap_or(self.model.index + 1);
         let watch = NaiveWatch {
-            path: path(key),
+            path: path_components(key),
             recursive,
             stream,
             since: first,
@@ -289,17 +290,17 @@ fn all_nodes(store: &Store, key: &Key) -> Vec<NodeView> {
 }
 
 /// The number of proptest cases; four times as many with `BERTH_TEST_FULL=1`.
-fn cases() -> u32 {
+fn proptest_case_count() -> u32 {
     let is_full = std::env::var_os("BERTH_TEST_FULL").is_some_and(|value| value == "1");
     if is_full { 8_000 } else { 2_000 }
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: cases(), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: proptest_case_count(), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn store_matches_the_model(steps in prop::collection::vec(steps(), 1..80)) {
-        let mut run = Run::default();
+    fn store_matches_the_model(steps in prop::collection::vec(step_strategy(), 1..80)) {
+        let mut run = ModelComparison::default();
         for step in &steps {
             run.step(step);
         }
@@ -312,7 +313,7 @@ proptest! {
 
     #[test]
     fn equal_commands_give_equal_states(
-        commands in prop::collection::vec(commands(), 1..60),
+        commands in prop::collection::vec(command_strategy(), 1..60),
         restart in 0_usize..60,
     ) {
         let (mut one, mut other) = (Store::new(), Store::new());
@@ -321,7 +322,7 @@ proptest! {
             let time = one.cluster_ms();
             let outcome = one.apply(command);
             if at == restart {
-                other = restore(other.chunks()).unwrap();
+                other = restore(other.snapshot_chunks()).unwrap();
             }
             let again = other.apply(command);
             prop_assert_eq!(outcome.is_ok(), again.is_ok());
@@ -331,8 +332,8 @@ proptest! {
             prop_assert_eq!(quiet && one.digest() != unchanged, false);
         }
         prop_assert_eq!(all_nodes(&one, &Key::root()), all_nodes(&other, &Key::root()));
-        let chunks: Vec<_> = one.chunks().collect();
-        prop_assert_eq!(chunks, other.chunks().collect::<Vec<_>>());
+        let chunks: Vec<_> = one.snapshot_chunks().collect();
+        prop_assert_eq!(chunks, other.snapshot_chunks().collect::<Vec<_>>());
     }
 
     #[test]
@@ -343,7 +344,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_commands_do_not_panic(command in commands(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
+    fn damaged_commands_do_not_panic(command in command_strategy(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
         let mut bytes = command.encode();
         let at = at.index(bytes.len());
         prop_assert!(Command::decode(&bytes[..at]).is_err());
@@ -356,7 +357,7 @@ proptest! {
 
     #[test]
     fn damaged_snapshots_are_refused(
-        commands in prop::collection::vec(commands(), 1..40),
+        commands in prop::collection::vec(command_strategy(), 1..40),
         at in any::<prop::sample::Index>(),
         flip in 1_u8..=255,
     ) {
@@ -364,7 +365,7 @@ proptest! {
         for command in &commands {
             drop(store.apply(command));
         }
-        let mut chunks: Vec<_> = store.chunks().collect();
+        let mut chunks: Vec<_> = store.snapshot_chunks().collect();
         let last = chunks.len() - 1;
         let at = at.index(chunks[last].1.len());
         let mut short = chunks.clone();

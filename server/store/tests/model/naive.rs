@@ -1,7 +1,7 @@
 //! A naive reference model of the store: a nested tree, full copies and linear scans.
 
 use berth_store::{
-    Action, Command, Condition, Event, EventNode, Key, Kind, NodeView, Put, Requirement, Transaction, Value,
+    Action, Command, Condition, Event, EventNode, Key, Kind, NodeView, Precondition, Put, Transaction, Value,
 };
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ pub(crate) struct NaiveStore {
 impl Default for NaiveStore {
     fn default() -> NaiveStore {
         NaiveStore {
-            root: directory(0),
+            root: empty_directory(0),
             index: 0,
             now: 0,
             events: Vec::new(),
@@ -54,7 +54,7 @@ pub(crate) struct NaiveWatch {
     pub(crate) since: u64,
 }
 
-pub(crate) fn path(key: &Key) -> Vec<String> {
+pub(crate) fn path_components(key: &Key) -> Vec<String> {
     key.to_string()
         .split('/')
         .filter(|name| !name.is_empty())
@@ -66,7 +66,7 @@ fn join_path(path: &[String]) -> String {
     format!("/{}", path.join("/"))
 }
 
-fn directory(index: u64) -> Entry {
+fn empty_directory(index: u64) -> Entry {
     Entry {
         value: None,
         children: BTreeMap::new(),
@@ -89,10 +89,13 @@ impl Entry {
         Ok(entry)
     }
 
-    fn parent_of(&mut self, path: &[String], index: u64) -> &mut Entry {
+    fn get_or_create_parent(&mut self, path: &[String], index: u64) -> &mut Entry {
         let mut entry = self;
         for name in &path[..path.len() - 1] {
-            entry = entry.children.entry(name.clone()).or_insert_with(|| directory(index));
+            entry = entry
+                .children
+                .entry(name.clone())
+                .or_insert_with(|| empty_directory(index));
         }
         entry
     }
@@ -108,11 +111,11 @@ impl Entry {
         }
     }
 
-    fn view(&self, path: &[String], levels: usize) -> NodeView {
+    fn to_node_view(&self, path: &[String], levels: usize) -> NodeView {
         let mut nodes = Vec::new();
         for (name, child) in &self.children {
             if levels > 0 && !name.starts_with('_') {
-                nodes.push(child.view(&[path, std::slice::from_ref(name)].concat(), levels - 1));
+                nodes.push(child.to_node_view(&[path, std::slice::from_ref(name)].concat(), levels - 1));
             }
         }
         let EventNode {
@@ -145,7 +148,7 @@ impl Entry {
     }
 
     /// Sets the deadline of all entries attached to a lease, and marks the lease as removed if `is_removed`.
-    fn renew(&mut self, lease: &[String], deadline: Option<u64>, is_removed: bool) {
+    fn update_lease_deadline(&mut self, lease: &[String], deadline: Option<u64>, is_removed: bool) {
         if let Some(lease_ref) = &mut self.lease
             && lease_ref.lease.as_deref() == Some(lease)
         {
@@ -155,7 +158,7 @@ impl Entry {
             }
         }
         for child in self.children.values_mut() {
-            child.renew(lease, deadline, is_removed);
+            child.update_lease_deadline(lease, deadline, is_removed);
         }
     }
 }
@@ -178,7 +181,7 @@ impl NaiveStore {
     fn transact(&mut self, transaction: &Transaction) -> Result<Vec<(Event, Entry)>, ModelError> {
         for requirement in &transaction.conditions {
             let named = |error| add_key_to_error(&requirement.key, error);
-            self.require(requirement).map_err(named)?;
+            self.check_precondition(requirement).map_err(named)?;
         }
         let mut events = Vec::new();
         for kind in &transaction.writes {
@@ -188,8 +191,8 @@ impl NaiveStore {
         Ok(events)
     }
 
-    fn require(&self, requirement: &Requirement) -> Result<(), ModelError> {
-        let path = path(&requirement.key);
+    fn check_precondition(&self, requirement: &Precondition) -> Result<(), ModelError> {
+        let path = path_components(&requirement.key);
         let found = self.root.find(&path);
         let Condition { prev_value, prev_index } = &requirement.condition;
         match found {
@@ -201,7 +204,7 @@ impl NaiveStore {
                 None if prev_value.is_some() => Err((102, join_path(&path))),
                 value => {
                     let value = value.clone().unwrap_or_default();
-                    compare(&requirement.condition, &value, entry.modified)
+                    check_condition(&requirement.condition, &value, entry.modified)
                 }
             },
             Err(error) => Err(error),
@@ -209,22 +212,22 @@ impl NaiveStore {
     }
 
     fn write(&mut self, kind: &Kind) -> Result<Vec<(Event, Entry)>, ModelError> {
-        if let Some(put) = kind.put() {
+        if let Some(put) = kind.single_put() {
             self.check_lease(put)?;
         }
         let before = self.root.clone();
         let event = match kind {
             Kind::Set(put) => self.set(put)?,
-            Kind::Create(put) => self.create(path(&put.key), put)?,
+            Kind::Create(put) => self.create(path_components(&put.key), put)?,
             Kind::CreateInOrder(put) => {
-                let mut path = path(&put.key);
+                let mut path = path_components(&put.key);
                 path.push(format!("{:020}", self.index + 1));
                 self.create(path, put)?
             }
             Kind::Update(put) => self.update(Action::Update, put, None)?,
             Kind::CompareAndSwap(put, condition) => self.update(Action::CompareAndSwap, put, Some(condition))?,
-            Kind::Delete { key, dir, recursive } => self.delete(&path(key), *dir, *recursive)?,
-            Kind::CompareAndDelete { key, condition } => self.compare_and_delete(&path(key), condition)?,
+            Kind::Delete { key, dir, recursive } => self.delete(&path_components(key), *dir, *recursive)?,
+            Kind::CompareAndDelete { key, condition } => self.compare_and_delete(&path_components(key), condition)?,
             Kind::Tick => return Ok(self.tick()),
             Kind::Bump => {
                 self.index += 1;
@@ -239,11 +242,11 @@ impl NaiveStore {
     }
 
     pub(crate) fn get(&self, key: &Key, recursive: bool) -> Result<NodeView, ModelError> {
-        let path = path(key);
+        let path = path_components(key);
         Ok(self
             .root
             .find(&path)?
-            .view(&path, if recursive { usize::MAX } else { 1 }))
+            .to_node_view(&path, if recursive { usize::MAX } else { 1 }))
     }
 
     pub(crate) fn next_deadline(&self) -> Option<u64> {
@@ -277,14 +280,18 @@ impl NaiveStore {
     fn check_lease(&self, put: &Put) -> Result<(), ModelError> {
         let Some(lease) = &put.lease else { return Ok(()) };
         let invalid = |why: &str| Err((209, format!("lease {lease} {why}")));
-        let found = self.root.find(&path(lease)).ok().filter(|_| !lease.is_root());
+        let found = self
+            .root
+            .find(&path_components(lease))
+            .ok()
+            .filter(|_| !lease.is_root());
         match found {
             None => Err((100, format!("lease {lease} is not there"))),
             Some(_) if *lease == put.key => invalid("is the key itself"),
             Some(entry) if entry.value.is_none() => invalid("is a directory"),
             Some(entry) if entry.lease.is_some() => invalid("hangs on a lease itself"),
             Some(entry) if entry.deadline.is_none() => invalid("has no ttl"),
-            Some(_) if self.find_lease_ref(&path(&put.key)).is_some() => {
+            Some(_) if self.find_lease_ref(&path_components(&put.key)).is_some() => {
                 invalid("cannot hold a key that is a lease itself")
             }
             Some(_) => Ok(()),
@@ -296,7 +303,7 @@ impl NaiveStore {
         let Some(lease) = &put.lease else {
             return (put.ttl.map(|ttl| self.now + 1000 * ttl), None);
         };
-        let lease = path(lease);
+        let lease = path_components(lease);
         let deadline = self.root.find(&lease).unwrap().deadline;
         let lease_ref = self.find_lease_ref(&lease).unwrap_or(LeaseRef {
             lease: Some(lease),
@@ -306,7 +313,7 @@ impl NaiveStore {
     }
 
     fn set(&mut self, put: &Put) -> Result<Event, ModelError> {
-        let path = path(&put.key);
+        let path = path_components(&put.key);
         if path.is_empty() {
             return Err((107, "/".to_owned()));
         }
@@ -346,13 +353,16 @@ impl NaiveStore {
     ) -> Event {
         let (deadline, lease) = self.deadline_and_lease(put);
         self.index += 1;
-        let mut entry = directory(self.index);
+        let mut entry = empty_directory(self.index);
         entry.value = (!put.dir).then_some(value);
         (entry.deadline, entry.lease) = (deadline, lease);
         let node = entry.event_node(&path);
         let name = path.last().unwrap().clone();
-        self.root.parent_of(&path, self.index).children.insert(name, entry);
-        self.root.renew(&path, deadline, false);
+        self.root
+            .get_or_create_parent(&path, self.index)
+            .children
+            .insert(name, entry);
+        self.root.update_lease_deadline(&path, deadline, false);
         let prev = old.map(|old| old.event_node(&path));
         Event {
             action,
@@ -365,21 +375,26 @@ impl NaiveStore {
     }
 
     fn update(&mut self, action: Action, put: &Put, condition: Option<&Condition>) -> Result<Event, ModelError> {
-        let path = path(&put.key);
+        let path = path_components(&put.key);
         if path.is_empty() {
             return Err((107, "/".to_owned()));
         }
         let old = self.root.find(&path)?.clone();
         match (condition, &old.value) {
             (Some(_), None) => return Err((102, join_path(&path))),
-            (Some(condition), Some(value)) => compare(condition, value, old.modified)?,
+            (Some(condition), Some(value)) => check_condition(condition, value, old.modified)?,
             (None, None) if !put.value.is_empty() => return Err((102, join_path(&path))),
             (None, _) => {}
         }
         let (deadline, lease) = self.deadline_and_lease(put);
         self.index += 1;
         let name = path.last().unwrap();
-        let entry = self.root.parent_of(&path, self.index).children.get_mut(name).unwrap();
+        let entry = self
+            .root
+            .get_or_create_parent(&path, self.index)
+            .children
+            .get_mut(name)
+            .unwrap();
         if let Some(value) = &mut entry.value {
             entry.modified = self.index;
             if !put.refresh {
@@ -391,7 +406,7 @@ impl NaiveStore {
             modified: self.index,
             ..entry.event_node(&path)
         };
-        self.root.renew(&path, deadline, false);
+        self.root.update_lease_deadline(&path, deadline, false);
         let prev = Some(old.event_node(&path));
         Ok(Event {
             action,
@@ -429,7 +444,7 @@ impl NaiveStore {
             };
             return Err((102, cause));
         };
-        compare(condition, value, old.modified)?;
+        check_condition(condition, value, old.modified)?;
         Ok(self.remove(Action::CompareAndDelete, path))
     }
 
@@ -437,14 +452,14 @@ impl NaiveStore {
         self.index += 1;
         let old = self
             .root
-            .parent_of(path, 0)
+            .get_or_create_parent(path, 0)
             .children
             .remove(path.last().unwrap())
             .unwrap();
         let (now, root) = (self.now, &mut self.root);
         old.walk(&mut path.to_vec(), &mut |path, gone| {
             let end = gone.deadline.map_or(now, |deadline| deadline.min(now));
-            root.renew(path, Some(end), true);
+            root.update_lease_deadline(path, Some(end), true);
         });
         let prev = old.event_node(path);
         let node = EventNode {
@@ -488,7 +503,7 @@ fn add_key_to_error(key: &Key, (code, cause): ModelError) -> ModelError {
     (code, format!("{key}: {cause}"))
 }
 
-fn compare(condition: &Condition, value: &Value, modified: u64) -> Result<(), ModelError> {
+fn check_condition(condition: &Condition, value: &Value, modified: u64) -> Result<(), ModelError> {
     let wanted = condition.prev_value.as_deref().unwrap_or_default();
     let value_wrong = !wanted.is_empty() && wanted != &value[..];
     let index_wrong = condition.prev_index != 0 && condition.prev_index != modified;
@@ -514,7 +529,7 @@ impl NaiveWatch {
     }
 
     fn matches(&self, event: &Event, existed: bool) -> bool {
-        let key = path(&event.node.key);
+        let key = path_components(&event.node.key);
         let removes = matches!(event.action, Action::Delete | Action::Expire) && event.node.dir;
         let own = key == self.path;
         let below = key.len() > self.path.len() && key.starts_with(&self.path);

@@ -11,24 +11,24 @@ use anyhow::{Context, ensure};
 use berth_harness::{Response, request_within, until};
 
 /// A human-readable description of the workload.
-pub(super) const DESCRIPTION: &str =
+pub(super) const WORKLOAD_DESCRIPTION: &str =
     "8 clients with 500 keys each, 200 writes and as many reads a second, 20 keys a second that live for 5 s";
 
-const CLIENTS: u64 = 8;
+const CLIENT_COUNT: u64 = 8;
 /// Keys per client.
-const KEYS: usize = 500;
+const KEYS_PER_CLIENT: usize = 500;
 /// The minimum interval between a client's writes.
 const WRITE_INTERVAL: Duration = Duration::from_millis(40);
 /// The interval between writes of TTL keys, and their TTL in seconds.
 const TTL_WRITE_INTERVAL: Duration = Duration::from_millis(50);
-const TTL: u64 = 5;
+const KEY_TTL_SECONDS: u64 = 5;
 /// The interval between writes of the watched key.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the final checks to succeed.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-const FORM: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
+const FORM_HEADERS: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
 /// The key that is watched.
 pub(super) const HEARTBEAT_KEY: &str = "/soak/beat";
 
@@ -65,7 +65,7 @@ impl Clients {
     }
 
     pub(super) fn start(self: &Arc<Self>) -> Vec<JoinHandle<()>> {
-        let writers = (0..CLIENTS).map(|client| {
+        let writers = (0..CLIENT_COUNT).map(|client| {
             let own = Arc::clone(self);
             std::thread::spawn(move || own.write_loop(client))
         });
@@ -83,7 +83,7 @@ impl Clients {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn lost(&self) -> u64 {
+    pub(super) fn lost_write_count(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }
 
@@ -103,7 +103,7 @@ impl Clients {
     fn send(&self, member: &mut usize, method: &str, target: &str, body: &str) -> Option<Response> {
         let address = self.members[*member % self.members.len()];
         self.requests.fetch_add(1, Ordering::Relaxed);
-        let response = request_within(address, method, target, &FORM, body.as_bytes(), REQUEST_TIMEOUT).ok();
+        let response = request_within(address, method, target, &FORM_HEADERS, body.as_bytes(), REQUEST_TIMEOUT).ok();
         let response = response.filter(|response| response.status < 500);
         if response.is_none() {
             self.no_response.fetch_add(1, Ordering::Relaxed);
@@ -112,12 +112,12 @@ impl Clients {
         response
     }
 
-    fn acknowledge(&self) {
+    fn count_acknowledged_write(&self) {
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Checks that a key has its last acknowledged value. Returns false if there was no response.
-    fn check(&self, member: &mut usize, key: &str, expected: Option<u64>) -> bool {
+    fn check_key_value(&self, member: &mut usize, key: &str, expected: Option<u64>) -> bool {
         let target = format!("/v2/keys{key}?quorum=true");
         let Some(response) = self.send(member, "GET", &target, "") else {
             return false;
@@ -136,14 +136,14 @@ impl Clients {
     }
 
     fn write_loop(&self, client: u64) {
-        let mut slots = vec![TrackedKey::default(); KEYS];
+        let mut slots = vec![TrackedKey::default(); KEYS_PER_CLIENT];
         let mut member = usize::try_from(client).unwrap_or(0);
         let mut next = Instant::now();
         let mut number = 0;
         while !self.stop.load(Ordering::Relaxed) {
             wait_for_tick(&mut next, WRITE_INTERVAL);
             number += 1;
-            let at = usize::try_from(number).unwrap_or(0) % KEYS;
+            let at = usize::try_from(number).unwrap_or(0) % KEYS_PER_CLIENT;
             let key = |slot: &TrackedKey| format!("/soak/{client}/{at}-{}", slot.generation);
             let slot = &mut slots[at];
             if slot.is_outcome_unknown {
@@ -155,7 +155,7 @@ impl Clients {
                 };
             }
             let key = key(slot);
-            if !self.check(&mut member, &key, slot.value) {
+            if !self.check_key_value(&mut member, &key, slot.value) {
                 continue;
             }
             let target = format!("/v2/keys{key}");
@@ -168,7 +168,7 @@ impl Clients {
             };
             match response {
                 Some(response) if response.status < 300 => {
-                    self.acknowledge();
+                    self.count_acknowledged_write();
                     slot.value = (!removed).then_some(number);
                 }
                 Some(response) => {
@@ -183,7 +183,7 @@ impl Clients {
         for (at, slot) in slots.iter().enumerate().filter(|(_, slot)| !slot.is_outcome_unknown) {
             let key = format!("/soak/{client}/{at}-{}", slot.generation);
             until("the final read of a key", SETTLE_TIMEOUT, || {
-                self.check(&mut member, &key, slot.value).then_some(())
+                self.check_key_value(&mut member, &key, slot.value).then_some(())
             });
         }
     }
@@ -194,9 +194,9 @@ impl Clients {
             wait_for_tick(&mut next, TTL_WRITE_INTERVAL);
             number += 1;
             let target = format!("/v2/keys/soak/ttl/{number}");
-            let response = self.send(&mut member, "PUT", &target, &format!("value=1&ttl={TTL}"));
+            let response = self.send(&mut member, "PUT", &target, &format!("value=1&ttl={KEY_TTL_SECONDS}"));
             if response.is_some_and(|response| response.status < 300) {
-                self.acknowledge();
+                self.count_acknowledged_write();
             }
         }
     }
@@ -207,7 +207,7 @@ impl Clients {
             wait_for_tick(&mut next, HEARTBEAT_INTERVAL);
             let response = self.send(&mut member, "PUT", &format!("/v2/keys{HEARTBEAT_KEY}"), "value=1");
             if response.is_some_and(|response| response.status < 300) {
-                self.acknowledge();
+                self.count_acknowledged_write();
             }
         }
     }

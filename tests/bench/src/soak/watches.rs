@@ -15,9 +15,9 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 use crate::soak::clients::HEARTBEAT_KEY;
 
 /// A human-readable description of the workload.
-pub(super) const DESCRIPTION: &str = "500 watches of a key that is written every second";
+pub(super) const WORKLOAD_DESCRIPTION: &str = "500 watches of a key that is written every second";
 
-const WATCHES: usize = 500;
+const WATCH_COUNT: usize = 500;
 /// A member that does not accept a watch within this timeout is skipped for a backoff period.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
 const MEMBER_BACKOFF: Duration = Duration::from_secs(5);
@@ -70,7 +70,7 @@ impl Watches {
         self.last.store(last, Ordering::Relaxed);
         until("the last event at all watches", SETTLE_TIMEOUT, || {
             let done = self.done.load(Ordering::Relaxed);
-            (done >= u64::try_from(WATCHES).unwrap_or(u64::MAX)).then_some(())
+            (done >= u64::try_from(WATCH_COUNT).unwrap_or(u64::MAX)).then_some(())
         });
         ensure!(self.events.load(Ordering::Relaxed) > 0, "no event was seen");
         Ok(())
@@ -79,7 +79,7 @@ impl Watches {
     /// Runs the watches until all have received the final event.
     fn watch_loop(&self) -> anyhow::Result<()> {
         let epoll = Epoll::new(EpollCreateFlags::empty())?;
-        let mut watches: Vec<Watch> = (0..WATCHES).map(|_| Watch::default()).collect();
+        let mut watches: Vec<Watch> = (0..WATCH_COUNT).map(|_| Watch::default()).collect();
         let mut backoff_until = vec![None; self.members.len()];
         let mut ready = vec![EpollEvent::empty(); 256];
         loop {
@@ -110,7 +110,7 @@ impl Watches {
             let last = self.last.load(Ordering::Relaxed);
             let done = watches.iter().filter(|watch| watch.last_index >= last).count();
             self.done.store(u64::try_from(done)?, Ordering::Relaxed);
-            if done == WATCHES {
+            if done == WATCH_COUNT {
                 return Ok(());
             }
         }

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use berth_etcd3::kv::{PutResponse, RangeRequest, RangeResponse};
 use berth_etcd3::watch::{WatchCreateRequest, WatchRequest, WatchResponse};
 use berth_etcd3::{Bytes, Message};
-use berth_grpc::{MessageReader, framed};
+use berth_grpc::{MessageReader, encode_framed_message};
 use futures_util::future::try_join_all;
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -17,13 +17,13 @@ use prost::DecodeError;
 use prost::bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType, skip_field};
 
-use super::put;
+use super::put_request;
 
 /// The number of watcher connections, watches per connection, and writes delivered to all of them.
-const WATCHERS: (usize, usize) = (100, 10);
-const WRITES: usize = 2_000;
+const WATCH_CONNS_AND_WATCHES_EACH: (usize, usize) = (100, 10);
+const WATCHED_KEY_WRITE_COUNT: usize = 2_000;
 /// Concurrent writes: to the watched key, and when filling the store.
-const WRITERS: usize = 16;
+const WRITER_COUNT: usize = 16;
 const POPULATE_CONCURRENCY: usize = 64;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
 /// The protobuf field number of `WatchResponse.events`.
@@ -50,12 +50,14 @@ impl Connection {
     }
 
     /// Writes keys with limited concurrency.
-    async fn write(&self, writes: usize, concurrency: usize, key: fn(usize) -> String) -> anyhow::Result<()> {
+    async fn put_keys(&self, writes: usize, concurrency: usize, key: fn(usize) -> String) -> anyhow::Result<()> {
         let writers = (0..concurrency).map(async |first| {
             let mut connection = self.clone();
             for number in (first..writes).step_by(concurrency) {
-                let mut response = connection.call("KV/Put", framed(&put(key(number)))).await?;
-                next::<PutResponse>(&mut response).await?;
+                let mut response = connection
+                    .call("KV/Put", encode_framed_message(&put_request(key(number))))
+                    .await?;
+                next_message::<PutResponse>(&mut response).await?;
                 // Read the response to its end, because dropping it earlier would cancel the call.
                 drop(response.next::<PutResponse>().await);
             }
@@ -72,7 +74,7 @@ pub(super) fn block_on<T>(load: impl Future<Output = anyhow::Result<T>>) -> anyh
     runtime.block_on(load)
 }
 
-async fn next<M: Message + Default>(messages: &mut MessageReader<Incoming>) -> anyhow::Result<M> {
+async fn next_message<M: Message + Default>(messages: &mut MessageReader<Incoming>) -> anyhow::Result<M> {
     let message = messages.next().await.map_err(anyhow::Error::msg)?;
     message.context("a call has failed")
 }
@@ -80,12 +82,12 @@ async fn next<M: Message + Default>(messages: &mut MessageReader<Incoming>) -> a
 pub(super) async fn populate_keys(address: SocketAddr, keys: usize) -> anyhow::Result<()> {
     let connection = Connection::connect(address).await?;
     connection
-        .write(keys, POPULATE_CONCURRENCY, |number| format!("/bench/{number:08}"))
+        .put_keys(keys, POPULATE_CONCURRENCY, |number| format!("/bench/{number:08}"))
         .await
 }
 
 /// Lists all keys and returns their count.
-pub(super) async fn list(address: SocketAddr) -> anyhow::Result<usize> {
+pub(super) async fn list_all_keys(address: SocketAddr) -> anyhow::Result<usize> {
     let all = RangeRequest {
         key: "\0".into(),
         range_end: "\0".into(),
@@ -93,13 +95,13 @@ pub(super) async fn list(address: SocketAddr) -> anyhow::Result<usize> {
     };
     let mut response = Connection::connect(address)
         .await?
-        .call("KV/Range", framed(&all))
+        .call("KV/Range", encode_framed_message(&all))
         .await?;
-    Ok(next::<RangeResponse>(&mut response).await?.kvs.len())
+    Ok(next_message::<RangeResponse>(&mut response).await?.kvs.len())
 }
 
 /// Events per second delivered to the watchers of one key, from the first write to the last event.
-pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
+pub(super) async fn measure_watch_fanout(address: SocketAddr) -> anyhow::Result<f64> {
     let create = WatchRequest {
         create_request: Some(WatchCreateRequest {
             key: "key".into(),
@@ -108,21 +110,26 @@ pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
         ..WatchRequest::default()
     };
     let mut readers = Vec::new();
-    for _ in 0..WATCHERS.0 {
+    for _ in 0..WATCH_CONNS_AND_WATCHES_EACH.0 {
         let mut connection = Connection::connect(address).await?;
         let mut responses = connection
-            .call("Watch/Watch", framed(&create).repeat(WATCHERS.1).into())
+            .call(
+                "Watch/Watch",
+                encode_framed_message(&create)
+                    .repeat(WATCH_CONNS_AND_WATCHES_EACH.1)
+                    .into(),
+            )
             .await?;
-        for _ in 0..WATCHERS.1 {
+        for _ in 0..WATCH_CONNS_AND_WATCHES_EACH.1 {
             ensure!(
-                next::<WatchResponse>(&mut responses).await?.created,
+                next_message::<WatchResponse>(&mut responses).await?.created,
                 "a watch was not created"
             );
         }
         readers.push(tokio::spawn(async move {
             let mut events = 0;
-            while events < WRITES * WATCHERS.1 {
-                events += next::<EventCount>(&mut responses).await?.0;
+            while events < WATCHED_KEY_WRITE_COUNT * WATCH_CONNS_AND_WATCHES_EACH.1 {
+                events += next_message::<EventCount>(&mut responses).await?.0;
             }
             anyhow::Ok(connection)
         }));
@@ -131,7 +138,9 @@ pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
     let writer = tokio::task::spawn_blocking(move || {
         block_on(async {
             let (writer, started) = (Connection::connect(address).await?, Instant::now());
-            writer.write(WRITES, WRITERS, |_| "key".to_owned()).await?;
+            writer
+                .put_keys(WATCHED_KEY_WRITE_COUNT, WRITER_COUNT, |_| "key".to_owned())
+                .await?;
             anyhow::Ok(started)
         })
     });
@@ -139,7 +148,10 @@ pub(super) async fn fan_out(address: SocketAddr) -> anyhow::Result<f64> {
     for read in tokio::time::timeout(LOAD_TIMEOUT, try_join_all(readers)).await?? {
         read?;
     }
-    Ok((WRITES * WATCHERS.0 * WATCHERS.1) as f64 / started.elapsed().as_secs_f64())
+    Ok(
+        (WATCHED_KEY_WRITE_COUNT * WATCH_CONNS_AND_WATCHES_EACH.0 * WATCH_CONNS_AND_WATCHES_EACH.1) as f64
+            / started.elapsed().as_secs_f64(),
+    )
 }
 
 /// A watch response whose events are counted without decoding, so that the client uses less CPU than the server.

@@ -1,6 +1,6 @@
 //! Tests the checker with hand-written histories and against brute force.
 
-use super::{Call, CallResult, Compare, NEVER, Op, RegisterValue, State, Verdict, check};
+use super::{Call, CallResult, Compare, NEVER_RETURNED, Op, RegisterState, RegisterValue, Verdict, check};
 use crate::prng::Prng;
 
 fn op(invoke: u64, returned_at: u64, call: Call, response: CallResult) -> Op {
@@ -12,7 +12,7 @@ fn op(invoke: u64, returned_at: u64, call: Call, response: CallResult) -> Op {
     }
 }
 
-fn done(modified: u64, prev: Option<(u64, u64)>) -> CallResult {
+fn successful_write(modified: u64, prev: Option<(u64, u64)>) -> CallResult {
     CallResult::Done {
         modified,
         prev: prev.map(register_value),
@@ -23,35 +23,35 @@ fn register_value((value, modified): (u64, u64)) -> RegisterValue {
     RegisterValue { value, modified }
 }
 
-fn found(value: u64, modified: u64) -> CallResult {
+fn successful_read(value: u64, modified: u64) -> CallResult {
     CallResult::Found(register_value((value, modified)))
 }
 
 #[test]
 fn detects_stale_read() {
     let writes = [
-        op(0, 1, Call::Set(7), done(1, None)),
-        op(2, 3, Call::Set(8), done(2, Some((7, 1)))),
+        op(0, 1, Call::Set(7), successful_write(1, None)),
+        op(2, 3, Call::Set(8), successful_write(2, Some((7, 1)))),
     ];
     let with = |read| check(&[writes[0], writes[1], read]);
-    assert_eq!(with(op(4, 5, Call::Read, found(8, 2))), Verdict::Linearizable);
-    assert_eq!(with(op(4, 5, Call::Read, found(7, 1))), Verdict::Violation);
-    assert_eq!(with(op(2, 5, Call::Read, found(7, 1))), Verdict::Linearizable);
-    assert_eq!(with(op(4, 5, Call::Read, found(8, 3))), Verdict::Violation);
+    assert_eq!(with(op(4, 5, Call::Read, successful_read(8, 2))), Verdict::Linearizable);
+    assert_eq!(with(op(4, 5, Call::Read, successful_read(7, 1))), Verdict::Violation);
+    assert_eq!(with(op(2, 5, Call::Read, successful_read(7, 1))), Verdict::Linearizable);
+    assert_eq!(with(op(4, 5, Call::Read, successful_read(8, 3))), Verdict::Violation);
     assert_eq!(with(op(4, 5, Call::Read, CallResult::Missing)), Verdict::Violation);
 }
 
 #[test]
 fn detects_lost_write_and_double_swap() {
-    let set = op(0, 1, Call::Set(7), done(1, None));
-    let lost = op(2, 3, Call::Create(8), done(2, None));
+    let set = op(0, 1, Call::Set(7), successful_write(1, None));
+    let lost = op(2, 3, Call::Create(8), successful_write(2, None));
     assert_eq!(check(&[set, lost]), Verdict::Violation);
     let swap = |value, modified| {
         let call = Call::Swap {
             value,
             prev: Compare::Value(7),
         };
-        op(2, 9, call, done(modified, Some((7, 1))))
+        op(2, 9, call, successful_write(modified, Some((7, 1))))
     };
     assert_eq!(check(&[set, swap(8, 2)]), Verdict::Linearizable);
     assert_eq!(check(&[set, swap(8, 2), swap(9, 3)]), Verdict::Violation);
@@ -59,20 +59,20 @@ fn detects_lost_write_and_double_swap() {
 
 #[test]
 fn an_operation_without_a_return_may_happen_late_or_never_but_not_undo_itself() {
-    let open = op(0, NEVER, Call::Set(7), done(3, None));
+    let open = op(0, NEVER_RETURNED, Call::Set(7), successful_write(3, None));
     let read = |at, response| op(at, at + 1, Call::Read, response);
     assert_eq!(check(&[open, read(5, CallResult::Missing)]), Verdict::Linearizable);
-    assert_eq!(check(&[open, read(5, found(7, 3))]), Verdict::Linearizable);
-    let late = [open, read(5, CallResult::Missing), read(8, found(7, 3))];
+    assert_eq!(check(&[open, read(5, successful_read(7, 3))]), Verdict::Linearizable);
+    let late = [open, read(5, CallResult::Missing), read(8, successful_read(7, 3))];
     assert_eq!(check(&late), Verdict::Linearizable);
-    let undone = [open, read(5, found(7, 3)), read(8, CallResult::Missing)];
+    let undone = [open, read(5, successful_read(7, 3)), read(8, CallResult::Missing)];
     assert_eq!(check(&undone), Verdict::Violation);
 }
 
 /// Checks linearizability by trying every order.
-fn brute_force(ops: &[Op], state: State, done: &mut Vec<bool>) -> bool {
+fn brute_force_is_linearizable(ops: &[Op], state: RegisterState, done: &mut Vec<bool>) -> bool {
     let open = |done: &[bool], at: usize| !done[at];
-    if (0..ops.len()).all(|at| done[at] || ops[at].returned_at == NEVER) {
+    if (0..ops.len()).all(|at| done[at] || ops[at].returned_at == NEVER_RETURNED) {
         return true;
     }
     for at in 0..ops.len() {
@@ -85,7 +85,7 @@ fn brute_force(ops: &[Op], state: State, done: &mut Vec<bool>) -> bool {
         }
         if let Some(next) = state.apply_operation(ops[at].call, ops[at].response) {
             done[at] = true;
-            let works = brute_force(ops, next, done);
+            let works = brute_force_is_linearizable(ops, next, done);
             done[at] = false;
             if works {
                 return true;
@@ -104,7 +104,7 @@ fn random_linearizable_history(prng: &mut Prng) -> Vec<Op> {
     let mut ops = Vec::new();
     for (value, moment) in moments.into_iter().enumerate() {
         let value = value as u64 + 1;
-        let compare = match prng.coin() {
+        let compare = match prng.flip_coin() {
             true => Compare::Value(prng.between(1, 7)),
             false => Compare::Index(prng.between(1, 4)),
         };
@@ -120,7 +120,7 @@ fn random_linearizable_history(prng: &mut Prng) -> Vec<Op> {
         let response = apply_call(call, &mut state, &mut index);
         let (invoke, returned_at) = (moment.saturating_sub(prng.below(15)), moment + prng.below(15));
         if prng.below(6) == 0 && call != Call::Read {
-            ops.push(op(invoke, NEVER, call, response));
+            ops.push(op(invoke, NEVER_RETURNED, call, response));
         } else {
             ops.push(op(invoke, returned_at, call, response));
         }
@@ -160,14 +160,14 @@ fn valid_histories_pass_and_verdicts_match_brute_force() {
         // Mutate the history: copy another operation's response, or shift one operation in time.
         let (a, b) = (prng.below(ops.len() as u64), prng.below(ops.len() as u64));
         let [a, b] = [a, b].map(|at| usize::try_from(at).expect("small"));
-        if prng.coin() {
+        if prng.flip_coin() {
             ops[a].response = ops[b].response;
         } else {
             let shift = prng.below(40);
             ops[a].invoke += shift;
             ops[a].returned_at = ops[a].returned_at.saturating_add(shift);
         }
-        let truth = brute_force(&ops, State::default(), &mut vec![false; ops.len()]);
+        let truth = brute_force_is_linearizable(&ops, RegisterState::default(), &mut vec![false; ops.len()]);
         let expected = if truth {
             Verdict::Linearizable
         } else {

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use super::PROFILE;
+use super::CARGO_PROFILE;
 use crate::cargo;
 
 /// A test binary and the working directory that cargo would run it in.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Program {
+pub(super) struct TestBinary {
     /// The test binary's name: for example `swarm` for a black-box suite, `berth-store` for a crate's unit
     /// tests, `berth-store/model` for its integration tests.
     pub(super) name: String,
@@ -20,7 +20,7 @@ pub(super) struct Program {
     pub(super) directory: PathBuf,
 }
 
-impl Program {
+impl TestBinary {
     /// Parses a test binary from a cargo JSON message; `None` for other messages.
     fn from_cargo_message(message: &Value) -> Option<Self> {
         if message["profile"]["test"] != true {
@@ -73,7 +73,7 @@ impl Program {
 
 #[derive(Debug)]
 pub(super) struct Test {
-    pub(super) program: Arc<Program>,
+    pub(super) program: Arc<TestBinary>,
     pub(super) name: String,
 }
 
@@ -100,13 +100,13 @@ impl Test {
 
 /// Builds and lists all tests of the workspace. Every selection builds the same binaries, so that build
 /// artifacts are reused.
-pub(super) fn build(denies_warnings: bool) -> anyhow::Result<Vec<Test>> {
-    let messages = cargo::run_build_with_lints(&["test", "--workspace", "--no-run", "--profile", PROFILE])?;
+pub(super) fn build_and_list_tests(denies_warnings: bool) -> anyhow::Result<Vec<Test>> {
+    let messages = cargo::run_build_with_lints(&["test", "--workspace", "--no-run", "--profile", CARGO_PROFILE])?;
     // Cargo replays cached warnings, so this also covers crates that were not recompiled.
     let has_warnings = messages.iter().any(|message| message["message"]["level"] == "warning");
     ensure!(!(denies_warnings && has_warnings), "rustc or clippy has warnings");
     let mut tests = Vec::new();
-    for program in messages.iter().filter_map(Program::from_cargo_message) {
+    for program in messages.iter().filter_map(TestBinary::from_cargo_message) {
         tests.extend(program.list().context("cannot list tests")?);
     }
     tests.sort_by_cached_key(Test::full_name);
@@ -117,7 +117,7 @@ pub(super) fn build(denies_warnings: bool) -> anyhow::Result<Vec<Test>> {
 mod tests {
     use serde_json::json;
 
-    use super::Program;
+    use super::TestBinary;
 
     #[test]
     fn programs_are_named_after_package_and_target() {
@@ -129,7 +129,7 @@ mod tests {
                 "profile": {"test": test},
                 "executable": "/here/x",
             });
-            Program::from_cargo_message(&message).map(|program| program.name)
+            TestBinary::from_cargo_message(&message).map(|program| program.name)
         };
         let store = "store#berth-store@0.1.0";
         assert_eq!(name(store, "lib", true).as_deref(), Some("berth-store"));

@@ -7,12 +7,12 @@ use std::time::Instant;
 use anyhow::Context;
 
 #[derive(Debug)]
-pub(super) struct Load {
+pub(super) struct CpuLoadAverage {
     average: f32,
     sampled: Instant,
 }
 
-impl Load {
+impl CpuLoadAverage {
     pub(super) fn new() -> Self {
         Self {
             average: 0.0,

@@ -9,10 +9,10 @@ const SKIP_PREFIX: &str = "skipped: ";
 /// How many of the slowest tests are listed.
 const SLOWEST_TESTS_SHOWN: usize = 20;
 /// Number of trailing output lines shown for a failed test.
-const MAX_LINES: usize = 150;
+const FAILURE_OUTPUT_LINES: usize = 150;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum TestOutcome {
     Passed,
     /// The test was skipped, for this reason.
     Skipped(String),
@@ -20,7 +20,7 @@ pub(super) enum Outcome {
     Failed(String),
 }
 
-impl Outcome {
+impl TestOutcome {
     pub(super) fn from_output(succeeded: bool, output: String) -> Self {
         if !succeeded {
             return Self::Failed(output);
@@ -42,17 +42,17 @@ impl Outcome {
 #[derive(Debug)]
 pub(super) struct TestResult {
     pub(super) name: String,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: TestOutcome,
     pub(super) time: Duration,
     pub(super) cpu: Duration,
 }
 
 impl TestResult {
-    fn line(&self) -> String {
+    fn format_status_line(&self) -> String {
         let result = match self.outcome {
-            Outcome::Passed => "ok",
-            Outcome::Skipped(_) => "skipped",
-            Outcome::Failed(_) => "FAILED",
+            TestOutcome::Passed => "ok",
+            TestOutcome::Skipped(_) => "skipped",
+            TestOutcome::Failed(_) => "FAILED",
         };
         let (time, cpu) = (self.time.as_secs_f32(), self.cpu.as_secs_f32());
         format!("{result:<7} {time:>6.1} s {cpu:>6.1} s CPU  {}", self.name)
@@ -60,11 +60,11 @@ impl TestResult {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Report(Vec<TestResult>);
+pub(super) struct TestRunReport(Vec<TestResult>);
 
-impl Report {
+impl TestRunReport {
     pub(super) fn add(&mut self, test: TestResult) {
-        println!("{}", test.line());
+        println!("{}", test.format_status_line());
         self.0.push(test);
     }
 
@@ -73,21 +73,21 @@ impl Report {
         self.0.sort_by_key(|test| std::cmp::Reverse(test.time));
         println!("\n== the slowest tests");
         for test in self.0.iter().take(SLOWEST_TESTS_SHOWN) {
-            println!("{}", test.line());
+            println!("{}", test.format_status_line());
         }
         println!();
         let (mut failed, mut skipped) = (0, 0);
         for test in &self.0 {
-            if let Outcome::Skipped(reason) = &test.outcome {
+            if let TestOutcome::Skipped(reason) = &test.outcome {
                 skipped += 1;
                 println!("== skipped {}: {reason}", test.name);
             }
         }
         for test in &self.0 {
-            if let Outcome::Failed(output) = &test.outcome {
+            if let TestOutcome::Failed(output) = &test.outcome {
                 failed += 1;
                 let lines: Vec<&str> = output.lines().collect();
-                let last = &lines[lines.len().saturating_sub(MAX_LINES)..];
+                let last = &lines[lines.len().saturating_sub(FAILURE_OUTPUT_LINES)..];
                 println!("\n== FAILED {}\n{}", test.name, last.join("\n"));
             }
         }
@@ -110,21 +110,24 @@ impl Report {
 
 #[cfg(test)]
 mod tests {
-    use super::Outcome;
+    use super::TestOutcome;
 
     #[test]
     fn only_a_test_that_ran_has_passed() {
         let result = "test result: ok. 1 passed; 0 failed; 0 ignored";
         let skipped = format!("running 1 test\nskipped: no etcd\n{result}");
-        assert_eq!(Outcome::from_output(true, result.to_owned()), Outcome::Passed);
+        assert_eq!(TestOutcome::from_output(true, result.to_owned()), TestOutcome::Passed);
         assert_eq!(
-            Outcome::from_output(true, skipped.clone()),
-            Outcome::Skipped("no etcd".to_owned())
+            TestOutcome::from_output(true, skipped.clone()),
+            TestOutcome::Skipped("no etcd".to_owned())
         );
-        let ignored = Outcome::from_output(true, "test result: ok. 0 passed; 0 failed; 1 ignored".to_owned());
-        assert!(matches!(ignored, Outcome::Skipped(_)));
+        let ignored = TestOutcome::from_output(true, "test result: ok. 0 passed; 0 failed; 1 ignored".to_owned());
+        assert!(matches!(ignored, TestOutcome::Skipped(_)));
         for (succeeded, output) in [(false, skipped), (true, "running 1 test".to_owned())] {
-            assert!(matches!(Outcome::from_output(succeeded, output), Outcome::Failed(_)));
+            assert!(matches!(
+                TestOutcome::from_output(succeeded, output),
+                TestOutcome::Failed(_)
+            ));
         }
     }
 }

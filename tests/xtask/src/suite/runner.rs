@@ -15,10 +15,10 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
 use super::catalog::Test;
-use super::load::Load;
-use super::report::{Outcome, Report, TestResult};
+use super::load::CpuLoadAverage;
+use super::report::{TestOutcome, TestResult, TestRunReport};
 use super::sandbox;
-use super::schedule::{self, Group, Queue};
+use super::schedule::{self, SchedulingGroup, TestQueue};
 
 /// A test that runs longer than this is considered hung and is killed.
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -37,7 +37,7 @@ const TEST_ONLY_ENV_VARS: [(&str, &str); 3] = [
 const STAND_IN_BINARY: &str = "/bin/busybox";
 /// A file that exists if Python's standard library still includes `distutils`; later versions only have the
 /// copy in setuptools.
-const DISTUTILS: &str = "/usr/lib/python3.11/distutils/spawn.py";
+const STDLIB_DISTUTILS_FILE: &str = "/usr/lib/python3.11/distutils/spawn.py";
 /// The nice value of heavy tests: a third of the normal CPU share. With less, they could time out on a busy machine.
 const HEAVY_NICENESS: i32 = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -58,7 +58,7 @@ pub(super) struct RunContext {
 #[derive(Debug)]
 struct RunningTest {
     name: String,
-    group: Group,
+    group: SchedulingGroup,
     log: PathBuf,
     started: Instant,
 }
@@ -79,7 +79,7 @@ pub(super) fn run_setup_steps(steps: &[Test]) -> anyhow::Result<()> {
 }
 
 /// Runs all tests; returns the processes that they left behind, which are killed.
-pub(super) fn run(tests: Vec<Test>, shared: &RunContext, report: &mut Report) -> anyhow::Result<Vec<String>> {
+pub(super) fn run(tests: Vec<Test>, shared: &RunContext, report: &mut TestRunReport) -> anyhow::Result<Vec<String>> {
     // Become a subreaper, so that orphaned processes are reparented to the runner.
     nix::sys::prctl::set_child_subreaper(true)?;
     let timeout = if crate::is_full_run() {
@@ -87,20 +87,20 @@ pub(super) fn run(tests: Vec<Test>, shared: &RunContext, report: &mut Report) ->
     } else {
         TIMEOUT
     };
-    let mut queue = Queue::new(tests, thread::available_parallelism()?.get());
-    let mut load = Load::new();
+    let mut queue = TestQueue::new(tests, thread::available_parallelism()?.get());
+    let mut load = CpuLoadAverage::new();
     let mut running: BTreeMap<Pid, RunningTest> = BTreeMap::new();
     while !(queue.is_empty() && running.is_empty()) {
-        let ages: Vec<(Group, Duration)> = running
+        let ages: Vec<(SchedulingGroup, Duration)> = running
             .values()
             .map(|test| (test.group, test.started.elapsed()))
             .collect();
         if let Some((test, group)) = queue.next(&ages, load.sample()?) {
-            let (pid, test) = start(&test, group, shared)?;
+            let (pid, test) = spawn_test(&test, group, shared)?;
             running.insert(pid, test);
             continue;
         }
-        let Some((pid, succeeded, cpu)) = reap()? else {
+        let Some((pid, succeeded, cpu)) = reap_exited_child()? else {
             for (pid, test) in running.iter().filter(|(_, test)| test.started.elapsed() > timeout) {
                 println!("== {} timed out, killing it", test.name);
                 kill(*pid, Signal::SIGKILL)?;
@@ -112,7 +112,7 @@ pub(super) fn run(tests: Vec<Test>, shared: &RunContext, report: &mut Report) ->
             let output = String::from_utf8_lossy(&fs::read(&test.log)?).into_owned();
             report.add(TestResult {
                 name: test.name,
-                outcome: Outcome::from_output(succeeded, output),
+                outcome: TestOutcome::from_output(succeeded, output),
                 time: test.started.elapsed(),
                 cpu,
             });
@@ -121,7 +121,7 @@ pub(super) fn run(tests: Vec<Test>, shared: &RunContext, report: &mut Report) ->
     kill_orphans()
 }
 
-fn start(test: &Test, group: Group, shared: &RunContext) -> anyhow::Result<(Pid, RunningTest)> {
+fn spawn_test(test: &Test, group: SchedulingGroup, shared: &RunContext) -> anyhow::Result<(Pid, RunningTest)> {
     let name = test.full_name();
     let log = shared
         .logs
@@ -142,7 +142,7 @@ fn start(test: &Test, group: Group, shared: &RunContext) -> anyhow::Result<(Pid,
         command.envs([("GOGC", "400"), ("GOMAXPROCS", "1")]);
         // Use Python's own `distutils`; otherwise docker-compose spends a third of its startup time importing
         // setuptools.
-        if Path::new(DISTUTILS).exists() {
+        if Path::new(STDLIB_DISTUTILS_FILE).exists() {
             command.env("SETUPTOOLS_USE_DISTUTILS", "stdlib");
         }
     }
@@ -150,10 +150,10 @@ fn start(test: &Test, group: Group, shared: &RunContext) -> anyhow::Result<(Pid,
     let child = if schedule::is_in_section("pure", test) {
         command.env_remove("TMPDIR").spawn().map_err(Into::into)
     } else {
-        sandbox::spawn(&mut command)
+        sandbox::spawn_isolated(&mut command)
     };
     let child = child.with_context(|| format!("cannot start {name}"))?;
-    if group == Group::Heavy {
+    if group == SchedulingGroup::Heavy {
         // Lower a heavy test's priority, so that it uses the CPU time that other tests leave idle.
         rustix::process::setpriority_process(Some(rustix::process::Pid::from_child(&child)), HEAVY_NICENESS)?;
     }
@@ -167,7 +167,7 @@ fn start(test: &Test, group: Group, shared: &RunContext) -> anyhow::Result<(Pid,
 }
 
 /// Reaps one exited child. Returns its PID, whether it succeeded, and its CPU time including waited-for descendants.
-fn reap() -> anyhow::Result<Option<(Pid, bool, Duration)>> {
+fn reap_exited_child() -> anyhow::Result<Option<(Pid, bool, Duration)>> {
     let cpu = || -> anyhow::Result<Duration> {
         let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;
         let micros = (usage.user_time() + usage.system_time()).num_microseconds();
@@ -187,8 +187,8 @@ fn kill_orphans() -> anyhow::Result<Vec<String>> {
     let started = Instant::now();
     let mut killed = BTreeMap::new();
     while started.elapsed() < 2 * EXIT_TIMEOUT {
-        while reap()?.is_some() {}
-        let children = children()?;
+        while reap_exited_child()?.is_some() {}
+        let children = child_pids()?;
         if children.is_empty() {
             break;
         }
@@ -204,7 +204,7 @@ fn kill_orphans() -> anyhow::Result<Vec<String>> {
     Ok(killed.into_values().collect())
 }
 
-fn children() -> anyhow::Result<Vec<Pid>> {
+fn child_pids() -> anyhow::Result<Vec<Pid>> {
     let parent = format!("PPid:\t{}", std::process::id());
     let child = |entry: fs::DirEntry| {
         let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?);

@@ -14,8 +14,8 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use crate::servers;
 
-const NONE: Option<&str> = None;
-const CGROUPS: &str = "/sys/fs/cgroup";
+const NO_MOUNT_ARG: Option<&str> = None;
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 /// The directory where `ip netns` keeps named network namespaces.
 const NETNS_DIR: &str = "/run/netns";
 /// The mount point of each test's empty tmpfs. The directory exists on every Debian system, and no program in
@@ -46,7 +46,13 @@ fn run_in_new_namespaces<T: Send>(
 ) -> anyhow::Result<T> {
     let inside = || {
         unshare(CloneFlags::CLONE_NEWNS | extra_flags).context("cannot create namespaces")?;
-        mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
+        mount(
+            NO_MOUNT_ARG,
+            "/",
+            NO_MOUNT_ARG,
+            MsFlags::MS_REC | MsFlags::MS_PRIVATE,
+            NO_MOUNT_ARG,
+        )?;
         work()
     };
     thread::scope(|scope| scope.spawn(inside).join()).map_err(|_| anyhow!("the runner panicked"))?
@@ -61,22 +67,34 @@ pub(super) fn with_server_packages_mounted<T: Send>(
     fs::create_dir_all(NETNS_DIR)?;
     fs::create_dir_all(TMPFS_DIR)?;
     run_in_new_namespaces(CloneFlags::empty(), || {
-        servers::overlay(dir)?;
+        servers::overlay_on_usr(dir)?;
         work()
     })
 }
 
 /// Starts a command in new mount and network namespaces; loopback is its only interface.
-pub(super) fn spawn(command: &mut Command) -> anyhow::Result<Child> {
+pub(super) fn spawn_isolated(command: &mut Command) -> anyhow::Result<Child> {
     run_in_new_namespaces(CloneFlags::CLONE_NEWNET, || {
         // Remount sysfs, which shows the interfaces of the namespace that mounted it, and move the cgroup
         // mounts over to the new one.
-        mount(Some(CGROUPS), NETNS_DIR, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)?;
+        mount(
+            Some(CGROUP_ROOT),
+            NETNS_DIR,
+            NO_MOUNT_ARG,
+            MsFlags::MS_BIND | MsFlags::MS_REC,
+            NO_MOUNT_ARG,
+        )?;
         nix::mount::umount2("/sys", nix::mount::MntFlags::MNT_DETACH)?;
-        mount(Some("sysfs"), "/sys", Some("sysfs"), MsFlags::empty(), NONE)?;
-        mount(Some(NETNS_DIR), CGROUPS, NONE, MsFlags::MS_MOVE, NONE)?;
+        mount(Some("sysfs"), "/sys", Some("sysfs"), MsFlags::empty(), NO_MOUNT_ARG)?;
+        mount(
+            Some(NETNS_DIR),
+            CGROUP_ROOT,
+            NO_MOUNT_ARG,
+            MsFlags::MS_MOVE,
+            NO_MOUNT_ARG,
+        )?;
         for directory in [NETNS_DIR, TMPFS_DIR] {
-            mount(Some("tmpfs"), directory, Some("tmpfs"), MsFlags::empty(), NONE)?;
+            mount(Some("tmpfs"), directory, Some("tmpfs"), MsFlags::empty(), NO_MOUNT_ARG)?;
         }
         let mut ip = Command::new("/sbin/ip")
             .args(["-batch", "-"])

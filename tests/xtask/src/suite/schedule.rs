@@ -8,7 +8,7 @@ use anyhow::ensure;
 
 use super::catalog::Test;
 
-const RULES: &str = include_str!("../../../schedule.txt");
+const SCHEDULE_FILE_TEXT: &str = include_str!("../../../schedule.txt");
 
 /// New tests start while the runnable threads per CPU are below this: enough to keep the CPUs busy, few
 /// enough to meet timeouts.
@@ -16,11 +16,11 @@ const TARGET_LOAD: f32 = 3.5;
 /// Maximum number of concurrent tests per CPU, however idle the machine is.
 const MAX_TESTS_PER_CPU: usize = 12;
 /// A test younger than this does not show in the load yet, so it counts as one busy thread.
-const WARM_UP: Duration = Duration::from_millis(500);
+const TEST_WARM_UP_TIME: Duration = Duration::from_millis(500);
 
 /// A test's scheduling group, based on its CPU needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Group {
+pub(super) enum SchedulingGroup {
     /// Tests that mostly wait for other processes.
     Waiting,
     /// CPU-bound tests. One runs per CPU, at low priority.
@@ -33,9 +33,9 @@ pub(super) enum Group {
 }
 
 /// The test name prefixes in each `[section]` of the schedule, with their line numbers.
-static SECTIONS: LazyLock<BTreeMap<&str, Vec<(usize, &str)>>> = LazyLock::new(|| {
+static SCHEDULE_SECTIONS: LazyLock<BTreeMap<&str, Vec<(usize, &str)>>> = LazyLock::new(|| {
     let (mut sections, mut current) = (BTreeMap::<_, Vec<_>>::new(), "");
-    for (number, line) in RULES.lines().enumerate() {
+    for (number, line) in SCHEDULE_FILE_TEXT.lines().enumerate() {
         if let Some(title) = line.strip_prefix('[') {
             current = title.trim_end_matches(']');
         } else if !line.is_empty() && !line.starts_with('#') {
@@ -48,7 +48,7 @@ static SECTIONS: LazyLock<BTreeMap<&str, Vec<(usize, &str)>>> = LazyLock::new(||
 /// The line number of the first prefix in a section that matches the test.
 fn line_in_section(name: &str, test: &Test) -> Option<usize> {
     let full_name = test.full_name();
-    SECTIONS[name]
+    SCHEDULE_SECTIONS[name]
         .iter()
         .find(|(_, prefix)| full_name.starts_with(prefix))
         .map(|(line, _)| *line)
@@ -62,7 +62,7 @@ pub(super) fn is_in_section(section: &str, test: &Test) -> bool {
 /// Fails if a schedule rule matches no test, which indicates a renamed test.
 pub(super) fn check_rules(tests: &[Test]) -> anyhow::Result<()> {
     let names: Vec<String> = tests.iter().map(Test::full_name).collect();
-    for (line, prefix) in SECTIONS.values().flatten() {
+    for (line, prefix) in SCHEDULE_SECTIONS.values().flatten() {
         let is_used = names.iter().any(|name| name.starts_with(prefix));
         ensure!(is_used, "tests/schedule.txt:{}: no test begins with {prefix}", line + 1);
     }
@@ -71,24 +71,24 @@ pub(super) fn check_rules(tests: &[Test]) -> anyhow::Result<()> {
 
 /// The pending tests, in reverse start order.
 #[derive(Debug)]
-pub(super) struct Queue {
-    tests: Vec<(Test, Group)>,
+pub(super) struct TestQueue {
+    tests: Vec<(Test, SchedulingGroup)>,
     processors: usize,
 }
 
-impl Queue {
+impl TestQueue {
     pub(super) fn new(tests: Vec<Test>, processors: usize) -> Self {
         let groups = [
-            ("alone", Group::Alone),
-            ("heavy", Group::Heavy),
-            ("election", Group::Election),
-            ("waiting", Group::Waiting),
+            ("alone", SchedulingGroup::Alone),
+            ("heavy", SchedulingGroup::Heavy),
+            ("election", SchedulingGroup::Election),
+            ("waiting", SchedulingGroup::Waiting),
         ];
         let rank = |test: &Test| {
             let mut found = groups
                 .iter()
                 .filter_map(|(name, group)| Some((line_in_section(name, test)?, *group)));
-            found.next().unwrap_or((usize::MAX, Group::Waiting))
+            found.next().unwrap_or((usize::MAX, SchedulingGroup::Waiting))
         };
         let mut ranked: Vec<_> = tests.into_iter().map(|test| (rank(&test), test)).collect();
         ranked.sort_by_key(|((line, _), _)| *line);
@@ -104,13 +104,17 @@ impl Queue {
     }
 
     /// Picks the next test to start, given the groups and ages of the running tests and the machine's load.
-    pub(super) fn next(&mut self, running: &[(Group, Duration)], load: f32) -> Option<(Test, Group)> {
-        let count = |kind: Group| running.iter().filter(|(group, _)| *group == kind).count();
-        if count(Group::Alone) > 0 {
+    pub(super) fn next(
+        &mut self,
+        running: &[(SchedulingGroup, Duration)],
+        load: f32,
+    ) -> Option<(Test, SchedulingGroup)> {
+        let count = |kind: SchedulingGroup| running.iter().filter(|(group, _)| *group == kind).count();
+        if count(SchedulingGroup::Alone) > 0 {
             return None;
         }
-        let (heavy, election) = (count(Group::Heavy), count(Group::Election));
-        let warming_up = running.iter().filter(|(_, age)| *age < WARM_UP).count();
+        let (heavy, election) = (count(SchedulingGroup::Heavy), count(SchedulingGroup::Election));
+        let warming_up = running.iter().filter(|(_, age)| *age < TEST_WARM_UP_TIME).count();
         // Do not count heavy tests in the load: they run at low priority.
         let has_capacity = (load + warming_up as f32 - heavy as f32) < TARGET_LOAD * self.processors as f32;
         // Always allow a minimum number of tests, because unrelated programs may keep the load high.
@@ -120,16 +124,16 @@ impl Queue {
             return None;
         }
         // Election tests use the CPU in bursts, so run a few other tests alongside them to fill the gaps.
-        let has_gaps = election > 0 && count(Group::Waiting) < self.processors;
+        let has_gaps = election > 0 && count(SchedulingGroup::Waiting) < self.processors;
         let filler = self
             .tests
             .iter()
-            .rposition(|(_, group)| has_gaps && *group == Group::Waiting);
+            .rposition(|(_, group)| has_gaps && *group == SchedulingGroup::Waiting);
         let next = self.tests.iter().rposition(|(_, group)| match group {
-            Group::Waiting => true,
-            Group::Alone => running.is_empty(),
-            Group::Heavy => election == 0 && heavy < self.processors,
-            Group::Election => heavy == 0,
+            SchedulingGroup::Waiting => true,
+            SchedulingGroup::Alone => running.is_empty(),
+            SchedulingGroup::Heavy => election == 0 && heavy < self.processors,
+            SchedulingGroup::Election => heavy == 0,
         })?;
         Some(self.tests.remove(filler.unwrap_or(next)))
     }
@@ -140,23 +144,23 @@ mod tests {
     use std::path::PathBuf;
     use std::sync::Arc;
 
-    use super::super::catalog::Program;
+    use super::super::catalog::TestBinary;
     use super::*;
 
-    fn queue(programs: &[&str]) -> Queue {
+    fn queue_for_binaries(programs: &[&str]) -> TestQueue {
         let test = |name: &&str| Test {
-            program: Arc::new(Program {
+            program: Arc::new(TestBinary {
                 name: (*name).to_owned(),
                 path: PathBuf::new(),
                 directory: PathBuf::new(),
             }),
             name: "test".to_owned(),
         };
-        Queue::new(programs.iter().map(test).collect(), 2)
+        TestQueue::new(programs.iter().map(test).collect(), 2)
     }
 
-    fn next(queue: &mut Queue, running: &[Group], load: f32) -> Option<Group> {
-        let running: Vec<_> = running.iter().map(|group| (*group, WARM_UP)).collect();
+    fn next(queue: &mut TestQueue, running: &[SchedulingGroup], load: f32) -> Option<SchedulingGroup> {
+        let running: Vec<_> = running.iter().map(|group| (*group, TEST_WARM_UP_TIME)).collect();
         queue.next(&running, load).map(|(_, group)| group)
     }
 
@@ -164,33 +168,62 @@ mod tests {
     fn election_tests_never_run_beside_heavy_ones() {
         let programs = ["berth-sim/seeds", "cluster"];
         assert_eq!(
-            next(&mut queue(&programs), &[Group::Election], 0.0),
-            Some(Group::Election)
+            next(&mut queue_for_binaries(&programs), &[SchedulingGroup::Election], 0.0),
+            Some(SchedulingGroup::Election)
         );
-        assert_eq!(next(&mut queue(&programs), &[Group::Heavy], 0.0), Some(Group::Heavy));
-        assert_eq!(next(&mut queue(&programs[..1]), &[Group::Election], 0.0), None);
-        assert_eq!(next(&mut queue(&programs), &[Group::Heavy; 2], 0.0), None);
+        assert_eq!(
+            next(&mut queue_for_binaries(&programs), &[SchedulingGroup::Heavy], 0.0),
+            Some(SchedulingGroup::Heavy)
+        );
+        assert_eq!(
+            next(
+                &mut queue_for_binaries(&programs[..1]),
+                &[SchedulingGroup::Election],
+                0.0
+            ),
+            None
+        );
+        assert_eq!(
+            next(&mut queue_for_binaries(&programs), &[SchedulingGroup::Heavy; 2], 0.0),
+            None
+        );
     }
 
     #[test]
     fn a_few_waiting_tests_run_beside_election_tests() {
-        let next = |running: &[Group]| next(&mut queue(&["cli", "cluster"]), running, 0.0);
-        assert_eq!(next(&[Group::Election, Group::Waiting]), Some(Group::Waiting));
+        let next = |running: &[SchedulingGroup]| next(&mut queue_for_binaries(&["cli", "cluster"]), running, 0.0);
         assert_eq!(
-            next(&[Group::Election, Group::Waiting, Group::Waiting]),
-            Some(Group::Election)
+            next(&[SchedulingGroup::Election, SchedulingGroup::Waiting]),
+            Some(SchedulingGroup::Waiting)
+        );
+        assert_eq!(
+            next(&[
+                SchedulingGroup::Election,
+                SchedulingGroup::Waiting,
+                SchedulingGroup::Waiting
+            ]),
+            Some(SchedulingGroup::Election)
         );
     }
 
     #[test]
     fn nothing_starts_beside_a_test_that_runs_alone() {
-        assert_eq!(next(&mut queue(&["cli"]), &[Group::Alone], 0.0), None);
+        assert_eq!(
+            next(&mut queue_for_binaries(&["cli"]), &[SchedulingGroup::Alone], 0.0),
+            None
+        );
     }
 
     #[test]
     fn a_busy_machine_gets_fewer_tests_but_never_none() {
-        let starts =
-            |running: usize, load: f32| next(&mut queue(&["cli"]), &vec![Group::Waiting; running], load).is_some();
+        let starts = |running: usize, load: f32| {
+            next(
+                &mut queue_for_binaries(&["cli"]),
+                &vec![SchedulingGroup::Waiting; running],
+                load,
+            )
+            .is_some()
+        };
         assert!(starts(23, 1.0) && !starts(24, 1.0));
         assert!(starts(2, 50.0) && !starts(3, 50.0));
     }

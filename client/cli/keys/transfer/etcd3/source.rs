@@ -86,7 +86,7 @@ impl SourceEtcd {
     }
 
     /// Fetches the source's cluster ID and current revision.
-    pub(super) async fn header(&self) -> anyhow::Result<ResponseHeader> {
+    pub(super) async fn fetch_response_header(&self) -> anyhow::Result<ResponseHeader> {
         let response = self.call::<RangeResponse>("kv/range", &probe_request()).await;
         let hint = match &response {
             Err(V3Error::Status { message, .. }) if message.ends_with("user name is empty") => " without --etcd-user",

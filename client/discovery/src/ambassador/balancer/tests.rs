@@ -4,13 +4,13 @@ use serde_json::json;
 
 use super::*;
 
-fn services(endpoints: &[(&str, &str)]) -> SharedServices {
-    let services = SharedServices::new("/services");
+fn cache_with_endpoints(endpoints: &[(&str, &str)]) -> SharedServiceCache {
+    let services = SharedServiceCache::new("/services");
     register(&services, endpoints);
     services
 }
 
-fn register(services: &SharedServices, endpoints: &[(&str, &str)]) {
+fn register(services: &SharedServiceCache, endpoints: &[(&str, &str)]) {
     let nodes: Vec<_> = endpoints
         .iter()
         .map(|(key, address)| json!({"key": format!("/services/db/{key}"), "value": address}))
@@ -18,11 +18,11 @@ fn register(services: &SharedServices, endpoints: &[(&str, &str)]) {
     let directory = json!({"key": "/services", "dir": true, "nodes": [
         {"key": "/services/db", "dir": true, "nodes": nodes},
     ]});
-    services.replace(Some(&serde_json::from_value(directory).expect("a node")));
+    services.replace_from_listing(Some(&serde_json::from_value(directory).expect("a node")));
 }
 
-fn balancer(services: &SharedServices, port: PortRule) -> Balancer {
-    let target = Target {
+fn test_balancer(services: &SharedServiceCache, port: PortRule) -> Balancer {
+    let target = TargetService {
         service: "DB".to_owned(),
         port,
         protocol: "tcp",
@@ -43,7 +43,7 @@ const TWO_INSTANCES: [(&str, &str); 3] = [
 
 #[test]
 fn picks_instance_with_fewest_connections() {
-    let balancer = balancer(&services(&TWO_INSTANCES), PortRule::Exactly(80));
+    let balancer = test_balancer(&cache_with_endpoints(&TWO_INSTANCES), PortRule::Exactly(80));
     let (first, one) = pick_instance(&balancer);
     let (second, other) = pick_instance(&balancer);
     assert_eq!((first.as_str(), second.as_str()), ("10.0.0.1:80", "a.example.:8000"));
@@ -70,14 +70,14 @@ fn record_result(balancer: &Balancer, name: &str, succeeded: bool) {
 
 #[test]
 fn port_rule_matches_container_port() {
-    let services = services(&[("80-tcp", "10.0.0.1:8000"), ("443-tcp", "10.0.0.1:8443")]);
+    let services = cache_with_endpoints(&[("80-tcp", "10.0.0.1:8000"), ("443-tcp", "10.0.0.1:8443")]);
     for (port, expected) in [
         (PortRule::Exactly(443), Some("10.0.0.1:8443")),
         (PortRule::Exactly(8443), None),
         (PortRule::Preferred(443), Some("10.0.0.1:8443")),
         (PortRule::Preferred(0), Some("10.0.0.1:8000")),
     ] {
-        let found = balancer(&services, port).pick(&BTreeSet::new());
+        let found = test_balancer(&services, port).pick(&BTreeSet::new());
         assert_eq!(found.map(|lease| lease.address().to_string()).as_deref(), expected);
     }
 }
@@ -85,8 +85,8 @@ fn port_rule_matches_container_port() {
 #[test]
 fn deregistered_instance_is_drained_only_if_another_exists() {
     let (at_once, later) = (Duration::ZERO, Duration::from_secs(1000));
-    let services = services(&TWO_INSTANCES[..1]);
-    let balancer = balancer(&services, PortRule::Exactly(80));
+    let services = cache_with_endpoints(&TWO_INSTANCES[..1]);
+    let balancer = test_balancer(&services, PortRule::Exactly(80));
     let (_, lease) = pick_instance(&balancer);
     let is_cut = || *lease.0.cut.borrow();
     register(&services, &[]);

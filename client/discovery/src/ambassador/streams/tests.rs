@@ -11,15 +11,15 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::*;
-use crate::ambassador::balancer::{PortRule, Target};
+use crate::ambassador::balancer::{PortRule, TargetService};
 use crate::ambassador::route::RouteTimeouts;
-use crate::services::SharedServices;
+use crate::services::SharedServiceCache;
 
 /// A generous timeout that passing tests never reach.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Fixture {
-    services: SharedServices,
+    services: SharedServiceCache,
     at: SocketAddr,
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
@@ -27,8 +27,8 @@ struct Fixture {
 
 impl Fixture {
     async fn new(connect_timeout: Duration) -> Self {
-        let services = SharedServices::new("/services");
-        let target = Target {
+        let services = SharedServiceCache::new("/services");
+        let target = TargetService {
             service: "db".to_owned(),
             port: PortRule::Exactly(1),
             protocol: "tcp",
@@ -66,7 +66,7 @@ impl Fixture {
             {"key": "/services/db", "dir": true, "nodes": nodes},
         ]});
         let directory = serde_json::from_value(directory).expect("a node");
-        self.services.replace(Some(&directory));
+        self.services.replace_from_listing(Some(&directory));
     }
 
     async fn client(&self) -> TcpStream {

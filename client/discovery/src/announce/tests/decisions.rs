@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::super::diff::{Batch, DesiredKeys, plan_writes};
+use super::super::diff::{ContainerWrites, DesiredKeys, plan_writes};
 use super::super::instances::Instance;
 use super::super::key_cache::ContainerKeys;
 use super::super::known_keys::{KnownKeys, StoredKey, WrittenKey};
@@ -35,7 +35,7 @@ fn parse_desired_keys(containers: &str) -> DesiredKeys {
 
 /// Parses the known keys: `KEY=VALUE@CONTAINER` for this engine's (a trailing `~` means no lease),
 /// `KEY=VALUE` for foreign keys.
-fn known_keys(keys: &str, leases: bool) -> KnownKeys {
+fn parse_known_keys(keys: &str, leases: bool) -> KnownKeys {
     let mut known = KnownKeys {
         leases,
         ..KnownKeys::default()
@@ -63,8 +63,8 @@ fn known_keys(keys: &str, leases: bool) -> KnownKeys {
 }
 
 /// Formats each batch as `CONTAINER: KEY FROM>TO, …`; `!` marks a key handed over to another host.
-fn format_batches(batches: &[Batch]) -> String {
-    let batch = |batch: &Batch| {
+fn format_batches(batches: &[ContainerWrites]) -> String {
+    let batch = |batch: &ContainerWrites| {
         let writes = batch.writes.iter().map(|write| {
             let text = |value: &Option<String>| value.clone().unwrap_or_else(|| "-".to_owned());
             let handover_mark = if write.to.is_some() && write.container.is_none() {
@@ -131,7 +131,10 @@ fn diff_is_written_in_one_batch_per_container() {
         ),
     ] {
         assert_eq!(
-            format_batches(&plan_writes(&parse_desired_keys(containers), &known_keys(keys, true))),
+            format_batches(&plan_writes(
+                &parse_desired_keys(containers),
+                &parse_known_keys(keys, true)
+            )),
             batches,
             "{description}"
         );
@@ -170,7 +173,10 @@ fn removed_container_is_processed_first_and_hands_over_primary_key() {
         ),
     ] {
         assert_eq!(
-            format_batches(&plan_writes(&parse_desired_keys(containers), &known_keys(&keys, true))),
+            format_batches(&plan_writes(
+                &parse_desired_keys(containers),
+                &parse_known_keys(&keys, true)
+            )),
             batches,
             "{description}"
         );
@@ -181,11 +187,14 @@ fn removed_container_is_processed_first_and_hands_over_primary_key() {
 fn keys_are_not_leased_without_lease_support() {
     let keys = "one/80-tcp=a@A _instances/A=a@A";
     assert_eq!(
-        format_batches(&plan_writes(&parse_desired_keys("one=a@A"), &known_keys(keys, false))),
+        format_batches(&plan_writes(
+            &parse_desired_keys("one=a@A"),
+            &parse_known_keys(keys, false)
+        )),
         ""
     );
     // The store no longer supports transactions, so each key gets its own TTL.
-    let mut before = known_keys(keys, true);
+    let mut before = parse_known_keys(keys, true);
     before.leases = false;
     assert_eq!(
         format_batches(&plan_writes(&parse_desired_keys("one=a@A"), &before)),
@@ -195,7 +204,7 @@ fn keys_are_not_leased_without_lease_support() {
 
 #[test]
 fn applying_planned_writes_converges() {
-    let mut state = known_keys("api/80-tcp=x", true);
+    let mut state = parse_known_keys("api/80-tcp=x", true);
     for containers in ["one+api=a@A", "one+api=a@A two+api=b@B api=c@C", "two+api=d@B", ""] {
         let wanted = parse_desired_keys(containers);
         for batch in plan_writes(&wanted, &state) {

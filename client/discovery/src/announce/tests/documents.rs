@@ -3,7 +3,7 @@
 use super::*;
 
 /// The container's instance document as written by an engine in network `a:1`.
-fn document(container: &Registration, advertised: Option<&str>) -> InstanceDocument {
+fn instance_document_for(container: &Registration, advertised: Option<&str>) -> InstanceDocument {
     let host_settings = HostSettings {
         prefix: "/services",
         advertised,
@@ -20,7 +20,7 @@ fn document(container: &Registration, advertised: Option<&str>) -> InstanceDocum
 
 #[test]
 fn oversized_label_does_not_drop_other_labels() {
-    let mut web = container("web", "10.0.0.2");
+    let mut web = test_container("web", "10.0.0.2");
     let port = web.endpoints[0].clone();
     let ports = (81..140).map(|number| RegisteredPort {
         port: number,
@@ -31,12 +31,12 @@ fn oversized_label_does_not_drop_other_labels() {
     let mut label = |name: &str, value: String| drop(web.labels.insert(name.to_owned(), value));
     label("SERVICE_TAGS", "blue".to_owned());
     label("SERVICE_RULE", "x".repeat(8 << 10));
-    let whole = document(&web, None);
+    let whole = instance_document_for(&web, None);
     assert_eq!((whole.tags.len(), whole.ports.len()), (1, 60));
     assert_eq!(whole.attributes["rule"].len(), 8 << 10);
     assert_eq!(whole.reason, "");
     web.labels.insert("SERVICE_CERT".to_owned(), "x".repeat(20 << 10));
-    let truncated = document(&web, None);
+    let truncated = instance_document_for(&web, None);
     assert_eq!((truncated.tags.len(), truncated.attributes.len()), (1, 1));
     assert_eq!(
         truncated.reason,
@@ -48,7 +48,7 @@ fn oversized_label_does_not_drop_other_labels() {
         ..port.clone()
     });
     web.endpoints.extend(more);
-    let truncated = document(&web, None);
+    let truncated = instance_document_for(&web, None);
     assert_eq!(truncated.ports.len(), 1000);
     assert!(
         truncated.reason.starts_with("of its 1060 ports only 1000 are told"),
@@ -59,11 +59,11 @@ fn oversized_label_does_not_drop_other_labels() {
 
 #[test]
 fn bridge_addresses_are_flagged() {
-    let mut web = container("web", "10.0.0.2");
-    let found = document(&web, Some("192.0.2.1"));
+    let mut web = test_container("web", "10.0.0.2");
+    let found = instance_document_for(&web, Some("192.0.2.1"));
     assert_eq!((found.network.as_str(), found.ports[0].bridge), ("a:1", true));
     web.endpoints[0].published = Some("0.0.0.0:8000".to_owned());
-    let found = document(&web, Some("192.0.2.1"));
+    let found = instance_document_for(&web, Some("192.0.2.1"));
     assert_eq!(found.ports[0].address, "192.0.2.1:8000");
     assert_eq!((found.network.as_str(), found.ports[0].bridge), ("a:1", false));
     assert_eq!(found.ports[0].direct, "10.0.0.2:80");

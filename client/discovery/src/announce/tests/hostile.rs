@@ -34,7 +34,7 @@ fn hostile_containers() -> Vec<Registration> {
     let mut containers = Vec::new();
     for text in INJECTION_PAYLOADS {
         for setting in settings {
-            let mut hostile = container("web", "10.0.0.2");
+            let mut hostile = test_container("web", "10.0.0.2");
             hostile.image = text.to_owned();
             hostile.labels.insert(setting.to_owned(), text.to_owned());
             containers.push(hostile.clone());
@@ -116,7 +116,7 @@ fn traefik_keys_contain_no_string_delimiters() {
 
 #[test]
 fn traefik_layout_writes_servers_and_rules() {
-    let mut web = container("web", "10.0.0.2");
+    let mut web = test_container("web", "10.0.0.2");
     let rule = ("traefik.frontend.rule".to_owned(), "Host:web.example".to_owned());
     let host_settings = HostSettings {
         prefix: "/services",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::super::known_keys::{KnownKeys, StoredKey, Write, WrittenKey};
+use super::super::known_keys::{KeyWrite, KnownKeys, StoredKey, WrittenKey};
 
 const PRIMARY_KEY: &str = "/s/api/80-tcp";
 const SECONDARY_KEY: &str = "/s/api/80-tcp.A";
@@ -17,7 +17,7 @@ fn owned_key(value: &str) -> WrittenKey {
     }
 }
 
-fn listing(keys: &[(&str, &str)]) -> BTreeMap<String, StoredKey> {
+fn build_store_listing(keys: &[(&str, &str)]) -> BTreeMap<String, StoredKey> {
     let found = |(key, value): &(&str, &str)| {
         let value = (*value).to_owned();
         ((*key).to_owned(), StoredKey { value, index: 7 })
@@ -25,7 +25,7 @@ fn listing(keys: &[(&str, &str)]) -> BTreeMap<String, StoredKey> {
     keys.iter().map(found).collect()
 }
 
-fn with_owned_keys(keys: &[(&str, &str)]) -> KnownKeys {
+fn cache_with_owned_keys(keys: &[(&str, &str)]) -> KnownKeys {
     KnownKeys {
         ours: keys
             .iter()
@@ -72,15 +72,15 @@ fn listing_corrects_known_keys() {
             "*/s/api/80-tcp.A=a /s/api/80-tcp=a",
         ),
     ] {
-        let mut known = with_owned_keys(before);
-        known.apply_listing("/s/api", &listing(list));
+        let mut known = cache_with_owned_keys(before);
+        known.apply_listing("/s/api", &build_store_listing(list));
         assert_eq!(format_keys(&known), after, "{description}");
     }
     // Hidden keys do not appear in the parent directory's listing, and unrelated services are ignored.
-    let mut known = with_owned_keys(&[("/s/_instances/api/A", "a"), (PRIMARY_KEY, "a")]);
+    let mut known = cache_with_owned_keys(&[("/s/_instances/api/A", "a"), (PRIMARY_KEY, "a")]);
     known.apply_listing(
         "/s",
-        &listing(&[(PRIMARY_KEY, "a"), ("/s/far/80-tcp", "x"), ("/s/api/1-tcp", "y")]),
+        &build_store_listing(&[(PRIMARY_KEY, "a"), ("/s/far/80-tcp", "x"), ("/s/api/1-tcp", "y")]),
     );
     assert_eq!(
         format_keys(&known),
@@ -90,7 +90,7 @@ fn listing_corrects_known_keys() {
 
 #[test]
 fn write_with_lost_response_is_verified() {
-    let change = Write {
+    let change = KeyWrite {
         key: PRIMARY_KEY.to_owned(),
         from: Some("a".to_owned()),
         to: Some("b".to_owned()),
@@ -102,20 +102,20 @@ fn write_with_lost_response_is_verified() {
         (&[(PRIMARY_KEY, "x")], "/s/api/80-tcp=x"),
         (&[], ""),
     ] {
-        let mut known = with_owned_keys(&[(PRIMARY_KEY, "a")]);
+        let mut known = cache_with_owned_keys(&[(PRIMARY_KEY, "a")]);
         let _ = known.mark_unconfirmed(&change);
         assert_eq!(
             known.unconfirmed_directories().into_iter().collect::<Vec<_>>(),
             ["/s/api"]
         );
-        known.apply_listing("/s/api", &listing(stored));
+        known.apply_listing("/s/api", &build_store_listing(stored));
         assert!(known.unconfirmed_directories().is_empty());
         assert_eq!(format_keys(&known), after);
     }
-    let mut known = with_owned_keys(&[(PRIMARY_KEY, "a")]);
+    let mut known = cache_with_owned_keys(&[(PRIMARY_KEY, "a")]);
     let undo = known.mark_unconfirmed(&change);
     known.undo(undo);
-    assert_eq!(known, with_owned_keys(&[(PRIMARY_KEY, "a")]));
+    assert_eq!(known, cache_with_owned_keys(&[(PRIMARY_KEY, "a")]));
 }
 
 #[test]
@@ -144,13 +144,16 @@ fn only_relevant_watch_events_wake_the_announcer() {
             "*/s/api/80-tcp=a",
         ),
     ] {
-        let mut known = with_owned_keys(&[(PRIMARY_KEY, "a")]);
+        let mut known = cache_with_owned_keys(&[(PRIMARY_KEY, "a")]);
         assert_eq!(known.apply_event(key, index, value), wakes, "{description}");
         assert_eq!(format_keys(&known), after, "{description}");
     }
     // Another host hands over the primary key in two writes.
-    let mut known = with_owned_keys(&[(SECONDARY_KEY, "a")]);
-    known.apply_listing("/s/api", &listing(&[(PRIMARY_KEY, "x"), (SECONDARY_KEY, "a")]));
+    let mut known = cache_with_owned_keys(&[(SECONDARY_KEY, "a")]);
+    known.apply_listing(
+        "/s/api",
+        &build_store_listing(&[(PRIMARY_KEY, "x"), (SECONDARY_KEY, "a")]),
+    );
     assert!(!known.apply_event(PRIMARY_KEY, 8, Some("a")));
     assert!(known.apply_event(SECONDARY_KEY, 9, None));
     assert_eq!(format_keys(&known), "*/s/api/80-tcp=a");

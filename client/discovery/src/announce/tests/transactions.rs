@@ -10,15 +10,15 @@ use berth_sdk::DeleteOptions;
 use super::*;
 
 /// Proxy mode: forward all requests.
-pub(super) const FORWARD_ALL: u8 = 0;
+pub(super) const PROXY_FORWARD_ALL: u8 = 0;
 /// Proxy mode: act as a store without transaction support.
-const NO_TRANSACTIONS: u8 = 1;
+const PROXY_NO_TRANSACTIONS: u8 = 1;
 /// Proxy mode: forward one transaction but drop its response.
-const DROP_ONE_RESPONSE: u8 = 2;
+const PROXY_DROP_ONE_RESPONSE: u8 = 2;
 /// Proxy mode: forward transactions, but act as a store without the v3 API.
-pub(super) const LACKS_V3: u8 = 3;
+pub(super) const PROXY_NO_V3_API: u8 = 3;
 /// Proxy mode: forward transactions, but never respond to v3 requests.
-pub(super) const HANGS_IN_V3: u8 = 4;
+pub(super) const PROXY_STALL_V3_REQUESTS: u8 = 4;
 
 /// An in-process store and the address of the proxy in front of it.
 pub(super) struct RealStore {
@@ -39,14 +39,14 @@ impl RealStore {
         };
         let member = Member::start(config).await.expect("a store");
         let client = EtcdClient::from_list(&member.client_urls().join(",")).expect("an address");
-        let (mode, upstream) = (Arc::new(AtomicU8::new(FORWARD_ALL)), member.client_addrs()[0]);
+        let (mode, upstream) = (Arc::new(AtomicU8::new(PROXY_FORWARD_ALL)), member.client_addrs()[0]);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
         let shared = Arc::clone(&mode);
         tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.expect("a connection");
-                tokio::spawn(relay(stream, upstream, Arc::clone(&shared)));
+                tokio::spawn(proxy_with_faults(stream, upstream, Arc::clone(&shared)));
             }
         });
         Self {
@@ -92,24 +92,29 @@ impl RealStore {
     }
 }
 
-async fn relay(mut stream: TcpStream, upstream: SocketAddr, mode: Arc<AtomicU8>) -> Option<()> {
+async fn proxy_with_faults(mut stream: TcpStream, upstream: SocketAddr, mode: Arc<AtomicU8>) -> Option<()> {
     let mut first = [0; 24];
     // Assumes that the request line arrives in a single read.
     let length = stream.peek(&mut first).await.ok()?;
     let is_transaction = first[..length].starts_with(b"POST /berth/transaction ");
     let is_v3 = first[..length].starts_with(b"POST /v3/");
     let current_mode = mode.load(Ordering::SeqCst);
-    if is_v3 && current_mode == HANGS_IN_V3 {
+    if is_v3 && current_mode == PROXY_STALL_V3_REQUESTS {
         return std::future::pending().await;
     }
-    if is_transaction && current_mode == NO_TRANSACTIONS || is_v3 && current_mode == LACKS_V3 {
+    if is_transaction && current_mode == PROXY_NO_TRANSACTIONS || is_v3 && current_mode == PROXY_NO_V3_API {
         let response = b"HTTP/1.1 404 Not StoredKey\r\nContent-Length: 4\r\nConnection: close\r\n\r\nnone";
         return stream.write_all(response).await.ok();
     }
     let mut store = TcpStream::connect(upstream).await.ok()?;
     let drop_response = is_transaction
         && mode
-            .compare_exchange(DROP_ONE_RESPONSE, FORWARD_ALL, Ordering::SeqCst, Ordering::SeqCst)
+            .compare_exchange(
+                PROXY_DROP_ONE_RESPONSE,
+                PROXY_FORWARD_ALL,
+                Ordering::SeqCst,
+                Ordering::SeqCst,
+            )
             .is_ok();
     if drop_response {
         store.write_all(&read_http_request(&mut stream).await?).await.ok()?;
@@ -143,16 +148,21 @@ fn short_id(container: &Registration) -> &str {
 #[tokio::test]
 async fn container_registers_atomically_and_one_renewal_covers_all_keys() {
     let store = RealStore::start("step").await;
-    let keys_path = KeysPath::new("step");
+    let keys_path = TempStateFile::new("step");
     let harness = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
-    let mut web = container("web", "10.0.0.2");
+    let mut web = test_container("web", "10.0.0.2");
     web.service_variables
         .extend([("SERVICE_NAME".to_owned(), "api".to_owned())]);
     harness.set_containers(std::slice::from_ref(&web));
     let document = format!("/services/_instances/api/{}", short_id(&web));
-    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
+    store.wait_for_value(WEB_SERVICE_KEY, Some("10.0.0.2:80")).await;
     let mut indexes = Vec::new();
-    for key in ["/services/api/80-tcp", WEB, &document, "/services/_changes/api"] {
+    for key in [
+        "/services/api/80-tcp",
+        WEB_SERVICE_KEY,
+        &document,
+        "/services/_changes/api",
+    ] {
         let node = store.get(key).await.expect("a key of the same transaction");
         assert!(node.ttl.is_some(), "{node:?}");
         indexes.push(node.modified_index);
@@ -162,11 +172,11 @@ async fn container_registers_atomically_and_one_renewal_covers_all_keys() {
         "written one after the other: {indexes:?}"
     );
     let many: Vec<Registration> = (2..42)
-        .map(|at| container(&format!("c{at}"), &format!("10.0.1.{at}")))
+        .map(|at| test_container(&format!("c{at}"), &format!("10.0.1.{at}")))
         .collect();
     harness.set_containers(&many);
     store.wait_for_value("/services/c41/80-tcp", Some("10.0.1.41:80")).await;
-    store.wait_for_value(WEB, None).await;
+    store.wait_for_value(WEB_SERVICE_KEY, None).await;
     // Use a key with a longer TTL than the registrations as a timer.
     let clock = berth_sdk::SetOptions {
         ttl: Some(4),
@@ -191,27 +201,29 @@ async fn container_registers_atomically_and_one_renewal_covers_all_keys() {
 #[tokio::test]
 async fn host_returning_after_expiry_gets_secondary_key() {
     let store = RealStore::start("late").await;
-    let (keys_path, other_keys_path) = (KeysPath::new("late"), KeysPath::new("replacement"));
+    let (keys_path, other_keys_path) = (TempStateFile::new("late"), TempStateFile::new("replacement"));
     let late = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
-    let (old, new) = (container("web", "10.0.0.2"), container("web", "10.0.1.2"));
+    let (old, new) = (test_container("web", "10.0.0.2"), test_container("web", "10.0.1.2"));
     late.set_containers(std::slice::from_ref(&old));
-    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
+    store.wait_for_value(WEB_SERVICE_KEY, Some("10.0.0.2:80")).await;
     // Simulate a host that stalls for longer than its TTL.
     late.announcer.abort();
-    store.wait_for_value(WEB, None).await;
+    store.wait_for_value(WEB_SERVICE_KEY, None).await;
     let replacement = AnnouncerHarness::with_long_ttl(store.address, &other_keys_path.0);
     replacement.set_containers(std::slice::from_ref(&new));
-    store.wait_for_value(WEB, Some("10.0.1.2:80")).await;
+    store.wait_for_value(WEB_SERVICE_KEY, Some("10.0.1.2:80")).await;
     let late = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
     late.set_containers(std::slice::from_ref(&old));
     store
-        .wait_for_value(&format!("{WEB}.{}", short_id(&old)), Some("10.0.0.2:80"))
+        .wait_for_value(&format!("{WEB_SERVICE_KEY}.{}", short_id(&old)), Some("10.0.0.2:80"))
         .await;
-    assert_eq!(store.value(WEB).await.as_deref(), Some("10.0.1.2:80"));
+    assert_eq!(store.value(WEB_SERVICE_KEY).await.as_deref(), Some("10.0.1.2:80"));
     // The primary key is handed over atomically, and the new owner adopts it.
     replacement.stop().await;
-    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
-    store.wait_for_value(&format!("{WEB}.{}", short_id(&old)), None).await;
+    store.wait_for_value(WEB_SERVICE_KEY, Some("10.0.0.2:80")).await;
+    store
+        .wait_for_value(&format!("{WEB_SERVICE_KEY}.{}", short_id(&old)), None)
+        .await;
     late.stop().await;
     store.shutdown().await;
 }
@@ -219,18 +231,18 @@ async fn host_returning_after_expiry_gets_secondary_key() {
 #[tokio::test]
 async fn engine_with_copied_data_directory_gets_own_lease() {
     let store = RealStore::start("copy").await;
-    let (keys_path, copy) = (KeysPath::new("original"), KeysPath::new("copy"));
+    let (keys_path, copy) = (TempStateFile::new("original"), TempStateFile::new("copy"));
     let original = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
-    let (web, other) = (container("web", "10.0.0.2"), container("other", "10.0.1.2"));
+    let (web, other) = (test_container("web", "10.0.0.2"), test_container("other", "10.0.1.2"));
     original.set_containers(std::slice::from_ref(&web));
-    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
+    store.wait_for_value(WEB_SERVICE_KEY, Some("10.0.0.2:80")).await;
     std::fs::copy(&keys_path.0, &copy.0).expect("a copy");
     let copied = AnnouncerHarness::with_long_ttl(store.address, &copy.0);
     copied.set_containers(std::slice::from_ref(&other));
     store
         .wait_for_value("/services/other/80-tcp", Some("10.0.1.2:80"))
         .await;
-    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
+    store.wait_for_value(WEB_SERVICE_KEY, Some("10.0.0.2:80")).await;
     let leases = || async { store.get("/_berth/leases").await.map_or(0, |leases| leases.nodes.len()) };
     let deadline = Instant::now() + TIMEOUT;
     while leases().await != 2 {
@@ -239,7 +251,7 @@ async fn engine_with_copied_data_directory_gets_own_lease() {
     }
     copied.stop().await;
     store.wait_for_value("/services/other/80-tcp", None).await;
-    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
+    store.wait_for_value(WEB_SERVICE_KEY, Some("10.0.0.2:80")).await;
     original.stop().await;
     store.shutdown().await;
 }
@@ -247,15 +259,15 @@ async fn engine_with_copied_data_directory_gets_own_lease() {
 #[tokio::test]
 async fn switches_to_transactions_once_store_supports_them() {
     let store = RealStore::start("learns").await;
-    store.mode.store(NO_TRANSACTIONS, Ordering::SeqCst);
-    let keys_path = KeysPath::new("learns");
+    store.mode.store(PROXY_NO_TRANSACTIONS, Ordering::SeqCst);
+    let keys_path = TempStateFile::new("learns");
     let harness = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
-    let web = container("web", "10.0.0.2");
+    let web = test_container("web", "10.0.0.2");
     harness.set_containers(std::slice::from_ref(&web));
-    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
+    store.wait_for_value(WEB_SERVICE_KEY, Some("10.0.0.2:80")).await;
     assert_eq!(store.get("/_berth/leases").await, None);
     assert_eq!(store.get("/services/_instances").await, None);
-    store.mode.store(FORWARD_ALL, Ordering::SeqCst);
+    store.mode.store(PROXY_FORWARD_ALL, Ordering::SeqCst);
     let document = format!("/services/_instances/web/{}", short_id(&web));
     let deadline = Instant::now() + TIMEOUT;
     while store.value(&document).await.is_none() {
@@ -267,10 +279,10 @@ async fn switches_to_transactions_once_store_supports_them() {
     harness.announcer.abort();
     let deleted = store.client.delete(&leases[0].key, &DeleteOptions::default()).await;
     deleted.expect("the lease");
-    store.wait_for_value(WEB, None).await;
+    store.wait_for_value(WEB_SERVICE_KEY, None).await;
     let harness = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
     harness.set_containers(std::slice::from_ref(&web));
-    store.wait_for_value(WEB, Some("10.0.0.2:80")).await;
+    store.wait_for_value(WEB_SERVICE_KEY, Some("10.0.0.2:80")).await;
     harness.stop().await;
     store.shutdown().await;
 }
@@ -278,29 +290,29 @@ async fn switches_to_transactions_once_store_supports_them() {
 #[tokio::test]
 async fn recovers_from_lost_responses_and_external_writes() {
     let store = RealStore::start("hands").await;
-    let keys_path = KeysPath::new("hands");
+    let keys_path = TempStateFile::new("hands");
     let harness = AnnouncerHarness::with_long_ttl(store.address, &keys_path.0);
-    harness.set_containers(&[container("one", "10.0.0.2")]);
+    harness.set_containers(&[test_container("one", "10.0.0.2")]);
     store.wait_for_value("/services/one/80-tcp", Some("10.0.0.2:80")).await;
-    store.mode.store(DROP_ONE_RESPONSE, Ordering::SeqCst);
-    let mut web = container("web", "10.0.0.3");
+    store.mode.store(PROXY_DROP_ONE_RESPONSE, Ordering::SeqCst);
+    let mut web = test_container("web", "10.0.0.3");
     harness.set_containers(std::slice::from_ref(&web));
-    store.wait_for_value(WEB, Some("10.0.0.3:80")).await;
+    store.wait_for_value(WEB_SERVICE_KEY, Some("10.0.0.3:80")).await;
     store.wait_for_value("/services/one/80-tcp", None).await;
-    store.mode.store(DROP_ONE_RESPONSE, Ordering::SeqCst);
+    store.mode.store(PROXY_DROP_ONE_RESPONSE, Ordering::SeqCst);
     web.endpoints[0].address = Some("10.0.0.4:80".to_owned());
     harness.set_containers(std::slice::from_ref(&web));
-    store.wait_for_value(WEB, Some("10.0.0.4:80")).await;
-    let secondary_key = format!("{WEB}.{}", short_id(&web));
-    store.set(WEB, "mine").await;
+    store.wait_for_value(WEB_SERVICE_KEY, Some("10.0.0.4:80")).await;
+    let secondary_key = format!("{WEB_SERVICE_KEY}.{}", short_id(&web));
+    store.set(WEB_SERVICE_KEY, "mine").await;
     store.wait_for_value(&secondary_key, Some("10.0.0.4:80")).await;
-    assert_eq!(store.value(WEB).await.as_deref(), Some("mine"));
+    assert_eq!(store.value(WEB_SERVICE_KEY).await.as_deref(), Some("mine"));
     store
         .client
-        .delete(WEB, &DeleteOptions::default())
+        .delete(WEB_SERVICE_KEY, &DeleteOptions::default())
         .await
         .expect("a key");
-    store.wait_for_value(WEB, Some("10.0.0.4:80")).await;
+    store.wait_for_value(WEB_SERVICE_KEY, Some("10.0.0.4:80")).await;
     store.wait_for_value(&secondary_key, None).await;
     // A directory at the change log's key is left alone and does not block updates to the service key.
     let list = "/services/_changes/web";
@@ -311,6 +323,6 @@ async fn recovers_from_lost_responses_and_external_writes() {
         .expect("a list");
     store.set(&format!("{list}/x"), "x").await;
     harness.stop().await;
-    store.wait_for_value(WEB, None).await;
+    store.wait_for_value(WEB_SERVICE_KEY, None).await;
     store.shutdown().await;
 }

@@ -8,18 +8,18 @@ use berth_etcd3::lease::{LeaseId, LeaseLeasesResponse};
 use berth_etcd3::{Done, Empty};
 use berth_wire::transaction::Condition;
 
-use super::transactions::{FORWARD_ALL, HANGS_IN_V3, LACKS_V3, RealStore};
+use super::transactions::{PROXY_FORWARD_ALL, PROXY_NO_V3_API, PROXY_STALL_V3_REQUESTS, RealStore};
 use super::*;
 
 const FIRST_KEY: &str = "/skydns/local/skydns/one/100020000000-80-tcp";
 const SECOND_KEY: &str = "/skydns/local/skydns/two/100030000000-80-tcp";
-const RECORD: &str = r#"{"host":"10.0.0.2","port":80}"#;
+const SKYDNS_RECORD_JSON: &str = r#"{"host":"10.0.0.2","port":80}"#;
 
 fn two_containers() -> [Registration; 2] {
-    [container("one", "10.0.0.2"), container("two", "10.0.0.3")]
+    [test_container("one", "10.0.0.2"), test_container("two", "10.0.0.3")]
 }
 
-fn start(store: &RealStore, path: &KeysPath, ttl: u64) -> AnnouncerHarness {
+fn start_with_skydns_layout(store: &RealStore, path: &TempStateFile, ttl: u64) -> AnnouncerHarness {
     AnnouncerHarness::with_layout_and_ttl(store.address, &path.0, RegistryLayout::Skydns, ttl)
 }
 
@@ -53,11 +53,11 @@ async fn call_v3(store: &RealStore, path: &str, request: &impl Json) {
 
 #[tokio::test]
 async fn v3_keys_track_containers_and_are_restored() {
-    let (store, path) = (RealStore::start("v3").await, KeysPath::new("v3"));
-    let harness = start(&store, &path, 3);
+    let (store, path) = (RealStore::start("v3").await, TempStateFile::new("v3"));
+    let harness = start_with_skydns_layout(&store, &path, 3);
     harness.set_containers(&two_containers());
     let first = wait_for_v3_keys(&store, &[FIRST_KEY, SECOND_KEY]).await;
-    assert_eq!(&first[0].value[..], RECORD.as_bytes());
+    assert_eq!(&first[0].value[..], SKYDNS_RECORD_JSON.as_bytes());
     let id = first[0].lease;
     assert!(id != 0 && id == first[1].lease);
 
@@ -82,14 +82,14 @@ async fn v3_keys_track_containers_and_are_restored() {
 
 #[tokio::test]
 async fn restarted_engine_adopts_own_v3_keys_and_keeps_foreign_ones() {
-    let (store, path) = (RealStore::start("v3-next").await, KeysPath::new("v3-next"));
-    let harness = start(&store, &path, 60);
+    let (store, path) = (RealStore::start("v3-next").await, TempStateFile::new("v3-next"));
+    let harness = start_with_skydns_layout(&store, &path, 60);
     harness.set_containers(&two_containers());
     let first = wait_for_v3_keys(&store, &[FIRST_KEY, SECOND_KEY]).await;
     harness.stop.send(KeysAtShutdown::Keep).expect("an announcer");
     harness.announcer.await.expect("a clean exit");
 
-    let harness = start(&store, &path, 60);
+    let harness = start_with_skydns_layout(&store, &path, 60);
     harness.set_containers(&two_containers()[..1]);
     let second = wait_for_v3_keys(&store, &[FIRST_KEY]).await;
     assert_eq!(
@@ -112,15 +112,15 @@ async fn restarted_engine_adopts_own_v3_keys_and_keeps_foreign_ones() {
 
 #[tokio::test]
 async fn store_without_v3_does_not_block_v2() {
-    let (store, path) = (RealStore::start("v3-none").await, KeysPath::new("v3-none"));
+    let (store, path) = (RealStore::start("v3-none").await, TempStateFile::new("v3-none"));
     // Make v3 requests hang. Each takes five seconds to time out, which must not delay the v2 keys.
-    store.mode.store(HANGS_IN_V3, Ordering::SeqCst);
-    let harness = start(&store, &path, 60);
+    store.mode.store(PROXY_STALL_V3_REQUESTS, Ordering::SeqCst);
+    let harness = start_with_skydns_layout(&store, &path, 60);
     let started = Instant::now();
     for (containers, value) in [
-        (&two_containers()[..], Some(RECORD)),
+        (&two_containers()[..], Some(SKYDNS_RECORD_JSON)),
         (&two_containers()[1..], None),
-        (&two_containers()[..], Some(RECORD)),
+        (&two_containers()[..], Some(SKYDNS_RECORD_JSON)),
     ] {
         harness.set_containers(containers);
         store.wait_for_value(FIRST_KEY, value).await;
@@ -129,12 +129,12 @@ async fn store_without_v3_does_not_block_v2() {
     harness.announcer.abort();
     drop(harness.announcer.await);
 
-    store.mode.store(LACKS_V3, Ordering::SeqCst);
-    let harness = start(&store, &path, 3);
+    store.mode.store(PROXY_NO_V3_API, Ordering::SeqCst);
+    let harness = start_with_skydns_layout(&store, &path, 3);
     harness.set_containers(&two_containers()[1..]);
     store.wait_for_value(FIRST_KEY, None).await;
     wait_for_v3_keys(&store, &[]).await;
-    store.mode.store(FORWARD_ALL, Ordering::SeqCst);
+    store.mode.store(PROXY_FORWARD_ALL, Ordering::SeqCst);
     wait_for_v3_keys(&store, &[SECOND_KEY]).await;
     harness.stop().await;
     store.shutdown().await;
@@ -149,7 +149,7 @@ async fn fenced_off_container_is_not_written_to_v3() {
         prev_value: Some("this host".to_owned()),
         ..Condition::default()
     };
-    let fences = Fences::from([(two_containers()[0].container_id.clone(), Some(fence))]);
+    let fences = FencingConditions::from([(two_containers()[0].container_id.clone(), Some(fence))]);
     let (_fences, fences) = watch::channel(Arc::new(fences));
     let fencing = Fencing {
         lease_pointer_key: "/note".to_owned(),

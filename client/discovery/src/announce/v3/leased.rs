@@ -64,7 +64,7 @@ impl LeasedKeys {
         }
         let mut result = self.try_sync(wanted, renew_after).await;
         if result.as_ref().is_err_and(V3Error::is_lease_missing) {
-            self.mark_absent();
+            self.mark_lease_absent();
             result = self.try_sync(wanted, renew_after).await;
         }
         if result.is_err() && self.state != LeaseState::Inherited {
@@ -118,7 +118,7 @@ impl LeasedKeys {
             self.written.insert(key.clone(), None);
         }
         let operations = writes.iter().map(|(key, value)| match value {
-            Some(value) => put(key, value, self.lease),
+            Some(value) => put_with_lease(key, value, self.lease),
             None => delete_if_on_lease(key, self.lease),
         });
         let request = TxnRequest {
@@ -141,7 +141,7 @@ impl LeasedKeys {
         let request = LeaseId { id };
         let renewed: LeaseResponse = self.store.v3("lease/keepalive", &request).await?;
         if renewed.ttl <= 0 {
-            self.mark_absent();
+            self.mark_lease_absent();
             return Ok(());
         }
         if self.state == LeaseState::Inherited && renewed.ttl != self.ttl {
@@ -172,18 +172,18 @@ impl LeasedKeys {
         let request = LeaseId { id: self.lease };
         match self.store.v3::<Done>("lease/revoke", &request).await {
             Err(error) if !error.is_lease_missing() => return Err(error),
-            Ok(_) | Err(_) => self.mark_absent(),
+            Ok(_) | Err(_) => self.mark_lease_absent(),
         }
         Ok(())
     }
 
-    fn mark_absent(&mut self) {
+    fn mark_lease_absent(&mut self) {
         self.state = LeaseState::Absent;
         self.written.clear();
     }
 }
 
-fn put(key: &str, value: &str, lease: i64) -> RequestOp {
+fn put_with_lease(key: &str, value: &str, lease: i64) -> RequestOp {
     RequestOp::from(PutRequest {
         key: key.to_owned().into(),
         value: value.to_owned().into(),

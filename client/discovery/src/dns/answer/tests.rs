@@ -8,10 +8,10 @@ use hickory_resolver::proto::rr::{DNSClass, Name, RecordType};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::services::SharedServices;
+use crate::services::SharedServiceCache;
 
 /// A service cache with sample registrations.
-fn cache() -> SharedServices {
+fn sample_service_cache() -> SharedServiceCache {
     let mut services = vec![
         ("Web", "80-tcp".to_owned(), "10.0.0.2:80".to_owned()),
         ("Web", "80-tcp.0123".to_owned(), "10.0.0.3:80".to_owned()),
@@ -38,8 +38,8 @@ fn cache() -> SharedServices {
         })
         .collect();
     let directory: Node = serde_json::from_value(json!({"nodes": nodes})).expect("a directory");
-    let cache = SharedServices::new("/services");
-    cache.replace(Some(&directory));
+    let cache = SharedServiceCache::new("/services");
+    cache.replace_from_listing(Some(&directory));
     cache
 }
 
@@ -55,7 +55,7 @@ fn build_query(name: &str, kind: RecordType, payload: Option<u16>) -> Vec<u8> {
 }
 
 /// A hostname cache in which `a.example` resolves and `b.example` does not.
-fn hosts() -> HostnameCache {
+fn sample_hostname_cache() -> HostnameCache {
     let hosts = HostnameCache::default();
     for (name, addresses) in [
         (
@@ -70,23 +70,23 @@ fn hosts() -> HostnameCache {
 }
 
 fn query_locally(
-    cache: &SharedServices,
+    cache: &SharedServiceCache,
     question: &[u8],
     is_tcp: bool,
     reach: Option<&AddressTranslator<'_>>,
 ) -> QueryOutcome {
-    query_as((true, reach), cache, question, is_tcp)
+    query_as_client((true, reach), cache, question, is_tcp)
 }
 
 /// Runs a query as a local or a remote client.
-fn query_as(
+fn query_as_client(
     (is_local, reach): (bool, Option<&AddressTranslator<'_>>),
-    cache: &SharedServices,
+    cache: &SharedServiceCache,
     question: &[u8],
     is_tcp: bool,
 ) -> QueryOutcome {
     let zone = Zone::parse("berth").expect("a domain").expect("a domain");
-    let hosts = hosts();
+    let hosts = sample_hostname_cache();
     let context = QueryContext {
         zone: &zone,
         is_tcp,
@@ -96,10 +96,10 @@ fn query_as(
         local_containers: None,
         hosts: Some(&hosts),
     };
-    cache.inspect(|services| answer_query(services, question, &context))
+    cache.with_cached_services(|services| answer_query(services, question, &context))
 }
 
-fn reply(cache: &SharedServices, question: &[u8], is_tcp: bool) -> Message {
+fn query_and_parse_response(cache: &SharedServiceCache, question: &[u8], is_tcp: bool) -> Message {
     let bytes = match query_locally(cache, question, is_tcp, None) {
         QueryOutcome::Answer(bytes) => bytes,
         QueryOutcome::Forward => {
@@ -115,8 +115,8 @@ fn format_record_data(records: &[Record]) -> Vec<String> {
 }
 
 /// Runs a query and formats the response code and answer records as one line.
-fn query_summary(cache: &SharedServices, name: &str, kind: RecordType) -> String {
-    let message = reply(cache, &build_query(name, kind, None), false);
+fn query_summary(cache: &SharedServiceCache, name: &str, kind: RecordType) -> String {
+    let message = query_and_parse_response(cache, &build_query(name, kind, None), false);
     let code = message.metadata.response_code;
     let is_empty = message.answers.is_empty();
     let is_authoritative = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
@@ -134,7 +134,7 @@ fn query_summary(cache: &SharedServices, name: &str, kind: RecordType) -> String
 
 #[test]
 fn queries_return_expected_records() {
-    let cache = cache();
+    let cache = sample_service_cache();
     for (name, kind, wanted) in [
         ("wEb.berth.", RecordType::A, "NoError 10.0.0.2, 10.0.0.3"),
         ("web.BERTH.", RecordType::A, "NoError 10.0.0.3, 10.0.0.2"),
@@ -169,15 +169,15 @@ fn queries_return_expected_records() {
         assert_eq!(query_summary(&cache, name, kind), wanted, "{name} {kind}");
     }
     assert!(query_summary(&cache, "berth.", RecordType::SOA).ends_with(" 3600 3600 3600 0"));
-    let unread = SharedServices::new("/services");
+    let unread = SharedServiceCache::new("/services");
     assert_eq!(query_summary(&unread, "web.berth.", RecordType::A), "ServFail ");
     assert_eq!(query_summary(&unread, "web.example.", RecordType::A), "Refused ");
 }
 
 #[test]
 fn srv_targets_resolve() {
-    let cache = cache();
-    let message = reply(&cache, &build_query("Web.berth.", RecordType::SRV, None), false);
+    let cache = sample_service_cache();
+    let message = query_and_parse_response(&cache, &build_query("Web.berth.", RecordType::SRV, None), false);
     let wanted = [
         "0 1 80 10-0-0-2.Web.berth.",
         "0 1 80 10-0-0-3.Web.berth.",
@@ -189,7 +189,7 @@ fn srv_targets_resolve() {
         ["10.0.0.2", "10.0.0.3", "fd00::1"]
     );
     for record in &message.additionals {
-        let alone = reply(
+        let alone = query_and_parse_response(
             &cache,
             &build_query(&record.name.to_ascii(), record.record_type(), None),
             false,
@@ -198,30 +198,30 @@ fn srv_targets_resolve() {
     }
     let question = build_query("_80._tcp.web.berth.", RecordType::SRV, None);
     let first = |message: Message| format_record_data(&message.answers)[0].clone();
-    let firsts = [(); 3].map(|()| first(reply(&cache, &question, false)));
+    let firsts = [(); 3].map(|()| first(query_and_parse_response(&cache, &question, false)));
     assert!(firsts[0] != firsts[1] && firsts[0] == firsts[2], "{firsts:?}");
 }
 
 #[test]
 fn responses_fit_the_client_size_limit() {
-    let cache = cache();
+    let cache = sample_service_cache();
     let mut cases = Vec::new();
     for payload in [None, Some(100), Some(1232), Some(4096), Some(65_535)] {
-        let message = reply(&cache, &build_query("many.berth.", RecordType::A, payload), false);
+        let message = query_and_parse_response(&cache, &build_query("many.berth.", RecordType::A, payload), false);
         assert_eq!(message.edns.is_some(), payload.is_some());
         cases.push((message.metadata.truncation, message.answers.len()));
     }
     // A truncated response still carries as many records as fit, for clients that do not retry over TCP.
     let whole = (false, 200);
     assert_eq!(cases, [(true, 30), (true, 29), (true, 74), whole, whole]);
-    let ports = reply(
+    let ports = query_and_parse_response(
         &cache,
         &build_query("_80._tcp.many.berth.", RecordType::SRV, None),
         false,
     );
     assert!(ports.metadata.truncation && ports.answers.len() >= 10);
     let over_tcp = |name, kind| {
-        let message = reply(&cache, &build_query(name, kind, None), true);
+        let message = query_and_parse_response(&cache, &build_query(name, kind, None), true);
         assert!(!message.metadata.truncation);
         (message.answers.len(), message.additionals.len())
     };
@@ -236,7 +236,7 @@ fn responses_fit_the_client_size_limit() {
 
 #[test]
 fn hostnames_are_resolved_before_responding() {
-    let cache = cache();
+    let cache = sample_service_cache();
     let zone = Zone::parse("berth").expect("a domain").expect("a domain");
     let query = |name, kind, hosts: &HostnameCache| {
         let context = QueryContext {
@@ -248,7 +248,7 @@ fn hostnames_are_resolved_before_responding() {
             local_containers: None,
             hosts: Some(hosts),
         };
-        cache.inspect(|services| answer_query(services, &build_query(name, kind, None), &context))
+        cache.with_cached_services(|services| answer_query(services, &build_query(name, kind, None), &context))
     };
     let names = ["a.example.", "b.example."].map(|name| Name::from_ascii(name).expect("a name"));
     let empty_cache = HostnameCache::default();
@@ -261,7 +261,7 @@ fn hostnames_are_resolved_before_responding() {
     for (name, kind) in [("far.berth.", RecordType::MX), ("web.berth.", RecordType::A)] {
         assert!(matches!(query(name, kind, &empty_cache), QueryOutcome::Answer(_)));
     }
-    let QueryOutcome::Answer(ports) = query("_80._tcp.far.berth.", RecordType::SRV, &hosts()) else {
+    let QueryOutcome::Answer(ports) = query("_80._tcp.far.berth.", RecordType::SRV, &sample_hostname_cache()) else {
         panic!("no answer")
     };
     let ports = Message::from_vec(&ports).expect("a message");
@@ -270,11 +270,11 @@ fn hostnames_are_resolved_before_responding() {
 
 #[test]
 fn unsupported_queries_are_rejected() {
-    let cache = cache();
+    let cache = sample_service_cache();
     let question = || Message::from_vec(&build_query("web.berth.", RecordType::A, Some(1232))).expect("a question");
     let code = |message: &Message| {
         let bytes = message.to_vec().expect("bytes");
-        u16::from(reply(&cache, &bytes, false).metadata.response_code)
+        u16::from(query_and_parse_response(&cache, &bytes, false).metadata.response_code)
     };
     let mut future = question();
     future.edns.as_mut().expect("EDNS").set_version(1);
@@ -299,7 +299,7 @@ fn unsupported_queries_are_rejected() {
 
 #[test]
 fn instances_are_found_by_name_and_tag() {
-    let cache = cache();
+    let cache = sample_service_cache();
     let document = |name: &str, last: u8, tags: &[&str]| {
         let ports = json!([{"port": 80, "protocol": "tcp", "address": format!("10.0.0.{last}:80")}]);
         let id = format!("012345678{last:03}");
@@ -333,10 +333,10 @@ fn instances_are_found_by_name_and_tag() {
 
 #[test]
 fn status_record_reports_cache_staleness() {
-    let cache = SharedServices::new("/services");
-    let state = |cache: &SharedServices| query_summary(cache, "_status.berth.", RecordType::TXT);
+    let cache = SharedServiceCache::new("/services");
+    let state = |cache: &SharedServiceCache| query_summary(cache, "_status.berth.", RecordType::TXT);
     assert!(state(&cache).contains("state=unread"));
-    cache.replace(None);
+    cache.replace_from_listing(None);
     assert!(state(&cache).contains("state=current"));
     let since = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000_000);
     assert!(cache.set_stale(Some(since)));
@@ -352,7 +352,7 @@ fn status_record_reports_cache_staleness() {
 
 #[test]
 fn only_addresses_reachable_by_the_client_are_returned() {
-    let cache = cache();
+    let cache = sample_service_cache();
     // For this client, the first endpoint maps to another IP, the second to another port, and the rest are unreachable.
     let reach = |address: SocketAddr| match address.to_string().as_str() {
         "10.0.0.2:80" => Some(SocketAddr::from(([10, 9, 0, 2], 80))),
@@ -389,8 +389,8 @@ fn remote_bridge_address_is_hidden_from_local_clients() {
     let key = json!({"key": "/services/db/80-tcp", "value": "127.0.0.9:80", "ttl": 30});
     let listed =
         |nodes: Value| -> Node { serde_json::from_value(json!({"nodes": [{"nodes": nodes}]})).expect("a directory") };
-    let cache = SharedServices::new("/services");
-    cache.replace(Some(&listed(json!([key]))));
+    let cache = SharedServiceCache::new("/services");
+    cache.replace_from_listing(Some(&listed(json!([key]))));
     let own = crate::reachability::own_network_namespace_id();
     for (network, is_local, wanted) in [
         ("far:1", true, ""),
@@ -400,7 +400,7 @@ fn remote_bridge_address_is_hidden_from_local_clients() {
     ] {
         cache.replace_instances(Some(&listed(json!([document("h2", network, "127.0.0.9:80")]))));
         let question = build_query("db.berth.", RecordType::A, Some(1232));
-        let QueryOutcome::Answer(bytes) = query_as((is_local, None), &cache, &question, false) else {
+        let QueryOutcome::Answer(bytes) = query_as_client((is_local, None), &cache, &question, false) else {
             panic!("no answer")
         };
         let message = Message::from_vec(&bytes).expect("a message");
@@ -410,7 +410,11 @@ fn remote_bridge_address_is_hidden_from_local_clients() {
             wanted,
             "{network} {is_local}"
         );
-        let remark = message.edns.expect("EDNS").option(EXTENDED_ERROR.into()).cloned();
+        let remark = message
+            .edns
+            .expect("EDNS")
+            .option(EDNS_EXTENDED_ERROR_OPTION.into())
+            .cloned();
         let says = |text: &[u8]| String::from_utf8_lossy(text).contains("only h2 reaches 127.0.0.9:80");
         let is_explained = matches!(remark, Some(EdnsOption::Unknown(_, text)) if says(&text));
         assert_eq!(is_explained, wanted.is_empty());
@@ -420,7 +424,7 @@ fn remote_bridge_address_is_hidden_from_local_clients() {
 /// Fuzz test: random input never panics, and every response is a valid DNS message.
 #[test]
 fn random_input_never_panics() {
-    let cache = cache();
+    let cache = sample_service_cache();
     let seeds = [
         build_query("web.berth.", RecordType::A, None),
         build_query("_80._tcp.web.berth.", RecordType::SRV, Some(1232)),

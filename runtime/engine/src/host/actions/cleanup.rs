@@ -14,20 +14,20 @@ const SIGKILL: i32 = 9;
 impl Actions {
     /// Releases an exited container's host resources, then sends `Cleaned`. The slower network teardown runs
     /// in the background and sends `Disconnected` once the address can be reused.
-    pub(crate) fn clean(&self, container: &Arc<Container>) {
+    pub(crate) fn clean_up_after_exit(&self, container: &Arc<Container>) {
         let container = Arc::clone(container);
         self.spawn(move |actions| {
             // Open sockets would keep the network namespace alive.
             actions.shared.resolvers.stop(&container.id);
             actions.shared.service_links.stop(&container.id);
             actions.shared.relays.stop(&container.id);
-            actions.undo_host_setup(&container, Launcher::release);
+            actions.undo_host_setup(&container, Launcher::release_ports_and_cgroups);
             let shared = &actions.shared;
             shared.roots.schedule_close(&container.id, &shared.runtime);
             let attached = container.run.place.iter().flat_map(NetworkState::addresses);
             let addresses: Vec<Address> = attached.cloned().collect();
             if !addresses.is_empty() {
-                actions.disconnect(&container, addresses);
+                actions.tear_down_endpoints(&container, addresses);
             }
             Input::Cleaned {
                 id: container.id.clone(),
@@ -35,14 +35,14 @@ impl Actions {
         });
     }
 
-    fn disconnect(&self, container: &Arc<Container>, addresses: Vec<Address>) {
+    fn tear_down_endpoints(&self, container: &Arc<Container>, addresses: Vec<Address>) {
         let container = Arc::clone(container);
         self.spawn(move |actions| {
             let disconnected = container
                 .run
                 .plan
                 .as_ref()
-                .map(|plan| actions.shared.launcher.disconnect(plan));
+                .map(|plan| actions.shared.launcher.finish_network_teardown(plan));
             if let Some(Err(error)) = disconnected {
                 tracing::error!(container = container.id, %error, "cannot tear down the network of an exited container");
             }
@@ -51,7 +51,7 @@ impl Actions {
     }
 
     /// Releases a container's host resources synchronously. Also used for containers whose exit was never observed.
-    pub(crate) fn clean_blocking(&self, container: &Container) {
+    pub(crate) fn clean_up_blocking(&self, container: &Container) {
         self.undo_host_setup(container, Launcher::cleanup);
     }
 
@@ -76,17 +76,17 @@ impl Actions {
         self.shared.runtime.spawn_blocking(move || {
             let shared = &actions.shared;
             let rootfs_lock = shared.runtime.block_on(shared.views.lock_exclusive(&id));
-            let done = actions.hide_blocking(&id, has_run);
-            actions.report_blocking(Input::Hidden { id, done });
+            let done = actions.rename_dir_blocking(&id, has_run);
+            actions.notify_event_loop_blocking(Input::Hidden { id, done });
             drop(rootfs_lock);
         });
     }
 
-    fn hide_blocking(&self, id: &str, has_run: bool) -> bool {
+    fn rename_dir_blocking(&self, id: &str, has_run: bool) -> bool {
         if let Err(error) = self.shared.launcher.disconnect_clients(id, has_run) {
             tracing::debug!(container = id, %error, "the keeper did not know the container");
         }
-        let hidden = self.shared.directories.hide(id);
+        let hidden = self.shared.directories.rename_for_deletion(id);
         if let Err(error) = &hidden {
             tracing::error!(container = id, %error, "the files of a container could not be removed");
         }
@@ -95,24 +95,24 @@ impl Actions {
 
     /// Deletes a container directory that was renamed for deletion. While the container's record exists, the
     /// empty directory stays as a tombstone.
-    pub(crate) fn erase(&self, id: &str, recorded: bool) {
+    pub(crate) fn delete_container_dir(&self, id: &str, recorded: bool) {
         let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
         self.shared.runtime.spawn_blocking(move || {
-            if let Err(error) = shared.directories.erase(&id, recorded) {
+            if let Err(error) = shared.directories.delete_renamed(&id, recorded) {
                 tracing::error!(container = id, %error, "the files of a removed container stay until the next start of the engine");
             }
         });
     }
 
     /// Reclaims a running container's ports and network resources after an engine restart.
-    pub(crate) fn readopt(&self, id: &str, plan: &Plan) {
+    pub(crate) fn restore_published_ports(&self, id: &str, plan: &Plan) {
         if let Err(error) = self.shared.launcher.restore_ports(plan) {
             tracing::error!(container = id, %error, "cannot fully adopt a running container");
         }
     }
 
     /// Kills a container that is not in the engine's database.
-    pub(crate) fn kill_stray(&self, id: &str, runs: bool) {
+    pub(crate) fn kill_unknown_container(&self, id: &str, runs: bool) {
         let killed = if runs {
             self.shared.launcher.signal(id, SIGKILL)
         } else {
@@ -127,7 +127,7 @@ impl Actions {
     pub(crate) fn shutdown(&self, teardown: bool, containers: &[Arc<Container>]) -> Result<(), ExecError> {
         if teardown {
             for container in containers {
-                self.shared.launcher.thaw_if_frozen(&self.cgroup(container));
+                self.shared.launcher.thaw_if_frozen(&self.cgroup_path(container));
             }
         }
         let running = containers

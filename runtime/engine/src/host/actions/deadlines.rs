@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
-use berth_exec::keeper::since_boot;
+use berth_exec::keeper::time_since_boot;
 use tokio::sync::watch;
 
-use super::{Actions, Shared};
+use super::{Actions, SharedHostState};
 use crate::model::error::{LaunchFailure, LaunchFailureKind};
 
 impl Actions {
@@ -21,13 +21,13 @@ impl Actions {
                 kind: LaunchFailureKind::Host,
             });
         }
-        self.deadline(id)
+        self.check_kill_deadline(id)
     }
 
     /// The container's fencing deadline, if any. Fails if it has passed.
-    pub(crate) fn deadline(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
+    pub(crate) fn check_kill_deadline(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
         let deadline = self.shared.gate.as_ref().and_then(|gate| gate.fencing_deadline(id));
-        if deadline.is_some_and(|deadline| deadline <= since_boot()) {
+        if deadline.is_some_and(|deadline| deadline <= time_since_boot()) {
             return Err(LaunchFailure {
                 message: "the container has the label berth.single, and the cluster has not confirmed that it belongs to this host"
                     .to_owned(),
@@ -43,13 +43,13 @@ impl Actions {
 
     /// Whether a container's fencing deadline passed without a renewal of the host's lease. It has then been
     /// killed and may not start.
-    pub(crate) fn is_fenced(&self, id: &str) -> bool {
-        self.deadline(id).is_err()
+    pub(crate) fn is_past_kill_deadline(&self, id: &str) -> bool {
+        self.check_kill_deadline(id).is_err()
     }
 
     /// Spawns a task that passes extended fencing deadlines to the keeper (container shim), which kills
     /// containers at their deadline.
-    pub(crate) fn follow_deadlines(&self) {
+    pub(crate) fn spawn_deadline_forwarder(&self) {
         if let Some(gate) = &self.shared.gate {
             let following = forward_deadline_updates(Arc::downgrade(&self.shared), gate.watch_fencing_deadlines());
             self.shared.runtime.spawn(following);
@@ -57,7 +57,10 @@ impl Actions {
     }
 }
 
-async fn forward_deadline_updates(shared: Weak<Shared>, mut deadlines: watch::Receiver<BTreeMap<String, Duration>>) {
+async fn forward_deadline_updates(
+    shared: Weak<SharedHostState>,
+    mut deadlines: watch::Receiver<BTreeMap<String, Duration>>,
+) {
     let mut before = BTreeMap::new();
     // Apply the current deadlines at once, because the host's lease may have been renewed before the engine started.
     deadlines.mark_changed();
@@ -86,7 +89,7 @@ async fn forward_deadline_updates(shared: Weak<Shared>, mut deadlines: watch::Re
 }
 
 /// Returns the containers that were started with a fencing deadline but no longer have one. Each is returned only once.
-fn take_containers_with_cleared_deadline(shared: &Shared) -> Vec<String> {
+fn take_containers_with_cleared_deadline(shared: &SharedHostState) -> Vec<String> {
     let started = shared
         .with_deadline
         .lock()

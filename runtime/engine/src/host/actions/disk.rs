@@ -10,21 +10,23 @@ use crate::host::sizes::directory_size;
 use crate::model::error::Failure;
 
 /// The overlay upper directory, relative to the container's directory.
-const UPPER: &str = "upper";
+const OVERLAY_UPPER_DIR: &str = "upper";
 
 impl Actions {
     /// Size of a container's writable layer, in bytes.
     pub(crate) async fn writable_layer_size(&self, id: &str) -> Result<u64, Failure> {
         let (actions, id) = (self.clone(), id.to_owned());
-        self.blocking(move || directory_size(&actions.directory(&id).join(UPPER)))
+        self.run_blocking(move || directory_size(&actions.container_dir(&id).join(OVERLAY_UPPER_DIR)))
             .await
     }
 
     /// Sizes of several containers' writable layers, in bytes.
     pub(crate) async fn writable_layer_sizes(&self, ids: Vec<String>) -> Result<Vec<u64>, Failure> {
         let actions = self.clone();
-        self.blocking(move || {
-            let sizes = ids.iter().map(|id| directory_size(&actions.directory(id).join(UPPER)));
+        self.run_blocking(move || {
+            let sizes = ids
+                .iter()
+                .map(|id| directory_size(&actions.container_dir(id).join(OVERLAY_UPPER_DIR)));
             sizes.collect()
         })
         .await
@@ -32,13 +34,13 @@ impl Actions {
 
     /// Image sizes in bytes, by image ID.
     pub(crate) async fn image_sizes(&self) -> Result<BTreeMap<String, u64>, Failure> {
-        let images = self.with_images(ImageStore::list_existing).await?;
+        let images = self.with_image_store(ImageStore::list_existing).await?;
         Ok(images.into_iter().map(|image| (image.id, image.size)).collect())
     }
 
     /// Bytes of the layers of all images, each counted once.
     pub(crate) async fn layers_size(&self) -> Result<u64, Failure> {
         let shared = Arc::clone(&self.shared);
-        self.blocking(move || shared.images.layers_size()).await
+        self.run_blocking(move || shared.images.layers_size()).await
     }
 }

@@ -8,9 +8,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Actions, send_to_event_loop};
 use crate::model::container::Container;
-use crate::model::drain::{drain_time, open_connections};
+use crate::model::drain::{count_open_connections, drain_time};
 use crate::model::inputs::Input;
-use crate::model::registration::{InstanceState, LastAnnounceResult, Registration};
+use crate::model::registration::{InstanceState, LastRegistrationWrite, Registration};
 
 /// Timeout for deregistration. An unavailable store must not block a stop; the keys are then deleted later or
 /// expire by TTL.
@@ -30,7 +30,7 @@ impl Actions {
         &self,
         container: &Arc<Container>,
         number: u64,
-        mut confirmed: watch::Receiver<LastAnnounceResult>,
+        mut confirmed: watch::Receiver<LastRegistrationWrite>,
     ) {
         let (inputs, container) = (self.shared.inputs.clone(), Arc::clone(container));
         self.shared.runtime.spawn(async move {
@@ -83,5 +83,5 @@ async fn count_connections(pid: i64, ports: &[u16]) -> Option<usize> {
     let table = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp")).await.ok()?;
     // A kernel may have no IPv6.
     let table6 = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp6")).await;
-    Some(open_connections(&table, ports) + open_connections(&table6.unwrap_or_default(), ports))
+    Some(count_open_connections(&table, ports) + count_open_connections(&table6.unwrap_or_default(), ports))
 }

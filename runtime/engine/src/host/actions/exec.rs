@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use berth_exec::Root;
-use berth_plan::{ExecPlacement, ExecSpec};
+use berth_exec::RootfsMount;
+use berth_plan::{ExecPlanInputs, ExecSpec};
 
-use super::interpreter::exec_failure;
-use super::launch::{host_failure, plan_failure};
+use super::interpreter::explain_exec_failure;
+use super::launch::{failure_from_host_error, failure_from_plan_error};
 use super::{Actions, send_to_event_loop};
 use crate::model::container::Container;
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
@@ -19,7 +19,7 @@ impl Actions {
         let id = spec.id.clone();
         let (container_id, pid) = (container.id.clone(), container.run.pid);
         let launched = self
-            .blocking(move || actions.launch_exec_blocking(&container, &spec))
+            .run_blocking(move || actions.launch_exec_blocking(&container, &spec))
             .await?;
         let result = match &launched {
             Ok(pid) => Ok(*pid),
@@ -39,23 +39,24 @@ impl Actions {
     fn launch_exec_blocking(&self, container: &Container, spec: &ExecSpec) -> Result<i64, LaunchFailure> {
         let shared = &self.shared;
         // PID reuse is harmless here: if the container has exited, the keeper (container shim) rejects the exec.
-        let root = Root::from_pid(u32::try_from(container.run.pid).unwrap_or_default()).map_err(host_failure)?;
-        let accounts = root.account_files().map_err(host_failure)?;
-        let placement = ExecPlacement {
+        let root = RootfsMount::from_pid(u32::try_from(container.run.pid).unwrap_or_default())
+            .map_err(failure_from_host_error)?;
+        let accounts = root.account_files().map_err(failure_from_host_error)?;
+        let placement = ExecPlanInputs {
             passwd: accounts.passwd,
             group: accounts.group,
             cgroup_parent: shared.cgroup_parent.clone(),
         };
         let plan = berth_plan::plan_exec(&container.spec, &shared.current_host_info(), spec, &placement);
-        let plan = plan.map_err(plan_failure)?;
+        let plan = plan.map_err(failure_from_plan_error)?;
         let directory = spec.working_dir.as_ref().unwrap_or(&container.spec.working_dir);
         let started = shared.launcher.exec(&plan);
-        let started = started.map_err(|error| exec_failure(error, &plan, directory, &root))?;
+        let started = started.map_err(|error| explain_exec_failure(error, &plan, directory, &root))?;
         Ok(i64::from(started.pid))
     }
 
     /// Reports to the event loop that a pending exec cannot be launched.
-    pub(crate) async fn exec_failed(&self, id: &str) {
+    pub(crate) async fn report_exec_failure(&self, id: &str) {
         let result = Err(exec_exit_code(LaunchFailureKind::Host));
         let id = id.to_owned();
         send_to_event_loop(&self.shared.inputs, Input::ExecLaunched { id, result }).await;

@@ -10,7 +10,7 @@ use crate::model::lifecycle::Ticket;
 impl Actions {
     /// Freezes the container's cgroup, then notifies the event loop (`Froze`).
     pub(crate) fn freeze(&self, container: &Container, ticket: Ticket) {
-        let (id, group) = (container.id.clone(), self.cgroup(container));
+        let (id, group) = (container.id.clone(), self.cgroup_path(container));
         self.spawn(move |actions| {
             let frozen = actions.shared.launcher.freeze(&group);
             let done = frozen.inspect_err(|error| {
@@ -26,7 +26,7 @@ impl Actions {
 
     /// Thaws the container's cgroup, then notifies the event loop (`Thawed`).
     pub(crate) fn thaw(&self, container: &Container, ticket: Option<Ticket>) {
-        let (id, group) = (container.id.clone(), self.cgroup(container));
+        let (id, group) = (container.id.clone(), self.cgroup_path(container));
         self.spawn(move |actions| {
             let thawed = actions.shared.launcher.thaw(&group);
             let done = thawed.inspect_err(|error| {
@@ -42,11 +42,11 @@ impl Actions {
 
     /// Whether a running container is frozen. May block.
     pub(crate) fn is_frozen(&self, container: &Container) -> bool {
-        self.shared.launcher.is_frozen(&self.cgroup(container))
+        self.shared.launcher.is_frozen(&self.cgroup_path(container))
     }
 
     /// The container's cgroup path, relative to the cgroup mounts.
-    pub(crate) fn cgroup(&self, container: &Container) -> PathBuf {
-        berth_plan::cgroup_of(&container.spec, &self.shared.cgroup_parent)
+    pub(crate) fn cgroup_path(&self, container: &Container) -> PathBuf {
+        berth_plan::container_cgroup_path(&container.spec, &self.shared.cgroup_parent)
     }
 }

@@ -17,7 +17,7 @@ const LOW_PRIORITY: i32 = 10;
 impl Actions {
     /// Maps image names to image IDs.
     pub(crate) async fn image_names(&self) -> Result<ImageNames, Failure> {
-        let images = self.with_images(ImageStore::list_existing).await?;
+        let images = self.with_image_store(ImageStore::list_existing).await?;
         let names = images.into_iter().flat_map(|image| {
             let id = image.id;
             image.names.into_iter().map(move |name| (name, id.clone()))
@@ -28,35 +28,36 @@ impl Actions {
     }
 
     pub(crate) async fn image_count(&self) -> Result<usize, Failure> {
-        Ok(self.with_images(ImageStore::list).await?.len())
+        Ok(self.with_image_store(ImageStore::list).await?.len())
     }
 
     /// Resolves an image reference.
-    pub(crate) async fn image(&self, reference: &str) -> Result<Image, Failure> {
+    pub(crate) async fn resolve_image(&self, reference: &str) -> Result<Image, Failure> {
         let reference = reference.to_owned();
-        self.with_images(move |images| images.resolve(&reference)).await
+        self.with_image_store(move |images| images.resolve(&reference)).await
     }
 
     /// Runs `work` with the image store on a blocking thread.
-    pub(crate) async fn with_images<T: Send + 'static>(
+    pub(crate) async fn with_image_store<T: Send + 'static>(
         &self,
         work: impl FnOnce(&ImageStore) -> Result<T, ImageError> + Send + 'static,
     ) -> Result<T, Failure> {
         let shared = Arc::clone(&self.shared);
-        Ok(self.blocking(move || work(&shared.images)).await??)
+        Ok(self.run_blocking(move || work(&shared.images)).await??)
     }
 
-    /// Like `with_images` at low priority, so that CPU-heavy work such as unpacking layers does not delay
+    /// Like `with_image_store` at low priority, so that CPU-heavy work such as unpacking layers does not delay
     /// container starts.
     pub(crate) async fn with_images_low_priority<T: Send + 'static>(
         &self,
         work: impl FnOnce(&ImageStore) -> Result<T, ImageError> + Send + 'static,
     ) -> Result<T, Failure> {
-        self.with_images(move |images| run_low_priority(|| work(images))).await
+        self.with_image_store(move |images| run_low_priority(|| work(images)))
+            .await
     }
 
     /// Installs a hook that deletes a removed image's layers once the last save, push or build using them finishes.
-    pub(crate) fn collect_unused_layers(&self) {
+    pub(crate) fn enable_layer_gc(&self) {
         let shared = Arc::downgrade(&self.shared);
         self.shared.images.on_unused_layers(move || {
             if let Some(shared) = shared.upgrade() {

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use berth_exec::{LaunchError, Root};
+use berth_exec::{LaunchError, RootfsMount};
 use berth_plan::{MountSource, Plan, StageStep};
 
 use super::Actions;
@@ -17,14 +17,19 @@ const HEADER_BYTES: u64 = 4 << 10;
 
 impl Actions {
     /// Converts a launch error, naming the missing interpreter if the command itself exists.
-    pub(super) fn start_failure(&self, error: LaunchError, container: &Container, plan: &Plan) -> LaunchFailure {
+    pub(super) fn explain_start_failure(
+        &self,
+        error: LaunchError,
+        container: &Container,
+        plan: &Plan,
+    ) -> LaunchFailure {
         let root = std::cell::OnceCell::new();
         explain_not_found(error, plan, &container.spec.working_dir, |path| {
             if let Some(mount) = containing_mount(container, path) {
                 if let MountSource::Host { path: file, .. } = &mount.source
                     && file.is_file()
                 {
-                    let directory = Root::from_host_path(file.parent()?).ok()?;
+                    let directory = RootfsMount::from_host_path(file.parent()?).ok()?;
                     return directory
                         .read_prefix(&Path::new("/").join(file.file_name()?), HEADER_BYTES)
                         .ok()?;
@@ -32,14 +37,19 @@ impl Actions {
                 let (root, rest) = open_mount_source(&self.shared.volumes, mount, path).ok()??;
                 return root.read_prefix(&rest, HEADER_BYTES).ok()?;
             }
-            let root: &Option<Root> = root.get_or_init(|| self.mount_root(container).ok());
+            let root: &Option<RootfsMount> = root.get_or_init(|| self.mount_root(container).ok());
             root.as_ref()?.read_prefix(path, HEADER_BYTES).ok()?
         })
     }
 }
 
-/// Like `start_failure`, for an exec in a running container.
-pub(super) fn exec_failure(error: LaunchError, plan: &Plan, directory: &Path, root: &Root) -> LaunchFailure {
+/// Like `explain_start_failure`, for an exec in a running container.
+pub(super) fn explain_exec_failure(
+    error: LaunchError,
+    plan: &Plan,
+    directory: &Path,
+    root: &RootfsMount,
+) -> LaunchFailure {
     explain_not_found(error, plan, directory, |path| {
         root.read_prefix(path, HEADER_BYTES).ok()?
     })

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Actions {
     /// Notifies the event loop (`Stuck`) if a killed container does not exit.
-    pub(crate) fn watch_killed(&self, container: &Arc<Container>, mut run: watch::Receiver<RunState>) {
+    pub(crate) fn watch_for_kill_timeout(&self, container: &Arc<Container>, mut run: watch::Receiver<RunState>) {
         let (actions, container) = (self.clone(), Arc::clone(container));
         let exits = run.borrow().exits;
         self.shared.runtime.spawn(async move {
@@ -55,8 +55,9 @@ impl Actions {
     /// Finds a container process in uninterruptible sleep. The scan has a timeout, because reading `/proc`
     /// can hang too.
     async fn stuck_process(&self, container: &Container) -> Option<StuckProcess> {
-        let (shared, group) = (Arc::clone(&self.shared), self.cgroup(container));
-        let scan = self.blocking(move || stuck::find(&shared.launcher.processes(&group).unwrap_or_default()));
+        let (shared, group) = (Arc::clone(&self.shared), self.cgroup_path(container));
+        let scan = self
+            .run_blocking(move || stuck::find_stuck_process(&shared.launcher.processes(&group).unwrap_or_default()));
         timeout(POLL_INTERVAL, scan).await.ok()?.ok()?
     }
 }

@@ -5,23 +5,23 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use berth_dns::{resolv_conf, resolv_conf_with};
-use berth_exec::{AccountFiles, ExecError, FileType, LaunchError, PendingNetwork, Root, UserRemap};
+use berth_dns::{resolv_conf, resolv_conf_with_server};
+use berth_exec::{AccountFiles, ExecError, FileType, LaunchError, PendingNetwork, RootfsMount, UserRemap};
 use berth_images::{ContainerLayers, IdMapping, ImageError};
-use berth_plan::{Network, Placement, Plan, PlanError, PublishedPort};
+use berth_plan::{Network, Plan, PlanError, PublishedPort, StartResources};
 use berth_wire::failure::chain;
 
 use super::Actions;
 use super::ports::PortAllocation;
 use crate::host::logs::LogTarget;
-use crate::model::build::STEP_LABEL;
+use crate::model::build::BUILD_CONTAINER_LABEL;
 use crate::model::clock;
 use crate::model::container::{Container, NetworkState, PortMapping};
 use crate::model::endpoints::to_published_ports;
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
-use crate::model::inputs::{Input, Launched, PersistedLaunch};
+use crate::model::inputs::{Input, LaunchedContainer, PersistedLaunch};
 
-const HOSTS: &str = "/etc/hosts";
+const ETC_HOSTS_PATH: &str = "/etc/hosts";
 
 /// The wildcard addresses.
 const ANY_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
@@ -45,7 +45,7 @@ impl Actions {
                 id: container.id.clone(),
                 result,
             };
-            actions.report_blocking(input);
+            actions.notify_event_loop_blocking(input);
             if let Some((container, networks)) = recorded
                 && let Err(error) = shared.directories.write_record_backup(&container, &networks)
             {
@@ -55,55 +55,55 @@ impl Actions {
         });
     }
 
-    fn launch_blocking(&self, container: &Container) -> Result<(Launched, PersistedLaunch), LaunchFailure> {
+    fn launch_blocking(&self, container: &Container) -> Result<(LaunchedContainer, PersistedLaunch), LaunchFailure> {
         let shared = &self.shared;
         let deadline = self.check_start_allowed(&container.id)?;
         let _in_progress = shared.starts.begin();
-        let directory = self.directory(&container.id);
+        let directory = self.container_dir(&container.id);
         if let Some(target) = LogTarget::for_container(container) {
             target.check().map_err(|reason| LaunchFailure {
                 message: format!("failed to initialize logging driver: {reason}"),
                 kind: LaunchFailureKind::Host,
             })?;
         }
-        let network = self.begin_network(container);
+        let network = self.begin_netns_creation(container);
         let layers = shared
             .images
             .container_layers(&container.image_id, &directory)
-            .map_err(image_failure)?;
-        let root = self.mount_layers(container, layers).map_err(host_failure)?;
+            .map_err(failure_from_image_error)?;
+        let root = self.mount_layers(container, layers).map_err(failure_from_host_error)?;
         let held = (!is_volatile(container)).then(|| root.try_clone());
-        let held = held.transpose().map_err(host_failure)?;
-        let accounts = root.account_files().map_err(host_failure)?;
+        let held = held.transpose().map_err(failure_from_host_error)?;
+        let accounts = root.account_files().map_err(failure_from_host_error)?;
         let mut choice = self.begin_port_allocation();
         let ports = choose_ports(container, shared.facts.ipv6, &mut choice)?;
         self.prepare_mounts(container, &root)?;
-        let placement = self.placement(container, directory, accounts, &ports)?;
+        let placement = self.build_placement(container, directory, accounts, &ports)?;
         let facts = shared.current_host_info();
-        let plan = berth_plan::plan(&container.spec, &facts, &placement).map_err(plan_failure)?;
+        let plan = berth_plan::plan(&container.spec, &facts, &placement).map_err(failure_from_plan_error)?;
         let recorded = self.persist_launch_plan(&container.id, &plan, ports.clone())?;
         // Keep a handle to the rootfs mount before starting the container, since it may exit immediately.
         if let Some(held) = held {
-            shared.roots.hold(&container.id, held);
+            shared.roots.keep_open(&container.id, held);
         }
         let started = shared.launcher.start_with_deadline(&plan, root, network, deadline);
         let started = started.map_err(|error| {
             shared.roots.close(&container.id);
-            self.start_failure(error, container, &plan)
+            self.explain_start_failure(error, container, &plan)
         })?;
         // The launch has reserved the host ports, so release the allocator's temporary hold on them.
         drop(choice);
         if placement.resolver {
             self.serve_dns(&container.id);
         }
-        let services = shared.launcher.take_services(&container.id);
+        let services = shared.launcher.take_service_sockets(&container.id);
         shared
             .service_links
-            .serve(&container.id, services, shared.relays.slots());
+            .serve(&container.id, services, shared.relays.connection_limits());
         self.start_port_proxies(container, &ports);
-        let launched = Launched {
+        let launched = LaunchedContainer {
             pid: i64::from(started.pid),
-            started_at: clock::nanos(started.started_at),
+            started_at: clock::unix_nanos(started.started_at),
         };
         Ok((launched, recorded))
     }
@@ -118,25 +118,29 @@ impl Actions {
 
     /// Starts creating the container's network namespace, if it needs one. This comes first because it is the
     /// slowest step and has no dependencies.
-    fn begin_network(&self, container: &Container) -> Option<PendingNetwork> {
+    fn begin_netns_creation(&self, container: &Container) -> Option<PendingNetwork> {
         let state = container.run.place.iter();
         let endpoint = state.flat_map(NetworkState::endpoints).next().cloned();
         let needs_namespace = matches!(container.spec.network, Network::Bridge | Network::None);
-        let users = self.user_namespace_of(container).map(UserRemap::map);
+        let users = self.user_namespace_of(container).map(UserRemap::id_map);
         needs_namespace.then(|| PendingNetwork::start(endpoint, users))
     }
 
     /// Mounts a container's rootfs, ID-mapped if it has a user namespace.
-    pub(crate) fn mount_layers(&self, container: &Container, layers: ContainerLayers) -> Result<Root, ExecError> {
-        self.mount_layers_as(container, layers, is_volatile(container))
+    pub(crate) fn mount_layers(
+        &self,
+        container: &Container,
+        layers: ContainerLayers,
+    ) -> Result<RootfsMount, ExecError> {
+        self.mount_overlay(container, layers, is_volatile(container))
     }
 
-    fn mount_layers_as(
+    fn mount_overlay(
         &self,
         container: &Container,
         layers: ContainerLayers,
         volatile: bool,
-    ) -> Result<Root, ExecError> {
+    ) -> Result<RootfsMount, ExecError> {
         self.shared.roots.close(&container.id);
         if container.run.started_at == 0 {
             berth_exec::clear_volatile_marker(&layers.work)?;
@@ -149,14 +153,14 @@ impl Actions {
             label: berth_plan::mount_label(&container.spec, &self.shared.facts).map(ToOwned::to_owned),
         };
         match self.user_namespace_of(container) {
-            Some(users) => Root::mount_idmapped(&layers, users),
-            None => Root::mount(&layers),
+            Some(users) => RootfsMount::mount_idmapped(&layers, users),
+            None => RootfsMount::mount(&layers),
         }
     }
 
     /// Mounts the rootfs of a stopped container.
-    pub(crate) fn mount_root(&self, container: &Container) -> Result<Root, Failure> {
-        let directory = self.directory(&container.id);
+    pub(crate) fn mount_root(&self, container: &Container) -> Result<RootfsMount, Failure> {
+        let directory = self.container_dir(&container.id);
         let layers = self.shared.images.container_layers(&container.image_id, &directory)?;
         Ok(self.mount_layers(container, layers)?)
     }
@@ -178,16 +182,16 @@ impl Actions {
         }
         let rootfs_lock = self.shared.views.lock_exclusive(&container.id).await;
         let actions = self.clone();
-        let result = self.blocking(move || {
-            let directory = actions.directory(&container.id);
+        let result = self.run_blocking(move || {
+            let directory = actions.container_dir(&container.id);
             let images = &actions.shared.images;
             let layers = images.container_layers(&container.image_id, &directory)?;
-            let root = actions.mount_layers_as(&container, layers, true)?;
+            let root = actions.mount_overlay(&container, layers, true)?;
             let path = &container.spec.working_dir;
             match root.metadata(path, true)? {
                 None => {
                     let users = actions.user_namespace_of(&container);
-                    let owner = users.map_or((0, 0), |users| users.map().root());
+                    let owner = users.map_or((0, 0), |users| users.id_map().root_host_ids());
                     root.create_dir_all(path, owner)?;
                     Ok(())
                 }
@@ -211,7 +215,7 @@ impl Actions {
 
     /// The container's remapped UID and GID ranges, for file ownership on disk.
     pub(crate) fn id_mapping_of(&self, container: &Container) -> Option<IdMapping> {
-        let map = self.user_namespace_of(container)?.map();
+        let map = self.user_namespace_of(container)?.id_map();
         Some(IdMapping {
             first_user: map.users.first,
             users: map.users.count,
@@ -234,7 +238,7 @@ impl Actions {
         let (recorded, done) = std::sync::mpsc::sync_channel(1);
         let input = Input::Planned {
             id: id.to_owned(),
-            plan: Box::new(plan.without_stage()),
+            plan: Box::new(plan.with_host_steps_only()),
             ports,
             recorded,
         };
@@ -248,25 +252,25 @@ impl Actions {
         })
     }
 
-    fn placement(
+    fn build_placement(
         &self,
         container: &Container,
         container_dir: PathBuf,
         accounts: AccountFiles,
         ports: &[PortMapping],
-    ) -> Result<Placement, LaunchFailure> {
+    ) -> Result<StartResources, LaunchFailure> {
         let shared = &self.shared;
         let devices = if container.spec.privileged {
             berth_exec::all_devices()
         } else {
             berth_exec::find_devices(&container.spec.devices)
         };
-        let devices = devices.map_err(host_failure)?;
+        let devices = devices.map_err(failure_from_host_error)?;
         let state = container.run.place.as_ref();
         let mut endpoints = state.into_iter().flat_map(NetworkState::endpoints).cloned();
         let named = state.is_some_and(|state| state.addresses().any(|address| !address.is_default_bridge()));
         let on_own_bridge = !named && state.is_some_and(|state| state.endpoint.is_some());
-        Ok(Placement {
+        Ok(StartResources {
             container_dir,
             passwd: accounts.passwd,
             group: accounts.group,
@@ -278,17 +282,17 @@ impl Actions {
             link_env: state.map(|state| state.link_env.clone()).unwrap_or_default(),
             host: shared.host,
             resolv_conf: match shared.resolvers.bridge_resolver() {
-                Some(server) if on_own_bridge => resolv_conf_with(server),
+                Some(server) if on_own_bridge => resolv_conf_with_server(server),
                 Some(_) | None => resolv_conf(container.spec.network == Network::Host),
             },
             hosts: match container.spec.network {
-                Network::Host => std::fs::read_to_string(HOSTS).unwrap_or_default(),
+                Network::Host => std::fs::read_to_string(ETC_HOSTS_PATH).unwrap_or_default(),
                 Network::Bridge | Network::None | Network::Joined => String::new(),
             },
             cgroup_parent: self.shared.cgroup_parent.clone(),
             ports: to_published_ports(ports),
             devices,
-            joined_dir: container.spec.network_of.as_ref().map(|id| self.directory(id)),
+            joined_dir: container.spec.network_of.as_ref().map(|id| self.container_dir(id)),
             volumes_dir: shared.volumes.root().to_owned(),
             init_dir: shared.init.directory().to_owned(),
         })
@@ -298,7 +302,7 @@ impl Actions {
 /// Whether the container's files need not survive a host crash: it is auto-removed, or is a build step whose
 /// layer is synced separately.
 fn is_volatile(container: &Container) -> bool {
-    container.host_config.auto_remove || container.config.labels.contains_key(STEP_LABEL)
+    container.host_config.auto_remove || container.config.labels.contains_key(BUILD_CONTAINER_LABEL)
 }
 
 /// Assigns a free host port to each published port without one. The launch reserves it later and fails if it
@@ -341,7 +345,7 @@ pub(super) fn choose_ports(
             _ if !chosen => port.host_port,
             Some(ipv4_port) => ipv4_port.host_port,
             None => choice
-                .free_port(&protocol, host_ip, port.host_port..=port.last_port)
+                .pick_free_port(&protocol, host_ip, port.host_port..=port.last_port)
                 .map_err(|error| LaunchFailure {
                     message: format!("no free port for {}/{protocol}: {error}", port.container_port),
                     kind: LaunchFailureKind::Host,
@@ -392,21 +396,21 @@ fn is_dual_stack_pair(one: &PublishedPort, other: &PublishedPort) -> bool {
     one.host_ip == ANY_IPV4 && other.host_ip == ANY_IPV6 && port(one) == port(other)
 }
 
-pub(super) fn host_failure(error: ExecError) -> LaunchFailure {
+pub(super) fn failure_from_host_error(error: ExecError) -> LaunchFailure {
     LaunchFailure {
         message: chain(&error),
         kind: LaunchFailureKind::Host,
     }
 }
 
-fn image_failure(error: ImageError) -> LaunchFailure {
+fn failure_from_image_error(error: ImageError) -> LaunchFailure {
     LaunchFailure {
         message: chain(&error),
         kind: LaunchFailureKind::Host,
     }
 }
 
-pub(super) fn plan_failure(error: PlanError) -> LaunchFailure {
+pub(super) fn failure_from_plan_error(error: PlanError) -> LaunchFailure {
     LaunchFailure {
         message: chain(&error),
         kind: LaunchFailureKind::BadRequest,

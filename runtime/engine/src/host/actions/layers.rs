@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use berth_exec::{Root, RootLayers};
+use berth_exec::{RootLayers, RootfsMount};
 use berth_images::{BuiltLayer, ContainerLayers, PendingImage};
 
 use super::Actions;
@@ -13,28 +13,28 @@ impl Actions {
     pub(crate) fn modify_build_rootfs<T>(
         &self,
         draft: &PendingImage,
-        work: impl FnOnce(&Root) -> Result<T, Failure>,
+        work: impl FnOnce(&RootfsMount) -> Result<T, Failure>,
     ) -> Result<(T, Option<BuiltLayer>), Failure> {
         let images = &self.shared.images;
         let workspace = images.create_build_dir()?;
         let layers = images.pending_image_layers(draft, workspace.path())?;
         let upper = layers.upper.clone();
-        let result = work(&mount(layers)?)?;
+        let result = work(&mount_build_layers(layers)?)?;
         Ok((result, images.commit_upper_dir(&upper, None)?))
     }
 
     /// Mounts an intermediate image for reading. `directory` must be empty and outlive the mount. May block.
-    pub(crate) fn mount_build_rootfs(&self, draft: &PendingImage, directory: &Path) -> Result<Root, Failure> {
-        mount(self.shared.images.pending_image_layers(draft, directory)?)
+    pub(crate) fn mount_build_rootfs(&self, draft: &PendingImage, directory: &Path) -> Result<RootfsMount, Failure> {
+        mount_build_layers(self.shared.images.pending_image_layers(draft, directory)?)
     }
 }
 
-fn mount(mut layers: ContainerLayers) -> Result<Root, Failure> {
+fn mount_build_layers(mut layers: ContainerLayers) -> Result<RootfsMount, Failure> {
     // Skip the top (init) layer, which holds only the mount points that containers need.
     if layers.lower.len() > 1 {
         layers.lower.remove(0);
     }
-    let root = Root::mount(&RootLayers {
+    let root = RootfsMount::mount(&RootLayers {
         lower: layers.lower,
         upper: layers.upper,
         work: layers.work,

@@ -6,11 +6,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use berth_exec::Root;
+use berth_exec::RootfsMount;
 use berth_plan::{MountSource, Propagation, UserMount};
 
 use super::Actions;
-use super::launch::host_failure;
+use super::launch::failure_from_host_error;
 use crate::host::volumes::RemovedVolume;
 use crate::model::container::Container;
 use crate::model::error::{LaunchFailure, LaunchFailureKind};
@@ -41,7 +41,7 @@ impl InitProgram {
         // After a panic the flag is still false, so the install is retried.
         let mut installed = self.installed.lock().unwrap_or_else(PoisonError::into_inner);
         if !*installed {
-            berth_images::install_program(&self.executable, &self.directory)?;
+            berth_images::install_with_libraries(&self.executable, &self.directory)?;
             *installed = true;
         }
         Ok(())
@@ -49,7 +49,7 @@ impl InitProgram {
 }
 
 impl Actions {
-    pub(super) fn prepare_mounts(&self, container: &Container, root: &Root) -> Result<(), LaunchFailure> {
+    pub(super) fn prepare_mounts(&self, container: &Container, root: &RootfsMount) -> Result<(), LaunchFailure> {
         if container.spec.init {
             self.shared.init.install().map_err(|error| LaunchFailure {
                 message: format!("installing the init program: {error}"),
@@ -65,7 +65,9 @@ impl Actions {
                     ..
                 } => {
                     if *make {
-                        let owner = self.user_namespace_of(container).map(|users| users.map().root());
+                        let owner = self
+                            .user_namespace_of(container)
+                            .map(|users| users.id_map().root_host_ids());
                         create_missing_dirs(path, owner).map_err(|error| mount_failure(mount, &error))?;
                     }
                     // Skip the propagation check for a slave mount that overlaps the engine's data directory:
@@ -73,14 +75,14 @@ impl Actions {
                     let data = &self.shared.facts.data_dir;
                     let overlaps_data_dir = data.starts_with(path) || path.starts_with(data);
                     if !overlaps_data_dir || *propagation != Propagation::Slave {
-                        berth_exec::check_propagation(path, *propagation).map_err(host_failure)?;
+                        berth_exec::check_propagation(path, *propagation).map_err(failure_from_host_error)?;
                     }
                 }
                 MountSource::Volume(volume) => {
                     // The volume may have been removed while the container was stopped.
                     let volumes = &self.shared.volumes;
                     volumes
-                        .ensure(&volume.name, (&volume.labels, &volume.options), volume.anonymous)
+                        .get_or_create(&volume.name, (&volume.labels, &volume.options), volume.anonymous)
                         .and_then(|_| volumes.acquire(&volume.name, &container.id))
                         .map_err(|error| LaunchFailure {
                             message: error.to_string(),
@@ -107,7 +109,7 @@ impl Actions {
     }
 
     /// Deletes, in the background, the leftover files of volumes that a previous engine removed.
-    pub(crate) fn sweep_volumes(&self) {
+    pub(crate) fn delete_leftover_volumes(&self) {
         let shared = Arc::clone(&self.shared);
         self.shared
             .runtime
@@ -115,7 +117,7 @@ impl Actions {
     }
 
     /// Populates an empty volume from the image's directory at the mount point, including its owner and mode.
-    fn populate_volume(&self, name: &str, root: &Root, target: &Path) -> io::Result<()> {
+    fn populate_volume(&self, name: &str, root: &RootfsMount, target: &Path) -> io::Result<()> {
         self.shared.volumes.populate(name, |to| {
             let Some(source) = root.open_directory(target)? else {
                 return Ok(false);

@@ -18,7 +18,7 @@ const MAX_DRAIN_BYTES: u64 = 64 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Checks that a TCP connection succeeds. Both `Ok` and `Err` carry the health probe's output text.
-pub(super) async fn connect(address: SocketAddr) -> Result<String, String> {
+pub(super) async fn probe_tcp(address: SocketAddr) -> Result<String, String> {
     match TcpStream::connect(address).await {
         Ok(_) => Ok(format!("TCP {address}: connected")),
         Err(error) => Err(format!("TCP {address}: {error}")),
@@ -26,7 +26,7 @@ pub(super) async fn connect(address: SocketAddr) -> Result<String, String> {
 }
 
 /// Checks that a GET returns a status from 200 to 399. Redirects are not followed.
-pub(super) async fn get(address: SocketAddr, path: &str) -> Result<String, String> {
+pub(super) async fn probe_http(address: SocketAddr, path: &str) -> Result<String, String> {
     let label = format!("GET http://{address}{path}");
     let exchange = async {
         let mut stream = TcpStream::connect(address).await?;
@@ -34,7 +34,7 @@ pub(super) async fn get(address: SocketAddr, path: &str) -> Result<String, Strin
             "GET {path} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: berth\r\nAccept: */*\r\nConnection: close\r\n\r\n"
         );
         stream.write_all(request.as_bytes()).await?;
-        let line = first_line(&mut stream).await?;
+        let line = read_status_line(&mut stream).await?;
         let rest = async { tokio::io::copy(&mut stream.take(MAX_DRAIN_BYTES), &mut tokio::io::sink()).await };
         // The status line is enough; ignore errors while draining.
         drop(timeout(DRAIN_TIMEOUT, rest).await);
@@ -49,7 +49,7 @@ pub(super) async fn get(address: SocketAddr, path: &str) -> Result<String, Strin
     }
 }
 
-async fn first_line(stream: &mut TcpStream) -> io::Result<String> {
+async fn read_status_line(stream: &mut TcpStream) -> io::Result<String> {
     let mut line = Vec::new();
     let mut chunk = [0; 512];
     while line.len() < MAX_STATUS_LINE_BYTES {
@@ -83,7 +83,7 @@ mod tests {
             stream.write_all(response).await.expect("a reader");
             String::from_utf8_lossy(&request[..count]).into_owned()
         });
-        let result = get(address, "/health?a=b").await;
+        let result = probe_http(address, "/health?a=b").await;
         let request = server.await.expect("a request");
         assert!(
             request.starts_with("GET /health?a=b HTTP/1.1\r\nHost: 127.0.0.1:"),
@@ -119,10 +119,10 @@ mod tests {
     async fn probes_fail_on_closed_port() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        assert!(connect(address).await.is_ok());
+        assert!(probe_tcp(address).await.is_ok());
         drop(listener);
-        let refused = connect(address).await.expect_err("the port is closed");
+        let refused = probe_tcp(address).await.expect_err("the port is closed");
         assert!(refused.contains("refused"), "{refused}");
-        assert!(get(address, "/").await.is_err());
+        assert!(probe_http(address, "/").await.is_err());
     }
 }

@@ -4,9 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
-use berth_dns::{replace_name_servers, resolv_conf, resolv_conf_with};
+use berth_dns::{replace_name_servers, resolv_conf, resolv_conf_with_server};
 use berth_exec::{BridgeConfig, ExecError, NetworkConfig, RelaySocket};
-use berth_plan::{Endpoint, port_steps};
+use berth_plan::{Endpoint, port_publishing_steps};
 
 use super::Actions;
 use super::launch::choose_ports;
@@ -17,7 +17,7 @@ use crate::model::inputs::{Input, NetworkInput, Reply};
 use crate::model::networks::{Network, NetworkSpec, mac_from_ipv4};
 
 /// Mode of the generated `hosts` and `resolv.conf` files: world-readable.
-const FILE_MODE: u32 = 0o644;
+const ETC_FILE_MODE: u32 = 0o644;
 
 /// Host configuration of a network; `mtu` is the engine's default.
 pub(crate) fn host_network_config(network: &Network, mtu: Option<u32>) -> NetworkConfig {
@@ -74,10 +74,10 @@ impl Actions {
 
     /// Connects a running container to a network, using the address already saved for it, then notifies the
     /// event loop (`Joined`).
-    pub(crate) fn join(&self, container: &Arc<Container>, address: Address, reply: Reply<()>) {
+    pub(crate) fn join_network(&self, container: &Arc<Container>, address: Address, reply: Reply<()>) {
         let container = Arc::clone(container);
         self.spawn(move |actions| {
-            let result = actions.join_blocking(&container, &address);
+            let result = actions.join_network_blocking(&container, &address);
             Input::Network(NetworkInput::Joined {
                 id: container.id.clone(),
                 address: Box::new(address),
@@ -87,7 +87,7 @@ impl Actions {
         });
     }
 
-    fn join_blocking(&self, container: &Container, address: &Address) -> Result<(), Failure> {
+    fn join_network_blocking(&self, container: &Container, address: &Address) -> Result<(), Failure> {
         let launcher = &self.shared.launcher;
         let pid = running_pid(container)?;
         if let Some(endpoint) = &address.endpoint {
@@ -107,20 +107,20 @@ impl Actions {
         }
         if !address.is_default_bridge() && !self.shared.resolvers.has_resolver(&container.id) {
             self.reopen_dns(container);
-            let path = self.directory(&container.id).join("resolv.conf");
+            let path = self.container_dir(&container.id).join("resolv.conf");
             let host = resolv_conf(false);
-            let text = berth_plan::resolv_conf(&container.spec, &host, true);
-            berth_exec::write_file(&path, FILE_MODE, &text)?;
+            let text = berth_plan::render_resolv_conf(&container.spec, &host, true);
+            berth_exec::write_file(&path, ETC_FILE_MODE, &text)?;
         }
         Ok(self.write_hosts_blocking(container)?)
     }
 
     /// Disconnects a running container from a network, then notifies the event loop (`Left`). The container's
     /// record is already updated.
-    pub(crate) fn leave(&self, container: &Arc<Container>, address: Address, reply: Reply<()>) {
+    pub(crate) fn leave_network(&self, container: &Arc<Container>, address: Address, reply: Reply<()>) {
         let container = Arc::clone(container);
         self.spawn(move |actions| {
-            let result = actions.leave_blocking(&container, &address);
+            let result = actions.leave_network_blocking(&container, &address);
             Input::Network(NetworkInput::Left {
                 id: container.id.clone(),
                 address: Box::new(address),
@@ -130,7 +130,7 @@ impl Actions {
         });
     }
 
-    fn leave_blocking(&self, container: &Container, address: &Address) -> Result<(), Failure> {
+    fn leave_network_blocking(&self, container: &Container, address: &Address) -> Result<(), Failure> {
         let launcher = &self.shared.launcher;
         if let Some(removed) = &address.endpoint {
             self.shared.relays.stop_if_forwarding_to(&container.id, removed.address);
@@ -173,14 +173,14 @@ impl Actions {
             return Ok(());
         }
         let (recorded, done) = sync_channel(1);
-        self.report_blocking(Input::Network(NetworkInput::Ports {
+        self.notify_event_loop_blocking(Input::Network(NetworkInput::Ports {
             id: container.id.clone(),
             endpoint_id: first.endpoint_id.clone(),
             ports: ports.clone(),
             recorded,
         }));
         done.recv().map_err(|_| Failure::Stopping)??;
-        let steps = port_steps(&to_published_ports(&ports), endpoint);
+        let steps = port_publishing_steps(&to_published_ports(&ports), endpoint);
         self.shared.launcher.publish(&container.id, &steps)?;
         self.start_port_proxies(container, &ports);
         Ok(())
@@ -200,9 +200,9 @@ impl Actions {
         let Some(state) = &container.run.place else {
             return Ok(());
         };
-        let text = berth_plan::hosts(&container.spec, state.endpoints(), &state.links, self.shared.host);
-        let path = self.directory(&container.id).join("hosts");
-        match berth_exec::write_file(&path, FILE_MODE, &text) {
+        let text = berth_plan::render_etc_hosts(&container.spec, state.endpoints(), &state.links, self.shared.host);
+        let path = self.container_dir(&container.id).join("hosts");
+        match berth_exec::write_file(&path, ETC_FILE_MODE, &text) {
             // Ignore a missing `hosts` file: the container is being removed.
             Err(_) if !path.exists() => Ok(()),
             written => written,
@@ -219,7 +219,7 @@ impl Actions {
     /// Starts userland proxies for the published IPv6 ports that the kernel does not forward.
     pub(crate) fn start_port_proxies(&self, container: &Container, ports: &[PortMapping]) {
         let endpoint = container.run.place.iter().flat_map(NetworkState::endpoints).next();
-        let sockets = self.shared.launcher.take_relays(&container.id);
+        let sockets = self.shared.launcher.take_ipv6_proxy_sockets(&container.id);
         let (Some(endpoint), false) = (endpoint, sockets.is_empty()) else {
             return;
         };
@@ -269,8 +269,8 @@ impl Actions {
             return;
         };
         let with_engine = with_engine && resolvers.bridge_resolver().is_some();
-        let text = |host: String| berth_plan::resolv_conf(&container.spec, &host, false);
-        let (engine_conf, host_conf) = (text(resolv_conf_with(server)), text(resolv_conf(false)));
+        let text = |host: String| berth_plan::render_resolv_conf(&container.spec, &host, false);
+        let (engine_conf, host_conf) = (text(resolv_conf_with_server(server)), text(resolv_conf(false)));
         let (before, after) = if with_engine {
             (host_conf, engine_conf)
         } else {
@@ -279,12 +279,12 @@ impl Actions {
         if before == after {
             return;
         }
-        let path = self.directory(&container.id).join("resolv.conf");
+        let path = self.container_dir(&container.id).join("resolv.conf");
         let current = std::fs::read_to_string(&path).ok();
         let Some(text) = current.and_then(|current| replace_name_servers(&current, &before, &after)) else {
             return;
         };
-        if let Err(error) = berth_exec::write_file(&path, FILE_MODE, &text) {
+        if let Err(error) = berth_exec::write_file(&path, ETC_FILE_MODE, &text) {
             tracing::error!(container = container.id, %error, "cannot update the container's name servers");
         }
     }
@@ -330,10 +330,10 @@ impl Actions {
             return;
         };
         let launcher = &self.shared.launcher;
-        let reopened = running_pid(container).and_then(|pid| launcher.reopen_services(pid, ports));
+        let reopened = running_pid(container).and_then(|pid| launcher.reopen_service_sockets(pid, ports));
         match reopened.and_then(|sockets| self.check_running(&container.id).map(|()| sockets)) {
             Ok(sockets) => {
-                let permits = self.shared.relays.slots();
+                let permits = self.shared.relays.connection_limits();
                 self.shared.service_links.serve(&container.id, sockets, permits);
             }
             Err(error) => {

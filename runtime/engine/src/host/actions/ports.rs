@@ -40,7 +40,12 @@ impl PortAllocation {
     ///
     /// # Errors
     /// If no port is free.
-    pub(super) fn free_port(&mut self, protocol: &str, address: IpAddr, ports: RangeInclusive<u16>) -> io::Result<u16> {
+    pub(super) fn pick_free_port(
+        &mut self,
+        protocol: &str,
+        address: IpAddr,
+        ports: RangeInclusive<u16>,
+    ) -> io::Result<u16> {
         if *ports.start() > 0 {
             let free = ports
                 .into_iter()
@@ -97,7 +102,7 @@ mod tests {
         for round in 0..200 {
             let choice = &mut choices[round % 4];
             let port = choice
-                .free_port("tcp", std::net::Ipv4Addr::LOCALHOST.into(), 0..=0)
+                .pick_free_port("tcp", std::net::Ipv4Addr::LOCALHOST.into(), 0..=0)
                 .unwrap();
             assert!(port % 2 == 1 && seen.insert(port));
         }

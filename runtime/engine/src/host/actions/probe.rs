@@ -9,7 +9,7 @@ use berth_exec::AttachStreams;
 use bytes::BytesMut;
 use futures_util::future::join_all;
 
-use super::network_probe::{connect, get};
+use super::network_probe::{probe_http, probe_tcp};
 use super::{Actions, send_to_event_loop};
 use crate::host::attached::AttachedOutput;
 use crate::model::clock;
@@ -54,16 +54,16 @@ impl DueProbe {
 
 impl Actions {
     /// Starts a timer that tells the event loop to run the container's next health probe (`ProbeDue`).
-    pub(crate) fn arm_probe(&self, id: &str, number: u64, nanos: i64) {
+    pub(crate) fn schedule_health_probe(&self, id: &str, number: u64, nanos: i64) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
-            tokio::time::sleep(duration(nanos)).await;
+            tokio::time::sleep(duration_from_nanos(nanos)).await;
             send_to_event_loop(&inputs, Input::ProbeDue { id, number }).await;
         });
     }
 
     /// Starts a timer that notifies the event loop (`DampingOver`) when a container's flap damping period ends.
-    pub(crate) fn arm_damping(&self, id: &str, rest: Duration) {
+    pub(crate) fn schedule_flap_damping_end(&self, id: &str, rest: Duration) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {
             tokio::time::sleep(rest).await;
@@ -104,8 +104,8 @@ impl Actions {
         let attempt = async {
             match probe {
                 DueProbe::Run(pending) => Err(pending),
-                DueProbe::Connect(address) => Ok(connect(address).await),
-                DueProbe::Get { address, path } => Ok(get(address, &path).await),
+                DueProbe::Connect(address) => Ok(probe_tcp(address).await),
+                DueProbe::Get { address, path } => Ok(probe_http(address, &path).await),
                 DueProbe::HeartbeatFile {
                     container,
                     within,
@@ -114,7 +114,7 @@ impl Actions {
                 DueProbe::Unavailable(reason) => Ok(Err(reason)),
             }
         };
-        match tokio::time::timeout(duration(limit), attempt).await {
+        match tokio::time::timeout(duration_from_nanos(limit), attempt).await {
             Ok(Ok(Ok(message))) => (0, message),
             Ok(Ok(Err(message))) => (FAILURE_EXIT_CODE, message),
             Ok(Err(pending)) => self.execute_exec_probe(*pending, limit).await,
@@ -126,7 +126,7 @@ impl Actions {
         let exec = pending.handle.exec.id.clone();
         let mut output = Vec::new();
         let run = self.run_probe(pending, &mut output);
-        let result = tokio::time::timeout(duration(limit), run).await;
+        let result = tokio::time::timeout(duration_from_nanos(limit), run).await;
         let text = String::from_utf8_lossy(&output).into_owned();
         match result {
             Ok(Ok(code)) => (code, text),
@@ -147,8 +147,10 @@ impl Actions {
     ) -> Result<String, String> {
         let actions = self.clone();
         let file = path.clone();
-        let modified = self.blocking(move || -> Result<_, Failure> {
-            let metadata = actions.root_of_process(&container)?.metadata(Path::new(&file), true)?;
+        let modified = self.run_blocking(move || -> Result<_, Failure> {
+            let metadata = actions
+                .open_running_rootfs(&container)?
+                .metadata(Path::new(&file), true)?;
             Ok(metadata.map(|metadata| {
                 let nanos = i64::try_from(metadata.stat.st_mtime_nsec).unwrap_or_default();
                 let seconds = metadata.stat.st_mtime.saturating_mul(clock::NANOS_PER_SECOND);
@@ -181,7 +183,7 @@ impl Actions {
         let (mut live, _input) = match self.attach(exec, attach).await {
             Ok(attached) => attached.into_split(),
             Err(failure) => {
-                self.exec_failed(exec).await;
+                self.report_exec_failure(exec).await;
                 return Err(failure);
             }
         };
@@ -205,6 +207,6 @@ async fn read_capped(live: &mut AttachedOutput, output: &mut Vec<u8>) -> Result<
     Ok(())
 }
 
-fn duration(nanos: i64) -> Duration {
+fn duration_from_nanos(nanos: i64) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or_default())
 }

@@ -11,13 +11,13 @@ use super::Actions;
 use crate::model::container::RunState;
 use crate::model::inputs::Reply;
 use crate::model::lifecycle::Outcome;
-use crate::model::registration::{LastAnnounceResult, Registration};
+use crate::model::registration::{LastRegistrationWrite, Registration};
 
 /// Timeout for registration. A hung store delays only one start; later starts do not wait.
 const REGISTER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Whether the container's current endpoints are registered, or the store is not responding and waiting is pointless.
-fn is_registration_wait_over(announced: &LastAnnounceResult, container: &Registration) -> bool {
+fn is_registration_wait_over(announced: &LastRegistrationWrite, container: &Registration) -> bool {
     let is_current = |entry: &Registration| entry.is_found() && entry.endpoints == container.endpoints;
     announced.as_ref().is_none_or(|announced| {
         let is_stalled = announced.store_unavailable || announced.wait_timed_out.load(Ordering::Relaxed);
@@ -33,7 +33,7 @@ impl Actions {
         &self,
         container: Registration,
         mut run: watch::Receiver<RunState>,
-        mut confirmed: watch::Receiver<LastAnnounceResult>,
+        mut confirmed: watch::Receiver<LastRegistrationWrite>,
         reply: Reply<Outcome>,
     ) {
         if is_registration_wait_over(&confirmed.borrow(), &container) {
@@ -61,7 +61,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::model::registration::AnnounceResult;
+    use crate::model::registration::RegistrationWriteResult;
 
     #[test]
     fn start_does_not_wait_again_after_a_timeout() {
@@ -70,10 +70,10 @@ mod tests {
             ..Registration::default()
         };
         let announced = |names: &[&str], is_unavailable| {
-            Some(AnnounceResult {
+            Some(RegistrationWriteResult {
                 registrations: Arc::new(names.iter().map(|name| Arc::new(container(name))).collect()),
                 store_unavailable: is_unavailable,
-                ..AnnounceResult::default()
+                ..RegistrationWriteResult::default()
             })
         };
         let web = container("web");

@@ -17,7 +17,11 @@ use crate::model::update::apply_update;
 
 impl Actions {
     /// Plans the cgroup writes for a limit update. Pure and fast, so the event loop calls it directly.
-    pub(crate) fn limit_changes(&self, container: &Container, changes: &HostConfig) -> Result<Vec<HostStep>, Failure> {
+    pub(crate) fn plan_limit_update(
+        &self,
+        container: &Container,
+        changes: &HostConfig,
+    ) -> Result<Vec<HostStep>, Failure> {
         let shared = &self.shared;
         let host = apply_update(&container.host_config, changes).map_err(|reason| InvalidRequest::Update {
             id: container.id.clone(),
@@ -25,7 +29,12 @@ impl Actions {
         })?;
         let limits = berth_plan::resolve_update(&host, &shared.facts)?;
         let spec = &container.spec;
-        Ok(berth_plan::update(spec, &limits, &shared.facts, &shared.cgroup_parent)?)
+        Ok(berth_plan::plan_limit_update(
+            spec,
+            &limits,
+            &shared.facts,
+            &shared.cgroup_parent,
+        )?)
     }
 
     /// Updates a running container's limits, then sends `LimitsChanged`.
@@ -41,15 +50,15 @@ impl Actions {
 
     /// Cumulative resource usage of a running container.
     pub(crate) async fn usage(&self, container: &Container) -> Result<Usage, Failure> {
-        let (shared, group) = (Arc::clone(&self.shared), self.cgroup(container));
-        Ok(self.blocking(move || shared.launcher.usage(&group)).await??)
+        let (shared, group) = (Arc::clone(&self.shared), self.cgroup_path(container));
+        Ok(self.run_blocking(move || shared.launcher.usage(&group)).await??)
     }
 
     /// Takes one stats sample of a running container.
-    pub(crate) async fn sample(&self, container: &Arc<Container>) -> Result<Sample, Failure> {
+    pub(crate) async fn sample_stats(&self, container: &Arc<Container>) -> Result<Sample, Failure> {
         let (actions, container) = (self.clone(), Arc::clone(container));
-        self.blocking(move || {
-            let group = actions.cgroup(&container);
+        self.run_blocking(move || {
+            let group = actions.cgroup_path(&container);
             let usage = actions.shared.launcher.usage(&group)?;
             let sample = stats::sample(usage, &container);
             // The network counters were read by PID, so discard them if the PID may have been reused.
@@ -63,11 +72,11 @@ impl Actions {
 
     /// The container's processes, sorted by PID.
     pub(crate) async fn processes(&self, container: &Container) -> Result<Vec<Process>, Failure> {
-        let (shared, group) = (Arc::clone(&self.shared), self.cgroup(container));
-        self.blocking(move || {
+        let (shared, group) = (Arc::clone(&self.shared), self.cgroup_path(container));
+        self.run_blocking(move || {
             let mut pids = shared.launcher.processes(&group)?;
             pids.sort_unstable();
-            Ok(pids.into_iter().filter_map(proc::read).collect())
+            Ok(pids.into_iter().filter_map(proc::read_process).collect())
         })
         .await?
     }

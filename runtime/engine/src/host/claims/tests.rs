@@ -4,7 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use super::*;
 
-fn container(id: &str) -> AdoptedContainer {
+fn running_container(id: &str) -> AdoptedContainer {
     AdoptedContainer {
         id: id.to_owned(),
         pid: 7,
@@ -22,7 +22,7 @@ fn containers_of_another_data_dir_are_reported() {
         fs::create_dir_all(at(path)).unwrap();
     }
     let owned = |data: &str, ids: &[&str]| {
-        let adopted: Vec<_> = ids.iter().map(|id| container(id)).collect();
+        let adopted: Vec<_> = ids.iter().map(|id| running_container(id)).collect();
         match check_ownership(&at(data), &at("keeper"), &adopted) {
             Err(EngineError::ForeignContainer { id, path }) => Some((id, path)),
             other => {
@@ -31,7 +31,8 @@ fn containers_of_another_data_dir_are_reported() {
             }
         }
     };
-    let owner = |data: &str| fs::write(at("keeper").join(OWNER_FILE), at(data).as_os_str().as_bytes()).unwrap();
+    let owner =
+        |data: &str| fs::write(at("keeper").join(OWNER_DATA_DIR_FILE), at(data).as_os_str().as_bytes()).unwrap();
     // No data directory is recorded as the containers' owner yet, so there is no conflict.
     assert_eq!(owned("a", &["one", "nobodys"]), None);
     owner("a");
@@ -42,8 +43,8 @@ fn containers_of_another_data_dir_are_reported() {
     assert_eq!(owned("b", &["two"]), None);
     owner("b");
     assert_eq!(owned("a", &["two"]), Some(("two".to_owned(), at("b"))));
-    let mut ended = container("two");
-    ended.exit = Some(berth_exec::Exit {
+    let mut ended = running_container("two");
+    ended.exit = Some(berth_exec::ContainerExit {
         code: 0,
         signal: None,
         oom_killed: false,
@@ -62,7 +63,7 @@ fn deleted_run_directory_is_recreated() {
         bridge: "b".to_owned(),
         ..HostResources::default()
     };
-    claims.write(&data, &resources, &[]).unwrap();
+    claims.record_ownership(&data, &resources, &[]).unwrap();
     assert!(!claims.recreate_if_deleted().unwrap());
     fs::remove_dir_all(&run).unwrap();
     assert!(claims.recreate_if_deleted().unwrap());

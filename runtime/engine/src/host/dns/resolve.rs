@@ -39,10 +39,10 @@ pub(super) fn resolve_local(
         return LocalResolution::Ignore;
     }
     if request.edns.as_ref().is_some_and(|edns| edns.version() != 0) {
-        return reply(&request, ResponseCode::BADVERS, Vec::new(), is_tcp);
+        return build_response(&request, ResponseCode::BADVERS, Vec::new(), is_tcp);
     }
     let [query] = request.queries.as_slice() else {
-        return reply(&request, ResponseCode::FormErr, Vec::new(), is_tcp);
+        return build_response(&request, ResponseCode::FormErr, Vec::new(), is_tcp);
     };
     if request.metadata.op_code != OpCode::Query || query.query_class != DNSClass::IN {
         return LocalResolution::Ask;
@@ -52,9 +52,9 @@ pub(super) fn resolve_local(
     }
     match table.find(container, &query.name.to_utf8()) {
         Some(addresses) => {
-            let mut records = records(query, &addresses);
+            let mut records = address_records(query, &addresses);
             round_robin.rotate(query, &mut records);
-            reply(&request, ResponseCode::NoError, records, is_tcp)
+            build_response(&request, ResponseCode::NoError, records, is_tcp)
         }
         None => LocalResolution::Ask,
     }
@@ -72,14 +72,14 @@ fn reverse_lookup(
     match name.and_then(|name| Name::from_ascii(name).ok()) {
         Some(name) => {
             let record = Record::from_rdata(query.name.clone(), TTL, RData::PTR(PTR(name)));
-            reply(request, ResponseCode::NoError, vec![record], is_tcp)
+            build_response(request, ResponseCode::NoError, vec![record], is_tcp)
         }
         None => LocalResolution::Ask,
     }
 }
 
 /// The records of the requested type. An empty result means NODATA, not NXDOMAIN.
-fn records(query: &Query, addresses: &BTreeSet<IpAddr>) -> Vec<Record> {
+fn address_records(query: &Query, addresses: &BTreeSet<IpAddr>) -> Vec<Record> {
     let record = |address: &IpAddr| {
         let data = match (address, query.query_type) {
             (IpAddr::V4(address), RecordType::A) => RData::A(A(*address)),
@@ -91,7 +91,7 @@ fn records(query: &Query, addresses: &BTreeSet<IpAddr>) -> Vec<Record> {
     addresses.iter().filter_map(record).collect()
 }
 
-fn reply(request: &Message, code: ResponseCode, records: Vec<Record>, is_tcp: bool) -> LocalResolution {
+fn build_response(request: &Message, code: ResponseCode, records: Vec<Record>, is_tcp: bool) -> LocalResolution {
     let mut message = empty_response(request, code);
     message.add_answers(records);
     encode_within_limit(message, max_response_size(request, is_tcp), is_tcp)

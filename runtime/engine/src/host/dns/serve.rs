@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_dns::{
-    HostServers, ServiceAnswer, ServiceNameResolver, error_response, local_ptr_nxdomain, read_message,
+    HostNameServers, ServiceAnswer, ServiceNameResolver, error_response, nxdomain_for_local_ptr_query, read_message,
     truncate_forwarded, write_message,
 };
 use berth_exec::DnsSockets;
@@ -70,18 +70,18 @@ pub(super) struct Resolver {
     pub(super) client: DnsClient,
     pub(super) table: watch::Receiver<NameTable>,
     pub(super) names: Option<Arc<dyn ServiceNameResolver>>,
-    pub(super) servers: Arc<HostServers>,
+    pub(super) servers: Arc<HostNameServers>,
     pub(super) round_robin: Arc<RoundRobin>,
 }
 
 /// Per-container concurrency limits, so that one container cannot starve the others.
 #[derive(Debug)]
-struct Quotas {
+struct PerClientLimits {
     per_client: usize,
     taken: BTreeMap<IpAddr, Arc<Semaphore>>,
 }
 
-impl Quotas {
+impl PerClientLimits {
     fn new(per_client: usize) -> Self {
         Self {
             per_client,
@@ -138,7 +138,8 @@ impl Resolver {
         if let Some(response) = self.resolve_service(&container, query, is_tcp).await {
             return Some(response);
         }
-        if let Some(response) = local_ptr_nxdomain(query, |address| self.table.borrow().is_in_container_subnet(address))
+        if let Some(response) =
+            nxdomain_for_local_ptr_query(query, |address| self.table.borrow().is_in_container_subnet(address))
         {
             return Some(response);
         }
@@ -171,7 +172,7 @@ impl Resolver {
 }
 
 async fn serve_udp(resolver: Resolver, socket: Arc<UdpSocket>) {
-    let mut quotas = Quotas::new(MAX_CONCURRENT_QUERIES);
+    let mut quotas = PerClientLimits::new(MAX_CONCURRENT_QUERIES);
     // Dropping this future aborts the tasks, so that none outlives its container.
     let mut tasks = JoinSet::new();
     let mut buffer = vec![0; MAX_QUERY_BYTES];
@@ -208,7 +209,7 @@ async fn serve_tcp(resolver: Resolver, listener: TcpListener) {
         DnsClient::Container(_) => MAX_CONNECTIONS_PER_CONTAINER,
         DnsClient::Neighbours => MAX_SHARED_CONNECTIONS,
     }));
-    let mut quotas = Quotas::new(MAX_CONNECTIONS_PER_CONTAINER);
+    let mut quotas = PerClientLimits::new(MAX_CONNECTIONS_PER_CONTAINER);
     let mut connections = JoinSet::new();
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {

@@ -50,7 +50,7 @@ pub(crate) struct DnsView {
 
 /// One container's contribution to the name table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct ContainerDnsEntry {
     pub(crate) endpoints: Arc<ContainerEndpoints>,
     /// The container's names, per network ID.
     pub(crate) names: Vec<(String, BTreeSet<String>)>,
@@ -60,7 +60,7 @@ pub(crate) struct Entry {
     pub(crate) view: Option<DnsView>,
 }
 
-impl Entry {
+impl ContainerDnsEntry {
     /// Yields network, names and address for each address on a network where the container has names.
     fn named_addresses(&self) -> impl Iterator<Item = (&String, &BTreeSet<String>, IpAddr)> {
         self.names.iter().flat_map(|(network, names)| {
@@ -73,7 +73,7 @@ impl Entry {
 
 impl NameTable {
     /// Adds a container's names and addresses.
-    pub(crate) fn insert(&mut self, entry: &Entry) {
+    pub(crate) fn insert(&mut self, entry: &ContainerDnsEntry) {
         for (network, names, address) in entry.named_addresses() {
             let ptr_names = self.addresses.entry(network.clone()).or_default();
             ptr_names.insert(address, entry.ptr_name.clone());
@@ -90,7 +90,7 @@ impl NameTable {
     }
 
     /// Removes a container's entries, except for addresses already reassigned to another container.
-    pub(crate) fn remove(&mut self, entry: &Entry) {
+    pub(crate) fn remove(&mut self, entry: &ContainerDnsEntry) {
         for (network, names, address) in entry.named_addresses() {
             let remove_ptr = |ptr_names: &mut BTreeMap<IpAddr, String>| {
                 if ptr_names.get(&address) == Some(&entry.ptr_name) {

@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use berth_exec::{count_lines, line_ends, lines_before};
+use berth_exec::{count_lines, line_ends, lines_in_earlier_files};
 use serde::{Deserialize, Serialize};
 
 use super::disk_budget::{DiskReservation, MIN_BYTES_PER_FILE};
@@ -45,7 +45,7 @@ pub(super) struct LogPosition {
 
 /// Where to start reading.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Start {
+pub(super) enum ReadStart {
     /// Start at the oldest log line still on disk.
     First,
     /// Start N lines before the end of the log.
@@ -82,21 +82,21 @@ pub(super) struct LogFiles {
 
 impl LogFiles {
     /// Opens all files of a log; `None` if there are none.
-    pub(super) fn open(path: &Path, start: Start, follow: bool) -> io::Result<Option<Self>> {
+    pub(super) fn open(path: &Path, start: ReadStart, follow: bool) -> io::Result<Option<Self>> {
         let mut files = open_newest_first(path, None)?;
         let (mut position, mut line, mut missing) = (0, None, 0);
         match start {
-            Start::First => {}
-            Start::Tail(lines) => position = skip_to_tail(&mut files, lines)?,
-            Start::Since(time) => position = skip_to_time(&mut files, time)?,
-            Start::After(saved, lines) => match find_file_with_position(&files, saved)? {
+            ReadStart::First => {}
+            ReadStart::Tail(lines) => position = skip_to_tail(&mut files, lines)?,
+            ReadStart::Since(time) => position = skip_to_time(&mut files, time)?,
+            ReadStart::After(saved, lines) => match find_file_with_position(&files, saved)? {
                 Some(number) => {
                     files.truncate(number + 1);
                     (position, line) = (saved.offset, saved.line);
                 }
                 None => {
-                    let first = files.last().and_then(lines_before);
-                    missing = line_gap(saved.line.map(|line| line + lines), first);
+                    let first = files.last().and_then(lines_in_earlier_files);
+                    missing = count_lost_lines(saved.line.map(|line| line + lines), first);
                 }
             },
         }
@@ -105,7 +105,7 @@ impl LogFiles {
         };
         file.seek(SeekFrom::Start(position))?;
         if position == 0 {
-            line = lines_before(&file);
+            line = lines_in_earlier_files(&file);
         }
         for file in &mut files {
             file.rewind()?;
@@ -136,8 +136,8 @@ impl LogFiles {
                 // The file was full and has been truncated.
                 self.file.rewind()?;
                 self.position = 0;
-                let before = lines_before(&self.file);
-                let missing = line_gap(self.line, before);
+                let before = lines_in_earlier_files(&self.file);
+                let missing = count_lost_lines(self.line, before);
                 self.line = self.line.max(before);
                 return Ok(ReadOutcome::NextFile(missing));
             }
@@ -175,11 +175,18 @@ impl LogFiles {
         }
         while !self.reservation.set(self.deleted_bytes()?) {
             // Stop at a log file that has not been deleted, because closing it would free no disk space.
-            if self.next.front().map(retained_size).transpose()?.unwrap_or_default() == 0 {
+            if self
+                .next
+                .front()
+                .map(retained_size_if_deleted)
+                .transpose()?
+                .unwrap_or_default()
+                == 0
+            {
                 break;
             }
             let Some(file) = self.next.pop_front() else { break };
-            if lines_before(&file).is_none() {
+            if lines_in_earlier_files(&file).is_none() {
                 self.dropped_lines += count_lines(&file)?;
             }
         }
@@ -188,7 +195,10 @@ impl LogFiles {
 
     /// Total size of the open files that have been deleted.
     fn deleted_bytes(&self) -> io::Result<u64> {
-        std::iter::once(&self.file).chain(&self.next).map(retained_size).sum()
+        std::iter::once(&self.file)
+            .chain(&self.next)
+            .map(retained_size_if_deleted)
+            .sum()
     }
 
     /// Opens files newer than the last known one. Costs a single `stat` if the log has not rotated.
@@ -208,14 +218,14 @@ impl LogFiles {
         let Some(file) = self.next.pop_front() else {
             return Ok(0);
         };
-        let first = lines_before(&file);
+        let first = lines_in_earlier_files(&file);
         if self.line.is_none() && first.is_some() {
-            let before = lines_before(&self.file);
+            let before = lines_in_earlier_files(&self.file);
             self.line = before
                 .map(|before| Ok::<_, io::Error>(before + count_lines(&self.file)?))
                 .transpose()?;
         }
-        let missing = line_gap(self.line, first).max(std::mem::take(&mut self.dropped_lines));
+        let missing = count_lost_lines(self.line, first).max(std::mem::take(&mut self.dropped_lines));
         (self.file, self.position, self.line) = (file, 0, first);
         if self.next.is_empty() {
             self.reservation.set(0);
@@ -225,12 +235,12 @@ impl LogFiles {
 }
 
 /// The number of lines between the last one read and the next available one.
-fn line_gap(read: Option<u64>, next: Option<u64>) -> u64 {
+fn count_lost_lines(read: Option<u64>, next: Option<u64>) -> u64 {
     read.zip(next).map_or(0, |(read, next)| next.saturating_sub(read))
 }
 
 /// The size that a deleted but still open log file counts towards the disk limit; 0 if it is not deleted.
-fn retained_size(file: &File) -> io::Result<u64> {
+fn retained_size_if_deleted(file: &File) -> io::Result<u64> {
     let file = file.metadata()?;
     Ok(if file.nlink() == 0 {
         file.len().max(MIN_BYTES_PER_FILE)
@@ -246,7 +256,7 @@ fn device_and_inode(file: &File) -> io::Result<(u64, u64)> {
 
 fn created_at(file: &Metadata) -> i64 {
     // Some file systems have no creation time.
-    file.created().map_or(0, clock::nanos)
+    file.created().map_or(0, clock::unix_nanos)
 }
 
 /// Index of the file that contains a position.
@@ -305,7 +315,7 @@ fn open_newest_first(path: &Path, newer_than: Option<(u64, u64)>) -> io::Result<
 /// Keeps only the files with the last `lines` lines, and returns the start offset in the oldest.
 fn skip_to_tail(files: &mut Vec<File>, mut lines: u64) -> io::Result<u64> {
     for number in 0..files.len() {
-        let (start, missing) = tail_start(&mut files[number], lines)?;
+        let (start, missing) = find_tail_offset(&mut files[number], lines)?;
         if missing == 0 {
             files.truncate(number + 1);
             return Ok(start);
@@ -333,7 +343,7 @@ fn offset_before(file: &mut File, time: i64) -> io::Result<Option<u64>> {
     let mut back = BLOCK_BYTES as u64;
     loop {
         let start = end.saturating_sub(back);
-        let found = line_after(file, start)?.filter(|(_, written)| *written < time);
+        let found = find_next_full_line(file, start)?.filter(|(_, written)| *written < time);
         if found.is_some() || start == 0 {
             return Ok(found.map(|(offset, _)| offset));
         }
@@ -342,7 +352,7 @@ fn offset_before(file: &mut File, time: i64) -> io::Result<Option<u64>> {
 }
 
 /// Offset and timestamp of the first complete line after `start`.
-fn line_after(file: &mut File, start: u64) -> io::Result<Option<(u64, i64)>> {
+fn find_next_full_line(file: &mut File, start: u64) -> io::Result<Option<(u64, i64)>> {
     file.seek(SeekFrom::Start(start))?;
     let mut reader = BufReader::new(file).take(2 * MAX_RECORD_BYTES as u64);
     let mut offset = start;
@@ -358,7 +368,7 @@ fn line_after(file: &mut File, start: u64) -> io::Result<Option<(u64, i64)>> {
 
 /// Scans backwards for the offset of the last `lines` lines. Also returns how many more lines are needed if
 /// the file has too few.
-fn tail_start(file: &mut File, lines: u64) -> io::Result<(u64, u64)> {
+fn find_tail_offset(file: &mut File, lines: u64) -> io::Result<(u64, u64)> {
     let mut end = file.seek(SeekFrom::End(0))?;
     if lines == 0 {
         return Ok((end, 0));

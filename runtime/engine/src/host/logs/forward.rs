@@ -12,9 +12,9 @@ use berth_wire::docker::Stream;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::files::{LogPosition, Start};
+use super::files::{LogPosition, ReadStart};
 use super::target::{Connection, LogTarget};
-use super::{Batch, LogOptions, read_from};
+use super::{Batch, LogOptions, stream_log_from};
 use crate::model::clock;
 use crate::model::container::{Container, RunState};
 
@@ -57,7 +57,7 @@ async fn forward_until_exit(mut forwarder: Forwarder, log: &Path, run: watch::Re
             follow: true,
             raw: false,
         };
-        let mut batches = read_from::<Batch>(start, log.to_owned(), options, run.clone());
+        let mut batches = stream_log_from::<Batch>(start, log.to_owned(), options, run.clone());
         let error = loop {
             match batches.recv().await {
                 Some(Ok(batch)) => forwarder = forwarder.send_batch(batch, &run).await?,
@@ -71,7 +71,7 @@ async fn forward_until_exit(mut forwarder: Forwarder, log: &Path, run: watch::Re
                 forwarder.save_checkpoint();
             }
         };
-        forwarder.warn(&error);
+        forwarder.warn_once_per_outage(&error);
         tokio::time::sleep(RETRY_INTERVAL).await;
         if run.borrow().removed {
             return None;
@@ -124,14 +124,14 @@ impl Forwarder {
     }
 
     /// The start position and `since` time to resume reading from.
-    fn resume(&mut self) -> (Start, Option<i64>) {
+    fn resume(&mut self) -> (ReadStart, Option<i64>) {
         (self.resumed, self.lines_to_skip) = (None, 0);
         match self.sent {
-            None => (Start::First, None),
-            Some(Checkpoint::Until(time)) => (Start::First, Some(time)),
+            None => (ReadStart::First, None),
+            Some(Checkpoint::Until(time)) => (ReadStart::First, Some(time)),
             Some(Checkpoint::From { place, lines }) => {
                 (self.resumed, self.lines_to_skip) = (Some(place), lines);
-                (Start::After(place, lines), None)
+                (ReadStart::After(place, lines), None)
             }
         }
     }
@@ -170,9 +170,9 @@ impl Forwarder {
     /// advance the checkpoint.
     fn send(&mut self, batch: &[u8], is_from_log: bool) -> usize {
         /// Size of a frame header: stream and length.
-        const HEADER: usize = 8;
+        const FRAME_HEADER_BYTES: usize = 8;
         let mut rest = batch;
-        while let Some((header, after)) = rest.split_at_checked(HEADER) {
+        while let Some((header, after)) = rest.split_at_checked(FRAME_HEADER_BYTES) {
             let length = u32::from_be_bytes([header[4], header[5], header[6], header[7]]);
             let length = usize::try_from(length).unwrap_or(usize::MAX).min(after.len());
             let (text, after) = after.split_at(length);
@@ -219,14 +219,14 @@ impl Forwarder {
                 true
             }
             Err(error) => {
-                self.warn(&error);
+                self.warn_once_per_outage(&error);
                 false
             }
         }
     }
 
     /// Logs a delivery failure once per outage.
-    fn warn(&mut self, error: &io::Error) {
+    fn warn_once_per_outage(&mut self, error: &io::Error) {
         if !std::mem::replace(&mut self.warned, true) {
             tracing::warn!(container = self.id, %error, "the log service is unreachable; this container's lines stay queued");
         }

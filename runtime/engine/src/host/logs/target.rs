@@ -26,15 +26,15 @@ const SYSLOG_PORT: &str = "514";
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Syslog severities for stdout and stderr.
-const INFO: u8 = 6;
-const ERROR: u8 = 3;
+const SEVERITY_INFO: u8 = 6;
+const SEVERITY_ERROR: u8 = 3;
 
 /// Syslog's facilities by number.
 const FACILITIES: [&str; 24] = [
     "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "", "", "",
     "", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7",
 ];
-const DAEMON: u8 = 3;
+const FACILITY_DAEMON: u8 = 3;
 
 /// Where and how a container's log is forwarded.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl LogTarget {
             fields: journal_fields(container, &tag),
             destination,
             tag,
-            facility: number.unwrap_or(DAEMON),
+            facility: number.unwrap_or(FACILITY_DAEMON),
             format: match option("syslog-format") {
                 Some("rfc3164") => Format::Rfc3164,
                 Some("rfc5424") => Format::Rfc5424 { micro: false },
@@ -110,7 +110,7 @@ impl LogTarget {
             destination: Destination::Unix(path),
             tag: "web".to_owned(),
             fields: Vec::new(),
-            facility: DAEMON,
+            facility: FACILITY_DAEMON,
             format: Format::Local,
         }
     }
@@ -154,7 +154,11 @@ impl LogTarget {
     }
 
     pub(super) fn encode_message(&self, stream: Stream, time: i64, line: &str) -> Vec<u8> {
-        let severity = if stream == Stream::Stderr { ERROR } else { INFO };
+        let severity = if stream == Stream::Stderr {
+            SEVERITY_ERROR
+        } else {
+            SEVERITY_INFO
+        };
         if self.destination == Destination::Journal {
             return self.encode_journal_entry(severity, time, line);
         }

@@ -21,13 +21,17 @@ fn unfiltered_log_options() -> LogOptions {
     }
 }
 
-fn line(text: &str, stream: &str, second: u32) -> String {
+fn json_log_line(text: &str, stream: &str, second: u32) -> String {
     let log = serde_json::to_string(text).expect("a string");
     format!("{{\"log\":{log},\"stream\":\"{stream}\",\"time\":\"2026-01-01T00:00:{second:02}Z\"}}\n")
 }
 
 fn sample_log() -> String {
-    line("one\n", "stdout", 1) + &line("two\n", "stderr", 2) + "{\"log\":\"cut" + "\n" + &line("three\n", "stdout", 3)
+    json_log_line("one\n", "stdout", 1)
+        + &json_log_line("two\n", "stderr", 2)
+        + "{\"log\":\"cut"
+        + "\n"
+        + &json_log_line("three\n", "stdout", 3)
 }
 
 fn open(path: &Path, options: LogOptions) -> LogReader {
@@ -35,7 +39,7 @@ fn open(path: &Path, options: LogOptions) -> LogReader {
     opened.expect("there")
 }
 
-fn output_of(content: &str, options: LogOptions) -> String {
+fn render_log(content: &str, options: LogOptions) -> String {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     file.write_all(content.as_bytes()).expect("written");
     let mut reader = open(file.path(), options);
@@ -53,11 +57,11 @@ fn output_of(content: &str, options: LogOptions) -> String {
 #[test]
 fn records_become_frames() {
     assert_eq!(
-        output_of(&sample_log(), unfiltered_log_options()),
+        render_log(&sample_log(), unfiltered_log_options()),
         "1:one\n2:two\n1:three\n"
     );
     assert_eq!(
-        output_of(
+        render_log(
             &sample_log(),
             LogOptions {
                 stderr: false,
@@ -66,7 +70,7 @@ fn records_become_frames() {
         ),
         "1:one\n1:three\n"
     );
-    assert_eq!(output_of("", unfiltered_log_options()), "");
+    assert_eq!(render_log("", unfiltered_log_options()), "");
 }
 
 #[test]
@@ -78,7 +82,7 @@ fn tail_returns_last_lines() {
         (99, "1:one\n2:two\n1:three\n"),
     ] {
         assert_eq!(
-            output_of(
+            render_log(
                 &sample_log(),
                 LogOptions {
                     tail: Some(tail),
@@ -94,9 +98,9 @@ fn tail_returns_last_lines() {
 #[test]
 fn tail_of_a_long_file_crosses_blocks() {
     let content: String = (0..5000)
-        .map(|number| line(&format!("{number:040}\n"), "stdout", 1))
+        .map(|number| json_log_line(&format!("{number:040}\n"), "stdout", 1))
         .collect();
-    let text = output_of(
+    let text = render_log(
         &content,
         LogOptions {
             tail: Some(3000),
@@ -111,7 +115,7 @@ fn tail_of_a_long_file_crosses_blocks() {
 fn since_seeks_past_older_lines() {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     for second in 0..50 {
-        let text = line(&format!("{second:040}\n"), "stdout", second).repeat(200);
+        let text = json_log_line(&format!("{second:040}\n"), "stdout", second).repeat(200);
         file.write_all(text.as_bytes()).expect("written");
     }
     let length = file.as_file().metadata().expect("its length").len();
@@ -128,7 +132,7 @@ fn since_seeks_past_older_lines() {
             "{read} bytes for {lines} lines"
         );
         let content = std::fs::read_to_string(file.path()).expect("the log");
-        assert_eq!(output_of(&content, options()).lines().count() as u64, lines);
+        assert_eq!(render_log(&content, options()).lines().count() as u64, lines);
     }
 }
 
@@ -136,7 +140,7 @@ fn since_seeks_past_older_lines() {
 fn since_and_until_filter_lines() {
     let time_at = |second: u32| clock::parse_rfc3339(&format!("2026-01-01T00:00:{second:02}Z"));
     assert_eq!(
-        output_of(
+        render_log(
             &sample_log(),
             LogOptions {
                 since: time_at(2),
@@ -146,7 +150,7 @@ fn since_and_until_filter_lines() {
         "2:two\n1:three\n"
     );
     assert_eq!(
-        output_of(
+        render_log(
             &sample_log(),
             LogOptions {
                 until: time_at(2),
@@ -165,7 +169,7 @@ fn timestamp_is_part_of_frame_payload() {
         ..unfiltered_log_options()
     };
     assert_eq!(
-        output_of(&sample_log(), options),
+        render_log(&sample_log(), options),
         "1:2026-01-01T00:00:03.000000000Z three\n"
     );
 }
@@ -173,7 +177,8 @@ fn timestamp_is_part_of_frame_payload() {
 #[tokio::test]
 async fn follow_stops_when_container_exits() {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
-    file.write_all(line("one\n", "stdout", 1).as_bytes()).expect("written");
+    file.write_all(json_log_line("one\n", "stdout", 1).as_bytes())
+        .expect("written");
     let (state, run) = watch::channel(RunState {
         running: true,
         ..RunState::default()
@@ -183,11 +188,12 @@ async fn follow_stops_when_container_exits() {
         raw: true,
         ..unfiltered_log_options()
     };
-    let mut output = read(file.path().to_owned(), options, run);
+    let mut output = stream_log(file.path().to_owned(), options, run);
     assert_eq!(output.recv().await.expect("a batch").expect("read"), "one\n");
-    file.write_all(line("two\n", "stdout", 2).as_bytes()).expect("written");
+    file.write_all(json_log_line("two\n", "stdout", 2).as_bytes())
+        .expect("written");
     assert_eq!(output.recv().await.expect("a batch").expect("read"), "two\n");
-    file.write_all(line("three\n", "stdout", 3).as_bytes())
+    file.write_all(json_log_line("three\n", "stdout", 3).as_bytes())
         .expect("written");
     state.send_modify(|state| state.running = false);
     let mut rest = Vec::new();
@@ -201,7 +207,7 @@ async fn follow_stops_when_container_exits() {
 async fn a_container_that_never_ran_has_no_log() {
     let directory = tempfile::tempdir().expect("a directory");
     let (_state, run) = watch::channel(RunState::default());
-    let mut output = read(directory.path().join("none"), unfiltered_log_options(), run);
+    let mut output = stream_log(directory.path().join("none"), unfiltered_log_options(), run);
     assert!(output.recv().await.is_none());
 }
 
@@ -237,7 +243,7 @@ impl RotatedLog {
             .open(self.path(number))
             .expect("a file");
         for message in messages.split_whitespace() {
-            file.write_all(line(&format!("{message} "), "stdout", 1).as_bytes())
+            file.write_all(json_log_line(&format!("{message} "), "stdout", 1).as_bytes())
                 .expect("written");
         }
     }
@@ -361,7 +367,7 @@ fn gap_in_file_numbers_is_tolerated() {
 #[tokio::test]
 async fn rotated_files_stay_open_for_blocked_client() {
     /// More files than can be queued for a stalled client.
-    const FILES: usize = 20;
+    const LOG_FILE_COUNT: usize = 20;
     let files = RotatedLog::new(&["first"]);
     let (_state, run) = watch::channel(RunState {
         running: true,
@@ -372,10 +378,10 @@ async fn rotated_files_stay_open_for_blocked_client() {
         raw: true,
         ..unfiltered_log_options()
     };
-    let mut output = read(files.path(0), options, run);
+    let mut output = stream_log(files.path(0), options, run);
     let mut expected = "first ".to_owned();
     let long = "x".repeat(READ_SIZE / 2);
-    for number in 0..FILES {
+    for number in 0..LOG_FILE_COUNT {
         let message = format!("{number}{long}");
         // Rotation keeps only two files, so this one is soon deleted.
         files.rotate(1);

@@ -30,7 +30,7 @@ impl LogWatcher {
     pub(super) fn new(path: &Path) -> io::Result<Option<Self>> {
         let directory = path.parent().unwrap_or(path).to_owned();
         let watch = match watch(&directory) {
-            Ok(watch) => Some(register(watch)?),
+            Ok(watch) => Some(register_with_tokio(watch)?),
             Err(Errno::NOENT) => return Ok(None),
             Err(Errno::MFILE | Errno::NOSPC) => None,
             Err(error) => return Err(error.into()),
@@ -102,6 +102,6 @@ fn read_rotation_events(watch: &OwnedFd) -> Result<bool, Errno> {
     deprecated,
     reason = "the safe constructor is unsound only for types that change their descriptor; an OwnedFd does not"
 )]
-fn register(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+fn register_with_tokio(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::new(fd)
 }

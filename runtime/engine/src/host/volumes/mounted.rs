@@ -19,10 +19,11 @@ use crate::model::error::{Failure, InvalidRequest};
 const VALID_OPTIONS: [&str; 4] = ["device", "o", "size", "type"];
 
 /// The other options that each option requires.
-const REQUIRED_WITH: [(&str, &[&str]); 3] = [("device", &["type"]), ("o", &["device", "type"]), ("type", &["device"])];
+const OPTION_DEPENDENCIES: [(&str, &[&str]); 3] =
+    [("device", &["type"]), ("o", &["device", "type"]), ("type", &["device"])];
 
 /// Tokens of `o` that set or clear a mount flag. All others are passed to the file system.
-const FLAGS: [(&str, MountFlags, bool); 18] = [
+const MOUNT_FLAG_OPTIONS: [(&str, MountFlags, bool); 18] = [
     ("defaults", MountFlags::empty(), true),
     ("ro", MountFlags::RDONLY, true),
     ("rw", MountFlags::RDONLY, false),
@@ -47,7 +48,7 @@ const FLAGS: [(&str, MountFlags, bool); 18] = [
 const PROPAGATION_OPTIONS: [&str; 6] = ["private", "rprivate", "slave", "rslave", "shared", "rshared"];
 
 /// Rejects unknown options and missing required ones.
-pub(crate) fn check(name: &str, options: &BTreeMap<String, String>) -> Result<(), Failure> {
+pub(crate) fn validate_options(name: &str, options: &BTreeMap<String, String>) -> Result<(), Failure> {
     let invalid = |option: &str| InvalidRequest::VolumeOption {
         name: name.to_owned(),
         option: option.to_owned(),
@@ -58,7 +59,9 @@ pub(crate) fn check(name: &str, options: &BTreeMap<String, String>) -> Result<()
     if options.contains_key("size") {
         return Err(Failure::Unsupported("a quota for a volume (size)"));
     }
-    let requirements = REQUIRED_WITH.iter().filter(|(option, _)| options.contains_key(*option));
+    let requirements = OPTION_DEPENDENCIES
+        .iter()
+        .filter(|(option, _)| options.contains_key(*option));
     for option in requirements.flat_map(|(_, needed)| *needed) {
         if options.get(*option).is_none_or(String::is_empty) {
             return Err(InvalidRequest::VolumeOptionMissing {
@@ -76,18 +79,18 @@ pub(crate) fn check(name: &str, options: &BTreeMap<String, String>) -> Result<()
 pub(super) struct MountUsers(Mutex<BTreeMap<String, BTreeSet<String>>>);
 
 impl MountUsers {
-    fn with<T>(&self, change: impl FnOnce(&mut BTreeMap<String, BTreeSet<String>>) -> T) -> T {
+    fn with_lock<T>(&self, change: impl FnOnce(&mut BTreeMap<String, BTreeSet<String>>) -> T) -> T {
         // Poisoning is harmless: entries are only inserted or removed whole.
         change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(super) fn add(&self, volume: &str, holder: &str) {
-        self.with(|all| all.entry(volume.to_owned()).or_default().insert(holder.to_owned()));
+        self.with_lock(|all| all.entry(volume.to_owned()).or_default().insert(holder.to_owned()));
     }
 
     /// The volumes used by `holder`, a container or file request.
     pub(super) fn volumes_of(&self, holder: &str) -> Vec<String> {
-        self.with(|all| {
+        self.with_lock(|all| {
             let own = all.iter().filter(|(_, holders)| holders.contains(holder));
             own.map(|(volume, _)| volume.clone()).collect()
         })
@@ -95,7 +98,7 @@ impl MountUsers {
 
     /// Records that `holder`, a container or file request, no longer uses the volume. Returns whether it is now unused.
     pub(super) fn remove(&self, volume: &str, holder: &str) -> bool {
-        self.with(|all| {
+        self.with_lock(|all| {
             let Some(holders) = all.get_mut(volume) else {
                 return true;
             };
@@ -118,7 +121,7 @@ pub(super) fn mount_volume(data: &Path, options: &BTreeMap<String, String>) -> i
     let device = option("device");
     let (mut flags, mut rest, mut bind) = (MountFlags::empty(), Vec::new(), None);
     for token in option("o").split(',').filter(|token| !token.is_empty()) {
-        match (token, FLAGS.iter().find(|(name, ..)| *name == token)) {
+        match (token, MOUNT_FLAG_OPTIONS.iter().find(|(name, ..)| *name == token)) {
             ("bind" | "rbind", _) => bind = Some(token),
             (_, Some((_, flag, set))) => flags.set(*flag, *set),
             (token, None) if PROPAGATION_OPTIONS.contains(&token) => {}
@@ -181,7 +184,7 @@ fn is_mounted(data: &Path) -> io::Result<bool> {
 mod tests {
     use super::*;
 
-    fn options(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    fn options_from_pairs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
         let pairs = pairs
             .iter()
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
@@ -200,7 +203,7 @@ mod tests {
             (&[("odd", "1")], Some("odd")),
             (&[("size", "1g")], Some("size")),
         ] {
-            let checked = check("v", &options(pairs)).map_err(|error| error.to_string());
+            let checked = validate_options("v", &options_from_pairs(pairs)).map_err(|error| error.to_string());
             let matches = match (&checked, expected) {
                 (Ok(()), None) => true,
                 (Err(error), Some(token)) => error.contains(token),

@@ -16,10 +16,10 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use super::{DATA_DIR, DATA_MODE, create_dir_with_mode};
+use super::{DATA_DIR, DATA_DIR_MODE, create_dir_with_mode};
 
-const STAGING_DIR: &str = "_filling";
-const STAGED_DIR: &str = "_filled";
+const PARTIAL_COPY_DIR: &str = "_filling";
+const COMPLETED_COPY_DIR: &str = "_filled";
 
 /// Size limit for the xattr name list and for each value; the same as for archives.
 const MAX_XATTR_BYTES: usize = 64 * 1024;
@@ -45,7 +45,7 @@ impl VolumeLocks {
 
 /// Finishes or discards a copy interrupted by an engine crash. On failure the next start retries.
 pub(super) fn recover(volume: &Path) {
-    let recovered = berth_images::erase(&volume.join(STAGING_DIR)).and_then(|()| move_staged_files(volume));
+    let recovered = berth_images::erase(&volume.join(PARTIAL_COPY_DIR)).and_then(|()| move_staged_files(volume));
     if let Err(error) = recovered {
         tracing::error!(?volume, %error, "cannot recover a partly populated volume");
     }
@@ -57,9 +57,9 @@ pub(super) fn populate(volume: &Path, copy: impl FnOnce(OwnedFd) -> io::Result<b
     if fs::read_dir(volume.join(DATA_DIR))?.next().is_some() {
         return Ok(());
     }
-    let staging = volume.join(STAGING_DIR);
+    let staging = volume.join(PARTIAL_COPY_DIR);
     berth_images::erase(&staging)?;
-    create_dir_with_mode(&staging, DATA_MODE)?;
+    create_dir_with_mode(&staging, DATA_DIR_MODE)?;
     let copied = File::open(&staging).and_then(|directory| copy(directory.into()));
     if !matches!(copied, Ok(true)) {
         berth_images::erase(&staging)?;
@@ -69,7 +69,7 @@ pub(super) fn populate(volume: &Path, copy: impl FnOnce(OwnedFd) -> io::Result<b
         // Sync before the rename, so that `_filled` is complete even after a host crash.
         rustix::fs::syncfs(File::open(&staging)?)?;
     }
-    fs::rename(&staging, volume.join(STAGED_DIR))?;
+    fs::rename(&staging, volume.join(COMPLETED_COPY_DIR))?;
     File::open(volume)?.sync_all()?;
     move_staged_files(volume)
 }
@@ -84,7 +84,7 @@ pub(super) fn populate_mounted(data: &Path, copy: impl FnOnce(OwnedFd) -> io::Re
 
 /// Moves staged files, if any, into the data directory.
 fn move_staged_files(volume: &Path) -> io::Result<()> {
-    let (filled, data) = (volume.join(STAGED_DIR), volume.join(DATA_DIR));
+    let (filled, data) = (volume.join(COMPLETED_COPY_DIR), volume.join(DATA_DIR));
     let entries = match fs::read_dir(&filled) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
@@ -136,11 +136,11 @@ mod tests {
     use super::super::Volumes;
     use super::*;
 
-    fn volume() -> (tempfile::TempDir, Volumes) {
+    fn create_test_volume() -> (tempfile::TempDir, Volumes) {
         let temp_dir = tempfile::tempdir().unwrap();
         let volumes = Volumes::open(temp_dir.path()).unwrap();
         volumes
-            .ensure("v", (&BTreeMap::new(), &BTreeMap::new()), false)
+            .get_or_create("v", (&BTreeMap::new(), &BTreeMap::new()), false)
             .unwrap();
         (temp_dir, volumes)
     }
@@ -165,11 +165,11 @@ mod tests {
 
     #[test]
     fn concurrent_starts_populate_once() {
-        const STARTS: usize = 8;
-        let (_temp_dir, volumes) = volume();
-        let (barrier, copies) = (Barrier::new(STARTS), Mutex::new(0));
+        const CONCURRENT_STARTS: usize = 8;
+        let (_temp_dir, volumes) = create_test_volume();
+        let (barrier, copies) = (Barrier::new(CONCURRENT_STARTS), Mutex::new(0));
         std::thread::scope(|scope| {
-            for _ in 0..STARTS {
+            for _ in 0..CONCURRENT_STARTS {
                 scope.spawn(|| {
                     barrier.wait();
                     let copy = |to| {
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn partial_copy_is_discarded() {
-        let (temp_dir, volumes) = volume();
+        let (temp_dir, volumes) = create_test_volume();
         let failed = volumes.populate("v", |to| {
             create_fake_files(to, 1)?;
             Err(Errno::NOSPC.into())
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(failed.unwrap_err().raw_os_error(), Some(Errno::NOSPC.raw_os_error()));
         assert!(file_names_in_volume(&volumes).is_empty());
         // Simulate an engine crash during the copy.
-        let half = temp_dir.path().join("v").join(STAGING_DIR);
+        let half = temp_dir.path().join("v").join(PARTIAL_COPY_DIR);
         fs::create_dir(&half).unwrap();
         fs::write(half.join("half"), "").unwrap();
         drop(volumes);
@@ -212,8 +212,8 @@ mod tests {
 
     #[test]
     fn staged_files_are_moved_after_restart() {
-        let (temp_dir, volumes) = volume();
-        let filled = temp_dir.path().join("v").join(STAGED_DIR);
+        let (temp_dir, volumes) = create_test_volume();
+        let filled = temp_dir.path().join("v").join(COMPLETED_COPY_DIR);
         fs::create_dir(&filled).unwrap();
         fs::write(filled.join("a"), "image").unwrap();
         fs::write(filled.join("b"), "image").unwrap();

@@ -25,7 +25,7 @@ pub enum NamedContext {
 
 impl BuildRequest {
     /// Looks up a named context. Short and fully qualified image references match each other.
-    pub(crate) fn context(&self, name: &str) -> Option<&NamedContext> {
+    pub(crate) fn find_named_context(&self, name: &str) -> Option<&NamedContext> {
         let normalize = |name: &str| Reference::parse(name).ok().map(|name| name.to_string());
         let same = |key: &String| {
             key.eq_ignore_ascii_case(name) || (normalize(key).is_some() && normalize(key) == normalize(name))
@@ -68,7 +68,7 @@ mod tests {
             ("alpine:3", None),
             ("other", None),
         ] {
-            assert_eq!(request.context(name), expected, "{name}");
+            assert_eq!(request.find_named_context(name), expected, "{name}");
         }
         for text in ["{", r#"{"a":{"folder":"../x"}}"#, r#"{"a":{"folder":""}}"#] {
             parse_context_index(text.as_bytes()).unwrap_err();

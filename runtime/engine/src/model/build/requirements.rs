@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use berth_images::{Dockerfile, Instruction, Keyword, expand, shell_split};
+use berth_images::{Dockerfile, Instruction, Keyword, expand_variables, shell_split};
 
-use super::stages::instruction_sources;
-use super::{Base, BuildFailure, BuildRequest, NamedContext, Stages};
+use super::stages::referenced_stages_and_images;
+use super::{BuildFailure, BuildRequest, NamedContext, StageBase, Stages};
 
 /// The inputs referenced by the stages that the build target needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,15 +35,15 @@ impl BuildRequest {
         };
         for index in &stages.needed {
             let stage = &stages.all[*index];
-            if let Base::Image(name) = &stage.base {
-                requirements.images.extend(self.image_of(name));
+            if let StageBase::Image(name) = &stage.base {
+                requirements.images.extend(self.resolve_image_name(name));
             }
             for instruction in &stage.instructions {
-                let sources = instruction_sources(instruction).into_iter();
+                let sources = referenced_stages_and_images(instruction).into_iter();
                 let images = sources.filter(|from| stages.find_earlier_stage(from, *index).is_none());
                 requirements
                     .images
-                    .extend(images.filter_map(|name| self.image_of(name)));
+                    .extend(images.filter_map(|name| self.resolve_image_name(name)));
                 let files = context_paths_read(instruction, dockerfile.escape);
                 requirements.files = requirements.files.zip(files).map(|(mut all, files)| {
                     all.extend(files);
@@ -59,8 +59,8 @@ impl BuildRequest {
     }
 
     /// Resolves a name to an image; `None` if it is a directory context.
-    fn image_of(&self, name: &str) -> Option<String> {
-        match self.context(name) {
+    fn resolve_image_name(&self, name: &str) -> Option<String> {
+        match self.find_named_context(name) {
             Some(NamedContext::Image(image)) => Some(image.clone()),
             Some(NamedContext::Folder(_)) => None,
             None => Some(name.to_owned()),
@@ -83,7 +83,7 @@ fn mount_option<'a>(mount: &'a str, keys: &[&str]) -> Option<&'a str> {
 
 /// The IDs of the secrets that a Dockerfile instruction mounts.
 fn mounted_secret_ids(instruction: &Instruction, scope: &[String], escape: char) -> Vec<String> {
-    let mounts = mount_flag_values(instruction).filter_map(|mount| expand(mount, scope, escape).ok());
+    let mounts = mount_flag_values(instruction).filter_map(|mount| expand_variables(mount, scope, escape).ok());
     let mounts = mounts.filter(|mount| mount_option(mount, &["type"]) == Some("secret"));
     let ids = mounts.filter_map(|mount| mount_option(&mount, &["id", "source", "src"]).map(ToOwned::to_owned));
     ids.collect()

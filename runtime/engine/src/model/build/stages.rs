@@ -9,7 +9,7 @@ use super::{BuildFailure, BuildRequest, Variables};
 
 /// The base of a stage (`FROM`).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Base {
+pub(crate) enum StageBase {
     /// `FROM scratch`.
     Scratch,
     /// An earlier stage, by index.
@@ -22,7 +22,7 @@ pub(crate) enum Base {
 #[derive(Debug, Clone)]
 pub(crate) struct Stage {
     pub(crate) name: Option<String>,
-    pub(crate) base: Base,
+    pub(crate) base: StageBase,
     pub(crate) from: Instruction,
     pub(crate) instructions: Vec<Instruction>,
     /// Whether a named build context (`--build-context`) replaces this stage, in which case the stage's
@@ -57,8 +57,12 @@ impl Stages {
                 (Keyword::From, _) => {
                     let mut stage =
                         parse_from(instruction, &all, &variables, escape).map_err(|reason| failed(&reason))?;
-                    if let Some(name) = stage.name.clone().filter(|name| request.context(name).is_some()) {
-                        stage.base = Base::Image(name);
+                    if let Some(name) = stage
+                        .name
+                        .clone()
+                        .filter(|name| request.find_named_context(name).is_some())
+                    {
+                        stage.base = StageBase::Image(name);
                         stage.is_overridden = true;
                     }
                     all.push(stage);
@@ -166,13 +170,13 @@ fn parse_from(
     let base = if image.is_empty() {
         return Err(format!("base name ({}) should not be blank", instruction.arguments));
     } else if image == "scratch" {
-        Base::Scratch
+        StageBase::Scratch
     } else {
         let named = before.iter().rposition(|stage| {
             let name = stage.name.as_deref();
             name.is_some_and(|name| name.eq_ignore_ascii_case(&image))
         });
-        named.map_or(Base::Image(image), Base::Stage)
+        named.map_or(StageBase::Image(image), StageBase::Stage)
     };
     Ok(Stage {
         name,
@@ -193,7 +197,7 @@ fn is_valid_name(name: &str) -> bool {
 fn onbuild_triggers(stage: &Stage) -> impl Iterator<Item = Instruction> {
     let all = stage.instructions.iter();
     let all = all.filter(|instruction| instruction.keyword == Keyword::OnBuild);
-    all.filter_map(|instruction| Dockerfile::parse_one(&instruction.arguments).ok())
+    all.filter_map(|instruction| Dockerfile::parse_single_instruction(&instruction.arguments).ok())
 }
 
 /// The target stage and its transitive dependencies.
@@ -203,12 +207,12 @@ fn required_stages(all: &[Stage], target: usize) -> Vec<usize> {
     while let Some(index) = pending.pop() {
         let stage = &all[index];
         let base = match stage.base {
-            Base::Stage(base) => Some(base),
-            Base::Scratch | Base::Image(_) => None,
+            StageBase::Stage(base) => Some(base),
+            StageBase::Scratch | StageBase::Image(_) => None,
         };
         let triggers: Vec<Instruction> = base.iter().flat_map(|base| onbuild_triggers(&all[*base])).collect();
         let others = stage.instructions.iter().chain(&triggers);
-        let others = others.flat_map(instruction_sources);
+        let others = others.flat_map(referenced_stages_and_images);
         let others = others.filter_map(|text| find_stage(&all[..index], text));
         for other in base.into_iter().chain(others) {
             if found.insert(other) {
@@ -220,7 +224,7 @@ fn required_stages(all: &[Stage], target: usize) -> Vec<usize> {
 }
 
 /// The `--from` and mount `from=` values of an instruction.
-pub(super) fn instruction_sources(instruction: &Instruction) -> Vec<&str> {
+pub(super) fn referenced_stages_and_images(instruction: &Instruction) -> Vec<&str> {
     let mounts = instruction.flags.iter().filter(|(name, _)| name == "mount");
     let mounts = mounts.filter_map(|(_, value)| {
         let parts = value.as_deref()?.split(',');
@@ -242,20 +246,23 @@ mod tests {
         Stages::new(&Dockerfile::parse(text).expect(text), &request)
     }
 
-    const MULTI_STAGE: &str = "ARG V=1\nARG BASE=app:$V\nFROM $BASE AS Build\nRUN make\nFROM scratch AS unused\nRUN x\n\
+    const MULTI_STAGE_DOCKERFILE: &str = "ARG V=1\nARG BASE=app:$V\nFROM $BASE AS Build\nRUN make\nFROM scratch AS unused\nRUN x\n\
                            FROM build\nFROM alpine AS tool\nFROM scratch\nCOPY --from=2 a b\nRUN --mount=type=bind,from=tool,target=/t x";
 
     #[test]
     fn only_dependencies_of_target_are_built() {
-        let all = parse_stages(MULTI_STAGE, "").expect("stages");
+        let all = parse_stages(MULTI_STAGE_DOCKERFILE, "").expect("stages");
         assert_eq!(all.needed, [0, 2, 3, 4]);
         assert_eq!(all.step_count(), 9);
-        assert_eq!(all.all[0].base, Base::Image("app:1".to_owned()));
-        assert_eq!(all.all[2].base, Base::Stage(0));
-        assert_eq!(parse_stages(MULTI_STAGE, "BUILD").expect("stages").needed, [0]);
+        assert_eq!(all.all[0].base, StageBase::Image("app:1".to_owned()));
+        assert_eq!(all.all[2].base, StageBase::Stage(0));
+        assert_eq!(
+            parse_stages(MULTI_STAGE_DOCKERFILE, "BUILD").expect("stages").needed,
+            [0]
+        );
         let quoted = parse_stages("FROM \"alpine:3\" AS x", "").expect("stages");
-        assert_eq!(quoted.all[0].base, Base::Image("alpine:3".to_owned()));
-        assert_eq!(parse_stages(MULTI_STAGE, "3").expect("stages").needed, [3]);
+        assert_eq!(quoted.all[0].base, StageBase::Image("alpine:3".to_owned()));
+        assert_eq!(parse_stages(MULTI_STAGE_DOCKERFILE, "3").expect("stages").needed, [3]);
         let text = "FROM a AS files\nFROM a AS parent\nONBUILD COPY --from=files /x /\nFROM parent";
         assert_eq!(parse_stages(text, "").expect("stages").needed, [0, 1, 2]);
     }
@@ -263,7 +270,11 @@ mod tests {
     #[test]
     fn invalid_stages_are_reported() {
         for (text, target, error) in [
-            (MULTI_STAGE, "other", "failed to reach build target other in Dockerfile"),
+            (
+                MULTI_STAGE_DOCKERFILE,
+                "other",
+                "failed to reach build target other in Dockerfile",
+            ),
             (
                 "RUN x",
                 "",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_images::{architecture, expand};
+use berth_images::{expand_variables, host_architecture};
 
 /// Predefined proxy arguments: visible to `RUN` without an `ARG`, and not recorded in the image.
 const PROXY_ARGS: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY", "ALL_PROXY"];
@@ -24,7 +24,7 @@ pub(crate) struct Variables {
 impl Variables {
     /// Creates the global scope; `target` is the requested stage, or empty.
     pub(crate) fn new(build_args: &BTreeMap<String, Option<String>>, target: &str) -> Self {
-        let arch = architecture();
+        let arch = host_architecture();
         let platform = format!("linux/{arch}");
         let predefined = [
             ("TARGETPLATFORM", platform.as_str()),
@@ -92,7 +92,7 @@ impl Variables {
 
     /// Expands variables in the global scope.
     pub(crate) fn expand_global(&self, text: &str, escape: char) -> Result<String, &'static str> {
-        expand(text, &self.global_args(), escape)
+        expand_variables(text, &self.global_args(), escape)
     }
 
     /// The global arguments as `NAME=VALUE`.

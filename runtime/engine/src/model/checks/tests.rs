@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn settings(pairs: &[&str]) -> BTreeMap<String, String> {
+fn parse_key_values(pairs: &[&str]) -> BTreeMap<String, String> {
     let pairs = pairs.iter().filter_map(|pair| pair.split_once('='));
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
@@ -47,7 +47,7 @@ fn parses_check_labels() {
             "http 80 /, tcp 81, interval 1000000, timeout 2000000, retries 3",
         ),
     ] {
-        let checks = LabelChecks::from_labels(&settings(labels), None).expect("checks");
+        let checks = LabelChecks::from_labels(&parse_key_values(labels), None).expect("checks");
         assert_eq!(format_checks(&checks), expected, "{labels:?}");
     }
 }
@@ -76,7 +76,7 @@ fn invalid_label_error_names_the_label() {
         ),
     ] {
         let (name, value) = label.split_once('=').expect("a label");
-        let error = LabelChecks::from_labels(&settings(&[label]), None).expect_err(label);
+        let error = LabelChecks::from_labels(&parse_key_values(&[label]), None).expect_err(label);
         assert_eq!(error.to_string(), format!("invalid {name}: {value:?}: {reason}"));
     }
 }
@@ -122,7 +122,7 @@ fn parses_registrator_variables() {
             "",
         ),
     ] {
-        let (checks, errors) = LabelChecks::from_service_settings(&settings(variables), first_port, None);
+        let (checks, errors) = LabelChecks::from_service_settings(&parse_key_values(variables), first_port, None);
         assert_eq!(format_checks(&checks), expected, "{variables:?}");
         assert!(errors.is_empty(), "{errors:?}");
     }
@@ -136,7 +136,7 @@ fn parses_registrator_variables() {
             INVALID_DURATION,
         ),
     ] {
-        let (checks, errors) = LabelChecks::from_service_settings(&settings(variables), first_port, None);
+        let (checks, errors) = LabelChecks::from_service_settings(&parse_key_values(variables), first_port, None);
         assert_eq!(format_checks(&checks), expected, "{variables:?}");
         let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert!(matches!(&messages[..], [one] if one.ends_with(reason)), "{messages:?}");

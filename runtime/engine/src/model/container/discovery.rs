@@ -9,7 +9,7 @@ use super::{Container, Status};
 use crate::model::checks::LabelChecks;
 use crate::model::clock;
 use crate::model::error::InvalidRequest;
-use crate::model::health::{Check, HealthStatus};
+use crate::model::health::{HealthCheck, HealthStatus};
 use crate::model::registration::{InstanceState, RegisteredPort, Registration};
 
 /// Prefix of registrator-style variables.
@@ -21,7 +21,7 @@ const MAX_REGISTERED_PORTS: usize = 4096;
 
 impl Container {
     /// The container's health check, if any.
-    pub(crate) fn health_check(&self) -> Option<Check> {
+    pub(crate) fn health_check(&self) -> Option<HealthCheck> {
         // Invalid settings were already rejected or reported at create time.
         let labels = LabelChecks::from_labels(&self.config.labels, self.config.shell.as_deref());
         let mut checks = labels.unwrap_or_default();
@@ -31,7 +31,7 @@ impl Container {
             checks.interval = checks.interval.or(from_settings.interval);
             checks.timeout = checks.timeout.or(from_settings.timeout);
         }
-        Check::resolve(self.config.healthcheck.as_ref(), self.config.shell.as_deref(), checks)
+        HealthCheck::resolve(self.config.healthcheck.as_ref(), self.config.shell.as_deref(), checks)
     }
 
     /// Checks from registrator-style settings, and errors for the invalid ones.

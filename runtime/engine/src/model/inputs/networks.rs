@@ -19,11 +19,11 @@ pub(crate) enum NetworkCommand {
         reply: Reply<String>,
     },
     /// List all networks, sorted by name.
-    List { reply: Reply<Vec<NetworkView>> },
+    List { reply: Reply<Vec<NetworkWithContainers>> },
     /// Look up a network.
     Find {
         reference: String,
-        reply: Reply<NetworkView>,
+        reply: Reply<NetworkWithContainers>,
     },
     /// Remove a network that has no containers.
     Remove { reference: String, reply: Reply<()> },
@@ -92,7 +92,7 @@ pub(crate) enum NetworkInput {
 
 /// A network and its connected containers.
 #[derive(Debug, Clone)]
-pub struct NetworkView {
+pub struct NetworkWithContainers {
     /// The network.
     pub network: Network,
     /// The connected containers.

@@ -4,14 +4,14 @@ use super::{Effect, Input, Lifecycle, Phase};
 
 impl Lifecycle {
     /// Handles a stop or restart whose signal waits for the drain. Other requests, such as kill, do not wait.
-    pub(super) fn drain_first(&mut self, request: Input) -> Vec<Effect> {
+    pub(super) fn stop_after_drain(&mut self, request: Input) -> Vec<Effect> {
         self.drains_first = true;
         let effects = self.step(request);
         self.drains_first = false;
         effects
     }
 
-    pub(super) fn drain(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn begin_connection_drain(&mut self, effects: &mut Vec<Effect>) {
         if !std::mem::replace(&mut self.draining, true) {
             effects.push(Effect::Drain(self.run_number));
         }
@@ -36,18 +36,18 @@ impl Lifecycle {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Grace, LifecycleEvent, Outcome};
+    use super::super::{LifecycleEvent, Outcome, StopGracePeriod};
     use super::*;
 
-    fn stop(ticket: u64) -> Input {
+    fn stop_request(ticket: u64) -> Input {
         Input::Stop {
             ticket,
             signal: 15,
-            grace: Grace::Seconds(10),
+            grace: StopGracePeriod::Seconds(10),
         }
     }
 
-    fn drain(request: Input) -> Input {
+    fn request_with_drain(request: Input) -> Input {
         Input::Drain(Box::new(request))
     }
 
@@ -58,8 +58,12 @@ mod tests {
     #[test]
     fn signal_and_grace_period_start_after_drain() {
         let mut lifecycle = Lifecycle::running(false);
-        assert_eq!(lifecycle.step(drain(stop(1))), [Effect::Drain(0)]);
-        assert_eq!(lifecycle.step(drain(stop(2))), [], "both wait for the same drain");
+        assert_eq!(lifecycle.step(request_with_drain(stop_request(1))), [Effect::Drain(0)]);
+        assert_eq!(
+            lifecycle.step(request_with_drain(stop_request(2))),
+            [],
+            "both wait for the same drain"
+        );
         assert_eq!(lifecycle.step(Input::Drained(7)), [], "a stale drain is ignored");
         let sent = [
             Effect::Signal(15),
@@ -75,7 +79,7 @@ mod tests {
             [Effect::Emit(LifecycleEvent::Stopped), done(1), done(2)]
         );
         assert_eq!(
-            lifecycle.step(drain(stop(3))),
+            lifecycle.step(request_with_drain(stop_request(3))),
             [Effect::Outcome(3, Outcome::NotModified)]
         );
     }
@@ -83,7 +87,7 @@ mod tests {
     #[test]
     fn kill_and_force_remove_skip_the_drain() {
         let mut lifecycle = Lifecycle::running(false);
-        lifecycle.step(drain(stop(1)));
+        lifecycle.step(request_with_drain(stop_request(1)));
         let kill = Input::Kill { ticket: 2, signal: 9 };
         assert_eq!(lifecycle.step(kill), [Effect::Deliver { ticket: 2, signal: 9 }]);
         let remove = Input::Remove { ticket: 3, force: true };
@@ -98,9 +102,9 @@ mod tests {
         let restart = Input::Restart {
             ticket: 1,
             signal: 15,
-            grace: Grace::Seconds(10),
+            grace: StopGracePeriod::Seconds(10),
         };
-        assert_eq!(lifecycle.step(drain(restart)), [Effect::Drain(0)]);
+        assert_eq!(lifecycle.step(request_with_drain(restart)), [Effect::Drain(0)]);
         assert!(lifecycle.will_restart());
         lifecycle.step(Input::Exited);
         let effects = lifecycle.step(Input::Cleaned);

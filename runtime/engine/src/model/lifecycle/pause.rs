@@ -17,7 +17,7 @@ pub(super) enum PauseState {
 
 impl Lifecycle {
     /// Marks the container as paused, for a container found frozen at engine startup.
-    pub(crate) fn frozen(mut self) -> Self {
+    pub(crate) fn with_paused_state(mut self) -> Self {
         self.pause_state = PauseState::Frozen;
         self
     }
@@ -128,34 +128,40 @@ impl Lifecycle {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Grace, Input};
+    use super::super::{Input, StopGracePeriod};
     use super::*;
 
-    fn running() -> Lifecycle {
+    fn running_lifecycle() -> Lifecycle {
         Lifecycle::running(false)
     }
 
-    fn outcome(ticket: Ticket, outcome: Outcome) -> Effect {
+    fn outcome_effect(ticket: Ticket, outcome: Outcome) -> Effect {
         Effect::Outcome(ticket, outcome)
     }
 
     #[test]
     fn pause_and_unpause() {
-        let mut lifecycle = running();
-        assert_eq!(lifecycle.step(Input::Unpause(1)), [outcome(1, Outcome::NotPaused)]);
+        let mut lifecycle = running_lifecycle();
+        assert_eq!(
+            lifecycle.step(Input::Unpause(1)),
+            [outcome_effect(1, Outcome::NotPaused)]
+        );
         assert_eq!(lifecycle.step(Input::Pause(2)), [Effect::Freeze(2)]);
-        assert_eq!(lifecycle.step(Input::Pause(3)), [outcome(3, Outcome::AlreadyPaused)]);
+        assert_eq!(
+            lifecycle.step(Input::Pause(3)),
+            [outcome_effect(3, Outcome::AlreadyPaused)]
+        );
         let froze = Input::Froze { ticket: 2, done: true };
         assert_eq!(
             lifecycle.step(froze),
-            [Effect::Emit(LifecycleEvent::Paused), outcome(2, Outcome::Done)]
+            [Effect::Emit(LifecycleEvent::Paused), outcome_effect(2, Outcome::Done)]
         );
         assert!(lifecycle.is_frozen());
         let remove = Input::Remove {
             ticket: 4,
             force: false,
         };
-        assert_eq!(lifecycle.step(remove), [outcome(4, Outcome::StillPaused)]);
+        assert_eq!(lifecycle.step(remove), [outcome_effect(4, Outcome::StillPaused)]);
         assert_eq!(lifecycle.step(Input::Unpause(5)), [Effect::Thaw(Some(5))]);
         let thawed = Input::Thawed {
             ticket: Some(5),
@@ -163,19 +169,19 @@ mod tests {
         };
         assert_eq!(
             lifecycle.step(thawed),
-            [Effect::Emit(LifecycleEvent::Unpaused), outcome(5, Outcome::Done)]
+            [Effect::Emit(LifecycleEvent::Unpaused), outcome_effect(5, Outcome::Done)]
         );
         let mut idle = Lifecycle::idle(false);
-        assert_eq!(idle.step(Input::Pause(1)), [outcome(1, Outcome::MustRun)]);
+        assert_eq!(idle.step(Input::Pause(1)), [outcome_effect(1, Outcome::MustRun)]);
     }
 
     #[test]
     fn paused_container_is_thawed_to_stop() {
-        let mut lifecycle = running().frozen();
+        let mut lifecycle = running_lifecycle().with_paused_state();
         let stop = |ticket| Input::Stop {
             ticket,
             signal: 15,
-            grace: Grace::Endless,
+            grace: StopGracePeriod::Endless,
         };
         assert_eq!(lifecycle.step(stop(1)), [Effect::Signal(15), Effect::Thaw(None)]);
         let thawed = Input::Thawed {
@@ -184,18 +190,18 @@ mod tests {
         };
         assert_eq!(lifecycle.step(thawed), [Effect::Emit(LifecycleEvent::Unpaused)]);
         // A stop arrives during the freeze.
-        let mut lifecycle = running();
+        let mut lifecycle = running_lifecycle();
         lifecycle.step(Input::Pause(1));
         assert_eq!(lifecycle.step(stop(2)), [Effect::Signal(15)]);
         let froze = Input::Froze { ticket: 1, done: true };
         let effects = lifecycle.step(froze);
         assert_eq!(effects.last(), Some(&Effect::Thaw(None)));
         // The container exits during the freeze.
-        let mut lifecycle = running();
+        let mut lifecycle = running_lifecycle();
         lifecycle.step(Input::Pause(1));
         assert_eq!(
             lifecycle.step(Input::Exited),
-            [outcome(1, Outcome::MustRun), Effect::Clean]
+            [outcome_effect(1, Outcome::MustRun), Effect::Clean]
         );
         let late = |done| Input::Froze { ticket: 1, done };
         assert_eq!(lifecycle.step(late(false)), []);
@@ -210,7 +216,7 @@ mod tests {
             done: true,
         };
         assert_eq!(lifecycle.step(thawed), []);
-        let mut killed = running().frozen();
+        let mut killed = running_lifecycle().with_paused_state();
         let kill = |signal| Input::Kill { ticket: 1, signal };
         assert_eq!(killed.step(kill(10)).len(), 1, "the signal stays pending");
         assert_eq!(killed.step(kill(9)).last(), Some(&Effect::Thaw(None)));

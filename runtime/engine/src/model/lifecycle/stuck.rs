@@ -1,6 +1,6 @@
 //! Handles killed processes that cannot exit because they are blocked on unresponsive storage.
 
-use super::{Effect, Lifecycle, Outcome, Phase, complete_all};
+use super::{Effect, Lifecycle, Outcome, Phase, complete_requests};
 
 impl Lifecycle {
     /// Fails all requests that wait for the exit. A requested restart still happens once the process exits.
@@ -15,39 +15,39 @@ impl Lifecycle {
             &mut self.pending_removals,
             &mut self.pending_kills,
         ] {
-            complete_all(waiting, Outcome::Stuck, effects);
+            complete_requests(waiting, Outcome::Stuck, effects);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Grace, Input};
+    use super::super::{Input, StopGracePeriod};
     use super::*;
 
     const SIGTERM: i32 = 15;
 
-    fn restart(ticket: u64) -> Input {
+    fn restart_request(ticket: u64) -> Input {
         Input::Restart {
             ticket,
             signal: SIGTERM,
-            grace: Grace::Endless,
+            grace: StopGracePeriod::Endless,
         }
     }
 
-    fn stop(ticket: u64) -> Input {
+    fn stop_request(ticket: u64) -> Input {
         Input::Stop {
             ticket,
             signal: SIGTERM,
-            grace: Grace::Endless,
+            grace: StopGracePeriod::Endless,
         }
     }
 
     #[test]
     fn stuck_fails_pending_requests_and_defers_restart() {
         let mut lifecycle = Lifecycle::running(false);
-        lifecycle.step(stop(1));
-        lifecycle.step(restart(2));
+        lifecycle.step(stop_request(1));
+        lifecycle.step(restart_request(2));
         lifecycle.step(Input::Remove { ticket: 3, force: true });
         let stuck = |ticket| Effect::Outcome(ticket, Outcome::Stuck);
         assert_eq!(lifecycle.step(Input::Stuck), [stuck(1), stuck(2), stuck(3)]);
@@ -60,9 +60,9 @@ mod tests {
     #[test]
     fn later_stop_cancels_deferred_restart() {
         let mut lifecycle = Lifecycle::running(false);
-        lifecycle.step(restart(1));
+        lifecycle.step(restart_request(1));
         lifecycle.step(Input::Stuck);
-        lifecycle.step(stop(2));
+        lifecycle.step(stop_request(2));
         lifecycle.step(Input::Stuck);
         lifecycle.step(Input::Exited);
         assert_eq!(lifecycle.step(Input::Cleaned), []);

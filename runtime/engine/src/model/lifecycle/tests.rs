@@ -2,7 +2,7 @@
 
 use super::*;
 
-const TERM: i32 = 15;
+const SIGTERM: i32 = 15;
 
 fn assert_effects(lifecycle: &mut Lifecycle, input: Input, expected: &[Effect]) {
     let shown = format!("{input:?}");
@@ -51,8 +51,8 @@ fn start_run_exit_remove() {
         &mut lifecycle,
         Input::Stop {
             ticket: 5,
-            signal: TERM,
-            grace: Grace::Seconds(1),
+            signal: SIGTERM,
+            grace: StopGracePeriod::Seconds(1),
         },
         &[Effect::Outcome(5, Outcome::NotModified)],
     );
@@ -80,10 +80,10 @@ fn stop_kills_after_the_grace_time() {
         &mut lifecycle,
         Input::Stop {
             ticket: 2,
-            signal: TERM,
-            grace: Grace::Seconds(3),
+            signal: SIGTERM,
+            grace: StopGracePeriod::Seconds(3),
         },
-        &[Effect::Signal(TERM), Effect::ArmGrace { number: 1, seconds: 3 }],
+        &[Effect::Signal(SIGTERM), Effect::ArmGrace { number: 1, seconds: 3 }],
     );
     assert_effects(&mut lifecycle, Input::GraceOver(1), &[Effect::Signal(9)]);
     assert_effects(&mut lifecycle, Input::Exited, &[Effect::Clean]);
@@ -100,8 +100,8 @@ fn grace_of_an_earlier_stop_does_not_kill_the_next_run() {
     let mut lifecycle = started_lifecycle(false);
     lifecycle.step(Input::Stop {
         ticket: 2,
-        signal: TERM,
-        grace: Grace::Seconds(3),
+        signal: SIGTERM,
+        grace: StopGracePeriod::Seconds(3),
     });
     lifecycle.step(Input::Exited);
     lifecycle.step(Input::Cleaned);
@@ -109,8 +109,8 @@ fn grace_of_an_earlier_stop_does_not_kill_the_next_run() {
     lifecycle.step(Input::Launched);
     lifecycle.step(Input::Stop {
         ticket: 4,
-        signal: TERM,
-        grace: Grace::Endless,
+        signal: SIGTERM,
+        grace: StopGracePeriod::Endless,
     });
     assert_effects(&mut lifecycle, Input::GraceOver(1), &[]);
 }
@@ -120,11 +120,11 @@ fn later_stop_does_not_cancel_earlier_timeout() {
     let mut lifecycle = started_lifecycle(false);
     let stop = |ticket, grace| Input::Stop {
         ticket,
-        signal: TERM,
+        signal: SIGTERM,
         grace,
     };
-    lifecycle.step(stop(2, Grace::Seconds(1)));
-    lifecycle.step(stop(3, Grace::Endless));
+    lifecycle.step(stop(2, StopGracePeriod::Seconds(1)));
+    lifecycle.step(stop(3, StopGracePeriod::Endless));
     assert_effects(&mut lifecycle, Input::GraceOver(1), &[Effect::Signal(9)]);
 }
 
@@ -135,10 +135,10 @@ fn restart_cleans_before_it_launches() {
         &mut lifecycle,
         Input::Restart {
             ticket: 2,
-            signal: TERM,
-            grace: Grace::Endless,
+            signal: SIGTERM,
+            grace: StopGracePeriod::Endless,
         },
-        &[Effect::Signal(TERM)],
+        &[Effect::Signal(SIGTERM)],
     );
     assert_effects(&mut lifecycle, Input::Exited, &[Effect::Clean]);
     assert_effects(
@@ -201,8 +201,8 @@ fn a_stop_during_the_launch_is_delivered_after_it() {
         &mut lifecycle,
         Input::Stop {
             ticket: 2,
-            signal: TERM,
-            grace: Grace::Seconds(5),
+            signal: SIGTERM,
+            grace: StopGracePeriod::Seconds(5),
         },
         &[],
     );
@@ -212,7 +212,7 @@ fn a_stop_during_the_launch_is_delivered_after_it() {
         &[
             Effect::Emit(LifecycleEvent::Started),
             success_effect(1),
-            Effect::Signal(TERM),
+            Effect::Signal(SIGTERM),
             Effect::ArmGrace { number: 1, seconds: 5 },
         ],
     );
@@ -250,7 +250,7 @@ fn force_removes_a_running_container() {
 
 /// For any order of requests and events, every request (ticket) gets exactly one reply.
 #[test]
-fn every_ticket_is_completed_once() {
+fn every_request_gets_exactly_one_reply() {
     for seed in 0..2000u64 {
         let mut random = fastrand::Rng::with_seed(seed);
         let mut lifecycle = Lifecycle::idle(random.bool());
@@ -263,13 +263,13 @@ fn every_ticket_is_completed_once() {
                 13 => Input::Stuck,
                 2 => Input::Stop {
                     ticket,
-                    signal: TERM,
-                    grace: Grace::Seconds(1),
+                    signal: SIGTERM,
+                    grace: StopGracePeriod::Seconds(1),
                 },
                 3 => Input::Restart {
                     ticket,
-                    signal: TERM,
-                    grace: Grace::Endless,
+                    signal: SIGTERM,
+                    grace: StopGracePeriod::Endless,
                 },
                 4 => Input::Kill { ticket, signal: 9 },
                 5 => Input::Remove {
@@ -290,7 +290,7 @@ fn every_ticket_is_completed_once() {
             if is_request(&input) {
                 open.insert(ticket);
             }
-            completions.extend(apply(&mut lifecycle, input, &mut open));
+            completions.extend(step_and_track_replies(&mut lifecycle, input, &mut open));
             // A removed container gets no more inputs, so all its requests must have been answered by now.
             assert!(
                 lifecycle.phase() != Phase::Gone || open.is_empty(),
@@ -299,12 +299,12 @@ fn every_ticket_is_completed_once() {
         }
         for _ in 0..20 {
             let input = next_event(&lifecycle, true);
-            completions.extend(apply(&mut lifecycle, input, &mut open));
+            completions.extend(step_and_track_replies(&mut lifecycle, input, &mut open));
         }
         // Every freeze, thaw and drain completes eventually.
         while !completions.is_empty() {
             let input = completions.remove(0);
-            completions.extend(apply(&mut lifecycle, input, &mut open));
+            completions.extend(step_and_track_replies(&mut lifecycle, input, &mut open));
         }
         assert!(
             open.is_empty(),
@@ -353,7 +353,11 @@ fn next_event(lifecycle: &Lifecycle, succeeds: bool) -> Input {
 }
 
 /// Applies an input and returns the completions for its freeze, thaw and drain effects.
-fn apply(lifecycle: &mut Lifecycle, input: Input, open: &mut std::collections::BTreeSet<Ticket>) -> Vec<Input> {
+fn step_and_track_replies(
+    lifecycle: &mut Lifecycle,
+    input: Input,
+    open: &mut std::collections::BTreeSet<Ticket>,
+) -> Vec<Input> {
     let mut completions = Vec::new();
     for effect in lifecycle.step(input) {
         if let Effect::Outcome(ticket, _) | Effect::Deliver { ticket, .. } = effect {
@@ -394,8 +398,8 @@ fn policy_restarts_until_manual_stop() {
     assert_effects(&mut lifecycle, Input::Cleaned, &[wait(2, 200)]);
     let stop = Input::Stop {
         ticket: 3,
-        signal: TERM,
-        grace: Grace::Endless,
+        signal: SIGTERM,
+        grace: StopGracePeriod::Endless,
     };
     assert_effects(
         &mut lifecycle,
@@ -470,8 +474,8 @@ fn failed_start_is_retried_unless_manual() {
     // A failed start is retried if it was part of restarting a running container.
     let restart = Input::Restart {
         ticket: 3,
-        signal: TERM,
-        grace: Grace::Endless,
+        signal: SIGTERM,
+        grace: StopGracePeriod::Endless,
     };
     lifecycle.step(restart);
     lifecycle.step(Input::Exited);
@@ -481,8 +485,8 @@ fn failed_start_is_retried_unless_manual() {
     lifecycle.step(Input::RestartDue(3));
     let stop = Input::Stop {
         ticket: 4,
-        signal: TERM,
-        grace: Grace::Endless,
+        signal: SIGTERM,
+        grace: StopGracePeriod::Endless,
     };
     lifecycle.step(stop);
     assert_effects(

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use berth_wire::docker::{CreateRequest, EndpointSettings};
 
 use super::{Network, Networks, find_pseudo_network, ipv6_network_address};
-use crate::model::attachments::{Attachment, BRIDGE, TargetAlias};
+use crate::model::attachments::{Attachment, BRIDGE_NETWORK_NAME, ContainerLink};
 use crate::model::network_failure::NetworkFailure;
 
 /// Limit on a container's aliases per network.
@@ -67,7 +67,7 @@ pub(crate) fn requested_attachments(
 
 fn canonical_network_name(name: &str) -> &str {
     match name {
-        "" | "default" => BRIDGE,
+        "" | "default" => BRIDGE_NETWORK_NAME,
         name => name,
     }
 }
@@ -110,15 +110,20 @@ impl Attachment {
             ));
         }
         for link in settings.links.iter().flatten() {
-            attachment.links.push(TargetAlias::parse_deferred(link, id_of)?);
+            attachment
+                .links
+                .push(ContainerLink::parse_allowing_unknown_target(link, id_of)?);
         }
         Ok(attachment)
     }
 }
 
-impl TargetAlias {
+impl ContainerLink {
     /// Parses a link on a user-defined network, where the target need not exist yet.
-    pub(crate) fn parse_deferred(link: &str, id_of: &dyn Fn(&str) -> Option<String>) -> Result<Self, NetworkFailure> {
+    pub(crate) fn parse_allowing_unknown_target(
+        link: &str,
+        id_of: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Self, NetworkFailure> {
         Self::parse(link, &|name| id_of(name).or_else(|| Some(name.to_owned())))
     }
 

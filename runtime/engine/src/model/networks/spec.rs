@@ -41,7 +41,7 @@ pub(crate) fn resolve_network(
     let request = &spec.request;
     validate_request(request)?;
     networks.check_can_create(&request.name)?;
-    let options = Options::parse(&request.options)?;
+    let options = BridgeDriverOptions::parse(&request.options)?;
     let configs = request.ipam.iter().flat_map(|ipam| &ipam.config);
     let (v6_configs, v4_config): (Vec<&IpamConfig>, Vec<&IpamConfig>) = configs
         .filter(|config| **config != IpamConfig::default())
@@ -135,13 +135,13 @@ fn validate_request(request: &NetworkCreate) -> Result<(), Failure> {
 
 /// Options of the bridge driver.
 #[derive(Debug)]
-struct Options {
+struct BridgeDriverOptions {
     name: Option<String>,
     masquerade: bool,
     enable_icc: bool,
 }
 
-impl Options {
+impl BridgeDriverOptions {
     fn parse(requested: &BTreeMap<String, String>) -> Result<Self, Failure> {
         let mut options = Self {
             name: None,
@@ -229,7 +229,9 @@ fn configure_ipv4(
                 "every ip-range or gateway must have a corresponding subnet",
             ));
         }
-        networks.free_subnet(&spec.used).ok_or(NetworkFailure::NoSubnetLeft)?
+        networks
+            .find_free_subnet(&spec.used)
+            .ok_or(NetworkFailure::NoSubnetLeft)?
     } else {
         let (address, length): (Ipv4Addr, u8) = parse_cidr("subnet", &config.subnet)?;
         if !IPV4_PREFIX_LENGTHS.contains(&length) {
@@ -341,7 +343,7 @@ fn resolve_ipv6_config(
         subnet: (subnet, length),
         gateway,
         range: parse_ipv6_range(config, (subnet, length))?,
-        kept: auxiliary_ipv6(config, (subnet, length))?,
+        kept: parse_ipv6_aux_addresses(config, (subnet, length))?,
     }))
 }
 
@@ -360,7 +362,10 @@ fn parse_ipv6_range(config: &IpamConfig, subnet: (Ipv6Addr, u8)) -> Result<Optio
     Ok(Some((ipv6_network_address(address, length), length)))
 }
 
-fn auxiliary_ipv6(config: &IpamConfig, subnet: (Ipv6Addr, u8)) -> Result<BTreeMap<String, Ipv6Addr>, NetworkFailure> {
+fn parse_ipv6_aux_addresses(
+    config: &IpamConfig,
+    subnet: (Ipv6Addr, u8),
+) -> Result<BTreeMap<String, Ipv6Addr>, NetworkFailure> {
     let address = |(name, text): (&String, &String)| {
         let address: Ipv6Addr = text
             .parse()

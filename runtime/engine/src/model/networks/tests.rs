@@ -6,12 +6,12 @@ use super::*;
 use crate::host::random::new_id;
 use crate::model::error::Failure;
 
-fn networks() -> Networks {
+fn networks_with_default_bridge() -> Networks {
     let own = Network::default_bridge("172.29.0.0/16".parse().expect("a subnet"), "berth0");
     Networks::new(own, Vec::new())
 }
 
-fn create(networks: &mut Networks, request: &str) -> String {
+fn create_network(networks: &mut Networks, request: &str) -> String {
     let number = networks.by_id.len();
     let digits = "0123456789abcdef";
     let id = format!("000{}{}", &digits[number..=number], digits.repeat(4));
@@ -46,8 +46,9 @@ fn create(networks: &mut Networks, request: &str) -> String {
 
 #[test]
 fn create_requests_are_validated() {
-    let mut all = networks();
-    let mut check = |request: &str, expected: &str| assert_eq!(create(&mut all, request), expected, "{request}");
+    let mut all = networks_with_default_bridge();
+    let mut check =
+        |request: &str, expected: &str| assert_eq!(create_network(&mut all, request), expected, "{request}");
     check(r#"{"Name":"a"}"#, "172.18.0.0/16 via 172.18.0.1 on berth0000101234");
     check(r#"{"Name":"a"}"#, "network with name a already exists");
     check(r#"{"Name":"b","Driver":"overlay"}"#, "plugin \"overlay\" not found");
@@ -105,8 +106,8 @@ fn create_requests_are_validated() {
 /// An exhausted pool returns an error, and no address ever has two owners.
 #[test]
 fn addresses_are_allocated_exclusively() {
-    let mut all = networks();
-    create(
+    let mut all = networks_with_default_bridge();
+    create_network(
         &mut all,
         r#"{"Name":"n","EnableIPv6":true,"IPAM":{"Config":[{"Subnet":"10.9.0.0/29"},{"Subnet":"fd00:9::/64"}]}}"#,
     );
@@ -163,8 +164,8 @@ fn addresses_are_allocated_exclusively() {
 
 #[test]
 fn invalid_endpoint_settings_are_rejected() {
-    let mut all = networks();
-    create(
+    let mut all = networks_with_default_bridge();
+    create_network(
         &mut all,
         r#"{"Name":"n","EnableIPv6":true,"IPAM":{"Config":[{"Subnet":"10.9.0.0/29"},{"Subnet":"fd00:9::/64"}]}}"#,
     );
@@ -202,9 +203,9 @@ fn invalid_endpoint_settings_are_rejected() {
 
 #[test]
 fn finds_networks_by_name_or_id_prefix() {
-    let mut all = networks();
-    create(&mut all, r#"{"Name":"0"}"#);
-    create(&mut all, r#"{"Name":"b"}"#);
+    let mut all = networks_with_default_bridge();
+    create_network(&mut all, r#"{"Name":"0"}"#);
+    create_network(&mut all, r#"{"Name":"b"}"#);
     let find = |reference: &str| all.find(reference).map(|network| network.name.clone());
     assert_eq!(find("bridge").as_deref(), Ok("bridge"));
     assert_eq!(find("62726").as_deref(), Ok("bridge"));
@@ -225,10 +226,10 @@ fn finds_networks_by_name_or_id_prefix() {
 
 #[test]
 fn ipv6_addresses_come_from_ip_range() {
-    let mut all = networks();
+    let mut all = networks_with_default_bridge();
     let ranged = r#"{"Name":"r","EnableIPv6":true,"IPAM":{"Config":[{"Subnet":"10.8.0.0/24"},
         {"Subnet":"fd00:8::/64","IPRange":"fd00:8::10/126","AuxiliaryAddresses":{"x":"fd00:8::11"}}]}}"#;
-    create(&mut all, ranged);
+    create_network(&mut all, ranged);
     let in_range = Attachment::from_settings(
         &all.find("r").expect("created").clone(),
         &serde_json::from_str("{}").expect("settings"),

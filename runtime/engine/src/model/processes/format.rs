@@ -1,8 +1,8 @@
 //! `ps` output formats: `-ef`, `aux` and custom `-o` lists.
 
-use super::{Host, Process, TICKS_PER_SECOND};
+use super::{Process, PsHostInfo, TICKS_PER_SECOND};
 
-const DAY: u64 = 86_400;
+const SECONDS_PER_DAY: u64 = 86_400;
 
 /// Maximum number of columns in `ps -o`. It exceeds the number of supported columns.
 const MAX_COLUMNS: usize = 64;
@@ -23,7 +23,7 @@ pub enum PsFormatError {
 
 /// What a column shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Field {
+enum PsField {
     Pid,
     Parent,
     User,
@@ -55,83 +55,83 @@ enum Field {
 }
 
 /// The `-o` specifiers: name, title, field.
-const COLUMNS: [(&str, &str, Field); 39] = [
-    ("pid", "PID", Field::Pid),
-    ("tgid", "TGID", Field::Pid),
-    ("ppid", "PPID", Field::Parent),
-    ("user", "USER", Field::User),
-    ("euser", "EUSER", Field::User),
-    ("uname", "USER", Field::User),
-    ("uid", "UID", Field::Uid),
-    ("euid", "EUID", Field::Uid),
-    ("gid", "GID", Field::Gid),
-    ("egid", "EGID", Field::Gid),
-    ("comm", "COMMAND", Field::Name),
-    ("ucmd", "CMD", Field::Name),
-    ("args", "COMMAND", Field::Command),
-    ("command", "COMMAND", Field::Command),
-    ("cmd", "CMD", Field::Command),
-    ("s", "S", Field::State),
-    ("state", "S", Field::State),
-    ("stat", "STAT", Field::StatFlags),
-    ("tty", "TT", Field::Terminal),
-    ("tt", "TT", Field::Terminal),
-    ("tname", "TTY", Field::Terminal),
-    ("time", "TIME", Field::Time),
-    ("cputime", "TIME", Field::Time),
-    ("etime", "ELAPSED", Field::Elapsed),
-    ("etimes", "ELAPSED", Field::ElapsedSeconds),
-    ("stime", "STIME", Field::Started),
-    ("c", "C", Field::Load),
-    ("pcpu", "%CPU", Field::Percent),
-    ("%cpu", "%CPU", Field::Percent),
-    ("pmem", "%MEM", Field::MemoryPercent),
-    ("%mem", "%MEM", Field::MemoryPercent),
-    ("rss", "RSS", Field::Resident),
-    ("vsz", "VSZ", Field::Virtual),
-    ("ni", "NI", Field::Nice),
-    ("nice", "NI", Field::Nice),
-    ("pri", "PRI", Field::Priority),
-    ("nlwp", "NLWP", Field::Threads),
-    ("sid", "SID", Field::Session),
-    ("pgid", "PGID", Field::Group),
+const COLUMNS: [(&str, &str, PsField); 39] = [
+    ("pid", "PID", PsField::Pid),
+    ("tgid", "TGID", PsField::Pid),
+    ("ppid", "PPID", PsField::Parent),
+    ("user", "USER", PsField::User),
+    ("euser", "EUSER", PsField::User),
+    ("uname", "USER", PsField::User),
+    ("uid", "UID", PsField::Uid),
+    ("euid", "EUID", PsField::Uid),
+    ("gid", "GID", PsField::Gid),
+    ("egid", "EGID", PsField::Gid),
+    ("comm", "COMMAND", PsField::Name),
+    ("ucmd", "CMD", PsField::Name),
+    ("args", "COMMAND", PsField::Command),
+    ("command", "COMMAND", PsField::Command),
+    ("cmd", "CMD", PsField::Command),
+    ("s", "S", PsField::State),
+    ("state", "S", PsField::State),
+    ("stat", "STAT", PsField::StatFlags),
+    ("tty", "TT", PsField::Terminal),
+    ("tt", "TT", PsField::Terminal),
+    ("tname", "TTY", PsField::Terminal),
+    ("time", "TIME", PsField::Time),
+    ("cputime", "TIME", PsField::Time),
+    ("etime", "ELAPSED", PsField::Elapsed),
+    ("etimes", "ELAPSED", PsField::ElapsedSeconds),
+    ("stime", "STIME", PsField::Started),
+    ("c", "C", PsField::Load),
+    ("pcpu", "%CPU", PsField::Percent),
+    ("%cpu", "%CPU", PsField::Percent),
+    ("pmem", "%MEM", PsField::MemoryPercent),
+    ("%mem", "%MEM", PsField::MemoryPercent),
+    ("rss", "RSS", PsField::Resident),
+    ("vsz", "VSZ", PsField::Virtual),
+    ("ni", "NI", PsField::Nice),
+    ("nice", "NI", PsField::Nice),
+    ("pri", "PRI", PsField::Priority),
+    ("nlwp", "NLWP", PsField::Threads),
+    ("sid", "SID", PsField::Session),
+    ("pgid", "PGID", PsField::Group),
 ];
 
-const PS_EF_COLUMNS: [(&str, Field); 8] = [
-    ("UID", Field::User),
-    ("PID", Field::Pid),
-    ("PPID", Field::Parent),
-    ("C", Field::Load),
-    ("STIME", Field::Started),
-    ("TTY", Field::Terminal),
-    ("TIME", Field::Time),
-    ("CMD", Field::Command),
+const PS_EF_COLUMNS: [(&str, PsField); 8] = [
+    ("UID", PsField::User),
+    ("PID", PsField::Pid),
+    ("PPID", PsField::Parent),
+    ("C", PsField::Load),
+    ("STIME", PsField::Started),
+    ("TTY", PsField::Terminal),
+    ("TIME", PsField::Time),
+    ("CMD", PsField::Command),
 ];
 
-const PS_AUX_COLUMNS: [(&str, Field); 11] = [
-    ("USER", Field::User),
-    ("PID", Field::Pid),
-    ("%CPU", Field::Percent),
-    ("%MEM", Field::MemoryPercent),
-    ("VSZ", Field::Virtual),
-    ("RSS", Field::Resident),
-    ("TTY", Field::Terminal),
-    ("STAT", Field::StatFlags),
-    ("START", Field::Started),
-    ("TIME", Field::ShortTime),
-    ("COMMAND", Field::Command),
+const PS_AUX_COLUMNS: [(&str, PsField); 11] = [
+    ("USER", PsField::User),
+    ("PID", PsField::Pid),
+    ("%CPU", PsField::Percent),
+    ("%MEM", PsField::MemoryPercent),
+    ("VSZ", PsField::Virtual),
+    ("RSS", PsField::Resident),
+    ("TTY", PsField::Terminal),
+    ("STAT", PsField::StatFlags),
+    ("START", PsField::Started),
+    ("TIME", PsField::ShortTime),
+    ("COMMAND", PsField::Command),
 ];
 
 /// The columns to show.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PsFormat {
-    columns: Vec<(String, Field)>,
+    columns: Vec<(String, PsField)>,
 }
 
 impl PsFormat {
     /// Parses `ps` arguments; the default is `-ef`.
     pub(crate) fn parse(arguments: &str) -> Result<Self, PsFormatError> {
-        let preset = |columns: &[(&str, Field)]| Self {
+        let preset = |columns: &[(&str, PsField)]| Self {
             columns: columns
                 .iter()
                 .map(|(title, field)| ((*title).to_owned(), *field))
@@ -162,7 +162,7 @@ impl PsFormat {
         if columns.is_empty() || columns.len() > MAX_COLUMNS {
             return Err(unsupported());
         }
-        if columns.iter().all(|(_, field)| *field != Field::Pid) {
+        if columns.iter().all(|(_, field)| *field != PsField::Pid) {
             return Err(PsFormatError::NoPid);
         }
         Ok(Self { columns })
@@ -172,7 +172,7 @@ impl PsFormat {
         self.columns.iter().map(|(title, _)| title.clone()).collect()
     }
 
-    pub(crate) fn row(&self, process: &Process, host: &Host) -> Vec<String> {
+    pub(crate) fn row(&self, process: &Process, host: &PsHostInfo) -> Vec<String> {
         self.columns
             .iter()
             .map(|(_, field)| format_field(*field, process, host))
@@ -181,7 +181,7 @@ impl PsFormat {
 }
 
 /// Parses `name` or `name=TITLE`.
-fn parse_column(text: &str) -> Result<(String, Field), PsFormatError> {
+fn parse_column(text: &str) -> Result<(String, PsField), PsFormatError> {
     let (name, title) = text
         .split_once('=')
         .map_or((text, None), |(name, title)| (name, Some(title)));
@@ -190,48 +190,48 @@ fn parse_column(text: &str) -> Result<(String, Field), PsFormatError> {
     Ok((title.unwrap_or(default_title).to_owned(), *field))
 }
 
-fn format_field(field: Field, process: &Process, host: &Host) -> String {
+fn format_field(field: PsField, process: &Process, host: &PsHostInfo) -> String {
     let used = process.cpu_time / TICKS_PER_SECOND;
     let tenths = |number: u64| format!("{}.{}", number / 10, number % 10);
     match field {
-        Field::Pid => process.pid.to_string(),
-        Field::Parent => process.parent.to_string(),
-        Field::User => match host.users.get(&process.uid) {
+        PsField::Pid => process.pid.to_string(),
+        PsField::Parent => process.parent.to_string(),
+        PsField::User => match host.users.get(&process.uid) {
             Some(name) => name.clone(),
             None => process.uid.to_string(),
         },
-        Field::Uid => process.uid.to_string(),
-        Field::Gid => process.gid.to_string(),
-        Field::Name => process.name.clone(),
-        Field::Command => process.command.clone(),
-        Field::State => process.state.to_string(),
-        Field::StatFlags => process.stat_flags(),
-        Field::Terminal => process.terminal_name(),
-        Field::Time => format_duration(used, true),
-        Field::ShortTime => format!("{}:{:02}", used / 60, used % 60),
-        Field::Elapsed => format_duration(process.age(host), false),
-        Field::ElapsedSeconds => process.age(host).to_string(),
-        Field::Started => format_start_time(process, host),
-        Field::Load => (process.cpu_permille(host) / 10).to_string(),
-        Field::Percent => tenths(process.cpu_permille(host)),
-        Field::MemoryPercent => {
+        PsField::Uid => process.uid.to_string(),
+        PsField::Gid => process.gid.to_string(),
+        PsField::Name => process.name.clone(),
+        PsField::Command => process.command.clone(),
+        PsField::State => process.state.to_string(),
+        PsField::StatFlags => process.format_stat_column(),
+        PsField::Terminal => process.terminal_name(),
+        PsField::Time => format_duration(used, true),
+        PsField::ShortTime => format!("{}:{:02}", used / 60, used % 60),
+        PsField::Elapsed => format_duration(process.age(host), false),
+        PsField::ElapsedSeconds => process.age(host).to_string(),
+        PsField::Started => format_start_time(process, host),
+        PsField::Load => (process.cpu_permille(host) / 10).to_string(),
+        PsField::Percent => tenths(process.cpu_permille(host)),
+        PsField::MemoryPercent => {
             let share = process.resident.saturating_mul(1000).checked_div(host.memory);
             tenths(share.unwrap_or_default())
         }
-        Field::Resident => (process.resident / 1024).to_string(),
-        Field::Virtual => (process.virtual_size / 1024).to_string(),
-        Field::Nice => process.nice.to_string(),
+        PsField::Resident => (process.resident / 1024).to_string(),
+        PsField::Virtual => (process.virtual_size / 1024).to_string(),
+        PsField::Nice => process.nice.to_string(),
         // On the `ps` scale, nice 0 is priority 19.
-        Field::Priority => (39 - process.priority).to_string(),
-        Field::Threads => process.threads.to_string(),
-        Field::Session => process.session.to_string(),
-        Field::Group => process.group.to_string(),
+        PsField::Priority => (39 - process.priority).to_string(),
+        PsField::Threads => process.threads.to_string(),
+        PsField::Session => process.session.to_string(),
+        PsField::Group => process.group.to_string(),
     }
 }
 
 /// Formats `[d-]hh:mm:ss`, omitting zero hours unless `hours` is set.
 fn format_duration(seconds: u64, hours: bool) -> String {
-    let (days, rest) = (seconds / DAY, seconds % DAY);
+    let (days, rest) = (seconds / SECONDS_PER_DAY, seconds % SECONDS_PER_DAY);
     let (hour, minute, second) = (rest / 3600, rest / 60 % 60, rest % 60);
     match () {
         () if days > 0 => format!("{days}-{hour:02}:{minute:02}:{second:02}"),
@@ -241,7 +241,7 @@ fn format_duration(seconds: u64, hours: bool) -> String {
 }
 
 /// The start time in UTC if within the last 24 hours, otherwise the date.
-fn format_start_time(process: &Process, host: &Host) -> String {
+fn format_start_time(process: &Process, host: &PsHostInfo) -> String {
     const MONTHS: [&str; 12] = [
         "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
     ];
@@ -250,7 +250,7 @@ fn format_start_time(process: &Process, host: &Host) -> String {
         .unwrap_or_default()
         .saturating_mul(crate::model::clock::NANOS_PER_SECOND);
     let date = crate::model::clock::render(nanos);
-    if process.age(host) < DAY {
+    if process.age(host) < SECONDS_PER_DAY {
         return date.get(11..16).unwrap_or_default().to_owned();
     }
     let part = |range: std::ops::Range<usize>| date.get(range).and_then(|text| text.parse::<usize>().ok());
@@ -265,11 +265,11 @@ fn format_start_time(process: &Process, host: &Host) -> String {
 #[cfg(test)]
 mod tests {
     use super::super::PAGE_BYTES;
-    use super::super::tests::sample;
+    use super::super::tests::sample_process;
     use super::*;
 
-    fn host() -> Host {
-        Host {
+    fn sample_host_info() -> PsHostInfo {
+        PsHostInfo {
             users: [(1001, "app".to_owned())].into(),
             booted: 1_700_000_000,
             now: 1_700_000_105,
@@ -282,7 +282,7 @@ mod tests {
             Ok(view) => format!(
                 "{} | {}",
                 view.titles().join(" "),
-                view.row(&sample(), &host()).join(" ")
+                view.row(&sample_process(), &sample_host_info()).join(" ")
             ),
             Err(error) => error.to_string(),
         }

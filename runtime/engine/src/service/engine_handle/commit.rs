@@ -14,7 +14,7 @@ use crate::model::merge;
 
 /// Options of a commit.
 #[derive(Debug, Clone, Default)]
-pub struct Commit {
+pub struct ContainerCommitOptions {
     /// The new image's name, if any.
     pub name: Option<String>,
     /// A JSON `Config` that is merged over the container's.
@@ -34,7 +34,7 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// If the configuration or an instruction is invalid, or on I/O errors.
-    pub async fn commit(self, reference: &str, commit: Commit) -> Result<String, Failure> {
+    pub async fn commit(self, reference: &str, commit: ContainerCommitOptions) -> Result<String, Failure> {
         let files = self.files(reference).await?;
         let container = Arc::clone(files.container());
         let config = merge_image_config(&container.config, &commit.config)?;
@@ -78,10 +78,10 @@ impl Containers<'_> {
 async fn create_image(
     engine: &EngineHandle,
     container: &Container,
-    commit: Commit,
+    commit: ContainerCommitOptions,
     config: ImageConfig,
 ) -> Result<String, Failure> {
-    let container_dir = engine.actions.directory(&container.id);
+    let container_dir = engine.actions.container_dir(&container.id);
     let image_id = container.image_id.clone();
     let ids = engine.actions.id_mapping_of(container);
     let created_by = container
@@ -90,7 +90,7 @@ async fn create_image(
         .as_ref()
         .map(|args| args.0.join(" "))
         .unwrap_or_default();
-    let result = engine.actions.with_images(move |images| {
+    let result = engine.actions.with_image_store(move |images| {
         images.commit(berth_images::CommitOptions {
             image: &image_id,
             container_dir: &container_dir,
@@ -134,7 +134,7 @@ fn image_config(config: &ContainerConfig) -> Result<ImageConfig, Failure> {
 mod tests {
     use super::*;
 
-    fn merge_with(overrides: &str) -> ImageConfig {
+    fn merge_into_sample_config(overrides: &str) -> ImageConfig {
         let config: ContainerConfig = serde_json::from_str(
             r#"{"Env":["A=1","Q=1"],"Cmd":["x"],"Entrypoint":["/bin/sh"],"User":"me","Image":"app","Tty":true,
                 "Labels":{"l":"1"},"ExposedPorts":{"5/tcp":{}},"Volumes":{"/v":{}},"Shell":["/bin/ash","-c"]}"#,
@@ -146,14 +146,14 @@ mod tests {
     #[test]
     fn request_is_merged_over_container_config() {
         for nothing in ["null", "{}", r#"{"User":"","Env":null,"Labels":null,"Cmd":[]}"#] {
-            let config = merge_with(nothing);
+            let config = merge_into_sample_config(nothing);
             assert_eq!(config.env, ["A=1", "Q=1"], "{nothing}");
             assert_eq!(config.cmd.expect("a value").0, ["x"], "{nothing}");
             assert_eq!(config.entrypoint.expect("a value").0, ["/bin/sh"], "{nothing}");
             assert_eq!(config.shell.expect("a value"), ["/bin/ash", "-c"], "{nothing}");
             assert_eq!((config.user.as_str(), config.labels.len()), ("me", 1), "{nothing}");
         }
-        let config = merge_with(
+        let config = merge_into_sample_config(
             r#"{"Env":["A=b"],"Cmd":["y"],"Labels":{"z":"1"},"ExposedPorts":{"6/tcp":{}},"Volumes":{"/w":{}}}"#,
         );
         assert_eq!(config.env, ["A=b", "Q=1"]);
@@ -166,13 +166,13 @@ mod tests {
 
     #[test]
     fn empty_entrypoint_clears_inherited_entrypoint() {
-        let config = merge_with(r#"{"Entrypoint":[],"Cmd":["echo"]}"#);
+        let config = merge_into_sample_config(r#"{"Entrypoint":[],"Cmd":["echo"]}"#);
         assert!(config.entrypoint.is_none_or(|args| args.0.is_empty()));
         assert_eq!(config.cmd.expect("a value").0, ["echo"]);
     }
 
     #[test]
     fn new_entrypoint_resets_cmd() {
-        assert!(merge_with(r#"{"Entrypoint":["/app"]}"#).cmd.is_none());
+        assert!(merge_into_sample_config(r#"{"Entrypoint":["/app"]}"#).cmd.is_none());
     }
 }

@@ -12,16 +12,16 @@ use tokio::sync::mpsc;
 
 use super::EngineHandle;
 use crate::host::actions::{IO_WEIGHT_UNSUPPORTED_WARNING, KERNEL_MEMORY_DEPRECATED_WARNING};
-use crate::host::attached::Attached;
-use crate::host::directories::Paths;
+use crate::host::attached::AttachedStdio;
+use crate::host::directories::ContainerPaths;
 use crate::host::logs::{self, LogOptions};
 use crate::host::proc;
 use crate::host::stats::Sample;
-use crate::model::build::STEP_LABEL;
+use crate::model::build::BUILD_CONTAINER_LABEL;
 use crate::model::clock;
 use crate::model::container::{Container, Status};
 use crate::model::error::Failure;
-use crate::model::inputs::{AssignedIds, ContainerSnapshot, CreateSpec, Created, LifecycleOperation};
+use crate::model::inputs::{AssignedIds, ContainerSnapshot, CreateSpec, CreatedContainer, LifecycleOperation};
 use crate::model::lifecycle::Outcome;
 use crate::model::processes::PsFormat;
 
@@ -64,7 +64,7 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// If the image is missing or the request is invalid.
-    pub async fn create(self, name: Option<String>, request: CreateRequest) -> Result<Created, Failure> {
+    pub async fn create(self, name: Option<String>, request: CreateRequest) -> Result<CreatedContainer, Failure> {
         self.create_with_id(AssignedIds::default(), name, request).await
     }
 
@@ -77,7 +77,7 @@ impl Containers<'_> {
         identity: AssignedIds,
         name: Option<String>,
         request: CreateRequest,
-    ) -> Result<Created, Failure> {
+    ) -> Result<CreatedContainer, Failure> {
         check_bind_sources(&request).await?;
         // A link may name a service on another host, so wait for the service list to load.
         if has_links(&request) {
@@ -86,10 +86,10 @@ impl Containers<'_> {
         let _in_progress = self.0.actions.shared.starts.begin();
         let _guard = self.0.removal_lock.read().await;
         let image = identity.image.as_ref().unwrap_or(&request.config.image);
-        let image = self.0.actions.image(image).await?;
+        let image = self.0.actions.resolve_image(image).await?;
         let working_dir = &request.config.working_dir;
         let has_custom_working_dir = !["", "/", &image.config.working_dir].contains(&working_dir.as_str())
-            && !request.config.labels.contains_key(STEP_LABEL);
+            && !request.config.labels.contains_key(BUILD_CONTAINER_LABEL);
         let spec = CreateSpec {
             request,
             name,
@@ -106,7 +106,7 @@ impl Containers<'_> {
                         force: false,
                         volumes: true,
                     };
-                    drop(self.change(&created.id, removal).await);
+                    drop(self.apply_lifecycle_operation(&created.id, removal).await);
                     return Err(refusal);
                 }
                 // Not fatal: starting the container will create its working directory or report the error.
@@ -126,14 +126,15 @@ impl Containers<'_> {
         if self.find(reference).await?.container.run.paused {
             return Err(Failure::StartPaused);
         }
-        self.change(reference, LifecycleOperation::Start).await
+        self.apply_lifecycle_operation(reference, LifecycleOperation::Start)
+            .await
     }
 
     /// Applies a lifecycle operation; returns false if the container was already in that state.
     ///
     /// # Errors
     /// If the container's state does not allow the operation.
-    pub async fn change(self, reference: &str, change: LifecycleOperation) -> Result<bool, Failure> {
+    pub async fn apply_lifecycle_operation(self, reference: &str, change: LifecycleOperation) -> Result<bool, Failure> {
         Ok(self.0.handle.apply_lifecycle_operation(reference, change).await? != Outcome::NotModified)
     }
 
@@ -151,7 +152,7 @@ impl Containers<'_> {
         };
         let mut run = self.find(reference).await.map_err(as_kill_error)?.run;
         let exits = run.borrow_and_update().exits;
-        self.change(reference, LifecycleOperation::Kill { signal })
+        self.apply_lifecycle_operation(reference, LifecycleOperation::Kill { signal })
             .await
             .map_err(as_kill_error)?;
         if signal == SIGKILL {
@@ -193,8 +194,16 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// If the container is running or the request is invalid.
-    pub async fn configure(self, reference: &str, request: CreateRequest, sets_networks: bool) -> Result<(), Failure> {
-        self.0.handle.configure(reference, request, sets_networks).await
+    pub async fn replace_host_config(
+        self,
+        reference: &str,
+        request: CreateRequest,
+        sets_networks: bool,
+    ) -> Result<(), Failure> {
+        self.0
+            .handle
+            .replace_host_config(reference, request, sets_networks)
+            .await
     }
 
     /// Removes stopped containers that match `should_prune`. Returns their IDs and the bytes reclaimed.
@@ -219,7 +228,7 @@ impl Containers<'_> {
                 force: false,
                 volumes: false,
             };
-            if self.change(&container.id, removal).await.is_ok() {
+            if self.apply_lifecycle_operation(&container.id, removal).await.is_ok() {
                 deleted.push(container.id.clone());
                 reclaimed += size;
             }
@@ -238,7 +247,7 @@ impl Containers<'_> {
 
     /// Host paths of a container's files.
     #[must_use]
-    pub fn paths(self, container: &Container) -> Paths {
+    pub fn paths(self, container: &Container) -> ContainerPaths {
         self.0.actions.paths(&container.id)
     }
 
@@ -246,21 +255,21 @@ impl Containers<'_> {
     #[must_use]
     pub fn apparmor_profile(self, container: &Container) -> String {
         let facts = self.0.actions.shared.current_host_info();
-        berth_plan::reported_profile(&container.spec, &facts).to_owned()
+        berth_plan::apparmor_profile_name(&container.spec, &facts).to_owned()
     }
 
     /// Reads a container's log. The channel yields batches of frames and closes at the end.
     #[must_use]
     pub fn logs(self, found: &ContainerSnapshot, options: LogOptions) -> mpsc::Receiver<io::Result<Bytes>> {
         let path = self.paths(&found.container).log;
-        logs::read(path.into(), options, found.run.clone())
+        logs::stream_log(path.into(), options, found.run.clone())
     }
 
     /// Attaches to the stdio of a container or exec.
     ///
     /// # Errors
     /// If the process is not running.
-    pub async fn attach(self, id: &str, attach: AttachStreams) -> Result<Attached, Failure> {
+    pub async fn attach(self, id: &str, attach: AttachStreams) -> Result<AttachedStdio, Failure> {
         self.0.actions.attach(id, attach).await
     }
 
@@ -273,7 +282,7 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// If the container is not running.
-    pub async fn resize(self, reference: &str, rows: u16, columns: u16) -> Result<(), Failure> {
+    pub async fn resize_tty(self, reference: &str, rows: u16, columns: u16) -> Result<(), Failure> {
         let container = self.find(reference).await?.container;
         if container.run.status != Status::Running {
             let id = container.id.clone();
@@ -316,7 +325,7 @@ impl Containers<'_> {
     /// # Errors
     /// If the container has exited.
     pub async fn sample_stats(self, container: &Arc<Container>) -> Result<Sample, Failure> {
-        self.0.actions.sample(container).await
+        self.0.actions.sample_stats(container).await
     }
 
     /// Reads a running container's cgroup counters.

@@ -13,7 +13,7 @@ impl Images<'_> {
     ///
     /// # Errors
     /// If the image is not found, access is denied or the registry is unreachable.
-    pub async fn describe(
+    pub async fn inspect_in_registry(
         self,
         reference: &str,
         credentials: Option<Credentials>,
@@ -21,7 +21,7 @@ impl Images<'_> {
         let name = Reference::parse(reference).map_err(berth_images::ImageError::from)?;
         let registries = self.0.registries();
         let repository = registries.repository(name.registry(), name.repository(), credentials);
-        let fetched = repository.manifest(name.version()).await;
+        let fetched = repository.manifest(name.tag_or_digest()).await;
         let fetched = fetched.map_err(|error| pull_error(&name, &error))?;
         let index: Index = serde_json::from_slice(&fetched.bytes).unwrap_or_default();
         let mut platforms: Vec<Platform> = index

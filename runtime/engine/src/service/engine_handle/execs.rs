@@ -6,7 +6,7 @@ use berth_exec::AttachStreams;
 use berth_wire::docker::{ExecConfig, ExecStart};
 
 use super::EngineHandle;
-use crate::host::attached::Attached;
+use crate::host::attached::AttachedStdio;
 use crate::model::error::Failure;
 use crate::model::execs::ExecHandle;
 use crate::model::inputs::PendingExec;
@@ -83,7 +83,7 @@ impl ClaimedExec {
     ///
     /// # Errors
     /// If the keeper (container shim) rejects the attach; the exec is then marked as failed.
-    pub async fn attach(&self, raw: bool) -> Result<Attached, Failure> {
+    pub async fn attach(&self, raw: bool) -> Result<AttachedStdio, Failure> {
         let exec = &self.pending.handle.exec;
         let config = &exec.config;
         let attach = AttachStreams {
@@ -94,7 +94,7 @@ impl ClaimedExec {
         };
         let attached = self.engine.actions.attach(&exec.id, attach).await;
         if attached.is_err() {
-            self.engine.actions.exec_failed(&exec.id).await;
+            self.engine.actions.report_exec_failure(&exec.id).await;
         }
         attached
     }

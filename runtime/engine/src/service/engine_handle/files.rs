@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_exec::Root;
+use berth_exec::RootfsMount;
 use berth_images::{DiffEntry, ExtractOptions};
 use berth_wire::docker::PathStat;
 
@@ -28,9 +28,9 @@ pub struct Files {
 
 /// A container's rootfs, opened for export.
 #[derive(Debug)]
-pub struct Export {
+pub struct RootfsExport {
     files: Files,
-    root: Arc<Root>,
+    root: Arc<RootfsMount>,
 }
 
 impl Containers<'_> {
@@ -54,7 +54,7 @@ impl Containers<'_> {
             let (container, guard) = (Arc::clone(&found.container), Arc::clone(&view));
             let opener = actions.clone();
             let opened = actions
-                .blocking(move || guard.root(|| opener.root_of_process(&container)))
+                .run_blocking(move || guard.get_or_open_root(|| opener.open_running_rootfs(&container)))
                 .await?;
             match opened {
                 Ok(opened) => root = Some(opened),
@@ -97,7 +97,7 @@ impl Files {
         let (files, path) = (self.clone(), path.to_owned());
         let actions = &self.engine.actions;
         actions
-            .blocking(move || files.engine.actions.resolve_path(&files.held, &path)?.stat())
+            .run_blocking(move || files.engine.actions.resolve_path(&files.held, &path)?.stat())
             .await?
     }
 
@@ -106,7 +106,7 @@ impl Files {
     /// # Errors
     /// If the path does not exist or the write fails.
     pub fn write_tar(&self, path: &str, writer: &mut dyn Write) -> Result<(), Failure> {
-        self.engine.actions.resolve_path(&self.held, path)?.pack(writer)
+        self.engine.actions.resolve_path(&self.held, path)?.write_tar(writer)
     }
 
     /// Extracts an archive into a directory. `keep_files` forbids replacing a directory with a file or vice
@@ -137,7 +137,7 @@ impl Files {
         let files = self.clone();
         let create = move || {
             let actions = &files.engine.actions;
-            let root = actions.root_of(&files.held)?;
+            let root = actions.open_rootfs(&files.held)?;
             let ids = actions.id_mapping_of(files.container());
             let owner = ids.map_or((0, 0), |ids| (ids.first_user, ids.first_group));
             for path in paths {
@@ -148,7 +148,7 @@ impl Files {
             }
             Ok(())
         };
-        self.engine.actions.blocking(create).await?
+        self.engine.actions.run_blocking(create).await?
     }
 
     /// Checks that a path is writable.
@@ -167,9 +167,9 @@ impl Files {
     pub async fn changes(&self) -> Result<Vec<DiffEntry>, Failure> {
         let actions = &self.engine.actions;
         let container = Arc::clone(self.container());
-        let directory = actions.directory(&container.id);
+        let directory = actions.container_dir(&container.id);
         actions
-            .with_images(move |images| images.diff(&container.image_id, &directory))
+            .with_image_store(move |images| images.diff(&container.image_id, &directory))
             .await
     }
 
@@ -177,20 +177,20 @@ impl Files {
     ///
     /// # Errors
     /// If the rootfs cannot be opened.
-    pub async fn export(self) -> Result<Export, Failure> {
+    pub async fn export(self) -> Result<RootfsExport, Failure> {
         let files = self.clone();
         let root = self
             .engine
             .actions
-            .blocking(move || files.engine.actions.root_of(&files.held))
+            .run_blocking(move || files.engine.actions.open_rootfs(&files.held))
             .await??;
         let containers = self.engine.containers();
         containers.emit(self.container(), "export", BTreeMap::new());
-        Ok(Export { files: self, root })
+        Ok(RootfsExport { files: self, root })
     }
 }
 
-impl Export {
+impl RootfsExport {
     /// Writes the rootfs as a tar archive, excluding mounts. May block.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use berth_images::{
-    ArchiveLimits, BuildCacheEntry, Image, ImageError, ImageHistoryEntry, ImageStore, ImageUser, PackMode,
+    ArchiveLimits, BuildCacheEntry, ContainerUsingImage, Image, ImageError, ImageHistoryEntry, ImageStore, PackMode,
     RemoveImageOptions, RemovedImageItem,
 };
 use berth_wire::docker::DiskCache;
@@ -29,7 +29,7 @@ const FORCE_REMOVAL: RemoveImageOptions = RemoveImageOptions {
 
 /// Options of an import.
 #[derive(Debug, Clone, Default)]
-pub struct Import {
+pub struct ImageImportOptions {
     /// The image's name.
     pub name: Option<String>,
     /// Instructions of a Dockerfile that change its configuration.
@@ -50,7 +50,7 @@ impl Images<'_> {
     /// # Errors
     /// If the engine is shutting down.
     pub async fn list(self) -> Result<Vec<Image>, Failure> {
-        self.0.actions.with_images(ImageStore::list).await
+        self.0.actions.with_image_store(ImageStore::list).await
     }
 
     /// Finds an image by name, ID or ID prefix.
@@ -58,7 +58,7 @@ impl Images<'_> {
     /// # Errors
     /// If the reference is unknown or ambiguous.
     pub async fn find(self, reference: &str) -> Result<Image, Failure> {
-        self.0.actions.image(reference).await
+        self.0.actions.resolve_image(reference).await
     }
 
     /// Maps image IDs to their parents, where those still exist.
@@ -66,7 +66,7 @@ impl Images<'_> {
     /// # Errors
     /// If the engine is shutting down.
     pub async fn parents(self) -> Result<BTreeMap<String, String>, Failure> {
-        self.0.actions.with_images(|images| Ok(images.parents())).await
+        self.0.actions.with_image_store(|images| Ok(images.parents())).await
     }
 
     /// An image's history, oldest step first, with the bytes each step added.
@@ -77,7 +77,7 @@ impl Images<'_> {
         let reference = reference.to_owned();
         self.0
             .actions
-            .with_images(move |images| images.history(&reference))
+            .with_image_store(move |images| images.history(&reference))
             .await
     }
 
@@ -90,7 +90,7 @@ impl Images<'_> {
         let named = self
             .0
             .actions
-            .with_images(move |images| images.last_tag_time(&reference));
+            .with_image_store(move |images| images.last_tag_time(&reference));
         let since = named.await?.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         Ok(since.map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)))
     }
@@ -99,7 +99,7 @@ impl Images<'_> {
     ///
     /// # Errors
     /// If the engine is shutting down.
-    pub async fn names(self) -> Result<ImageNames, Failure> {
+    pub async fn ids_by_name(self) -> Result<ImageNames, Failure> {
         self.0.actions.image_names().await
     }
 
@@ -131,10 +131,14 @@ impl Images<'_> {
     ///
     /// # Errors
     /// If the archive or an instruction is invalid, or on I/O errors.
-    pub async fn import(self, archive: impl Read + Send + 'static, options: Import) -> Result<Image, Failure> {
+    pub async fn import(
+        self,
+        archive: impl Read + Send + 'static,
+        options: ImageImportOptions,
+    ) -> Result<Image, Failure> {
         let name = options.name.clone();
         let imported = self.0.actions.with_images_low_priority(move |images| {
-            let Import {
+            let ImageImportOptions {
                 name,
                 changes,
                 message,
@@ -154,7 +158,7 @@ impl Images<'_> {
     ///
     /// # Errors
     /// As `import`, or if the download fails.
-    pub async fn import_url(self, url: &str, options: Import) -> Result<Image, Failure> {
+    pub async fn import_url(self, url: &str, options: ImageImportOptions) -> Result<Image, Failure> {
         let file = self
             .0
             .registries()
@@ -169,7 +173,7 @@ impl Images<'_> {
     /// If there is no such image or the name is invalid.
     pub async fn tag(self, source: &str, name: &str) -> Result<(), Failure> {
         let (from, to) = (source.to_owned(), name.to_owned());
-        let tagged = self.0.actions.with_images(move |images| images.tag(&from, &to));
+        let tagged = self.0.actions.with_image_store(move |images| images.tag(&from, &to));
         tagged.await?;
         let image = self.find(source).await?;
         self.emit("tag", &image.id, name);
@@ -188,7 +192,7 @@ impl Images<'_> {
         let removed = self
             .0
             .actions
-            .with_images(move |images| images.remove(&name, options, |id| used.get(id).cloned()))
+            .with_image_store(move |images| images.remove(&name, options, |id| used.get(id).cloned()))
             .await;
         drop(guard);
         let removed = removed?;
@@ -218,7 +222,7 @@ impl Images<'_> {
     /// Removes the built-in images of earlier engine versions.
     pub(crate) async fn remove_outdated_builtins(self) -> Result<(), Failure> {
         let guard = self.0.removal_lock.write().await;
-        let outdated = self.0.actions.with_images(ImageStore::outdated_builtins).await?;
+        let outdated = self.0.actions.with_image_store(ImageStore::outdated_builtins).await?;
         if !outdated.is_empty() {
             self.remove_unused(guard, outdated).await?;
         }
@@ -238,9 +242,9 @@ impl Images<'_> {
         let (removed, reclaimed) = self
             .0
             .actions
-            .with_images(move |images| {
+            .with_image_store(move |images| {
                 let before = images.layers_size();
-                let removed = remove_all(images, candidates, &used)?;
+                let removed = remove_images_children_first(images, candidates, &used)?;
                 Ok::<_, ImageError>((removed, before.saturating_sub(images.layers_size())))
             })
             .await?;
@@ -257,8 +261,8 @@ impl Images<'_> {
     /// # Errors
     /// On I/O errors.
     pub async fn build_cache(self) -> Result<Vec<DiskCache>, Failure> {
-        let cached = self.0.actions.with_images(ImageStore::list_build_cache).await?;
-        Ok(cached.into_iter().map(cache_row).collect())
+        let cached = self.0.actions.with_image_store(ImageStore::list_build_cache).await?;
+        Ok(cached.into_iter().map(build_cache_usage_row).collect())
     }
 
     /// Writes an image's merged rootfs as a tar archive.
@@ -270,10 +274,10 @@ impl Images<'_> {
         let opened = self
             .0
             .actions
-            .with_images(move |images| Ok((images.start_image(Some(&id))?, images.create_build_dir()?)));
+            .with_image_store(move |images| Ok((images.start_image(Some(&id))?, images.create_build_dir()?)));
         let (draft, workspace) = opened.await?;
         let actions = self.0.actions.clone();
-        let writing = self.0.actions.blocking(move || {
+        let writing = self.0.actions.run_blocking(move || {
             let root = actions.mount_build_rootfs(&draft, workspace.path())?;
             if let Some(directory) = root.open_directory(Path::new("/"))? {
                 let mode = PackMode::OneFileSystem;
@@ -290,14 +294,14 @@ impl Images<'_> {
     /// # Errors
     /// On I/O errors.
     pub async fn prune_build_cache(self) -> Result<(Vec<String>, u64), Failure> {
-        let dropped = self.0.actions.with_images(ImageStore::prune_build_cache).await?;
+        let dropped = self.0.actions.with_image_store(ImageStore::prune_build_cache).await?;
         self.0.emit_pruned("builder", dropped.1);
         Ok(dropped)
     }
 
     /// Deletes the files of removed images. Called without the lock, so that it blocks no requests.
     async fn empty_trash(self) -> Result<(), Failure> {
-        let swept = self.0.actions.with_images(|images| {
+        let swept = self.0.actions.with_image_store(|images| {
             images.empty_trash();
             Ok(())
         });
@@ -322,8 +326,8 @@ impl Images<'_> {
     }
 }
 
-fn cache_row(cached: BuildCacheEntry) -> DiskCache {
-    let used = clock::render(clock::nanos(cached.last_used));
+fn build_cache_usage_row(cached: BuildCacheEntry) -> DiskCache {
+    let used = clock::render(clock::unix_nanos(cached.last_used));
     DiskCache {
         id: cached.id,
         kind: if cached.is_cache_mount {
@@ -344,10 +348,10 @@ fn cache_row(cached: BuildCacheEntry) -> DiskCache {
 }
 
 /// Removes images, children before parents. Images that still have children are kept.
-fn remove_all(
+fn remove_images_children_first(
     images: &ImageStore,
     mut candidates: Vec<Image>,
-    used: &BTreeMap<String, ImageUser>,
+    used: &BTreeMap<String, ContainerUsingImage>,
 ) -> Result<Vec<(String, RemovedImageItem)>, ImageError> {
     let mut removed = Vec::new();
     loop {
@@ -369,11 +373,11 @@ fn remove_all(
 }
 
 /// Maps each image in use to one of its containers, preferring a running one.
-fn containers_by_image(containers: &[Arc<Container>]) -> BTreeMap<String, ImageUser> {
+fn containers_by_image(containers: &[Arc<Container>]) -> BTreeMap<String, ContainerUsingImage> {
     let mut users = BTreeMap::new();
     for container in containers {
         let running = container.run.status.counts_as_running();
-        let user = ImageUser {
+        let user = ContainerUsingImage {
             container: container.id.chars().take(SHORT_ID_LEN).collect(),
             running,
         };

@@ -52,7 +52,7 @@ impl Drop for LayerJob {
 }
 
 impl LayerJob {
-    pub(super) fn stage(&self) -> watch::Receiver<LayerStage> {
+    pub(super) fn watch_progress(&self) -> watch::Receiver<LayerStage> {
         self.stage.clone()
     }
 }
@@ -145,7 +145,7 @@ impl LayerDownloadTask {
             return Ok(false);
         }
         let digest = self.archive.digest.clone();
-        let removed = self.actions.with_images(move |images| {
+        let removed = self.actions.with_image_store(move |images| {
             let path = images.partial_download_path(&digest)?;
             // The file may already have been removed with a completed layer.
             drop(fs::remove_file(path));
@@ -158,7 +158,7 @@ impl LayerDownloadTask {
     async fn try_download_and_unpack(&self, resumed: &mut bool) -> Result<(), Failure> {
         let permit = self.jobs.downloads.acquire().await.map_err(|_| Failure::Stopping)?;
         let (digest, size) = (self.archive.digest.clone(), self.archive.size);
-        let opened = self.actions.with_images(move |images| {
+        let opened = self.actions.with_image_store(move |images| {
             let path = images.partial_download_path(&digest)?;
             let opened = Download::open(&path, size);
             Ok(opened.map(|opened| (opened, path)))

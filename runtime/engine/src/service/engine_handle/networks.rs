@@ -6,7 +6,7 @@ use berth_wire::docker::{EndpointSettings, NetworkCreate};
 
 use super::EngineHandle;
 use crate::model::error::Failure;
-use crate::model::inputs::NetworkView;
+use crate::model::inputs::NetworkWithContainers;
 use crate::model::networks::{Network, NetworkSpec};
 
 /// The networks of an engine.
@@ -18,7 +18,7 @@ impl Networks<'_> {
     ///
     /// # Errors
     /// If the engine is shutting down.
-    pub async fn list(self) -> Result<Vec<NetworkView>, Failure> {
+    pub async fn list(self) -> Result<Vec<NetworkWithContainers>, Failure> {
         self.0.handle.networks().await
     }
 
@@ -26,7 +26,7 @@ impl Networks<'_> {
     ///
     /// # Errors
     /// If the reference is unknown or ambiguous.
-    pub async fn find(self, reference: &str) -> Result<NetworkView, Failure> {
+    pub async fn find(self, reference: &str) -> Result<NetworkWithContainers, Failure> {
         self.0.handle.network(reference).await
     }
 
@@ -47,7 +47,7 @@ impl Networks<'_> {
         let taken = self
             .0
             .actions
-            .blocking(move || shared.launcher.taken_subnets())
+            .run_blocking(move || shared.launcher.taken_subnets())
             .await??;
         let used = taken.iter().map(|subnet| (subnet.address, subnet.prefix_len));
         let spec = NetworkSpec {
@@ -87,8 +87,8 @@ impl Networks<'_> {
     ///
     /// # Errors
     /// If the container has no link with that alias.
-    pub async fn unlink(self, container: &str, alias: &str) -> Result<(), Failure> {
-        self.0.handle.unlink(container, alias).await
+    pub async fn remove_link(self, container: &str, alias: &str) -> Result<(), Failure> {
+        self.0.handle.remove_link(container, alias).await
     }
 
     /// Removes unused networks that match `should_prune`, and returns their names.
@@ -108,7 +108,7 @@ impl Networks<'_> {
             !network.is_default_bridge() && view.rows.is_empty() && !is_referenced(network) && should_prune(network)
         });
         let mut deleted = Vec::new();
-        for NetworkView { network, .. } in candidates {
+        for NetworkWithContainers { network, .. } in candidates {
             // Skip networks that have come into use in the meantime.
             if self.remove(&network.id).await.is_ok() {
                 deleted.push(network.name);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_images::{ImageStore, IncomingImage, Reference, architecture, is_host_platform};
+use berth_images::{ImageStore, IncomingImage, Reference, host_architecture, is_host_platform};
 use berth_registry::{Credentials, RegistryError, RegistryErrorKind, Repository};
 use berth_wire::oci::{Descriptor, Index};
 use futures_util::future::try_join_all;
@@ -63,8 +63,9 @@ async fn manifest_for_host(repository: &Repository, name: &Reference, fetched: V
     if index.manifests.is_empty() {
         return Ok(fetched);
     }
-    let for_host = index.for_platform(architecture());
-    let for_host = for_host.ok_or_else(|| berth_images::ImageError::NoMatchingPlatform(architecture().to_owned()))?;
+    let for_host = index.for_platform(host_architecture());
+    let for_host =
+        for_host.ok_or_else(|| berth_images::ImageError::NoMatchingPlatform(host_architecture().to_owned()))?;
     let for_host = repository.manifest(&for_host.digest).await;
     Ok(for_host.map_err(|error| pull_error(name, &error))?.bytes.to_vec())
 }
@@ -77,7 +78,7 @@ impl Images<'_> {
     pub async fn pull(self, request: PullRequest, events: EventSender) -> Result<(), Failure> {
         let name = Reference::parse(&request.reference).map_err(berth_images::ImageError::from)?;
         check_platform(&request.platform)?;
-        let cleared = self.0.actions.with_images(|images| images.drop_old_downloads());
+        let cleared = self.0.actions.with_image_store(|images| images.drop_old_downloads());
         cleared.await?;
         let registries = self.0.registries();
         let repository = registries.repository(name.registry(), name.repository(), request.credentials);
@@ -101,32 +102,35 @@ impl Images<'_> {
         events: &EventSender,
     ) -> Result<(), Failure> {
         // Try HEAD first, since registries rate-limit only manifest GETs. Fall back to GET if it gives no digest.
-        let described = match repository.head_manifest(name.version()).await {
+        let described = match repository.head_manifest(name.tag_or_digest()).await {
             Err(error @ RegistryError::Unreachable { .. }) => return Err(pull_error(name, &error)),
             described => described.ok().flatten(),
         };
         let started = PullEvent::Started {
             repository: name.repository().to_owned(),
-            version: name.version().to_owned(),
+            version: name.tag_or_digest().to_owned(),
         };
         if let Some(described) = described {
             let by_digest = name.with_digest(&described.digest);
             let text = by_digest.to_string();
             // An image with a missing layer is pulled again.
-            let complete = self.0.actions.with_images(move |images| images.resolve_complete(&text));
+            let complete = self
+                .0
+                .actions
+                .with_image_store(move |images| images.resolve_and_check_layers(&text));
             if complete.await.is_ok() {
                 send_progress(events, started).await?;
                 return self.tag_existing(name, &by_digest, events).await;
             }
         }
         let fetched = repository
-            .manifest(name.version())
+            .manifest(name.tag_or_digest())
             .await
             .map_err(|error| pull_error(name, &error))?;
         send_progress(events, started).await?;
         let by_digest = name.with_digest(&fetched.descriptor.digest);
         let manifest = manifest_for_host(repository, name, fetched.bytes.to_vec()).await?;
-        let incoming = self.prepare_incoming(repository, name, manifest).await?;
+        let incoming = self.fetch_config_and_pin_layers(repository, name, manifest).await?;
         let downloaded = self.pull_layers(repository, &incoming, events).await;
         let tag = name.tag().is_some().then(|| name.clone());
         let is_new = match &tag {
@@ -141,7 +145,7 @@ impl Images<'_> {
             Ok(()) => {
                 self.0
                     .actions
-                    .with_images(move |images| images.finish_ingest(incoming, names))
+                    .with_image_store(move |images| images.finish_ingest(incoming, names))
                     .await
             }
             Err(failure) => {
@@ -152,7 +156,7 @@ impl Images<'_> {
         if completed.is_err() {
             self.0
                 .actions
-                .with_images(|images| {
+                .with_image_store(|images| {
                     images.abort_pull();
                     Ok(())
                 })
@@ -173,7 +177,10 @@ impl Images<'_> {
                 .map_or(true, |other| other.id != image.id);
             if is_new {
                 let (from, to) = (image.id.clone(), name.to_string());
-                self.0.actions.with_images(move |images| images.tag(&from, &to)).await?;
+                self.0
+                    .actions
+                    .with_image_store(move |images| images.tag(&from, &to))
+                    .await?;
             }
         }
         self.report_pulled(&image.id, name, by_digest, is_new, events).await
@@ -188,7 +195,7 @@ impl Images<'_> {
         events: &EventSender,
     ) -> Result<(), Failure> {
         self.emit("pull", id, &name.familiar_string());
-        send_progress(events, PullEvent::Digest(by_digest.version().to_owned())).await?;
+        send_progress(events, PullEvent::Digest(by_digest.tag_or_digest().to_owned())).await?;
         let done = PullEvent::Done {
             name: name.familiar_string(),
             is_new,
@@ -197,7 +204,7 @@ impl Images<'_> {
     }
 
     /// Fetches the image configuration and pins the layers that already exist.
-    async fn prepare_incoming(
+    async fn fetch_config_and_pin_layers(
         self,
         repository: &Repository,
         name: &Reference,
@@ -216,7 +223,7 @@ impl Images<'_> {
             .map_err(|error| pull_error(name, &error))?;
         self.0
             .actions
-            .with_images(move |images| images.start_ingest(config, Some(manifest)))
+            .with_image_store(move |images| images.start_ingest(config, Some(manifest)))
             .await
     }
 
@@ -228,7 +235,7 @@ impl Images<'_> {
     ) -> Result<(), Failure> {
         let mut jobs: Vec<(String, Arc<LayerJob>)> = Vec::new();
         let layers = incoming.layers().to_vec();
-        let lacking = self.0.actions.with_images(move |images: &ImageStore| {
+        let lacking = self.0.actions.with_image_store(move |images: &ImageStore| {
             Ok(layers
                 .into_iter()
                 .map(|layer| (images.needs_layer(&layer), layer))
@@ -259,7 +266,7 @@ impl Images<'_> {
 
 /// Forwards a layer's progress until it is complete.
 async fn forward_layer_progress(digest: &str, job: &LayerJob, events: &EventSender) -> Result<(), Failure> {
-    let mut stage = job.stage();
+    let mut stage = job.watch_progress();
     loop {
         let now = stage.borrow_and_update().clone();
         if let LayerStage::Failed(message) = now {
@@ -289,7 +296,7 @@ fn check_platform(platform: &str) -> Result<(), Failure> {
     Err(Failure::Registry {
         message: format!(
             "platform {platform:?} is not that of this machine, which is linux/{}",
-            architecture()
+            host_architecture()
         ),
         kind: RegistryErrorKind::Other,
     })

@@ -93,7 +93,7 @@ impl Images<'_> {
             let repository_name = name.to_string();
             self.0
                 .actions
-                .with_images(move |images| images.tags_in_repository(&repository_name))
+                .with_image_store(move |images| images.tags_in_repository(&repository_name))
                 .await
         } else {
             self.find(&name.to_string()).await.map(|_| vec![name.clone()])
@@ -115,9 +115,9 @@ impl Images<'_> {
         let outgoing = self
             .0
             .actions
-            .with_images(move |images| images.prepare_push(&text))
+            .with_image_store(move |images| images.prepare_push(&text))
             .await?;
-        let from = other_repositories(&image, name);
+        let from = blob_mount_source_repos(&image, name);
         for layer in &outgoing.layers {
             send_progress(events, PushEvent::Preparing(layer.archive.digest.clone())).await?;
         }
@@ -133,10 +133,14 @@ impl Images<'_> {
         let document = || stream::iter([Ok(config.clone())]);
         let uploaded = repository.upload(&outgoing.config_descriptor, &from, document).await;
         uploaded?;
-        let put = repository.put_manifest(name.version(), &outgoing.manifest, &outgoing.descriptor.media_type);
+        let put = repository.put_manifest(
+            name.tag_or_digest(),
+            &outgoing.manifest,
+            &outgoing.descriptor.media_type,
+        );
         put.await?;
         let done = PushEvent::Done {
-            tag: name.version().to_owned(),
+            tag: name.tag_or_digest().to_owned(),
             manifest: outgoing.descriptor.clone(),
         };
         self.record_push(outgoing, name).await?;
@@ -149,7 +153,7 @@ impl Images<'_> {
         let remembered = self
             .0
             .actions
-            .with_images(move |images| images.record_push(&outgoing, &name));
+            .with_image_store(move |images| images.record_push(&outgoing, &name));
         remembered.await
     }
 
@@ -160,7 +164,7 @@ impl Images<'_> {
     pub async fn prepare_save(self, references: Vec<String>) -> Result<PreparedSave, Failure> {
         self.0
             .actions
-            .with_images(move |images| images.prepare_save(&references))
+            .with_image_store(move |images| images.prepare_save(&references))
             .await
     }
 
@@ -186,7 +190,7 @@ impl Images<'_> {
 
 /// Other repositories of the same registry that may have the image's layers: those in its digests first, then
 /// those in its tags.
-fn other_repositories(image: &Image, name: &Reference) -> Vec<String> {
+fn blob_mount_source_repos(image: &Image, name: &Reference) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for other in image.digests.iter().chain(&image.names) {
         let Ok(other) = Reference::parse(other) else {

@@ -53,10 +53,10 @@ impl Volumes<'_> {
         let name = if anonymous {
             new_id()
         } else {
-            berth_plan::volume_name(name)?
+            berth_plan::validate_volume_name(name)?
         };
         let (volume, new) = self
-            .run_blocking(move |volumes| volumes.ensure(&name, (&labels, &options), anonymous))
+            .run_blocking(move |volumes| volumes.get_or_create(&name, (&labels, &options), anonymous))
             .await?;
         if new {
             self.emit("create", &volume.name);
@@ -147,7 +147,7 @@ impl Volumes<'_> {
         work: impl FnOnce(&volumes::Volumes) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
         let shared = Arc::clone(&self.0.actions.shared);
-        self.0.actions.blocking(move || work(&shared.volumes)).await?
+        self.0.actions.run_blocking(move || work(&shared.volumes)).await?
     }
 
     fn emit(self, action: &str, name: &str) {

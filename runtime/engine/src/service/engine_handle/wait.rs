@@ -8,7 +8,7 @@ use crate::model::error::Failure;
 
 /// The condition to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Condition {
+pub enum ContainerWaitCondition {
     /// The container is not running.
     NotRunning,
     /// The current run is over, even if the container has restarted.
@@ -22,7 +22,7 @@ pub enum Condition {
 /// A registered wait on a container.
 #[derive(Debug)]
 pub struct ExitWaiter {
-    condition: Condition,
+    condition: ContainerWaitCondition,
     exits: u64,
     run: watch::Receiver<RunState>,
 }
@@ -32,13 +32,13 @@ impl Containers<'_> {
     ///
     /// # Errors
     /// When there is no such container.
-    pub async fn wait(self, reference: &str, condition: Condition) -> Result<ExitWaiter, Failure> {
+    pub async fn wait(self, reference: &str, condition: ContainerWaitCondition) -> Result<ExitWaiter, Failure> {
         Ok(ExitWaiter::new(condition, self.find(reference).await?.run))
     }
 }
 
 impl ExitWaiter {
-    fn new(condition: Condition, run: watch::Receiver<RunState>) -> Self {
+    fn new(condition: ContainerWaitCondition, run: watch::Receiver<RunState>) -> Self {
         let exits = run.borrow().exits;
         Self { condition, exits, run }
     }
@@ -48,10 +48,10 @@ impl ExitWaiter {
         loop {
             let state = self.run.borrow_and_update().clone();
             let over = match self.condition {
-                Condition::NotRunning => !state.running,
-                Condition::RunOver => !state.running || state.exits > self.exits,
-                Condition::NextExit => state.exits > self.exits,
-                Condition::Removed => state.removed,
+                ContainerWaitCondition::NotRunning => !state.running,
+                ContainerWaitCondition::RunOver => !state.running || state.exits > self.exits,
+                ContainerWaitCondition::NextExit => state.exits > self.exits,
+                ContainerWaitCondition::Removed => state.removed,
             };
             if over || state.removed {
                 return Some(state.exit_code);
@@ -67,7 +67,7 @@ impl ExitWaiter {
 mod tests {
     use super::*;
 
-    fn exited(code: i64) -> RunState {
+    fn exited_run_state(code: i64) -> RunState {
         RunState {
             running: false,
             exits: 1,
@@ -80,20 +80,20 @@ mod tests {
     async fn each_condition_returns_the_exit_code() {
         let (sender, run) = watch::channel(RunState::default());
         let waiting = |condition| ExitWaiter::new(condition, run.clone()).wait_for_exit_code();
-        assert_eq!(waiting(Condition::NotRunning).await, Some(0));
-        let next = tokio::spawn(waiting(Condition::NextExit));
-        let removed = tokio::spawn(waiting(Condition::Removed));
+        assert_eq!(waiting(ContainerWaitCondition::NotRunning).await, Some(0));
+        let next = tokio::spawn(waiting(ContainerWaitCondition::NextExit));
+        let removed = tokio::spawn(waiting(ContainerWaitCondition::Removed));
         sender.send_replace(RunState {
             running: true,
             ..RunState::default()
         });
-        let run_over = waiting(Condition::RunOver);
+        let run_over = waiting(ContainerWaitCondition::RunOver);
         sender.send_replace(RunState {
             running: true,
-            ..exited(3)
+            ..exited_run_state(3)
         });
         assert_eq!(run_over.await, Some(3));
-        sender.send_replace(exited(3));
+        sender.send_replace(exited_run_state(3));
         assert_eq!(next.await.expect("joined"), Some(3));
         sender.send_modify(|state| state.removed = true);
         assert_eq!(removed.await.expect("joined"), Some(3));
@@ -107,7 +107,9 @@ mod tests {
         });
         drop(sender);
         assert_eq!(
-            ExitWaiter::new(Condition::NotRunning, run).wait_for_exit_code().await,
+            ExitWaiter::new(ContainerWaitCondition::NotRunning, run)
+                .wait_for_exit_code()
+                .await,
             None
         );
     }

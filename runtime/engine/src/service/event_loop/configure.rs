@@ -5,14 +5,14 @@ use berth_plan::Spec;
 use berth_wire::docker::{CreateRequest, ImageConfig};
 
 use super::EventLoop;
-use super::sharing::name_volumes;
+use super::sharing::name_anonymous_volumes;
 use crate::model::error::Failure;
 use crate::model::lifecycle::Phase;
 
 impl EventLoop {
     /// Re-resolves a stopped container with the `HostConfig` from a start request. Networks change only with
     /// `sets_networks`. Does nothing for a running container.
-    pub(super) fn configure(
+    pub(super) fn replace_host_config(
         &mut self,
         reference: &str,
         request: &CreateRequest,
@@ -27,22 +27,24 @@ impl EventLoop {
         let mut given = self.resolve_container_references(request)?;
         // The container may reuse its own SELinux level.
         let own = old.spec.labels.as_ref();
-        if let Some(level) = own.and_then(|labels| berth_plan::level_of(&labels.mount)) {
+        if let Some(level) = own.and_then(|labels| berth_plan::parse_mcs_level(&labels.mount)) {
             given.levels.remove(&level);
         }
         // The image's configuration was already merged at create time.
         let image = ImageConfig::default();
-        let mut resolved = self.actions.resolve(request, &image, &id, &old.name, &given)?;
-        self.pin_modes_to_ids(&given, &mut resolved.host_config);
+        let mut resolved = self
+            .actions
+            .resolve_create_request(request, &image, &id, &old.name, &given)?;
+        self.resolve_namespace_mode_ids(&given, &mut resolved.host_config);
         let (attachments, links) = if sets_networks {
             self.resolve_networks_and_links(request)?
         } else {
             (old.attachments.clone(), old.links.clone())
         };
         resolved.host_config.links = self.link_targets().inspect_links(&old.name, &links);
-        keep_volumes(&old.spec, &mut resolved.spec);
-        name_volumes(&mut resolved.spec)?;
-        self.try_update(&id, |container| {
+        reuse_anonymous_volumes(&old.spec, &mut resolved.spec);
+        name_anonymous_volumes(&mut resolved.spec)?;
+        self.save_then_update(&id, |container| {
             container.host_config = resolved.host_config;
             container.spec = resolved.spec;
             container.attachments = attachments;
@@ -53,7 +55,7 @@ impl EventLoop {
 }
 
 /// Carries anonymous volumes over to the new spec.
-fn keep_volumes(old: &Spec, new: &mut Spec) {
+fn reuse_anonymous_volumes(old: &Spec, new: &mut Spec) {
     for mount in &mut new.mounts {
         let before = old.mounts.iter().find(|old| old.target == mount.target);
         if let (MountSource::Volume(volume), Some(before)) = (&mut mount.source, before)

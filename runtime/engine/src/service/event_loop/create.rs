@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use super::sharing::name_volumes;
-use super::{Entry, EventLoop};
+use super::sharing::name_anonymous_volumes;
+use super::{ContainerEntry, EventLoop};
 use crate::host::random::random_bytes;
 use crate::model::checks::LabelChecks;
-use crate::model::container::{Container, Run};
+use crate::model::container::{Container, ContainerRun};
 use crate::model::error::Failure;
-use crate::model::inputs::{ContainerSnapshot, CreateSpec, Created};
-use crate::model::names::{LookupError, id_from_random_bytes, is_valid};
+use crate::model::inputs::{ContainerSnapshot, CreateSpec, CreatedContainer};
+use crate::model::names::{LookupError, id_from_random_bytes, is_valid_container_name};
 use crate::model::networks::normalize_pseudo_networks;
 use crate::model::{clock, drain};
 
 impl EventLoop {
-    pub(super) fn create(&mut self, mut spec: CreateSpec) -> Result<Created, Failure> {
+    pub(super) fn create(&mut self, mut spec: CreateSpec) -> Result<CreatedContainer, Failure> {
         if self.closed {
             return Err(Failure::Stopping);
         }
@@ -35,13 +35,15 @@ impl EventLoop {
         };
         normalize_pseudo_networks(&mut spec.request);
         let given = self.resolve_container_references(&spec.request)?;
-        let mut resolved = self.actions.resolve(&spec.request, &spec.image, &id, &name, &given)?;
-        self.pin_modes_to_ids(&given, &mut resolved.host_config);
+        let mut resolved = self
+            .actions
+            .resolve_create_request(&spec.request, &spec.image, &id, &name, &given)?;
+        self.resolve_namespace_mode_ids(&given, &mut resolved.host_config);
         drain::drain_time(&resolved.config.labels)?;
         LabelChecks::from_labels(&resolved.config.labels, None)?;
         let (attachments, links) = self.resolve_networks_and_links(&spec.request)?;
         resolved.host_config.links = self.link_targets().inspect_links(&name, &links);
-        name_volumes(&mut resolved.spec)?;
+        name_anonymous_volumes(&mut resolved.spec)?;
         let container = Container {
             id: id.clone(),
             name: name.clone(),
@@ -51,7 +53,7 @@ impl EventLoop {
             config: resolved.config,
             host_config: resolved.host_config,
             spec: resolved.spec,
-            run: Run::default(),
+            run: ContainerRun::default(),
             attachments,
             links,
         };
@@ -70,14 +72,14 @@ impl EventLoop {
         if let Err(failure) = self.create_volumes(&container.spec) {
             self.remove_anonymous_volumes(&container);
             let saved = self.records.remove(&id);
-            self.log_unsaved(&id, saved);
+            self.log_save_error(&id, saved);
             return Err(failure);
         }
         self.names.reserve(&name, &id);
         self.emit(&container, "create", []);
         self.containers.insert(id.clone(), self.new_entry(container));
         self.start_log_forwarding(&id);
-        Ok(Created {
+        Ok(CreatedContainer {
             id,
             warnings: resolved.warnings,
         })
@@ -89,14 +91,14 @@ impl EventLoop {
     fn clear_stale_directory(&self, id: &str) -> Result<(), Failure> {
         let renamed = self.actions.shared.directories.free_id(id)?;
         if let Some(name) = renamed {
-            self.actions.erase(&name, false);
+            self.actions.delete_container_dir(&name, false);
         }
         Ok(())
     }
 
     /// Timers of an earlier container with the same ID may be pending, so use fresh generation numbers.
-    fn new_entry(&self, container: Container) -> Entry {
-        let (mut entry, first) = (Entry::new(container), self.last_ticket << 32);
+    fn new_entry(&self, container: Container) -> ContainerEntry {
+        let (mut entry, first) = (ContainerEntry::new(container), self.last_ticket << 32);
         entry.lifecycle.set_initial_generation(first);
         entry.probe_generation = first;
         entry
@@ -105,7 +107,7 @@ impl EventLoop {
     /// Checks that a name is valid and unused, and strips its leading slash.
     fn validate_name(&self, name: &str) -> Result<String, Failure> {
         let name = name.strip_prefix('/').unwrap_or(name);
-        if !is_valid(name) {
+        if !is_valid_container_name(name) {
             return Err(Failure::BadName(name.to_owned()));
         }
         match self.names.id_by_name(name) {
@@ -133,7 +135,7 @@ impl EventLoop {
                 }
             })
             .map_err(|reason| Failure::Rename(Box::new(reason)))?;
-        self.try_update(&id, |container| container.name.clone_from(&name))?;
+        self.save_then_update(&id, |container| container.name.clone_from(&name))?;
         self.names.release(&old);
         self.names.reserve(&name, &id);
         let container = Arc::clone(&self.containers[&id].container);
@@ -142,7 +144,7 @@ impl EventLoop {
         Ok(())
     }
 
-    pub(super) fn find(&self, reference: &str) -> Result<ContainerSnapshot, Failure> {
+    pub(super) fn find_container(&self, reference: &str) -> Result<ContainerSnapshot, Failure> {
         let entry = &self.containers[&self.resolve_container_id(reference)?];
         Ok(ContainerSnapshot {
             container: Arc::clone(&entry.container),

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use super::{ContainerTable, EventLoop};
-use crate::host::dns::{ContainerEndpoints, DnsView, Entry, NameTable};
+use crate::host::dns::{ContainerDnsEntry, ContainerEndpoints, DnsView, NameTable};
 use crate::model::container::{Address, Container, NetworkState, PortMapping, Status};
 use crate::model::lifecycle::Phase;
 use crate::model::names::{Names, SHORT_ID_LEN};
@@ -30,7 +30,7 @@ pub(crate) struct DnsState {
 #[derive(Debug)]
 struct PublishedNames {
     source: Weak<Container>,
-    entry: Entry,
+    entry: ContainerDnsEntry,
 }
 
 /// The inputs from which DNS entries are built.
@@ -45,13 +45,13 @@ struct DnsSources<'a> {
 #[derive(Debug, Default)]
 struct DnsTableChanges {
     networks: bool,
-    removed: Vec<Entry>,
-    added: Vec<Entry>,
+    removed: Vec<ContainerDnsEntry>,
+    added: Vec<ContainerDnsEntry>,
 }
 
 impl EventLoop {
     /// Brings the resolvers' name table up to date.
-    pub(super) fn publish_names(&mut self) {
+    pub(super) fn update_dns_table(&mut self) {
         let shared = &self.actions.shared;
         // Skip the work if no container uses embedded DNS.
         let is_enabled = self.networks.has_user_defined() || shared.resolvers.has_service_names();
@@ -92,7 +92,7 @@ impl DnsState {
             let present = sources
                 .containers
                 .get(&id)
-                .filter(|entry| is_enabled && is_resolvable(entry));
+                .filter(|entry| is_enabled && should_have_dns_entry(entry));
             let placed = present.and_then(|entry| Some((&entry.container, entry.container.run.place.as_ref()?)));
             let Some((container, network_state)) = placed else {
                 self.linked.remove(&id);
@@ -137,7 +137,7 @@ impl PublishedNames {
 
 impl DnsSources<'_> {
     /// Builds a container's name table entry.
-    fn dns_names(&self, container: &Container, network_state: &NetworkState) -> Entry {
+    fn dns_names(&self, container: &Container, network_state: &NetworkState) -> ContainerDnsEntry {
         let mut view = DnsView::default();
         let mut named = Vec::new();
         for address in network_state.addresses() {
@@ -154,8 +154,8 @@ impl DnsSources<'_> {
             named.push((network.id.clone(), names_on_network(container, &network.id)));
             self.add_links(&mut view, container, &network.id);
         }
-        Entry {
-            endpoints: Arc::new(endpoints_of(container, network_state)),
+        ContainerDnsEntry {
+            endpoints: Arc::new(container_endpoints(container, network_state)),
             names: named,
             ptr_name: container.name.clone(),
             view: Some(view).filter(|view| !view.networks.is_empty()),
@@ -202,7 +202,7 @@ fn has_links(container: &Container) -> bool {
 }
 
 /// Whether a container should be resolvable.
-fn is_resolvable(entry: &super::Entry) -> bool {
+fn should_have_dns_entry(entry: &super::ContainerEntry) -> bool {
     match entry.lifecycle.phase() {
         Phase::Starting => true,
         Phase::Running => entry.container.run.status == Status::Running,
@@ -219,7 +219,7 @@ fn names_on_network(container: &Container, network: &str) -> BTreeSet<String> {
     own.into_iter().chain(aliases).collect()
 }
 
-fn endpoints_of(container: &Container, state: &NetworkState) -> ContainerEndpoints {
+fn container_endpoints(container: &Container, state: &NetworkState) -> ContainerEndpoints {
     let addresses = state.addresses().flat_map(|address| {
         let network = &address.network;
         address.ip_addresses().map(move |ip| (network.clone(), ip))

@@ -10,7 +10,7 @@ use crate::model::{clock, drain};
 impl EventLoop {
     /// Wraps a stop or restart in `Drain` if the container must leave service discovery first. For a restart
     /// this happens only if a drain time is set, since connections opened during the drain would be cut off.
-    pub(super) fn with_drain(&self, id: &str, request: Input) -> Input {
+    pub(super) fn wrap_in_drain_if_needed(&self, id: &str, request: Input) -> Input {
         let stops = matches!(request, Input::Stop { .. });
         if !stops && !matches!(request, Input::Restart { .. }) {
             return request;
@@ -31,7 +31,7 @@ impl EventLoop {
         }
     }
 
-    pub(super) fn drain(&mut self, id: &str, number: u64) {
+    pub(super) fn drain_connections(&mut self, id: &str, number: u64) {
         self.update_in_memory(id, |container| {
             container.run.draining = true;
             container.run.state_since = clock::now();

@@ -14,7 +14,7 @@ impl EventLoop {
     pub(super) fn prepare_network_state(&mut self, container: &Container) -> Result<NetworkState, LaunchFailure> {
         let linked = self.link_targets().resolve_links(container)?;
         let mut endpoints = Vec::new();
-        if self.actions.wants_address(&container.spec) {
+        if self.actions.needs_bridge_address(&container.spec) {
             endpoints = self
                 .networks
                 .allocate_endpoints(container, new_id)
@@ -44,7 +44,7 @@ impl EventLoop {
             .get(id)
             .is_some_and(|entry| entry.lifecycle.phase() == Phase::Running);
         let mut is_primary = false;
-        let saved = self.try_update(id, |container| {
+        let saved = self.save_then_update(id, |container| {
             is_primary = runs && container.add_ports(endpoint_id, ports);
         });
         self.publish_registrations();

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
-use super::Entry;
+use super::ContainerEntry;
 
 /// The in-memory container table. Dereferences to a map keyed by container ID.
 #[derive(Debug, Default)]
 pub(crate) struct ContainerTable {
-    all: BTreeMap<String, Entry>,
+    all: BTreeMap<String, ContainerEntry>,
     dirty: DirtyIds,
 }
 
@@ -30,8 +30,8 @@ impl DirtyIds {
     }
 }
 
-impl From<BTreeMap<String, Entry>> for ContainerTable {
-    fn from(all: BTreeMap<String, Entry>) -> Self {
+impl From<BTreeMap<String, ContainerEntry>> for ContainerTable {
+    fn from(all: BTreeMap<String, ContainerEntry>) -> Self {
         let ids = || all.keys().cloned().collect();
         let dirty = DirtyIds {
             names: ids(),
@@ -42,7 +42,7 @@ impl From<BTreeMap<String, Entry>> for ContainerTable {
 }
 
 impl Deref for ContainerTable {
-    type Target = BTreeMap<String, Entry>;
+    type Target = BTreeMap<String, ContainerEntry>;
 
     fn deref(&self) -> &Self::Target {
         &self.all
@@ -51,23 +51,23 @@ impl Deref for ContainerTable {
 
 impl ContainerTable {
     /// Borrows an entry mutably and marks it dirty.
-    pub(crate) fn get_mut(&mut self, id: &str) -> Option<&mut Entry> {
+    pub(crate) fn get_mut(&mut self, id: &str) -> Option<&mut ContainerEntry> {
         let entry = self.all.get_mut(id)?;
         self.dirty.mark(id);
         Some(entry)
     }
 
     /// Borrows an entry without marking it dirty, to record what was published.
-    pub(super) fn get_mut_untracked(&mut self, id: &str) -> Option<&mut Entry> {
+    pub(super) fn get_mut_untracked(&mut self, id: &str) -> Option<&mut ContainerEntry> {
         self.all.get_mut(id)
     }
 
-    pub(crate) fn insert(&mut self, id: String, entry: Entry) {
+    pub(crate) fn insert(&mut self, id: String, entry: ContainerEntry) {
         self.dirty.mark(&id);
         self.all.insert(id, entry);
     }
 
-    pub(crate) fn remove(&mut self, id: &str) -> Option<Entry> {
+    pub(crate) fn remove(&mut self, id: &str) -> Option<ContainerEntry> {
         self.dirty.mark(id);
         self.all.remove(id)
     }

@@ -13,7 +13,7 @@ use crate::model::inputs::{ExecCommand, PendingExec};
 use crate::model::lifecycle::Phase;
 
 impl EventLoop {
-    pub(super) fn exec_command(&mut self, command: ExecCommand) {
+    pub(super) fn handle_exec_command(&mut self, command: ExecCommand) {
         // Send errors are ignored: the client may have disconnected.
         match command {
             ExecCommand::Create {
@@ -95,7 +95,7 @@ impl EventLoop {
     }
 
     /// Records an exec's launch result: its PID, or an exit code on failure.
-    pub(super) fn exec_launched(&mut self, id: &str, result: Result<i64, i64>) {
+    pub(super) fn on_exec_launched(&mut self, id: &str, result: Result<i64, i64>) {
         match result {
             Ok(pid) => self.execs.record_pid(id, pid),
             Err(exit_code) => drop(self.execs.record_exit(id, exit_code)),
@@ -103,7 +103,7 @@ impl EventLoop {
     }
 
     /// Handles the exit of an exec process. Called for every exit whose ID does not belong to a container.
-    pub(super) fn exec_exited(&mut self, id: &str, exit_code: i64) {
+    pub(super) fn on_exec_exited(&mut self, id: &str, exit_code: i64) {
         self.actions.discard_exit_status(id);
         let Some(exec) = self.execs.record_exit(id, exit_code) else {
             return;

@@ -9,7 +9,7 @@ use berth_wire::docker::{ExecConfig, ExecStart, Words};
 use super::EventLoop;
 use crate::host::actions::DueProbe;
 use crate::model::checks::Probe;
-use crate::model::container::{Container, Damped};
+use crate::model::container::{Container, FlappingExclusion};
 use crate::model::health::{HealthStatus, ProbeResult};
 use crate::model::lifecycle::Phase;
 use crate::model::{clock, damping};
@@ -26,7 +26,7 @@ impl EventLoop {
         };
         entry.probe_generation += 1;
         let delay = check.next_probe_delay(health, entry.uptime_nanos());
-        self.actions.arm_probe(id, entry.probe_generation, delay);
+        self.actions.schedule_health_probe(id, entry.probe_generation, delay);
     }
 
     /// Schedules health probes for the containers found running at engine startup.
@@ -52,8 +52,9 @@ impl EventLoop {
 
     fn is_current_probe(&self, id: &str, number: u64) -> bool {
         let entry = self.containers.get(id);
-        let current =
-            |entry: &super::Entry| entry.probe_generation == number && entry.lifecycle.phase() == Phase::Running;
+        let current = |entry: &super::ContainerEntry| {
+            entry.probe_generation == number && entry.lifecycle.phase() == Phase::Running
+        };
         !self.closed && entry.is_some_and(current)
     }
 
@@ -139,8 +140,8 @@ impl EventLoop {
             if !was_starting {
                 self.damp_health_flapping(id);
             }
-            let saved = self.update(id, |container| container.run.state_since = clock::now());
-            self.log_unsaved(id, saved);
+            let saved = self.update_and_save(id, |container| container.run.state_since = clock::now());
+            self.log_save_error(id, saved);
             self.publish_registrations();
             let container = Arc::clone(&self.containers[id].container);
             if let Some(health) = &container.run.health {
@@ -156,16 +157,16 @@ impl EventLoop {
         let Some(hold_down) = entry.and_then(|entry| entry.damping.record_change(Instant::now())) else {
             return;
         };
-        let until = clock::render_zulu(clock::nanos(SystemTime::now() + hold_down), false);
+        let until = clock::render_zulu(clock::unix_nanos(SystemTime::now() + hold_down), false);
         self.suppress_registration(id, damping::flapping_health_reason(&until));
-        self.actions.arm_damping(id, hold_down);
+        self.actions.schedule_flap_damping_end(id, hold_down);
     }
 
     fn suppress_registration(&mut self, id: &str, reason: String) {
         tracing::warn!(container = id, reason, "temporarily removed from service discovery");
         let since = clock::now();
         self.update_in_memory(id, |container| {
-            container.run.damped = Some(Damped { reason, since });
+            container.run.damped = Some(FlappingExclusion { reason, since });
         });
     }
 
@@ -183,13 +184,13 @@ impl EventLoop {
     pub(super) fn restart_uptime_timer(&mut self, id: &str) {
         let entry = self.containers.get_mut(id);
         if let Some(hold_down) = entry.and_then(|entry| entry.exit_damping.restart_timer(Instant::now())) {
-            self.actions.arm_damping(id, hold_down);
+            self.actions.schedule_flap_damping_end(id, hold_down);
         }
     }
 
     pub(super) fn on_damping_expired(&mut self, id: &str) {
         let (entry, now) = (self.containers.get(id), Instant::now());
-        let is_over = |entry: &super::Entry| {
+        let is_over = |entry: &super::ContainerEntry| {
             entry.container.run.damped.is_some()
                 && entry.damping.is_hold_down_over(now)
                 && entry.exit_damping.is_hold_down_over(now)

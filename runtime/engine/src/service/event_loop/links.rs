@@ -8,7 +8,7 @@ use berth_plan::{LinkedHost, ServicePort};
 
 use super::{ContainerTable, EventLoop};
 use crate::host::service_links::ServiceLinks;
-use crate::model::attachments::TargetAlias;
+use crate::model::attachments::ContainerLink;
 use crate::model::container::{Container, NetworkState, Status};
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 use crate::model::lifecycle::Phase;
@@ -50,13 +50,13 @@ pub(super) struct LinkTargets<'a> {
 
 impl LinkTargets<'_> {
     /// Links as an inspect shows them.
-    pub(super) fn inspect_links(&self, name: &str, links: &[TargetAlias]) -> Option<Vec<String>> {
+    pub(super) fn inspect_links(&self, name: &str, links: &[ContainerLink]) -> Option<Vec<String>> {
         let documents = links.iter().filter_map(|link| {
             let target = match &link.service {
                 Some(_) => &link.target,
                 None => &self.containers.get(&link.target)?.container.name,
             };
-            Some(links::inspect_format(target, name, link))
+            Some(links::format_link_for_inspect(target, name, link))
         });
         Some(documents.collect()).filter(|documents: &Vec<String>| !documents.is_empty())
     }
@@ -66,18 +66,18 @@ impl LinkTargets<'_> {
         &self,
         text: &str,
         services: &mut BTreeMap<String, LinkedService>,
-    ) -> Result<TargetAlias, NetworkFailure> {
+    ) -> Result<ContainerLink, NetworkFailure> {
         let id_of = |text: &str| {
             self.names
                 .find(text, self.containers.keys())
                 .ok()
                 .map(ToOwned::to_owned)
         };
-        let missing = match TargetAlias::parse(text, &id_of) {
+        let missing = match ContainerLink::parse(text, &id_of) {
             Err(missing @ NetworkFailure::NoSuchLinkTarget { .. }) => missing,
             parsed => return parsed,
         };
-        let mut link = TargetAlias::parse_deferred(text, &id_of)?;
+        let mut link = ContainerLink::parse_allowing_unknown_target(text, &id_of)?;
         self.add_service(&mut link, services)?;
         if link.service.is_some() { Ok(link) } else { Err(missing) }
     }
@@ -86,7 +86,7 @@ impl LinkTargets<'_> {
     /// the container's other links already use.
     pub(super) fn add_service(
         &self,
-        link: &mut TargetAlias,
+        link: &mut ContainerLink,
         services: &mut BTreeMap<String, LinkedService>,
     ) -> Result<(), NetworkFailure> {
         if self.containers.contains_key(&link.target) {
@@ -139,7 +139,7 @@ impl LinkTargets<'_> {
         Ok(linked)
     }
 
-    fn service_ports(&self, link: &TargetAlias, service: &LinkedService) -> Vec<ServicePort> {
+    fn service_ports(&self, link: &ContainerLink, service: &LinkedService) -> Vec<ServicePort> {
         let now = self.services.ports(&link.target);
         let ports = service.all_ports(now).into_iter();
         let ports = ports.map(|(port, protocol)| ServicePort {
@@ -162,7 +162,7 @@ impl EventLoop {
     }
 
     /// Updates the hosts files of containers linked to this one with its new address.
-    pub(super) fn refresh_links(&mut self, id: &str) {
+    pub(super) fn refresh_linked_hosts_files(&mut self, id: &str) {
         let linked: Vec<String> = self
             .containers
             .values()
@@ -176,17 +176,17 @@ impl EventLoop {
             let Ok(ResolvedLinks { hosts, .. }) = self.link_targets().resolve_links(&container) else {
                 continue;
             };
-            let saved = self.update(&other, |container| {
+            let saved = self.update_and_save(&other, |container| {
                 if let Some(network_state) = &mut container.run.place {
                     network_state.links = hosts;
                 }
             });
-            self.log_unsaved(&other, saved);
+            self.log_save_error(&other, saved);
             self.actions.write_hosts(&self.containers[&other].container);
         }
     }
 
-    pub(super) fn unlink(&mut self, parent: &str, alias: &str) -> Result<(), Failure> {
+    pub(super) fn remove_link(&mut self, parent: &str, alias: &str) -> Result<(), Failure> {
         let id = self.resolve_container_id(parent)?;
         let links = &self.containers[&id].container.links;
         if !links.iter().any(|link| link.alias == alias) {
@@ -194,7 +194,7 @@ impl EventLoop {
                 "Cannot get parent /{parent} for name /{parent}/{alias}"
             )));
         }
-        self.try_update(&id, |container| {
+        self.save_then_update(&id, |container| {
             container.links.retain(|link| link.alias != alias);
             // Match by alias only: `HostConfig.Links` contains the container's name at creation, and it may
             // have been renamed since.
@@ -211,7 +211,7 @@ impl EventLoop {
 fn link_target_address(
     target: &Container,
     container: &Container,
-    link: &TargetAlias,
+    link: &ContainerLink,
 ) -> Result<Ipv4Addr, LaunchFailure> {
     let conflict = |message: String| LaunchFailure {
         message,

@@ -7,11 +7,11 @@ use berth_wire::docker::{CreateRequest, EndpointSettings};
 
 use super::EventLoop;
 use crate::host::random::new_id;
-use crate::model::attachments::{Attachment, TargetAlias};
+use crate::model::attachments::{Attachment, ContainerLink};
 use crate::model::clock;
 use crate::model::container::{Address, Container, NetworkState};
 use crate::model::error::Failure;
-use crate::model::inputs::{ConnectedContainer, NetworkCommand, NetworkInput, NetworkView, Reply};
+use crate::model::inputs::{ConnectedContainer, NetworkCommand, NetworkInput, NetworkWithContainers, Reply};
 use crate::model::lifecycle::Phase;
 use crate::model::network_failure::NetworkFailure;
 use crate::model::networks::{
@@ -24,18 +24,18 @@ const MAX_NETWORKS_PER_CONTAINER: usize = 64;
 const SUBNET_TRIES: u32 = 8;
 
 impl EventLoop {
-    pub(super) fn network_command(&mut self, command: NetworkCommand) {
+    pub(super) fn handle_network_command(&mut self, command: NetworkCommand) {
         // Send errors are ignored: the client may have disconnected.
         match command {
             NetworkCommand::Create { spec, reply } => self.create_network(*spec, SUBNET_TRIES, reply),
             NetworkCommand::List { reply } => {
                 let all = self.networks.ready_networks();
-                let all = all.into_iter().map(|network| self.network_view(network));
+                let all = all.into_iter().map(|network| self.network_with_containers(network));
                 drop(reply.send(Ok(all.collect())));
             }
             NetworkCommand::Find { reference, reply } => {
                 let found = self.networks.find(&reference);
-                let found = found.map(|network| self.network_view(network));
+                let found = found.map(|network| self.network_with_containers(network));
                 drop(reply.send(found.map_err(Failure::from)));
             }
             NetworkCommand::Remove { reference, reply } => self.remove_network(&reference, reply),
@@ -52,7 +52,7 @@ impl EventLoop {
                 reply,
             } => self.disconnect(&reference, &container, force, reply),
             NetworkCommand::Unlink { parent, alias, reply } => {
-                let unlinked = self.unlink(&parent, &alias);
+                let unlinked = self.remove_link(&parent, &alias);
                 self.reply_when_durable(reply, unlinked);
             }
         }
@@ -66,10 +66,10 @@ impl EventLoop {
                 spec,
                 tries,
                 reply,
-            } => self.network_created(&id, result, *spec, tries, reply),
+            } => self.on_network_created(&id, result, *spec, tries, reply),
             NetworkInput::Removed { id, result, reply } => {
                 match &result {
-                    Ok(()) => self.network_removed(&id),
+                    Ok(()) => self.on_network_removed(&id),
                     Err(_) => self.networks.set_phase(&id, NetworkPhase::Ready),
                 }
                 self.reply_when_durable(reply, result.map_err(Failure::from));
@@ -131,7 +131,7 @@ impl EventLoop {
         self.actions.create_network(network, spec, tries, reply);
     }
 
-    fn network_created(
+    fn on_network_created(
         &mut self,
         id: &str,
         result: Result<(), berth_exec::ExecError>,
@@ -141,7 +141,7 @@ impl EventLoop {
     ) {
         let Err(error) = result else {
             self.networks.set_phase(id, NetworkPhase::Ready);
-            self.emit_network(id, "create");
+            self.emit_network_event(id, "create");
             return self.reply_when_durable(reply, Ok(id.to_owned()));
         };
         let network = self.networks.remove(id);
@@ -184,17 +184,17 @@ impl EventLoop {
         }
     }
 
-    fn network_removed(&mut self, id: &str) {
+    fn on_network_removed(&mut self, id: &str) {
         // The bridge is already gone, so carry on even if the record cannot be deleted (full disk); its
         // deletion stays pending.
         if let Err(error) = self.records.remove_network(id) {
             tracing::error!(network = id, %error, "the record of a removed network could not be removed");
         }
-        self.emit_network(id, "destroy");
+        self.emit_network_event(id, "destroy");
         self.networks.remove(id);
     }
 
-    fn emit_network(&self, id: &str, action: &str) {
+    fn emit_network_event(&self, id: &str, action: &str) {
         if let Some(network) = self.networks.get(id) {
             let attributes = [
                 ("name".to_owned(), network.name.clone()),
@@ -204,8 +204,8 @@ impl EventLoop {
         }
     }
 
-    fn network_view(&self, network: &Network) -> NetworkView {
-        NetworkView {
+    fn network_with_containers(&self, network: &Network) -> NetworkWithContainers {
+        NetworkWithContainers {
             network: network.clone(),
             rows: self.connected_containers(&network.id),
         }
@@ -230,7 +230,7 @@ impl EventLoop {
     pub(super) fn resolve_networks_and_links(
         &self,
         request: &CreateRequest,
-    ) -> Result<(Vec<Attachment>, Vec<TargetAlias>), Failure> {
+    ) -> Result<(Vec<Attachment>, Vec<ContainerLink>), Failure> {
         let id_of = |container_ref: &str| self.resolve_container_id(container_ref).ok();
         let mut requested = requested_attachments(&self.networks, request, &id_of)?;
         let links = request.host_config.links.iter().flatten();
@@ -241,7 +241,9 @@ impl EventLoop {
             .filter(|first| first.network != crate::model::attachments::BRIDGE_NETWORK_ID)
         {
             for text in links {
-                first.links.push(TargetAlias::parse_deferred(text, &id_of)?);
+                first
+                    .links
+                    .push(ContainerLink::parse_allowing_unknown_target(text, &id_of)?);
             }
             let user_defined = requested
                 .iter_mut()
@@ -251,14 +253,15 @@ impl EventLoop {
             }
             return Ok((requested, Vec::new()));
         }
-        let links: Result<Vec<TargetAlias>, _> = links.map(|text| targets.resolve_link(text, &mut services)).collect();
+        let links: Result<Vec<ContainerLink>, _> =
+            links.map(|text| targets.resolve_link(text, &mut services)).collect();
         Ok((requested, links?))
     }
 
     /// Rejects a start early if a network is missing, so that clients get a not-found error.
     pub(super) fn check_networks(&self, id: &str) -> Result<(), Failure> {
         let container = &self.containers[id].container;
-        if !self.actions.wants_address(&container.spec) {
+        if !self.actions.needs_bridge_address(&container.spec) {
             return Ok(());
         }
         for attachment in &container.attachments {
@@ -273,7 +276,7 @@ impl EventLoop {
         match self.begin_connect(reference, container_ref, settings) {
             Ok(Some((id, address))) => {
                 let container = Arc::clone(&self.containers[&id].container);
-                self.actions.join(&container, address, reply);
+                self.actions.join_network(&container, address, reply);
             }
             Ok(None) => self.reply_when_durable(reply, Ok(())),
             Err(failure) => drop(reply.send(Err(failure))),
@@ -293,7 +296,7 @@ impl EventLoop {
         }
         let network = self.networks.find(reference)?.clone();
         let container = Arc::clone(&self.containers[&id].container);
-        if !self.actions.wants_address(&container.spec) {
+        if !self.actions.needs_bridge_address(&container.spec) {
             return Err(NetworkFailure::Shared.into());
         }
         let same = |attachment: &Attachment| attachment.network == network.id;
@@ -326,7 +329,7 @@ impl EventLoop {
                 return Err(NetworkFailure::Busy.into());
             }
         };
-        let saved = self.try_update(&id, |container| {
+        let saved = self.save_then_update(&id, |container| {
             container.attachments.push(attachment);
             if let Some(address) = &address {
                 container.add_endpoint(address.clone());
@@ -344,7 +347,7 @@ impl EventLoop {
         match self.begin_disconnect(reference, container_ref, force) {
             Ok(Some((id, address))) => {
                 let container = Arc::clone(&self.containers[&id].container);
-                self.actions.leave(&container, address, reply);
+                self.actions.leave_network(&container, address, reply);
             }
             Ok(None) => self.reply_when_durable(reply, Ok(())),
             Err(failure) => drop(reply.send(Err(failure))),
@@ -367,7 +370,7 @@ impl EventLoop {
         };
         let container = Arc::clone(&self.containers[&id].container);
         let matches = |attachment: &Attachment| attachment.network == network.id || attachment.network == network.name;
-        if !self.actions.wants_address(&container.spec) || !container.attachments.iter().any(matches) {
+        if !self.actions.needs_bridge_address(&container.spec) || !container.attachments.iter().any(matches) {
             return Err(NetworkFailure::NotConnected {
                 container: container.id.clone(),
                 network: network.name,
@@ -383,7 +386,7 @@ impl EventLoop {
         let mut addresses = container.run.place.iter().flat_map(NetworkState::addresses);
         let address = addresses.find(|address| address.network == network.id).cloned();
         let routable = self.routable_networks();
-        self.try_update(&id, |container| {
+        self.save_then_update(&id, |container| {
             container.attachments.retain(|attachment| !matches(attachment));
             if let Some(address) = &address {
                 container.remove_endpoint(address, |network| routable.contains(network));
@@ -405,13 +408,13 @@ impl EventLoop {
         self.networks.release(address);
         if self.containers.contains_key(id) {
             let routable = self.routable_networks();
-            let saved = self.update(id, |container| {
+            let saved = self.update_and_save(id, |container| {
                 container
                     .attachments
                     .retain(|attachment| attachment.network != address.network);
                 container.remove_endpoint(address, |network| routable.contains(network));
             });
-            self.log_unsaved(id, saved);
+            self.log_save_error(id, saved);
             self.publish_registrations();
         }
     }

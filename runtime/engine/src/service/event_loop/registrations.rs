@@ -12,7 +12,7 @@ use crate::model::lifecycle::Outcome;
 use crate::model::registration::Registration;
 
 /// Maximum length of a `--network container:` chain to follow.
-const MAX_NETWORK_CHAIN: usize = 16;
+const MAX_NETNS_SHARING_DEPTH: usize = 16;
 
 /// Engine-wide bookkeeping for publishing service discovery registrations.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ impl EventLoop {
     /// Publishes the containers' state to service discovery and the DNS resolvers, examining only containers
     /// that may have changed.
     pub(crate) fn publish_registrations(&mut self) {
-        self.publish_names();
+        self.update_dns_table();
         let mut dirty = self.containers.take_dirty_for_registrations();
         if dirty.is_empty() {
             return;
@@ -77,7 +77,7 @@ impl EventLoop {
     /// since its next run gets a new namespace.
     pub(super) fn network_owner<'a>(&'a self, container: &'a Container) -> Option<&'a Container> {
         let mut owner = container;
-        for _ in 0..MAX_NETWORK_CHAIN {
+        for _ in 0..MAX_NETNS_SHARING_DEPTH {
             let Some(joined) = &owner.spec.network_of else {
                 break;
             };

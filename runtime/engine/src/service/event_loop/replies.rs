@@ -44,16 +44,16 @@ impl EventLoop {
     }
 
     /// After a batch of inputs: flushes now if replies are waiting, otherwise schedules a delayed flush.
-    pub(super) fn flush_or_schedule(&mut self) {
+    pub(super) fn sync_now_or_schedule(&mut self) {
         if !self.pending_replies.0.is_empty() {
-            self.flush();
+            self.sync_and_send_replies();
         } else if self.records.needs_sync() && !std::mem::replace(&mut self.records_due, true) {
-            self.actions.arm_record_flush();
+            self.actions.schedule_record_flush();
         }
     }
 
     /// Syncs the records and sends the pending replies.
-    pub(super) fn flush(&mut self) {
+    pub(super) fn sync_and_send_replies(&mut self) {
         if !self.records.needs_sync() {
             return;
         }

@@ -8,7 +8,7 @@ use berth_plan::Plan;
 use super::EventLoop;
 use crate::model::container::{Container, NetworkState, PortMapping, Status};
 use crate::model::error::{LaunchFailure, RecordError};
-use crate::model::inputs::{Launched, PersistedLaunch, ProcessExit};
+use crate::model::inputs::{LaunchedContainer, PersistedLaunch, ProcessExit};
 use crate::model::lifecycle::{self, Phase};
 
 impl EventLoop {
@@ -16,10 +16,10 @@ impl EventLoop {
         let network_state = self.check_namespace_owners_running(container);
         let network_state = match network_state.and_then(|()| self.prepare_network_state(container)) {
             Ok(network_state) => network_state,
-            Err(failure) => return self.launch_failed(&container.id, &failure),
+            Err(failure) => return self.on_launch_failed(&container.id, &failure),
         };
         self.update_in_memory(&container.id, |container| container.run.place = Some(network_state));
-        self.publish_names();
+        self.update_dns_table();
         if let Some(entry) = self.containers.get_mut(&container.id) {
             entry.early_exit = None;
         }
@@ -61,7 +61,7 @@ impl EventLoop {
         Ok((container, networks))
     }
 
-    pub(super) fn on_launched(&mut self, id: &str, launched: Launched) {
+    pub(super) fn on_launched(&mut self, id: &str, launched: LaunchedContainer) {
         if !self.containers.contains_key(id) {
             return;
         }
@@ -79,15 +79,15 @@ impl EventLoop {
         self.containers[id].run.send_modify(|run| run.running = true);
         self.restart_uptime_timer(id);
         self.publish_registrations();
-        self.refresh_links(id);
-        self.step(id, lifecycle::Input::Launched);
+        self.refresh_linked_hosts_files(id);
+        self.step_lifecycle(id, lifecycle::Input::Launched);
         self.schedule_probe(id);
         if let Some(exit) = self.containers.get_mut(id).and_then(|entry| entry.early_exit.take()) {
             self.on_exited(id, exit);
         }
     }
 
-    pub(super) fn launch_failed(&mut self, id: &str, failure: &LaunchFailure) {
+    pub(super) fn on_launch_failed(&mut self, id: &str, failure: &LaunchFailure) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
         };
@@ -96,10 +96,10 @@ impl EventLoop {
         entry
             .lifecycle
             .restart_state_mut()
-            .set_fenced(self.actions.is_fenced(id));
+            .set_fenced(self.actions.is_past_kill_deadline(id));
         entry.retained_registration = None;
         self.release_addresses(id);
-        let saved = self.update(id, |container| {
+        let saved = self.update_and_save(id, |container| {
             container.run.plan = None;
             container.run.launching = false;
             container.run.exit_code = failure.kind.exit_code();
@@ -109,14 +109,14 @@ impl EventLoop {
                 container.run.status = Status::Exited;
             }
         });
-        self.log_unsaved(id, saved);
+        self.log_save_error(id, saved);
         self.publish_registrations();
         // Count a failed launch as an exit, or `wait --condition next-exit` would hang forever.
         self.containers[id].run.send_modify(|run| {
             run.exits += 1;
             run.exit_code = failure.kind.exit_code();
         });
-        self.step(id, lifecycle::Input::LaunchFailed);
+        self.step_lifecycle(id, lifecycle::Input::LaunchFailed);
     }
 
     pub(super) fn on_exited(&mut self, id: &str, exit: ProcessExit) {
@@ -135,7 +135,7 @@ impl EventLoop {
         entry
             .lifecycle
             .restart_state_mut()
-            .set_fenced(exit.code != 0 && self.actions.is_fenced(id));
+            .set_fenced(exit.code != 0 && self.actions.is_past_kill_deadline(id));
         // A stop at engine shutdown is not a manual stop.
         let manually_stopped = entry.lifecycle.restart_state_mut().is_manually_stopped() && !self.closed;
         let (will_restart, by_policy) = (
@@ -149,7 +149,7 @@ impl EventLoop {
             self.retain_registration(id);
         }
         self.stop_health_checks(id);
-        let saved = self.update(id, |container| {
+        let saved = self.update_and_save(id, |container| {
             container.run.held = manually_stopped;
             container.run.status = Status::Exited;
             container.run.pid = 0;
@@ -158,7 +158,7 @@ impl EventLoop {
             container.run.oom_killed = exit.oom_killed;
             container.run.finished_at = exit.finished_at;
         });
-        self.log_unsaved(id, saved);
+        self.log_save_error(id, saved);
         self.publish_registrations();
         let entry = &self.containers[id];
         let container = Arc::clone(&entry.container);
@@ -171,7 +171,7 @@ impl EventLoop {
             run.exits += 1;
             run.exit_code = exit.code;
         });
-        self.step(id, lifecycle::Input::Exited);
+        self.step_lifecycle(id, lifecycle::Input::Exited);
     }
 
     /// Keeps the container registered in service discovery while it restarts.
@@ -183,7 +183,7 @@ impl EventLoop {
             let is_damped = entry.container.run.damped.is_some();
             entry.retained_registration = registration.filter(|found| is_damped || found.is_found()).map(Arc::new);
             let exits = entry.run.borrow().exits + 1;
-            self.actions.arm_registration_grace(id, exits);
+            self.actions.schedule_deregistration(id, exits);
         }
     }
 
@@ -202,7 +202,7 @@ impl EventLoop {
         );
         entry.stuck_reason = reason;
         entry.drops_volumes = false;
-        self.step(id, lifecycle::Input::Stuck);
+        self.step_lifecycle(id, lifecycle::Input::Stuck);
     }
 
     /// Removes a container from service discovery because its restart is taking too long.
@@ -228,10 +228,10 @@ impl EventLoop {
             container.run.place = None;
             container.run.plan = None;
         });
-        self.step(id, lifecycle::Input::Cleaned);
+        self.step_lifecycle(id, lifecycle::Input::Cleaned);
     }
 
-    pub(super) fn on_directory_tombstoned(&mut self, id: &str, done: bool) {
+    pub(super) fn on_dir_renamed_for_deletion(&mut self, id: &str, done: bool) {
         if !self.containers.contains_key(id) {
             return;
         }
@@ -240,7 +240,7 @@ impl EventLoop {
             if let Some(entry) = self.containers.get_mut(id) {
                 entry.drops_volumes = false;
             }
-            return self.step(id, lifecycle::Input::EraseFailed);
+            return self.step_lifecycle(id, lifecycle::Input::EraseFailed);
         }
         let entry = &self.containers[id];
         let container = Arc::clone(&entry.container);
@@ -250,13 +250,13 @@ impl EventLoop {
             self.remove_anonymous_volumes(&container);
         }
         let removed = self.records.remove(id);
-        self.log_unsaved(id, removed);
+        self.log_save_error(id, removed);
         let (actions, removed_id) = (self.actions.clone(), id.to_owned());
-        self.run_when_durable(move |written| actions.erase(&removed_id, written.is_err()));
+        self.run_when_durable(move |written| actions.delete_container_dir(&removed_id, written.is_err()));
         self.names.release(&container.name);
         self.execs.remove_for_container(id);
         self.emit(&container, "destroy", []);
-        self.step(id, lifecycle::Input::Erased);
+        self.step_lifecycle(id, lifecycle::Input::Erased);
         if let Some(entry) = self.containers.remove(id) {
             entry.run.send_modify(|run| run.removed = true);
             self.announced.record_removal(entry.listed.is_some());

@@ -1,6 +1,6 @@
 //! A container's references to other containers' namespaces and to volumes.
 
-use berth_plan::{Ipc, MountSource, NamespaceMode, ResolveContext, Spec, UserMount};
+use berth_plan::{IpcMode, MountSource, NamespaceMode, ResolveContext, Spec, UserMount};
 use berth_wire::docker::{CreateRequest, HostConfig};
 
 use super::EventLoop;
@@ -53,7 +53,7 @@ impl EventLoop {
         for (id, entry) in self.containers.iter() {
             if let Some(labels) = &entry.container.spec.labels {
                 given.labels.insert(id.clone(), labels.process.clone());
-                given.levels.extend(berth_plan::level_of(&labels.mount));
+                given.levels.extend(berth_plan::parse_mcs_level(&labels.mount));
             }
         }
     }
@@ -68,7 +68,7 @@ impl EventLoop {
     }
 
     /// Rewrites `container:NAME` modes to use IDs, since names can change.
-    pub(super) fn pin_modes_to_ids(&self, given: &ResolveContext, host: &mut HostConfig) {
+    pub(super) fn resolve_namespace_mode_ids(&self, given: &ResolveContext, host: &mut HostConfig) {
         for mode in [&mut host.network_mode, &mut host.pid_mode, &mut host.ipc_mode] {
             let id = mode
                 .strip_prefix("container:")
@@ -85,7 +85,7 @@ impl EventLoop {
             if let MountSource::Volume(volume) = &mount.source {
                 let volumes = &self.actions.shared.volumes;
                 let (created, new) =
-                    volumes.ensure(&volume.name, (&volume.labels, &volume.options), volume.anonymous)?;
+                    volumes.get_or_create(&volume.name, (&volume.labels, &volume.options), volume.anonymous)?;
                 if new {
                     let attributes = [("driver".to_owned(), "local".to_owned())].into();
                     self.events.publish("volume", "create", &created.name, attributes);
@@ -138,7 +138,7 @@ impl EventLoop {
                 "failed to join PID namespace: container {id} is not running"
             )));
         }
-        if let Ipc::Container(id) = &spec.ipc {
+        if let IpcMode::Container(id) = &spec.ipc {
             if !runs(id) {
                 return Err(conflict(format!(
                     "failed to join IPC namespace: container {id} is not running"
@@ -147,7 +147,7 @@ impl EventLoop {
             let shareable = self
                 .containers
                 .get(id)
-                .is_some_and(|entry| entry.container.spec.ipc == Ipc::Shareable);
+                .is_some_and(|entry| entry.container.spec.ipc == IpcMode::Shareable);
             if !shareable {
                 return Err(conflict(format!(
                     "can't join IPC of container {id}: non-shareable IPC (hint: use IpcMode:shareable for the donor container)"
@@ -159,7 +159,7 @@ impl EventLoop {
 }
 
 /// Generates names for anonymous volumes.
-pub(super) fn name_volumes(spec: &mut Spec) -> Result<(), Failure> {
+pub(super) fn name_anonymous_volumes(spec: &mut Spec) -> Result<(), Failure> {
     for mount in &mut spec.mounts {
         if let MountSource::Volume(volume) = &mut mount.source {
             check_options(&volume.name, &volume.options)?;

@@ -9,7 +9,7 @@ use crate::model::clock;
 use crate::model::container::{Container, Status};
 use crate::model::error::{Failure, LaunchFailure, LaunchFailureKind};
 use crate::model::inputs::{LifecycleOperation, Reply};
-use crate::model::lifecycle::{self, Effect, Grace, LifecycleEvent, Outcome, Phase, Ticket};
+use crate::model::lifecycle::{self, Effect, LifecycleEvent, Outcome, Phase, StopGracePeriod, Ticket};
 use crate::model::restart::RestartState;
 
 /// Docker's default stop timeout, in seconds.
@@ -49,7 +49,7 @@ impl EventLoop {
         if starts
             && change != LifecycleOperation::StartByPolicy
             && self.containers[&id].container.run.status == Status::Restarting
-            && let Err(failure) = self.actions.deadline(&id)
+            && let Err(failure) = self.actions.check_kill_deadline(&id)
         {
             return self.reject_start(&id, Failure::Launch(failure), reply);
         }
@@ -62,7 +62,7 @@ impl EventLoop {
             && entry.lifecycle.phase() == Phase::Idle
             && !self.closed
         {
-            self.cancel_start(&id);
+            self.cancel_autostart(&id);
         }
         self.last_ticket += 1;
         let ticket = self.last_ticket;
@@ -70,7 +70,7 @@ impl EventLoop {
         let stop_signal = i32::from(spec.stop_signal);
         let stop_grace = spec
             .stop_timeout
-            .map_or(Grace::Seconds(DEFAULT_STOP_TIMEOUT_SECS), grace_from_seconds);
+            .map_or(StopGracePeriod::Seconds(DEFAULT_STOP_TIMEOUT_SECS), grace_from_seconds);
         let signal_or = |signal: Option<i32>| signal.unwrap_or(if stop_signal == 0 { SIGTERM } else { stop_signal });
         let input = match change {
             LifecycleOperation::Start => lifecycle::Input::Start(ticket),
@@ -90,12 +90,12 @@ impl EventLoop {
             LifecycleOperation::Unpause => lifecycle::Input::Unpause(ticket),
             LifecycleOperation::Remove { force, .. } => lifecycle::Input::Remove { ticket, force },
         };
-        let input = self.with_drain(&id, input);
+        let input = self.wrap_in_drain_if_needed(&id, input);
         self.waiting.insert(ticket, reply);
         if let LifecycleOperation::Remove { volumes: true, .. } = change {
             self.remove_with_volumes(&id, ticket, input);
         } else {
-            self.step(&id, input);
+            self.step_lifecycle(&id, input);
         }
     }
 
@@ -109,7 +109,7 @@ impl EventLoop {
     }
 
     /// Cancels a container's automatic start at engine startup, because a client stopped it.
-    fn cancel_start(&mut self, id: &str) {
+    fn cancel_autostart(&mut self, id: &str) {
         self.with_restart_state(id, RestartState::mark_manually_stopped);
         self.cancel_restart(id);
         if let Some(gate) = &self.actions.shared.gate {
@@ -124,7 +124,7 @@ impl EventLoop {
             return;
         };
         let before = std::mem::replace(&mut entry.drops_volumes, true);
-        self.step(id, input);
+        self.step_lifecycle(id, input);
         if let Some(entry) = self.containers.get_mut(id)
             && !entry.lifecycle.is_pending_removal(ticket)
         {
@@ -152,7 +152,7 @@ impl EventLoop {
     }
 
     /// Feeds an input to a container's state machine and executes the effects.
-    pub(super) fn step(&mut self, id: &str, input: lifecycle::Input) {
+    pub(super) fn step_lifecycle(&mut self, id: &str, input: lifecycle::Input) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
         };
@@ -167,13 +167,13 @@ impl EventLoop {
         };
         match effect {
             Effect::Launch => self.launch(&container),
-            Effect::Drain(number) => self.drain(id, number),
+            Effect::Drain(number) => self.drain_connections(id, number),
             Effect::Signal(signal) => {
                 self.emit(&container, "kill", [("signal", signal.to_string())]);
                 self.actions.signal(id, signal, None);
                 if signal == SIGKILL {
                     self.actions
-                        .watch_killed(&container, self.containers[id].run.subscribe());
+                        .watch_for_kill_timeout(&container, self.containers[id].run.subscribe());
                 }
             }
             Effect::Deliver { ticket, signal } => {
@@ -182,10 +182,10 @@ impl EventLoop {
             }
             Effect::Freeze(ticket) => self.actions.freeze(&container, ticket),
             Effect::Thaw(ticket) => self.actions.thaw(&container, ticket),
-            Effect::ArmGrace { number, seconds } => self.actions.arm_stop_timeout(id, number, seconds),
+            Effect::ArmGrace { number, seconds } => self.actions.schedule_stop_timeout(id, number, seconds),
             Effect::ArmRestart { number, milliseconds } => self.schedule_restart(id, number, milliseconds),
             Effect::CancelRestart => self.cancel_restart(id),
-            Effect::Clean => self.actions.clean(&container),
+            Effect::Clean => self.actions.clean_up_after_exit(&container),
             Effect::Erase => {
                 let drops_volumes = self.containers[id].drops_volumes;
                 self.update_in_memory(id, |container| {
@@ -195,8 +195,8 @@ impl EventLoop {
                 if drops_volumes {
                     // Persist that anonymous volumes must be removed too: after a crash, the container's
                     // renamed (tombstone) directory alone would not show that.
-                    let saved = self.update(id, |_| {});
-                    self.log_unsaved(id, saved);
+                    let saved = self.update_and_save(id, |_| {});
+                    self.log_save_error(id, saved);
                 }
                 self.actions.rename_dir_for_deletion(&container);
             }
@@ -220,11 +220,11 @@ impl EventLoop {
     }
 
     fn record_paused(&mut self, id: &str, paused: bool) {
-        let saved = self.update(id, |container| {
+        let saved = self.update_and_save(id, |container| {
             container.run.paused = paused;
             container.run.state_since = clock::now();
         });
-        self.log_unsaved(id, saved);
+        self.log_save_error(id, saved);
         self.publish_registrations();
         let container = Arc::clone(&self.containers[id].container);
         self.emit(&container, if paused { "pause" } else { "unpause" }, []);
@@ -232,11 +232,11 @@ impl EventLoop {
 
     fn schedule_restart(&mut self, id: &str, number: u64, milliseconds: u64) {
         let count = self.with_restart_state(id, |restarts| restarts.count());
-        let saved = self.update(id, |container| {
+        let saved = self.update_and_save(id, |container| {
             container.run.status = Status::Restarting;
             container.run.restart_count = count;
         });
-        self.log_unsaved(id, saved);
+        self.log_save_error(id, saved);
         self.publish_registrations();
         let container = &self.containers[id].container;
         if !container.run.error.is_empty() {
@@ -247,7 +247,7 @@ impl EventLoop {
                 "container failed to start; retrying"
             );
         }
-        self.actions.arm_restart(id, number, milliseconds);
+        self.actions.schedule_restart(id, number, milliseconds);
     }
 
     /// Takes a container out of the `restarting` state.
@@ -256,13 +256,13 @@ impl EventLoop {
             entry.retained_registration = None;
         }
         let manually_stopped = !self.closed && self.with_restart_state(id, |restarts| restarts.is_manually_stopped());
-        let saved = self.update(id, |container| {
+        let saved = self.update_and_save(id, |container| {
             if container.run.status == Status::Restarting {
                 container.run.status = Status::Exited;
             }
             container.run.held = manually_stopped;
         });
-        self.log_unsaved(id, saved);
+        self.log_save_error(id, saved);
         self.publish_registrations();
     }
 
@@ -312,6 +312,6 @@ impl EventLoop {
     }
 }
 
-fn grace_from_seconds(seconds: i64) -> Grace {
-    u64::try_from(seconds).map_or(Grace::Endless, Grace::Seconds)
+fn grace_from_seconds(seconds: i64) -> StopGracePeriod {
+    u64::try_from(seconds).map_or(StopGracePeriod::Endless, StopGracePeriod::Seconds)
 }

@@ -20,7 +20,7 @@ impl EventLoop {
             match entry.lifecycle.phase() {
                 Phase::Erasing | Phase::Gone => Err(Failure::BeingRemoved { id }),
                 Phase::Idle | Phase::Starting | Phase::Running | Phase::Cleaning | Phase::Waiting => {
-                    let steps = self.actions.limit_changes(&entry.container, &changes)?;
+                    let steps = self.actions.plan_limit_update(&entry.container, &changes)?;
                     Ok((id, steps))
                 }
             }
@@ -59,10 +59,10 @@ impl EventLoop {
             container.spec.limits = limits;
         };
         if applied {
-            let saved = self.update(id, change);
-            self.log_unsaved(id, saved);
+            let saved = self.update_and_save(id, change);
+            self.log_save_error(id, saved);
         } else {
-            self.try_update(id, change)?;
+            self.save_then_update(id, change)?;
         }
         if let Some(entry) = self.containers.get_mut(id) {
             entry.lifecycle.restart_state_mut().change_policy(policy);

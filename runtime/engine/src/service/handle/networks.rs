@@ -4,7 +4,7 @@ use berth_wire::docker::EndpointSettings;
 
 use super::Handle;
 use crate::model::error::Failure;
-use crate::model::inputs::{Command, NetworkCommand, NetworkView};
+use crate::model::inputs::{Command, NetworkCommand, NetworkWithContainers};
 use crate::model::networks::NetworkSpec;
 
 impl Handle {
@@ -14,12 +14,12 @@ impl Handle {
             .await
     }
 
-    pub(crate) async fn networks(&self) -> Result<Vec<NetworkView>, Failure> {
+    pub(crate) async fn networks(&self) -> Result<Vec<NetworkWithContainers>, Failure> {
         self.call(|reply| Command::Network(NetworkCommand::List { reply }))
             .await
     }
 
-    pub(crate) async fn network(&self, reference: &str) -> Result<NetworkView, Failure> {
+    pub(crate) async fn network(&self, reference: &str) -> Result<NetworkWithContainers, Failure> {
         let reference = reference.to_owned();
         self.call(|reply| Command::Network(NetworkCommand::Find { reference, reply }))
             .await
@@ -60,7 +60,7 @@ impl Handle {
         .await
     }
 
-    pub(crate) async fn unlink(&self, parent: &str, alias: &str) -> Result<(), Failure> {
+    pub(crate) async fn remove_link(&self, parent: &str, alias: &str) -> Result<(), Failure> {
         self.call(|reply| {
             Command::Network(NetworkCommand::Unlink {
                 parent: parent.to_owned(),

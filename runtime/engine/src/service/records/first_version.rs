@@ -15,7 +15,7 @@ const UNFINISHED_SNAPSHOT_EXTENSION: &str = "generating";
 const SLED_CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The database directory.
-pub(super) fn directory(data_dir: &Path) -> PathBuf {
+pub(super) fn sled_database_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("records")
 }
 
@@ -25,8 +25,8 @@ fn reserve_file_path(data_dir: &Path) -> PathBuf {
 }
 
 /// Reads all records from the version 1 sled database.
-pub(super) fn read(data_dir: &Path) -> Result<Vec<(Key, Vec<u8>)>, RecordError> {
-    let directory = directory(data_dir);
+pub(super) fn read_all_records(data_dir: &Path) -> Result<Vec<(Key, Vec<u8>)>, RecordError> {
+    let directory = sled_database_dir(data_dir);
     if !directory.exists() {
         return Ok(Vec::new());
     }
@@ -71,7 +71,7 @@ fn is_disk_full(error: &sled::Error) -> bool {
 
 /// Deletes the version 1 files after migration.
 pub(super) fn remove(data_dir: &Path) {
-    let (directory, reserve) = (directory(data_dir), reserve_file_path(data_dir));
+    let (directory, reserve) = (sled_database_dir(data_dir), reserve_file_path(data_dir));
     let removed = [fs::remove_dir_all(&directory), fs::remove_file(&reserve)];
     for (path, removed) in [&directory, &reserve].into_iter().zip(removed) {
         match removed {

@@ -16,7 +16,7 @@ use crate::model::error::RecordError;
 const FILE_NAMES: [&str; 2] = ["a", "b"];
 
 /// Initial size of each file in bytes, enough for about 100 containers. Both grow when live records fill half of one.
-const CAPACITY: u64 = 2 * 1024 * 1024;
+const INITIAL_FILE_BYTES: u64 = 2 * 1024 * 1024;
 
 /// Chunk size for writing zeros.
 const ZERO_CHUNK_BYTES: u64 = 256 * 1024;
@@ -26,7 +26,7 @@ const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 
 /// Documents by key; `None` marks a deletion.
-type Documents = BTreeMap<Key, Option<Vec<u8>>>;
+type RecordsByKey = BTreeMap<Key, Option<Vec<u8>>>;
 
 /// Position of a line in the current file.
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +52,7 @@ pub(super) struct Journal {
     /// The newest line of each record.
     index: BTreeMap<Key, LineSpan>,
     /// Changes since the last fsync, kept in memory in case it fails.
-    unsynced: Documents,
+    unsynced: RecordsByKey,
     /// A write or fsync failed, so all records must be rewritten to the other file.
     failed: bool,
 }
@@ -61,7 +61,7 @@ pub(super) struct Journal {
 #[derive(Debug, Default)]
 struct FileContents {
     generation: u64,
-    documents: Documents,
+    documents: RecordsByKey,
     /// The highest durable offset recorded in any line.
     synced: u64,
     /// Total bytes of valid lines in the fsynced part of the file, used to detect corruption.
@@ -72,7 +72,7 @@ impl Journal {
     /// Opens or creates the journal.
     pub(super) fn open(directory: &Path) -> Result<Self, RecordError> {
         let (files, capacity) = open_files(directory)?;
-        let found = [read(&files[0]), read(&files[1])];
+        let found = [read_journal_file(&files[0]), read_journal_file(&files[1])];
         let [first, second] = found.map(|found| found.map_err(journal_error("reading", directory)));
         let mut found = [first?, second?];
         let newest = usize::from(found[1].generation > found[0].generation);
@@ -340,7 +340,7 @@ fn preallocate_with_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
 }
 
 /// Reads a file's newest generation, skipping invalid lines (unsynced torn writes or corruption).
-fn read(file: &File) -> io::Result<FileContents> {
+fn read_journal_file(file: &File) -> io::Result<FileContents> {
     let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
     let mut bytes = vec![0; length];
     file.read_exact_at(&mut bytes, 0)?;
@@ -373,7 +373,9 @@ fn read(file: &File) -> io::Result<FileContents> {
 fn initial_capacity() -> u64 {
     let setting = std::env::var("BERTH_TEST_JOURNAL_BYTES").ok();
     let setting = setting.and_then(|bytes| bytes.parse::<u64>().ok());
-    setting.map_or(CAPACITY, |bytes| bytes.clamp(ZERO_CHUNK_BYTES, CAPACITY))
+    setting.map_or(INITIAL_FILE_BYTES, |bytes| {
+        bytes.clamp(ZERO_CHUNK_BYTES, INITIAL_FILE_BYTES)
+    })
 }
 
 fn journal_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RecordError {

@@ -13,7 +13,7 @@ fn rule(kind: DeviceKind, major: Option<u32>, minor: Option<u32>, access: &str) 
     }
 }
 
-fn rules() -> Vec<DeviceRule> {
+fn sample_device_rules() -> Vec<DeviceRule> {
     vec![
         rule(DeviceKind::Character, Some(1), Some(3), "rwm"),
         rule(DeviceKind::Character, Some(136), None, "rw"),
@@ -22,12 +22,12 @@ fn rules() -> Vec<DeviceRule> {
 }
 
 /// Whether the BPF program allows the access. Panics on an unexpected instruction.
-fn allows(program: &[Instruction], kind: u32, access: u32, major: u32, minor: u32) -> bool {
+fn filter_allows_access(program: &[BpfInstruction], kind: u32, access: u32, major: u32, minor: u32) -> bool {
     let context = [access << 16 | kind, major, minor];
     let mut registers = [0_u32; 11];
     let mut at = 0_usize;
     loop {
-        let Instruction {
+        let BpfInstruction {
             code,
             registers: pair,
             offset,
@@ -52,21 +52,27 @@ fn allows(program: &[Instruction], kind: u32, access: u32, major: u32, minor: u3
 
 #[test]
 fn rules_use_devices_allow_format() {
-    let lines: Vec<_> = rules().iter().map(format_rule).collect();
+    let lines: Vec<_> = sample_device_rules().iter().map(format_rule).collect();
     assert_eq!(lines, ["c 1:3 rwm", "c 136:* rw", "b *:* m"]);
 }
 
 #[test]
 fn bpf_program_enforces_rules() {
-    let program = build_device_filter(&rules());
+    let program = build_device_filter(&sample_device_rules());
     let (block, character) = (1, 2);
     let (mknod, read, write) = (1, 2, 4);
-    assert!(allows(&program, character, read | write | mknod, 1, 3));
-    assert!(!allows(&program, character, read, 1, 5));
-    assert!(!allows(&program, block, read, 1, 3));
-    assert!(allows(&program, character, read | write, 136, 7));
-    assert!(!allows(&program, character, mknod, 136, 7));
-    assert!(allows(&program, block, mknod, 8, 0));
-    assert!(!allows(&program, block, mknod | read, 8, 0));
-    assert!(!allows(&super::build_device_filter(&[]), character, read, 1, 3));
+    assert!(filter_allows_access(&program, character, read | write | mknod, 1, 3));
+    assert!(!filter_allows_access(&program, character, read, 1, 5));
+    assert!(!filter_allows_access(&program, block, read, 1, 3));
+    assert!(filter_allows_access(&program, character, read | write, 136, 7));
+    assert!(!filter_allows_access(&program, character, mknod, 136, 7));
+    assert!(filter_allows_access(&program, block, mknod, 8, 0));
+    assert!(!filter_allows_access(&program, block, mknod | read, 8, 0));
+    assert!(!filter_allows_access(
+        &super::build_device_filter(&[]),
+        character,
+        read,
+        1,
+        3
+    ));
 }

@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 
 use super::{
-    BridgeConfig, TABLE, bridge, connect, endpoint, ensure_bridge, in_host_netns, is_unreachable, nft, observed_source,
-    port_forward, run_in_netns, serve,
+    BridgeConfig, TABLE, create_bridged_namespace, ensure_bridge, in_host_netns, is_unreachable, nft, run_in_netns,
+    source_ip_seen_by_server, spawn_peer_address_server, tcp_port_forward, test_bridge_config, test_endpoint,
 };
 use crate::firewall::{allow_networks, remove_rules};
 use crate::nft::NetworkConfig;
@@ -29,7 +29,7 @@ pub(super) fn run_command(program: &str, line: &str) -> String {
 #[test]
 fn container_traffic_is_allowed_after_docker_user_rules() {
     in_host_netns(|| {
-        let own = bridge();
+        let own = test_bridge_config();
         let networks = [NetworkConfig::new(own.clone())];
         ensure_bridge(&own).unwrap();
         nft::ensure_table(TABLE, &own).unwrap();
@@ -45,11 +45,14 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
             mtu: None,
         };
         ensure_bridge(&uplink).unwrap();
-        let (web, neighbour) = (endpoint(&own, 2), endpoint(&uplink, 2));
-        let (namespace, outside) = (connect(&web).unwrap(), connect(&neighbour).unwrap());
-        serve(&namespace, 80);
-        serve(&outside, 80);
-        nft::publish(TABLE, &[port_forward(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80)]).unwrap();
+        let (web, neighbour) = (test_endpoint(&own, 2), test_endpoint(&uplink, 2));
+        let (namespace, outside) = (
+            create_bridged_namespace(&web).unwrap(),
+            create_bridged_namespace(&neighbour).unwrap(),
+        );
+        spawn_peer_address_server(&namespace, 80);
+        spawn_peer_address_server(&outside, 80);
+        nft::publish(TABLE, &[tcp_port_forward(Ipv4Addr::UNSPECIFIED, 8000, web.address, 80)]).unwrap();
         // The rules that Docker sets up.
         iptables("-P FORWARD DROP");
         iptables("-N DOCKER-USER");
@@ -59,8 +62,8 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
         for _ in 0..2 {
             allow_networks(TABLE, &networks).unwrap();
         }
-        run_in_netns(&namespace, || observed_source(neighbour.address, 80)).unwrap();
-        run_in_netns(&outside, || observed_source(uplink.address, 8000)).unwrap();
+        run_in_netns(&namespace, || source_ip_seen_by_server(neighbour.address, 80)).unwrap();
+        run_in_netns(&outside, || source_ip_seen_by_server(uplink.address, 8000)).unwrap();
         assert!(
             run_in_netns(&outside, || is_unreachable(web.address, 80)),
             "not published"
@@ -84,15 +87,15 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
 #[test]
 fn rules_are_restored_after_flush_ruleset() {
     in_host_netns(|| {
-        let networks = [NetworkConfig::new(bridge())];
+        let networks = [NetworkConfig::new(test_bridge_config())];
         ensure_bridge(&networks[0].bridge).unwrap();
         nft::ensure_networks(TABLE, &networks).unwrap();
-        let (own, ports) = (endpoint(&networks[0].bridge, 2), PublishedPorts::new(TABLE));
-        let port = |number| port_forward(Ipv4Addr::UNSPECIFIED, number, own.address, 80);
-        let at = port_forward(Ipv4Addr::LOCALHOST, 8000, own.address, 80);
+        let (own, ports) = (test_endpoint(&networks[0].bridge, 2), PublishedPorts::new(TABLE));
+        let port = |number| tcp_port_forward(Ipv4Addr::UNSPECIFIED, number, own.address, 80);
+        let at = tcp_port_forward(Ipv4Addr::LOCALHOST, 8000, own.address, 80);
         let all = [port(8000), port(8001), at];
         ports.publish(&all.map(PublishedRange::from)).unwrap();
-        let guards = nft::ForwardingGuards::find().unwrap();
+        let guards = nft::ForwardingFilterTables::find().unwrap();
         let dir = tempfile::tempdir().unwrap();
         guards.save(dir.path());
         assert!(nft::is_intact(TABLE, &networks).unwrap());
@@ -102,7 +105,7 @@ fn rules_are_restored_after_flush_ruleset() {
         ports.unpublish(&[PublishedRange::from(port(8001))]).unwrap();
         nft::ensure_networks(TABLE, &networks).unwrap();
         // Restore the nftables tables that restrict IP forwarding, as a restarted engine would.
-        let kept = nft::ForwardingGuards::load_saved(dir.path());
+        let kept = nft::ForwardingFilterTables::load_saved(dir.path());
         assert_eq!(kept, guards);
         kept.restore().unwrap();
         assert_eq!(ports.restore().unwrap(), 2);
@@ -121,7 +124,7 @@ fn rules_are_restored_after_flush_ruleset() {
 #[test]
 fn ipv6_traffic_is_allowed() {
     in_host_netns(|| {
-        let (own, plain) = (bridge(), NetworkConfig::new(bridge()));
+        let (own, plain) = (test_bridge_config(), NetworkConfig::new(test_bridge_config()));
         let six = NetworkConfig {
             ipv6: Some(("fd00::1".parse().unwrap(), 64)),
             ..plain.clone()

@@ -6,8 +6,14 @@ use std::thread;
 
 use berth_plan::HostStep;
 
-use super::super::{Endpoint, Family, Socket, add_port, interface_index, join, route, set_default_route, sysctl};
-use super::{bridge, connect, endpoint, in_host_netns, interfaces, loopback_only_namespace, run_in_netns};
+use super::super::{
+    Endpoint, Family, Socket, add_veth_to_namespace, create_or_replace_veth, interface_index, route, set_default_route,
+    sysctl,
+};
+use super::{
+    create_bridged_namespace, in_host_netns, interfaces, loopback_only_namespace, run_in_netns, test_bridge_config,
+    test_endpoint,
+};
 use crate::published_ports::PublishedPorts;
 use crate::{PendingNetwork, host, rollback};
 
@@ -25,16 +31,16 @@ fn ipv6_is_off(namespace: &OwnedFd, on: &str) -> bool {
 }
 
 /// The IPv6 addresses, as the kernel lists them.
-fn addresses6(namespace: &OwnedFd) -> String {
+fn read_ipv6_addresses(namespace: &OwnedFd) -> String {
     run_in_netns(namespace, || {
         std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap_or_default()
     })
 }
 
-fn addresses(namespace: &OwnedFd) -> Vec<Ipv4Addr> {
+fn list_ipv4_addresses(namespace: &OwnedFd) -> Vec<Ipv4Addr> {
     run_in_netns(namespace, || {
         let mut socket = Socket::open(Family::Route).unwrap();
-        let found = route::addresses(&mut socket).unwrap();
+        let found = route::list_ipv4_addresses(&mut socket).unwrap();
         found.into_iter().map(|found| found.address).collect()
     })
 }
@@ -42,19 +48,19 @@ fn addresses(namespace: &OwnedFd) -> Vec<Ipv4Addr> {
 #[test]
 fn ipv6_is_enabled_only_where_requested() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         super::ensure_bridge(&bridge).unwrap();
         let loopback_only = loopback_only_namespace().unwrap();
-        let container = connect(&endpoint(&bridge, 2)).unwrap();
+        let container = create_bridged_namespace(&test_endpoint(&bridge, 2)).unwrap();
         for namespace in [&loopback_only, &container] {
-            assert_eq!(addresses6(namespace), "");
+            assert_eq!(read_ipv6_addresses(namespace), "");
             assert!(["all", "default", "lo"].iter().all(|on| ipv6_is_off(namespace, on)));
         }
         assert!(ipv6_is_off(&container, "eth0"));
         // Gratuitous ARP is enabled only if the address may have had a different MAC.
-        let mut moved = endpoint(&bridge, 9);
+        let mut moved = test_endpoint(&bridge, 9);
         moved.mac = [2, 0, 0, 0, 0, 9];
-        let moved = connect(&moved).unwrap();
+        let moved = create_bridged_namespace(&moved).unwrap();
         for (namespace, wanted) in [(&container, "0"), (&moved, "1")] {
             let notify = run_in_netns(namespace, || sysctl::get("net/ipv4/conf/eth0/arp_notify").unwrap());
             assert_eq!(notify.as_deref(), Some(wanted));
@@ -65,18 +71,18 @@ fn ipv6_is_enabled_only_where_requested() {
         let subnet = "fd00:be::".parse().unwrap();
         super::super::add_ipv6(&bridge.name, "fd00:be::1".parse().unwrap(), 64).unwrap();
         let with = super::ipv6::with_ipv6(&bridge, subnet, 3);
-        let six = connect(&with).unwrap();
-        let seen = addresses6(&six);
+        let six = create_bridged_namespace(&with).unwrap();
+        let seen = read_ipv6_addresses(&six);
         assert!(seen.contains("fd0000be000000000000000000000003"), "{seen}");
         assert!(seen.contains("00000000000000000000000000000001"), "{seen}");
         // Adding an IPv4-only interface leaves IPv6 on the others enabled.
-        let mut more = endpoint(&bridge, 4);
+        let mut more = test_endpoint(&bridge, 4);
         "eth1".clone_into(&mut more.interface);
         more.routed = false;
-        join(six.as_fd(), &more).unwrap();
+        add_veth_to_namespace(six.as_fd(), &more).unwrap();
         assert!(ipv6_is_off(&six, "eth1") && !ipv6_is_off(&six, "eth0"));
         let all = [Ipv4Addr::LOCALHOST, with.address, more.address];
-        assert_eq!(addresses(&six), all);
+        assert_eq!(list_ipv4_addresses(&six), all);
         set_default_route(six.as_fd(), &more).unwrap();
     });
 }
@@ -84,13 +90,13 @@ fn ipv6_is_enabled_only_where_requested() {
 #[test]
 fn kernel_echoes_veth_indices() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         super::ensure_bridge(&bridge).unwrap();
         let loopback_only = loopback_only_namespace().unwrap();
         let mut host = Socket::open(Family::Route).unwrap();
         let master = super::super::link_by_name(&mut host, &bridge.name).unwrap();
-        let endpoint = endpoint(&bridge, 2);
-        let indexes = add_port(&mut host, &endpoint, &master, loopback_only.as_fd()).unwrap();
+        let endpoint = test_endpoint(&bridge, 2);
+        let indexes = create_or_replace_veth(&mut host, &endpoint, &master, loopback_only.as_fd()).unwrap();
         let outer = interface_index(&mut host, &endpoint.host_interface).unwrap();
         let inner = run_in_netns(&loopback_only, || {
             interface_index(&mut Socket::open(Family::Route).unwrap(), "eth0").unwrap()
@@ -104,7 +110,7 @@ fn kernel_echoes_veth_indices() {
 fn batch_reports_index_of_first_failure() {
     in_host_netns(|| {
         let mut socket = Socket::open(Family::Route).unwrap();
-        let (existing, missing) = (route::LOOPBACK, 77);
+        let (existing, missing) = (route::LOOPBACK_IFINDEX, 77);
         let address = |index, last| route::add_address_message(index, Ipv4Addr::new(192, 0, 2, last), 32);
         let requests = vec![
             address(existing, 1),
@@ -116,16 +122,20 @@ fn batch_reports_index_of_first_failure() {
         assert_eq!((failed_index, error.raw_os_error()), (1, Some(libc::ENODEV)));
         // No stale reply is left for the next request.
         socket.send_requests(vec![address(existing, 4)]).unwrap();
-        assert_eq!(route::addresses(&mut socket).unwrap().len(), 4, "127.0.0.1 too");
+        assert_eq!(
+            route::list_ipv4_addresses(&mut socket).unwrap().len(),
+            4,
+            "127.0.0.1 too"
+        );
     });
 }
 
 #[test]
 fn failed_setup_leaves_no_interfaces() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         super::ensure_bridge(&bridge).unwrap();
-        let endpoint = endpoint(&bridge, 2);
+        let endpoint = test_endpoint(&bridge, 2);
         // Two cases: an earlier step fails while the network is being created, which must be rolled back; and
         // the network step itself fails.
         let lost = HostStep::WriteFile {
@@ -138,20 +148,20 @@ fn failed_setup_leaves_no_interfaces() {
             endpoint: endpoint.clone(),
         };
         let steps = [lost, network(&endpoint)];
-        let failed = host::run_steps(&steps, &no_ports(), None).unwrap_err();
+        let failed = host::run_setup_steps(&steps, &no_ports(), None).unwrap_err();
         assert_eq!((failed.index, failed.started), (0, 2));
         assert_eq!(failed.source.to_string(), "writing /nowhere/file");
-        rollback::disconnect_all(&steps).unwrap();
+        rollback::finish_network_teardown(&steps).unwrap();
         let mut without_bridge = endpoint.clone();
         "nowhere0".clone_into(&mut without_bridge.bridge);
-        let failed = host::run_steps(&[network(&without_bridge)], &no_ports(), None).unwrap_err();
+        let failed = host::run_setup_steps(&[network(&without_bridge)], &no_ports(), None).unwrap_err();
         assert_eq!((failed.index, failed.started), (0, 1));
         assert_eq!(failed.source.to_string(), "no interface \"nowhere0\"");
         assert_eq!(interfaces(), [bridge.name.as_str()]);
         // An unreachable gateway fails after the veth pair was created.
         let mut bad_gateway = endpoint;
         bad_gateway.gateway = Ipv4Addr::new(203, 0, 113, 1);
-        let error = connect(&bad_gateway).unwrap_err();
+        let error = create_bridged_namespace(&bad_gateway).unwrap_err();
         assert!(error.to_string().starts_with("changing the default route"), "{error}");
     });
 }
@@ -159,37 +169,39 @@ fn failed_setup_leaves_no_interfaces() {
 #[test]
 fn unused_pending_network_is_torn_down() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         super::ensure_bridge(&bridge).unwrap();
-        drop(PendingNetwork::start(Some(endpoint(&bridge, 2)), None));
+        drop(PendingNetwork::start(Some(test_endpoint(&bridge, 2)), None));
         assert_eq!(interfaces(), [bridge.name.as_str()]);
-        let other = PendingNetwork::start(Some(endpoint(&bridge, 3)), None);
+        let other = PendingNetwork::start(Some(test_endpoint(&bridge, 3)), None);
         let wanted = HostStep::Network {
-            endpoint: endpoint(&bridge, 4),
+            endpoint: test_endpoint(&bridge, 4),
         };
-        let created = host::run_steps(std::slice::from_ref(&wanted), &no_ports(), Some(other)).unwrap();
+        let created = host::run_setup_steps(std::slice::from_ref(&wanted), &no_ports(), Some(other)).unwrap();
         let mut network = created.network.unwrap();
         network.finish().unwrap();
         assert_eq!(interfaces().len(), 2, "the bridge and one port");
-        rollback::disconnect_all(&[wanted]).unwrap();
+        rollback::finish_network_teardown(&[wanted]).unwrap();
     });
 }
 
 #[test]
 fn creates_namespaces_concurrently() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         super::ensure_bridge(&bridge).unwrap();
         let bridge = &bridge;
         let created: Vec<OwnedFd> = thread::scope(|scope| {
             let workers: Vec<_> = (0..CONCURRENT_NAMESPACES)
-                .map(|number| scope.spawn(move || connect(&endpoint(bridge, number + 2)).unwrap()))
+                .map(|number| {
+                    scope.spawn(move || create_bridged_namespace(&test_endpoint(bridge, number + 2)).unwrap())
+                })
                 .collect();
             workers.into_iter().map(|worker| worker.join().unwrap()).collect()
         });
         for (number, namespace) in (0..CONCURRENT_NAMESPACES).zip(&created) {
-            let own = endpoint(bridge, number + 2).address;
-            assert_eq!(addresses(namespace), [Ipv4Addr::LOCALHOST, own]);
+            let own = test_endpoint(bridge, number + 2).address;
+            assert_eq!(list_ipv4_addresses(namespace), [Ipv4Addr::LOCALHOST, own]);
             assert!(ipv6_is_off(namespace, "lo") && ipv6_is_off(namespace, "eth0"));
         }
     });
@@ -200,17 +212,17 @@ fn creates_namespaces_concurrently() {
 #[test]
 fn reused_address_reaches_new_container() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         super::ensure_bridge(&bridge).unwrap();
-        let neighbour = connect(&endpoint(&bridge, 3)).unwrap();
-        let first = endpoint(&bridge, 2);
-        let last = connect(&first).unwrap();
-        super::serve(&last, 80);
-        run_in_netns(&neighbour, || super::observed_source(first.address, 80)).unwrap();
-        let mut second = endpoint(&bridge, 2);
+        let neighbour = create_bridged_namespace(&test_endpoint(&bridge, 3)).unwrap();
+        let first = test_endpoint(&bridge, 2);
+        let last = create_bridged_namespace(&first).unwrap();
+        super::spawn_peer_address_server(&last, 80);
+        run_in_netns(&neighbour, || super::source_ip_seen_by_server(first.address, 80)).unwrap();
+        let mut second = test_endpoint(&bridge, 2);
         second.host_interface = "vtnext".to_owned();
-        let next = connect(&second).unwrap();
-        super::serve(&next, 81);
-        run_in_netns(&neighbour, || super::observed_source(second.address, 81)).unwrap();
+        let next = create_bridged_namespace(&second).unwrap();
+        super::spawn_peer_address_server(&next, 81);
+        run_in_netns(&neighbour, || super::source_ip_seen_by_server(second.address, 81)).unwrap();
     });
 }

@@ -3,14 +3,14 @@
 use std::net::Ipv4Addr;
 
 use super::super::route_lookup::{RTA_DST, RouteKind, routes_to};
-use super::{Family, Message, Socket, bridge, ensure_bridge, in_host_netns, route};
+use super::{Family, Message, Socket, ensure_bridge, in_host_netns, route, test_bridge_config};
 
 const RTA_GATEWAY: u16 = 5;
 
 #[test]
 fn default_route_does_not_count_as_specific_route() {
     in_host_netns(|| {
-        let bridge = bridge();
+        let bridge = test_bridge_config();
         ensure_bridge(&bridge).unwrap();
         let addresses = [
             bridge.address,
@@ -28,7 +28,7 @@ fn default_route_does_not_count_as_specific_route() {
         let mut socket = Socket::open(Family::Route).unwrap();
         let index = route::link_by_name(&mut socket, &bridge.name).unwrap().unwrap().index;
         let gateway = Ipv4Addr::new(172, 29, 0, 9);
-        socket.request(route::default_route(gateway, index)).unwrap();
+        socket.request(route::default_route_message(gateway, index)).unwrap();
         assert_eq!(routes_to(&addresses).unwrap(), before);
         // Equivalent to `ip route add 172.24.0.0/16 via 172.29.0.9`.
         let fixed = [2, 16, 0, 0, 254, 3, 0, 1, 0, 0, 0, 0];

@@ -8,7 +8,7 @@ use super::{BridgeConfig, TABLE, in_host_netns, nft};
 use crate::nft::NetworkConfig;
 
 /// Generates networks of every kind, with two prefix lengths per IP family.
-fn network(number: u16) -> NetworkConfig {
+fn nth_test_network(number: u16) -> NetworkConfig {
     let ipv6 = (
         [0xfd00, number, 0, 0, 0, 0, 0, 1].into(),
         [64, 61][usize::from(number % 2)],
@@ -38,7 +38,7 @@ fn sorted_table_tokens() -> Vec<String> {
 #[test]
 fn a_thousand_networks_need_no_more_rules_than_ten() {
     in_host_netns(|| {
-        let networks: Vec<_> = (0..1000).map(network).collect();
+        let networks: Vec<_> = (0..1000).map(nth_test_network).collect();
         let rules = || run_command("nft", &format!("--terse list table inet {TABLE}"));
         (1..=10).for_each(|count| nft::add_network(TABLE, &networks[..count]).unwrap());
         let few = rules();
@@ -63,7 +63,7 @@ fn a_thousand_networks_need_no_more_rules_than_ten() {
 #[test]
 fn table_survives_nft_save_and_load() {
     in_host_netns(|| {
-        let networks: Vec<_> = (0..10).map(network).collect();
+        let networks: Vec<_> = (0..10).map(nth_test_network).collect();
         nft::ensure_networks(TABLE, &networks).unwrap();
         let (before, file) = (sorted_table_tokens(), tempfile::NamedTempFile::new().unwrap());
         std::fs::write(&file, run_command("nft", "list ruleset")).unwrap();

@@ -5,10 +5,10 @@ use super::*;
 #[test]
 fn frontend_filter_allows_socket_io_and_denies_the_rest() {
     let filter = Filter {
-        program: front_filter(Architecture::X86_64),
+        program: api_listener_filter(Architecture::X86_64),
         architecture: Architecture::X86_64,
     };
-    let call = |name: &str, arguments: &[u64]| filter.call(X86_64, name, arguments);
+    let call = |name: &str, arguments: &[u64]| filter.verdict_for(X86_64, name, arguments);
     for name in ["read", "sendmsg", "accept4", "futex", "exit_group"] {
         assert_eq!(call(name, &[]), Verdict::Allow, "{name}");
     }
@@ -20,8 +20,8 @@ fn frontend_filter_allows_socket_io_and_denies_the_rest() {
     for name in "execve ptrace clone fork vfork bpf mount io_uring_setup".split_whitespace() {
         assert_eq!(call(name, &[]), Verdict::Kill, "{name}");
     }
-    let raw = |abi, number| run(&filter.program, abi, number, [0; 6]).0;
-    assert_eq!(raw(X86_64, NEWEST_KNOWN_SYSCALL + 1), UNKNOWN);
+    let raw = |abi, number| evaluate_filter(&filter.program, abi, number, [0; 6]).0;
+    assert_eq!(raw(X86_64, NEWEST_KNOWN_SYSCALL + 1), ENOSYS_VERDICT);
     for (abi, number) in [(I386, 3), (AARCH64, 63), (X86_64, 0x4000_0000)] {
         assert_eq!(raw(abi, number), Verdict::Kill, "{abi:#x} {number}");
     }
@@ -30,33 +30,33 @@ fn frontend_filter_allows_socket_io_and_denies_the_rest() {
 #[test]
 fn frontend_filter_restricts_syscall_arguments() {
     let filter = Filter {
-        program: front_filter(Architecture::X86_64),
+        program: api_listener_filter(Architecture::X86_64),
         architecture: Architecture::X86_64,
     };
-    let call = |name: &str, arguments: &[u64]| filter.call(X86_64, name, arguments);
+    let call = |name: &str, arguments: &[u64]| filter.verdict_for(X86_64, name, arguments);
     // Memory: readable and writable, never executable.
     assert_eq!(call("mmap", &[0, 4096, 3]), Verdict::Allow);
-    assert_eq!(call("mmap", &[0, 4096, 7]), DENIED);
-    assert_eq!(call("mprotect", &[0, 4096, 5]), DENIED);
+    assert_eq!(call("mmap", &[0, 4096, 7]), EPERM_VERDICT);
+    assert_eq!(call("mprotect", &[0, 4096, 5]), EPERM_VERDICT);
     // Only non-blocking Unix stream socket pairs are allowed.
     assert_eq!(call("socketpair", &[1, 0x8_0801]), Verdict::Allow);
     for (domain, kind) in [(1, 0x8_0001), (1, 0x8_0802), (2, 0x8_0801), (1 << 32 | 1, 0x8_0801)] {
-        assert_eq!(call("socketpair", &[domain, kind]), DENIED, "{domain} {kind:#x}");
+        assert_eq!(call("socketpair", &[domain, kind]), EPERM_VERDICT, "{domain} {kind:#x}");
     }
     assert_eq!(call("sendto", &[3, 1, 1, 0, 0]), Verdict::Allow);
-    assert_eq!(call("sendto", &[3, 1, 1, 0, 1]), DENIED);
+    assert_eq!(call("sendto", &[3, 1, 1, 0, 1]), EPERM_VERDICT);
     assert_eq!(call("setsockopt", &[3, 6, 1]), Verdict::Allow);
     // Socket options that attach BPF programs are denied.
     for option in [26, 50, 52] {
-        assert_eq!(call("setsockopt", &[3, 1, option]), DENIED, "{option}");
+        assert_eq!(call("setsockopt", &[3, 1, option]), EPERM_VERDICT, "{option}");
     }
     // `SO_ERROR` is allowed, but `SO_PEERPIDFD` is not.
     assert_eq!(call("getsockopt", &[3, 1, 4]), Verdict::Allow);
-    assert_eq!(call("getsockopt", &[3, 1, 77]), DENIED);
+    assert_eq!(call("getsockopt", &[3, 1, 77]), EPERM_VERDICT);
     assert_eq!(call("fcntl", &[3, 1030]), Verdict::Allow);
-    assert_eq!(call("fcntl", &[3, 4, 0]), DENIED);
+    assert_eq!(call("fcntl", &[3, 4, 0]), EPERM_VERDICT);
     assert_eq!(call("prlimit64", &[0, 7, 0, 1]), Verdict::Allow);
-    assert_eq!(call("prlimit64", &[0, 7, 1, 0]), DENIED);
+    assert_eq!(call("prlimit64", &[0, 7, 1, 0]), EPERM_VERDICT);
 }
 
 #[test]
@@ -65,11 +65,11 @@ fn frontend_filter_uses_valid_syscall_names() {
     for name in super::super::front::syscall_names() {
         assert!(native.numbers.contains_key(name), "{name}");
     }
-    let other = front_filter(Architecture::Aarch64);
+    let other = api_listener_filter(Architecture::Aarch64);
     let [native, _] = tables::for_architecture(Architecture::Aarch64);
-    let call = |name| run(&other, AARCH64, native.numbers[name], [0; 6]).0;
+    let call = |name| evaluate_filter(&other, AARCH64, native.numbers[name], [0; 6]).0;
     assert_eq!(
         [call("read"), call("epoll_pwait"), call("openat"), call("execve")],
-        [Verdict::Allow, Verdict::Allow, DENIED, Verdict::Kill]
+        [Verdict::Allow, Verdict::Allow, EPERM_VERDICT, Verdict::Kill]
     );
 }

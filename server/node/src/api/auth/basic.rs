@@ -13,17 +13,17 @@ pub(crate) enum BasicAuth {
     Pair { name: Vec<u8>, password: Vec<u8> },
 }
 
-const SCHEME: &[u8] = b"Basic ";
+const BASIC_SCHEME_PREFIX: &[u8] = b"Basic ";
 
 /// Parses the first `Authorization` header, whose length is bounded by the header size limit.
-pub(crate) fn read(headers: &HeaderMap) -> BasicAuth {
+pub(crate) fn parse_basic_auth(headers: &HeaderMap) -> BasicAuth {
     let value = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
     let Some(value) = value.filter(|value| !value.is_empty()) else {
         return BasicAuth::Absent;
     };
     let code = value
-        .split_at_checked(SCHEME.len())
-        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case(SCHEME));
+        .split_at_checked(BASIC_SCHEME_PREFIX.len())
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BASIC_SCHEME_PREFIX));
     let pair = code.and_then(|(_, code)| decode_base64(code));
     let Some(pair) = pair else {
         return BasicAuth::Malformed;

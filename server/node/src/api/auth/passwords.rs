@@ -28,14 +28,14 @@ const DUMMY_HASH: &str = "N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy"
 
 /// [`BCRYPT_COST`], unless a test overrides it through the environment.
 fn bcrypt_cost() -> u32 {
-    static CHOSEN: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
+    static EFFECTIVE_BCRYPT_COST: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| {
         let hidden = std::env::var("BERTH_TEST_BCRYPT_COST").ok();
         let hidden = hidden.and_then(|cost| cost.parse().ok());
         hidden
             .inspect(|cost| tracing::info!(cost, "BERTH_TEST_BCRYPT_COST sets the strength of password hashes"))
             .unwrap_or(BCRYPT_COST)
     });
-    *CHOSEN
+    *EFFECTIVE_BCRYPT_COST
 }
 
 /// Checks and hashes passwords.
@@ -86,7 +86,7 @@ impl Passwords {
     pub(crate) async fn hash(&self, password: String) -> Result<String, KeysError> {
         let permits = self.acquire_permits().await?;
         let hash = run_blocking(permits, move || {
-            bcrypt::hash(truncate(password.as_bytes()), bcrypt_cost())
+            bcrypt::hash(truncate_to_bcrypt_limit(password.as_bytes()), bcrypt_cost())
         })
         .await?;
         // Hashing fails only if no random salt can be generated.
@@ -101,7 +101,7 @@ impl Passwords {
         }
         let compared = hash.map_or_else(|| format!("$2b${:02}${DUMMY_HASH}", bcrypt_cost()), str::to_owned);
         let short = password.len() <= MAX_PASSWORD_BYTES;
-        let candidate = truncate(password).to_vec();
+        let candidate = truncate_to_bcrypt_limit(password).to_vec();
         let permits = self.acquire_permits().await?;
         // A concurrent request may have verified the same credentials meanwhile.
         if fingerprint.is_some_and(|fingerprint| self.is_cached(&fingerprint)) {
@@ -110,7 +110,7 @@ impl Passwords {
         let is_valid = run_blocking(permits, move || bcrypt::verify(candidate, &compared).unwrap_or(false)).await?;
         let is_valid = is_valid && short && hash.is_some();
         if let Some(fingerprint) = fingerprint.filter(|_| is_valid) {
-            self.verified().add(fingerprint);
+            self.lock_verified_cache().add(fingerprint);
         }
         Ok(is_valid)
     }
@@ -124,12 +124,12 @@ impl Passwords {
         Ok((slot, hasher))
     }
 
-    fn verified(&self) -> MutexGuard<'_, VerifiedPasswords> {
+    fn lock_verified_cache(&self) -> MutexGuard<'_, VerifiedPasswords> {
         self.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_cached(&self, fingerprint: &[u8; 32]) -> bool {
-        self.verified().fingerprints.contains(fingerprint)
+        self.lock_verified_cache().fingerprints.contains(fingerprint)
     }
 
     /// The cache key: a keyed digest of user name, password and stored hash.
@@ -158,7 +158,7 @@ impl VerifiedPasswords {
     }
 }
 
-fn truncate(password: &[u8]) -> &[u8] {
+fn truncate_to_bcrypt_limit(password: &[u8]) -> &[u8] {
     &password[..password.len().min(MAX_PASSWORD_BYTES)]
 }
 

@@ -1,18 +1,18 @@
 //! Tests for Basic auth parsing and password checks.
 
-use super::basic::{BasicAuth, read};
+use super::basic::{BasicAuth, parse_basic_auth};
 use super::{MAX_PASSWORD_BYTES, Passwords};
 use http::{HeaderMap, HeaderValue, header};
 
 fn parse_header(value: &[u8]) -> BasicAuth {
     let mut headers = HeaderMap::new();
     headers.insert(header::AUTHORIZATION, HeaderValue::from_bytes(value).expect("a header"));
-    read(&headers)
+    parse_basic_auth(&headers)
 }
 
 #[test]
 fn basic_auth_parsing_matches_go() {
-    assert_eq!(read(&HeaderMap::new()), BasicAuth::Absent);
+    assert_eq!(parse_basic_auth(&HeaderMap::new()), BasicAuth::Absent);
     let pair = |name: &[u8], password: &[u8]| BasicAuth::Pair {
         name: name.to_vec(),
         password: password.to_vec(),

@@ -31,29 +31,29 @@ pub(crate) enum HeadParseResult<'a> {
     Other,
 }
 
-const METHODS: [(&[u8], Method); 4] = [
+const SUPPORTED_METHODS: [(&[u8], Method); 4] = [
     (b"GET ", Method::GET),
     (b"PUT ", Method::PUT),
     (b"POST ", Method::POST),
     (b"DELETE ", Method::DELETE),
 ];
-const PREFIX: &[u8] = b"/v2/keys";
+const KEYS_PATH_PREFIX: &[u8] = b"/v2/keys";
 
 /// Parses the request line and headers.
 pub(crate) fn parse(bytes: &[u8]) -> HeadParseResult<'_> {
-    let Some((method, target)) = METHODS.iter().find_map(|(token, method)| {
+    let Some((method, target)) = SUPPORTED_METHODS.iter().find_map(|(token, method)| {
         let rest = bytes.strip_prefix(*token)?;
         Some((method, rest))
     }) else {
-        let is_prefix = METHODS.iter().any(|(token, _)| token.starts_with(bytes));
+        let is_prefix = SUPPORTED_METHODS.iter().any(|(token, _)| token.starts_with(bytes));
         return if is_prefix {
             HeadParseResult::Partial
         } else {
             HeadParseResult::Other
         };
     };
-    if !target.starts_with(PREFIX) {
-        let is_prefix = PREFIX.starts_with(target);
+    if !target.starts_with(KEYS_PATH_PREFIX) {
+        let is_prefix = KEYS_PATH_PREFIX.starts_with(target);
         return if is_prefix {
             HeadParseResult::Partial
         } else {
@@ -64,9 +64,9 @@ pub(crate) fn parse(bytes: &[u8]) -> HeadParseResult<'_> {
         return HeadParseResult::Partial;
     };
     let (target, rest) = target.split_at(end);
-    const VERSION: &[u8] = b" HTTP/1.1\r\n";
-    let Some(rest) = rest.strip_prefix(VERSION) else {
-        let is_prefix = VERSION.starts_with(rest);
+    const HTTP_VERSION_SUFFIX: &[u8] = b" HTTP/1.1\r\n";
+    let Some(rest) = rest.strip_prefix(HTTP_VERSION_SUFFIX) else {
+        let is_prefix = HTTP_VERSION_SUFFIX.starts_with(rest);
         return if is_prefix {
             HeadParseResult::Partial
         } else {

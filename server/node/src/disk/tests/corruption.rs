@@ -1,10 +1,12 @@
 //! WAL recovery after corruption or torn writes: it must never panic or return an entry that was not written.
 
 use super::*;
-use berth_replica::wal::{self, HEADER_BYTES, Kind, Record, RecordPosition, Replay, SEGMENT_HEADER_BYTES, WalError};
+use berth_replica::wal::{
+    self, HEADER_BYTES, Kind, Record, RecordPosition, ReplayedLog, SEGMENT_HEADER_BYTES, WalError,
+};
 
 /// Writes five synced batches to one segment and returns their end offsets.
-fn write_five_batches(scratch: &Scratch) -> Vec<usize> {
+fn write_five_batches(scratch: &TempDataDir) -> Vec<usize> {
     let mut ends = Vec::new();
     scratch.with_disk(|disk| {
         for index in 1..=5 {
@@ -16,10 +18,10 @@ fn write_five_batches(scratch: &Scratch) -> Vec<usize> {
 }
 
 /// Decodes the entries from the bytes of segment 1.
-fn read(bytes: &[u8]) -> Result<Vec<Entry>, WalError> {
+fn decode_segment_entries(bytes: &[u8]) -> Result<Vec<Entry>, WalError> {
     let path = Path::new("segment");
     let seed = wal::check_header(path, 1, bytes)?;
-    let mut replay = Replay::default();
+    let mut replay = ReplayedLog::default();
     for found in &wal::scan(path, seed, bytes)?.records {
         replay.apply(path, found)?;
     }
@@ -28,16 +30,16 @@ fn read(bytes: &[u8]) -> Result<Vec<Entry>, WalError> {
 
 #[test]
 fn torn_final_write_is_discarded_at_any_offset() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     let ends = write_five_batches(&scratch);
-    let intact = fs::read(scratch.segment(1)).unwrap();
+    let intact = fs::read(scratch.segment_path(1)).unwrap();
     for cut in ends[3]..ends[4] {
         let mut zeroed = intact.clone();
         zeroed[cut..].fill(0);
         let mut garbage = intact.clone();
         garbage[cut..ends[4]].iter_mut().for_each(|byte| *byte ^= 0x5a);
         for bytes in [zeroed, garbage, intact[..cut].to_vec()] {
-            fs::write(scratch.segment(1), bytes).unwrap();
+            fs::write(scratch.segment_path(1), bytes).unwrap();
             let OpenedDisk {
                 mut disk, recovered, ..
             } = scratch.open();
@@ -48,14 +50,14 @@ fn torn_final_write_is_discarded_at_any_offset() {
             persist(&mut disk, entries(kept + 1..=kept + 1, 2));
             drop(disk);
             let expected = [entries(1..=kept, 1), entries(kept + 1..=kept + 1, 2)].concat();
-            assert_eq!(scratch.recovered().entries, expected, "after a cut at {cut}");
+            assert_eq!(scratch.recover_state().entries, expected, "after a cut at {cut}");
         }
     }
 }
 
 #[test]
 fn tail_of_discarded_write_does_not_reappear() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     let mut start = 0;
     scratch.with_disk(|disk| {
         persist(disk, entries(1..=1, 1));
@@ -63,38 +65,38 @@ fn tail_of_discarded_write_does_not_reappear() {
         persist(disk, entries(2..=4, 1));
     });
     // The first page of the last write is lost, the others reached the disk.
-    flip_bit(&scratch.segment(1), start + 3, 0);
+    flip_bit(&scratch.segment_path(1), start + 3, 0);
     scratch.with_disk(|disk| persist(disk, entries(2..=2, 1)));
-    assert_eq!(scratch.recovered().entries, entries(1..=2, 1));
+    assert_eq!(scratch.recover_state().entries, entries(1..=2, 1));
 }
 
 #[test]
 fn batches_are_atomic() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     let mut end = 0;
     scratch.with_disk(|disk| {
         persist(disk, entries(1..=1, 1));
-        disk.persist(&batch(entries(2..=4, 2), Some(hard_state(2, 8, 2))))
+        disk.persist(&wal_write_batch(entries(2..=4, 2), Some(hard_state(2, 8, 2))))
             .unwrap();
         end = SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap();
     });
-    flip_bit(&scratch.segment(1), end - 1, 0);
-    let recovered = scratch.recovered();
+    flip_bit(&scratch.segment_path(1), end - 1, 0);
+    let recovered = scratch.recover_state();
     assert_eq!(recovered.entries, entries(1..=1, 1));
     assert_eq!(recovered.hard_state, HardState::default());
 }
 
 #[test]
 fn bit_flips_in_last_segment_never_fabricate_entries() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     let ends = write_five_batches(&scratch);
-    let intact = fs::read(scratch.segment(1)).unwrap();
+    let intact = fs::read(scratch.segment_path(1)).unwrap();
     let written = entries(1..=5, 1);
     let (mut rejected, mut truncated) = (0, 0);
     for bit in 0..intact.len() * 8 {
         let mut bytes = intact.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        match read(&bytes) {
+        match decode_segment_entries(&bytes) {
             Ok(found) => {
                 assert!(written.starts_with(&found), "bit {bit}");
                 if bit / 8 < ends[4] {
@@ -113,16 +115,16 @@ fn bit_flips_in_last_segment_never_fabricate_entries() {
 
 #[test]
 fn lost_committed_entries_are_detected() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     let mut end = 0;
     scratch.with_disk(|disk| {
-        disk.persist(&batch(entries(1..=2, 1), Some(hard_state(1, 1, 2))))
+        disk.persist(&wal_write_batch(entries(1..=2, 1), Some(hard_state(1, 1, 2))))
             .unwrap();
         end = SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap();
     });
     // Simulate a disk that kept the commit index but lost the committed entries.
-    let seed = wal::checksum_seed(&fs::read(scratch.segment(1)).unwrap()[..SEGMENT_HEADER_BYTES]);
-    let mut bytes = fs::read(scratch.segment(1)).unwrap();
+    let seed = wal::checksum_seed(&fs::read(scratch.segment_path(1)).unwrap()[..SEGMENT_HEADER_BYTES]);
+    let mut bytes = fs::read(scratch.segment_path(1)).unwrap();
     let mut out = Vec::new();
     let position = RecordPosition {
         seed,
@@ -132,31 +134,31 @@ fn lost_committed_entries_are_detected() {
     };
     wal::write_record(&mut out, &Record::hard_state(&hard_state(1, 1, 3)), &position);
     bytes[end..end + out.len()].copy_from_slice(&out);
-    fs::write(scratch.segment(1), bytes).unwrap();
+    fs::write(scratch.segment_path(1), bytes).unwrap();
     assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })));
 }
 
 #[test]
 fn corruption_in_older_segment_is_reported_with_offset() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
         for index in 1..=90 {
             persist(disk, entries(index..=index, 1));
         }
     });
-    let intact = fs::read(scratch.segment(1)).unwrap();
+    let intact = fs::read(scratch.segment_path(1)).unwrap();
     let used = 4096 - intact.iter().rev().take_while(|byte| **byte == 0).count();
     // The record that seals the segment ends in zero bytes (its term field), so round the used length up.
     let used = used.next_multiple_of(8);
     for offset in 0..used {
         let mut bytes = intact.clone();
         bytes[offset] ^= 1 << (offset % 8);
-        fs::write(scratch.segment(1), bytes).unwrap();
+        fs::write(scratch.segment_path(1), bytes).unwrap();
         match scratch.try_open() {
             Err(DiskError::Corrupt {
                 path, offset: found, ..
             }) => {
-                assert_eq!(path, scratch.segment(1));
+                assert_eq!(path, scratch.segment_path(1));
                 assert!(found <= offset as u64, "damage at {offset}, reported at {found}");
             }
             // The corruption hit the header's version field.
@@ -169,66 +171,66 @@ fn corruption_in_older_segment_is_reported_with_offset() {
     }
     let mut cut = intact.clone();
     cut.truncate(used / 2);
-    fs::write(scratch.segment(1), cut).unwrap();
+    fs::write(scratch.segment_path(1), cut).unwrap();
     assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })));
-    fs::write(scratch.segment(1), intact).unwrap();
-    assert_eq!(scratch.recovered().entries, entries(1..=90, 1));
+    fs::write(scratch.segment_path(1), intact).unwrap();
+    assert_eq!(scratch.recover_state().entries, entries(1..=90, 1));
 }
 
 #[test]
 fn open_fails_on_missing_files() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
         for index in 1..=300 {
             persist(disk, entries(index..=index, 1));
         }
     });
-    assert!(scratch.segments().len() > 3);
+    assert!(scratch.segment_numbers().len() > 3);
     for name in ["log/0000000000000001.wal", "log/0000000000000002.wal", "member"] {
-        let path = scratch.data().join(name);
+        let path = scratch.data_dir().join(name);
         let moved = scratch.0.join("aside");
         fs::rename(&path, &moved).unwrap();
         let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
         assert!(matches!(result, Err(DiskError::Corrupt { .. })), "{name}: {result:?}");
         fs::rename(&moved, &path).unwrap();
     }
-    assert_eq!(scratch.recovered().entries.len(), 300);
-    fs::remove_dir_all(scratch.data().join("log")).unwrap();
+    assert_eq!(scratch.recover_state().entries.len(), 300);
+    fs::remove_dir_all(scratch.data_dir().join("log")).unwrap();
     assert!(matches!(scratch.try_open(), Err(DiskError::Corrupt { .. })));
 }
 
 #[test]
 fn corrupt_spare_segment_is_recreated() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
         persist(disk, entries(1..=1, 1));
-        wait_until("a spare segment", || scratch.segments() == [1, 2]);
+        wait_until("a spare segment", || scratch.segment_numbers() == [1, 2]);
     });
     for corrupted in [
         Vec::new(),
         vec![0; 4096],
-        fs::read(scratch.segment(2)).unwrap()[..100].to_vec(),
+        fs::read(scratch.segment_path(2)).unwrap()[..100].to_vec(),
     ] {
-        fs::write(scratch.segment(2), corrupted).unwrap();
-        assert_eq!(scratch.recovered().entries, entries(1..=1, 1));
+        fs::write(scratch.segment_path(2), corrupted).unwrap();
+        assert_eq!(scratch.recover_state().entries, entries(1..=1, 1));
     }
     scratch.with_disk(|disk| {
         for index in 2..=100 {
             persist(disk, entries(index..=index, 1));
         }
     });
-    assert_eq!(scratch.recovered().entries, entries(1..=100, 1));
+    assert_eq!(scratch.recover_state().entries, entries(1..=100, 1));
 }
 
 #[test]
 fn newer_versions_and_record_kinds_are_rejected() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     let ends = write_five_batches(&scratch);
-    let intact = fs::read(scratch.segment(1)).unwrap();
+    let intact = fs::read(scratch.segment_path(1)).unwrap();
 
     let mut newer = intact.clone();
     newer[8] = 2;
-    fs::write(scratch.segment(1), newer).unwrap();
+    fs::write(scratch.segment_path(1), newer).unwrap();
     let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
     assert!(
         matches!(result, Err(DiskError::Version { found: 2, known: 1, .. })),
@@ -244,19 +246,19 @@ fn newer_versions_and_record_kinds_are_rejected() {
         let head = crc32c::crc32c_append(wal::checksum_seed(&bytes[..SEGMENT_HEADER_BYTES]), &position);
         let crc = crc32c::crc32c_append(head, &bytes[offset + 4..offset + HEADER_BYTES]);
         bytes[offset..offset + 4].copy_from_slice(&crc.to_le_bytes());
-        fs::write(scratch.segment(1), bytes).unwrap();
+        fs::write(scratch.segment_path(1), bytes).unwrap();
         let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
         match result {
             Err(DiskError::Record { path, offset, .. }) => {
-                assert_eq!((path, offset), (scratch.segment(1), ends[3] as u64));
+                assert_eq!((path, offset), (scratch.segment_path(1), ends[3] as u64));
             }
             other => panic!("{other:?}"),
         }
     }
-    fs::write(scratch.segment(1), intact).unwrap();
-    assert_eq!(scratch.recovered().entries.len(), 5);
+    fs::write(scratch.segment_path(1), intact).unwrap();
+    assert_eq!(scratch.recover_state().entries.len(), 5);
 
-    let member = scratch.data().join("member");
+    let member = scratch.data_dir().join("member");
     let text = fs::read_to_string(&member).unwrap();
     fs::write(&member, text.replace("berth-data 1", "berth-data 4")).unwrap();
     assert!(matches!(scratch.try_open(), Err(DiskError::Version { found: 4, .. })));
@@ -266,9 +268,9 @@ fn newer_versions_and_record_kinds_are_rejected() {
 
 #[test]
 fn random_bytes_yield_no_entries() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     drop(scratch.open());
-    let head = fs::read(scratch.segment(1)).unwrap()[..SEGMENT_HEADER_BYTES].to_vec();
+    let head = fs::read(scratch.segment_path(1)).unwrap()[..SEGMENT_HEADER_BYTES].to_vec();
     for seed in 0..2000 {
         let mut random = fastrand::Rng::with_seed(seed);
         let length = random.usize(..5000);
@@ -276,11 +278,11 @@ fn random_bytes_yield_no_entries() {
         if seed % 4 != 0 {
             bytes.splice(..SEGMENT_HEADER_BYTES.min(length), head.iter().copied());
         }
-        let found = read(&bytes);
+        let found = decode_segment_entries(&bytes);
         assert!(found.is_err() || found.unwrap().is_empty(), "seed {seed}");
         if seed % 100 == 1 {
-            fs::write(scratch.segment(1), &bytes).unwrap();
-            let recovered = scratch.recovered();
+            fs::write(scratch.segment_path(1), &bytes).unwrap();
+            let recovered = scratch.recover_state();
             assert!(recovered.entries.is_empty() && recovered.hard_state == HardState::default());
         }
     }
@@ -312,6 +314,6 @@ fn well_formed_records_with_random_contents_do_not_panic() {
         }
         bytes.resize(bytes.len() + 100, random.u8(..));
         // Any result is fine as long as it does not panic.
-        let _ = read(&bytes).map(|found| found.len());
+        let _ = decode_segment_entries(&bytes).map(|found| found.len());
     }
 }

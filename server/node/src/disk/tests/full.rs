@@ -6,12 +6,12 @@ use std::io::Write as _;
 
 /// A tmpfs of the given size, unmounted on drop.
 struct SmallDisk {
-    scratch: Scratch,
+    scratch: TempDataDir,
 }
 
 impl SmallDisk {
     fn new(kib: u64) -> SmallDisk {
-        let scratch = Scratch::new();
+        let scratch = TempDataDir::new();
         let size = std::ffi::CString::new(format!("size={kib}k")).unwrap();
         mount("tmpfs", &scratch.0, "tmpfs", MountFlags::empty(), size.as_c_str())
             .expect("these tests mount a tmpfs, which requires root");
@@ -32,7 +32,7 @@ impl SmallDisk {
         while file.write_all(&[1; 4096]).is_ok() {}
     }
 
-    fn free(&self) {
+    fn remove_filler_file(&self) {
         fs::remove_file(self.filler_file_path()).unwrap();
     }
 }
@@ -50,24 +50,25 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
     let mut disk = scratch.open().disk;
     let free_space = disk.free_space();
     persist(&mut disk, entries(1..=1, 1));
-    wait_until("a spare segment", || scratch.segments() == [1, 2]);
+    wait_until("a spare segment", || scratch.segment_numbers() == [1, 2]);
     assert!(free_space.is_available());
     small.fill_up();
     // The spare segment absorbs writes until the full disk is reported.
     let mut last = 1;
-    while scratch.segments() == [1, 2] && last < 80 {
+    while scratch.segment_numbers() == [1, 2] && last < 80 {
         last += 1;
         persist(&mut disk, entries(last..=last, 1));
     }
     wait_until("disk reported full", || !free_space.is_available());
     // The WAL still has reserve space for TTL renewals.
-    assert!(disk.has_reserve());
-    while disk.has_reserve() {
+    assert!(disk.has_reserved_wal_space());
+    while disk.has_reserved_wal_space() {
         last += 1;
         persist(&mut disk, entries(last..=last, 1));
     }
     // Writes that were already in flight still fit.
-    disk.persist(&batch(Vec::new(), Some(hard_state(1, 3, last)))).unwrap();
+    disk.persist(&wal_write_batch(Vec::new(), Some(hard_state(1, 3, last))))
+        .unwrap();
     drop(disk);
 
     let OpenedDisk {
@@ -77,35 +78,35 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
     assert_eq!(recovered.hard_state, hard_state(1, 3, last));
     let free_space = disk.free_space();
     wait_until("disk reported full after a restart", || !free_space.is_available());
-    small.free();
+    small.remove_filler_file();
     wait_until("free space reported again", || free_space.is_available());
-    assert!(disk.has_reserve());
+    assert!(disk.has_reserved_wal_space());
     for _ in 0..200 {
         last += 1;
         persist(&mut disk, entries(last..=last, 2));
     }
     drop(disk);
-    assert_eq!(scratch.recovered().entries.len() as u64, last);
+    assert_eq!(scratch.recover_state().entries.len() as u64, last);
 }
 
 #[test]
 fn write_waits_for_space_and_resumes() {
     let small = SmallDisk::new(256);
     let mut disk = small.scratch.open().disk;
-    wait_until("a spare segment", || small.scratch.segments() == [1, 2]);
+    wait_until("a spare segment", || small.scratch.segment_numbers() == [1, 2]);
     let free_space = disk.free_space();
     small.fill_up();
     std::thread::scope(|scope| {
         scope.spawn(|| {
             wait_until("disk reported full", || !free_space.is_available());
-            small.free();
+            small.remove_filler_file();
         });
         for index in 1..=300 {
             persist(&mut disk, entries(index..=index, 1));
         }
     });
     drop(disk);
-    assert_eq!(small.scratch.recovered().entries, entries(1..=300, 1));
+    assert_eq!(small.scratch.recover_state().entries, entries(1..=300, 1));
 }
 
 #[test]
@@ -115,14 +116,14 @@ fn write_times_out_on_full_disk_without_corruption() {
         space_timeout: Duration::from_millis(50),
         ..super::small_options()
     };
-    let mut disk = Disk::open_with(&small.scratch.data(), &NewMember::default(), options)
+    let mut disk = Disk::open_with(&small.scratch.data_dir(), &NewMember::default(), options)
         .unwrap()
         .disk;
-    wait_until("a spare segment", || small.scratch.segments() == [1, 2]);
+    wait_until("a spare segment", || small.scratch.segment_numbers() == [1, 2]);
     small.fill_up();
     let mut written = 0;
     let error = loop {
-        match disk.persist(&batch(entries(written + 1..=written + 1, 1), None)) {
+        match disk.persist(&wal_write_batch(entries(written + 1..=written + 1, 1), None)) {
             Ok(()) => written += 1,
             Err(error) => break error,
         }
@@ -131,7 +132,7 @@ fn write_times_out_on_full_disk_without_corruption() {
     assert!(written > 60);
     assert!(matches!(disk.compact(1), Err(DiskError::Stopped)));
     drop(disk);
-    assert_eq!(small.scratch.recovered().entries, entries(1..=written, 1));
+    assert_eq!(small.scratch.recover_state().entries, entries(1..=written, 1));
 }
 
 #[test]
@@ -141,13 +142,13 @@ fn the_reserve_is_left_free() {
         reserve_bytes: 512 << 10,
         ..super::small_options()
     };
-    let opened = Disk::open_with(&small.scratch.data(), &NewMember::default(), options).unwrap();
+    let opened = Disk::open_with(&small.scratch.data_dir(), &NewMember::default(), options).unwrap();
     let free_space = opened.disk.free_space();
-    wait_until("a spare segment", || small.scratch.segments() == [1, 2]);
+    wait_until("a spare segment", || small.scratch.segment_numbers() == [1, 2]);
     assert!(free_space.is_available());
     fs::write(small.filler_file_path(), vec![1; 600 << 10]).unwrap();
     wait_until("disk reported full", || !free_space.is_available());
-    small.free();
+    small.remove_filler_file();
     wait_until("free space reported again", || free_space.is_available());
 }
 
@@ -158,7 +159,7 @@ fn a_snapshot_that_does_not_fit_leaves_nothing_behind() {
     persist(&mut disk, entries(1..=9, 1));
     let result = disk.snapshots().save(&snapshot_meta(5, 1), &store_with_keys(5));
     assert!(matches!(result, Err(DiskError::NoSpace { .. })), "{result:?}");
-    assert!(file_names(&small.scratch.data().join("snapshots")).is_empty());
+    assert!(file_names(&small.scratch.data_dir().join("snapshots")).is_empty());
     drop(disk);
-    assert!(small.scratch.recovered().snapshot.is_none());
+    assert!(small.scratch.recover_state().snapshot.is_none());
 }

@@ -2,9 +2,11 @@
 //! written at that offset.
 
 use super::*;
-use crate::mutate::{Mutator, Naming, Noise, ROUNDS, corpus, rounds};
+use crate::mutate::{FuzzRng, Mutator, PrintInputOnPanic, ROUNDS, corpus, rounds};
 use berth_replica::encode_entry;
-use berth_replica::wal::{self, HEADER_BYTES, Kind, Record, RecordPosition, Replay, SEGMENT_HEADER_BYTES, WalError};
+use berth_replica::wal::{
+    self, HEADER_BYTES, Kind, Record, RecordPosition, ReplayedLog, SEGMENT_HEADER_BYTES, WalError,
+};
 
 /// Number of corrupted data directories to open; each costs several filesystem calls.
 const DIRECTORY_ROUNDS: u64 = 400;
@@ -63,11 +65,11 @@ fn encode_segment(salt: u64, batches: &[Vec<Record>], zeros: usize) -> Vec<u8> {
 }
 
 /// Returns a segment's records and the result of replaying them.
-fn scan(bytes: &[u8]) -> Result<(Vec<RecordContent>, Replay), WalError> {
+fn scan_and_replay_segment(bytes: &[u8]) -> Result<(Vec<RecordContent>, ReplayedLog), WalError> {
     let path = Path::new("segment");
     let seed = wal::check_header(path, 1, bytes)?;
     let scan = wal::scan(path, seed, bytes)?;
-    let mut replay = Replay::default();
+    let mut replay = ReplayedLog::default();
     for found in &scan.records {
         replay.apply(path, found)?;
     }
@@ -90,7 +92,7 @@ fn sample_segments() -> Vec<(Vec<u8>, Vec<RecordContent>)> {
 #[test]
 fn corpus_segments_still_decode() {
     for (name, bytes) in corpus("segment") {
-        let read = scan(&bytes);
+        let read = scan_and_replay_segment(&bytes);
         assert_eq!(read.is_err(), name.starts_with("bad"), "{name}: {read:?}");
         if let Ok((found, _)) = read {
             let known = sample_segments()
@@ -115,8 +117,8 @@ fn mutated_segments_never_fabricate_records() {
     let (mut intact, mut shorter) = (0, 0);
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _report_on_panic = Naming { round, input: &input };
-        let Ok((found, replay)) = scan(&input) else {
+        let _report_on_panic = PrintInputOnPanic { round, input: &input };
+        let Ok((found, replay)) = scan_and_replay_segment(&input) else {
             continue;
         };
         let mut same = known
@@ -156,7 +158,7 @@ fn corrupt_records_with_valid_checksums_are_handled_safely() {
         spans.push((at, record.disk_size()));
         at += record.disk_size();
     }
-    let mut rng = Noise::new("resealed records");
+    let mut rng = FuzzRng::new("resealed records");
     let mut accepted = 0;
     for round in 0..rounds(ROUNDS) {
         let mut input = intact.clone();
@@ -168,7 +170,7 @@ fn corrupt_records_with_valid_checksums_are_handled_safely() {
                     0 => input[spot] = rng.byte(),
                     1 => input[spot] ^= 1 << rng.below(8),
                     _ => {
-                        let number = rng.edge().to_le_bytes();
+                        let number = rng.boundary_value().to_le_bytes();
                         let field = at + 8 + 4 * rng.below(7);
                         input[field..field + 4].copy_from_slice(&number[..4]);
                     }
@@ -176,13 +178,13 @@ fn corrupt_records_with_valid_checksums_are_handled_safely() {
             }
             fix_checksums(&mut input, seed, at, length);
         }
-        let _report_on_panic = Naming { round, input: &input };
-        if let Ok((_, mut replay)) = scan(&input) {
+        let _report_on_panic = PrintInputOnPanic { round, input: &input };
+        if let Ok((_, mut replay)) = scan_and_replay_segment(&input) {
             accepted += 1;
             assert!(replay.entries.windows(2).all(|pair| pair[0].index + 1 == pair[1].index));
             let snapshot = snapshot_meta(rng.next() % 12, rng.next() % 4);
             // The snapshot may or may not match the log; this only checks for panics.
-            drop(replay.suffix_after(Some(&snapshot).filter(|_| rng.once_in(2))));
+            drop(replay.suffix_after(Some(&snapshot).filter(|_| rng.one_in(2))));
         }
     }
     assert!(accepted > rounds(ROUNDS) / 100, "only {accepted} were accepted");
@@ -203,7 +205,7 @@ fn all_files(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Randomly corrupts one file, and returns its path and original content.
-fn corrupt_random_file(rng: &mut Noise, files: &[PathBuf]) -> (PathBuf, Vec<u8>) {
+fn corrupt_random_file(rng: &mut FuzzRng, files: &[PathBuf]) -> (PathBuf, Vec<u8>) {
     let path = rng.pick(files).clone();
     let before = fs::read(&path).unwrap();
     let mut bytes = before.clone();
@@ -229,16 +231,16 @@ fn corrupt_random_file(rng: &mut Noise, files: &[PathBuf]) -> (PathBuf, Vec<u8>)
 
 #[test]
 fn corrupt_directory_is_rejected_or_recovers_a_prefix() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
         for index in 1..=60 {
             persist(disk, entries(index..=index, 1 + index / 30));
         }
     });
-    let expected = scratch.recovered().entries;
-    let files = all_files(&scratch.data());
+    let expected = scratch.recover_state().entries;
+    let files = all_files(&scratch.data_dir());
     assert!(files.len() > 3, "{files:?}");
-    let mut rng = Noise::new("directories");
+    let mut rng = FuzzRng::new("directories");
     let (mut refused, mut opened) = (0, 0);
     for round in 0..rounds(DIRECTORY_ROUNDS).min(10 * DIRECTORY_ROUNDS) {
         let originals: Vec<_> = files
@@ -257,7 +259,7 @@ fn corrupt_directory_is_rejected_or_recovers_a_prefix() {
                 assert!(!error.to_string().is_empty());
             }
         }
-        for path in all_files(&scratch.data()) {
+        for path in all_files(&scratch.data_dir()) {
             fs::remove_file(path).unwrap();
         }
         for (path, bytes) in originals {
@@ -266,5 +268,5 @@ fn corrupt_directory_is_rejected_or_recovers_a_prefix() {
     }
     println!("{refused} refused, {opened} opened");
     assert!(refused > 0 && opened > 0);
-    assert_eq!(scratch.recovered().entries, expected);
+    assert_eq!(scratch.recover_state().entries, expected);
 }

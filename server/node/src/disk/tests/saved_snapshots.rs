@@ -11,21 +11,24 @@ fn received_snapshot(mark: SnapshotMeta, store: Store, entries: Vec<Entry>, stat
     Persist {
         snapshot: Some((mark, Box::new(store))),
         must_sync: false,
-        ..batch(entries, Some(state))
+        ..wal_write_batch(entries, Some(state))
     }
 }
 
 /// Writes 300 entries across many segments, snapshots at 100 and 200, and compacts as far as allowed.
-fn write_log_with_two_snapshots(scratch: &Scratch) {
+fn write_log_with_two_snapshots(scratch: &TempDataDir) {
     scratch.with_disk(|disk| {
         for index in 1..=300 {
-            disk.persist(&batch(entries(index..=index, 1), Some(hard_state(1, 1, index - 1))))
-                .unwrap();
+            disk.persist(&wal_write_batch(
+                entries(index..=index, 1),
+                Some(hard_state(1, 1, index - 1)),
+            ))
+            .unwrap();
             if index == 100 || index == 200 {
                 save(disk, &snapshot_meta(index, 1), &store_with_keys(index));
                 disk.compact(index).unwrap();
             }
-            let first = scratch.segments()[0];
+            let first = scratch.segment_numbers()[0];
             assert!(first == 1 || index >= 200, "with one snapshot the whole log is kept");
         }
         disk.compact(200).unwrap();
@@ -33,8 +36,8 @@ fn write_log_with_two_snapshots(scratch: &Scratch) {
     });
 }
 
-fn corrupt_database(scratch: &Scratch, index: u64) {
-    flip_bit(&scratch.snapshot(index, 1).join("image/db"), 300, 4);
+fn corrupt_database(scratch: &TempDataDir, index: u64) {
+    flip_bit(&scratch.snapshot_path(index, 1).join("image/db"), 300, 4);
 }
 
 fn check_snapshot(recovered: &Recovered, index: u64) {
@@ -45,15 +48,15 @@ fn check_snapshot(recovered: &Recovered, index: u64) {
 
 #[test]
 fn snapshot_is_recovered_with_later_entries() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
-        disk.persist(&batch(entries(1..=10, 1), Some(hard_state(1, 4, 9))))
+        disk.persist(&wal_write_batch(entries(1..=10, 1), Some(hard_state(1, 4, 9))))
             .unwrap();
         save(disk, &snapshot_meta(6, 1), &store_with_keys(6));
         save(disk, &snapshot_meta(6, 1), &store_with_keys(6));
     });
     for _ in 0..3 {
-        let recovered = scratch.recovered();
+        let recovered = scratch.recover_state();
         check_snapshot(&recovered, 6);
         assert_eq!(recovered.entries, entries(7..=10, 1));
         assert_eq!(recovered.hard_state, hard_state(1, 4, 9));
@@ -62,7 +65,7 @@ fn snapshot_is_recovered_with_later_entries() {
 
 #[test]
 fn large_and_empty_snapshots_are_recovered() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     let mut large = store_with_keys(2000);
     // Each value is also stored in the v2 event history, which makes the snapshot too large to be verified by
     // restoring it.
@@ -74,14 +77,17 @@ fn large_and_empty_snapshots_are_recovered() {
         persist(disk, entries(1..=9, 1));
         save(disk, &snapshot_meta(1, 1), &Store::new());
     });
-    assert_eq!(scratch.recovered().snapshot.unwrap().1.digest(), Store::new().digest());
+    assert_eq!(
+        scratch.recover_state().snapshot.unwrap().1.digest(),
+        Store::new().digest()
+    );
     scratch.with_disk(|disk| save(disk, &snapshot_meta(9, 1), &large));
-    assert_eq!(scratch.recovered().snapshot.unwrap().1.digest(), large.digest());
+    assert_eq!(scratch.recover_state().snapshot.unwrap().1.digest(), large.digest());
 }
 
 #[test]
 fn very_large_state_uses_file_format_without_v3() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     let mut large = Store::new();
     // Each value is stored twice: under its key and in the v2 event history.
     for number in 0..33 {
@@ -92,14 +98,14 @@ fn very_large_state_uses_file_format_without_v3() {
         persist(disk, entries(1..=9, 1));
         save(disk, &snapshot_meta(9, 1), &large);
     });
-    assert_eq!(file_names(&scratch.snapshot(9, 1).join("image")), ["chunks"]);
-    let (found, state) = scratch.recovered().snapshot.unwrap();
+    assert_eq!(file_names(&scratch.snapshot_path(9, 1).join("image")), ["chunks"]);
+    let (found, state) = scratch.recover_state().snapshot.unwrap();
     assert_eq!((found, state.digest()), (snapshot_meta(9, 1), large.digest()));
 }
 
 #[test]
 fn newest_two_snapshots_are_kept() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
         persist(disk, entries(1..=9, 1));
         for index in [2, 5, 3, 8] {
@@ -107,25 +113,25 @@ fn newest_two_snapshots_are_kept() {
         }
     });
     let kept = [8, 5].map(|index| format!("{index:016x}-{:016x}", 1));
-    let mut names = file_names(&scratch.data().join("snapshots"));
+    let mut names = file_names(&scratch.data_dir().join("snapshots"));
     names.reverse();
     assert_eq!(names, kept);
 }
 
 #[test]
 fn compaction_keeps_entries_needed_by_older_snapshot() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     write_log_with_two_snapshots(&scratch);
-    let first = scratch.segments()[0];
-    assert!(first > 2, "{:?}", scratch.segments());
-    let recovered = scratch.recovered();
+    let first = scratch.segment_numbers()[0];
+    assert!(first > 2, "{:?}", scratch.segment_numbers());
+    let recovered = scratch.recover_state();
     check_snapshot(&recovered, 200);
     assert_eq!(recovered.entries, entries(201..=300, 1));
     assert_eq!(recovered.hard_state, hard_state(1, 1, 299));
 
     corrupt_database(&scratch, 200);
     for _ in 0..2 {
-        let recovered = scratch.recovered();
+        let recovered = scratch.recover_state();
         check_snapshot(&recovered, 100);
         assert_eq!(recovered.entries, entries(101..=300, 1));
     }
@@ -135,13 +141,13 @@ fn compaction_keeps_entries_needed_by_older_snapshot() {
         disk.compact(300).unwrap();
     });
     corrupt_database(&scratch, 300);
-    check_snapshot(&scratch.recovered(), 100);
-    assert_eq!(scratch.recovered().entries.len(), 200);
+    check_snapshot(&scratch.recover_state(), 100);
+    assert_eq!(scratch.recover_state().entries.len(), 200);
 }
 
 #[test]
 fn compaction_goes_no_further_than_the_replica_allows() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
         for index in 1..=200 {
             persist(disk, entries(index..=index, 1));
@@ -150,54 +156,54 @@ fn compaction_goes_no_further_than_the_replica_allows() {
         save(disk, &snapshot_meta(200, 1), &store_with_keys(200));
         disk.compact(20).unwrap();
     });
-    assert_eq!(scratch.segments()[0], 1);
+    assert_eq!(scratch.segment_numbers()[0], 1);
     scratch.with_disk(|disk| {
         disk.compact(80).unwrap();
-        wait_until("the first segment is gone", || scratch.segments()[0] > 1);
+        wait_until("the first segment is gone", || scratch.segment_numbers()[0] > 1);
     });
-    assert_eq!(scratch.recovered().snapshot.unwrap().0.index, 200);
+    assert_eq!(scratch.recover_state().snapshot.unwrap().0.index, 200);
 }
 
 #[test]
 fn compacted_log_without_valid_snapshot_is_rejected() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     write_log_with_two_snapshots(&scratch);
     corrupt_database(&scratch, 200);
     corrupt_database(&scratch, 100);
     for _ in 0..2 {
         let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
         assert!(matches!(result, Err(DiskError::Corrupt { path, .. })
-            if path == scratch.snapshot(200, 1).join("image")));
+            if path == scratch.snapshot_path(200, 1).join("image")));
     }
-    fs::remove_dir_all(scratch.data().join("snapshots")).unwrap();
+    fs::remove_dir_all(scratch.data_dir().join("snapshots")).unwrap();
     let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
-    assert!(matches!(result, Err(DiskError::Corrupt { path, .. }) if path == scratch.data().join("log")));
+    assert!(matches!(result, Err(DiskError::Corrupt { path, .. }) if path == scratch.data_dir().join("log")));
 }
 
 #[test]
 fn complete_log_recovers_without_snapshot() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
         persist(disk, entries(1..=9, 1));
         save(disk, &snapshot_meta(5, 1), &store_with_keys(5));
     });
-    fs::write(scratch.snapshot(5, 1).join("manifest"), b"").unwrap();
-    let recovered = scratch.recovered();
+    fs::write(scratch.snapshot_path(5, 1).join("manifest"), b"").unwrap();
+    let recovered = scratch.recover_state();
     assert!(recovered.snapshot.is_none());
     assert_eq!(recovered.entries, entries(1..=9, 1));
 }
 
 #[test]
 fn corruption_anywhere_in_snapshot_is_detected() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
         persist(disk, entries(1..=60, 1));
         save(disk, &snapshot_meta(50, 1), &store_with_keys(50));
     });
     drop(scratch.open());
     let throttle = crate::disk::IoThrottle::new(std::sync::Arc::default());
-    let snapshots = crate::disk::Snapshots::open(&scratch.data().join("snapshots"), throttle).unwrap();
-    let snapshot = scratch.snapshot(50, 1);
+    let snapshots = crate::disk::Snapshots::open(&scratch.data_dir().join("snapshots"), throttle).unwrap();
+    let snapshot = scratch.snapshot_path(50, 1);
     let inside = file_names(&snapshot.join("image"));
     let paths = inside.iter().map(|name| snapshot.join("image").join(name));
     let paths = paths.filter(|path| path.is_file());
@@ -231,29 +237,31 @@ fn corruption_anywhere_in_snapshot_is_detected() {
 
 #[test]
 fn leftover_temporary_files_are_removed() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
         persist(disk, entries(1..=9, 1));
         save(disk, &snapshot_meta(5, 1), &store_with_keys(5));
     });
-    let temp_dir = scratch.snapshot(9, 1).with_extension("tmp");
+    let temp_dir = scratch.snapshot_path(9, 1).with_extension("tmp");
     fs::create_dir_all(temp_dir.join("image")).unwrap();
     fs::write(temp_dir.join("image/db"), b"half").unwrap();
-    let generating = scratch.snapshot(5, 1).join("image/snap.00FFFFFFFFFFFFFF.generating");
+    let generating = scratch
+        .snapshot_path(5, 1)
+        .join("image/snap.00FFFFFFFFFFFFFF.generating");
     fs::write(&generating, b"").unwrap();
-    fs::write(scratch.data().join("log/prepare.tmp"), b"half").unwrap();
-    check_snapshot(&scratch.recovered(), 5);
+    fs::write(scratch.data_dir().join("log/prepare.tmp"), b"half").unwrap();
+    check_snapshot(&scratch.recover_state(), 5);
     assert!(!temp_dir.exists() && !generating.exists());
 }
 
 #[test]
 fn snapshot_with_newer_format_is_rejected() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
         persist(disk, entries(1..=9, 1));
         save(disk, &snapshot_meta(5, 1), &store_with_keys(5));
     });
-    let manifest = scratch.snapshot(5, 1).join("manifest");
+    let manifest = scratch.snapshot_path(5, 1).join("manifest");
     let text = fs::read_to_string(&manifest).unwrap();
     fs::write(&manifest, text.replace("berth-snapshot 1", "berth-snapshot 3")).unwrap();
     let result = scratch.try_open().map(|opened| opened.recovered.entries.len());
@@ -262,7 +270,7 @@ fn snapshot_with_newer_format_is_rejected() {
 
 #[test]
 fn received_snapshot_supersedes_earlier_log() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
         persist(disk, entries(1..=8, 1));
         disk.persist(&received_snapshot(
@@ -274,7 +282,7 @@ fn received_snapshot_supersedes_earlier_log() {
         .unwrap();
         persist(disk, entries(101..=103, 3));
     });
-    let recovered = scratch.recovered();
+    let recovered = scratch.recover_state();
     check_snapshot(&recovered, 100);
     assert_eq!(recovered.entries, entries(101..=103, 3));
     assert_eq!(recovered.hard_state, hard_state(3, 2, 100));
@@ -286,7 +294,7 @@ fn received_snapshot_supersedes_earlier_log() {
 
 #[test]
 fn received_snapshot_discards_old_entries_after_its_index() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     scratch.with_disk(|disk| {
         persist(disk, entries(1..=8, 0));
         disk.persist(&received_snapshot(
@@ -297,7 +305,7 @@ fn received_snapshot_discards_old_entries_after_its_index() {
         ))
         .unwrap();
     });
-    let recovered = scratch.recovered();
+    let recovered = scratch.recover_state();
     check_snapshot(&recovered, 5);
     assert_eq!(recovered.entries, entries(6..=6, 1));
 }
@@ -307,9 +315,9 @@ fn snapshot_without_wal_marker_is_used() {
     // Crash between saving the snapshot and writing its WAL marker. The snapshot is ahead of the log in one
     // case and conflicts with it in the other.
     for (last, term) in [(3, 1), (8, 0)] {
-        let scratch = Scratch::new();
+        let scratch = TempDataDir::new();
         scratch.with_disk(|disk| {
-            disk.persist(&batch(entries(1..=last, term), Some(hard_state(term, 2, 1))))
+            disk.persist(&wal_write_batch(entries(1..=last, term), Some(hard_state(term, 2, 1))))
                 .unwrap();
             save(disk, &snapshot_meta(5, 1), &store_with_keys(5));
         });
@@ -323,7 +331,7 @@ fn snapshot_without_wal_marker_is_used() {
         persist(&mut opened.disk, entries(6..=7, 2));
         drop(opened);
         for _ in 0..2 {
-            let recovered = scratch.recovered();
+            let recovered = scratch.recover_state();
             check_snapshot(&recovered, 5);
             assert_eq!(recovered.entries, entries(6..=7, 2));
         }
@@ -332,7 +340,7 @@ fn snapshot_without_wal_marker_is_used() {
 
 #[test]
 fn snapshots_are_saved_while_the_log_is_written() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     let mut disk = scratch.open().disk;
     persist(&mut disk, entries(1..=1, 1));
     let snapshots = disk.snapshots();
@@ -349,43 +357,43 @@ fn snapshots_are_saved_while_the_log_is_written() {
     }
     saver.join().unwrap();
     drop(disk);
-    let recovered = scratch.recovered();
+    let recovered = scratch.recover_state();
     check_snapshot(&recovered, 5);
     assert_eq!(recovered.entries, entries(6..=200, 1));
 }
 
 #[test]
 fn v3_snapshot_uses_file_format_and_falls_back_to_older_snapshot_if_corrupt() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     let with_v3 = SnapshotMeta {
-        level: berth_store::V3_LEVEL,
+        level: berth_store::V3_FEATURE_LEVEL,
         ..snapshot_meta(2_000, 1)
     };
     scratch.with_disk(|disk| {
-        disk.persist(&batch(entries(1..=2_000, 1), Some(hard_state(1, 1, 2_000))))
+        disk.persist(&wal_write_batch(entries(1..=2_000, 1), Some(hard_state(1, 1, 2_000))))
             .unwrap();
         save(disk, &snapshot_meta(100, 1), &store_with_keys(100));
         save(disk, &with_v3, &store_with_keys(2_000));
     });
     let (found, state) = scratch.open().recovered.snapshot.unwrap();
     assert_eq!((found, state.digest()), (with_v3, store_with_keys(2_000).digest()));
-    flip_bit(&scratch.snapshot(2_000, 1).join("image/chunks"), 9_000, 4);
+    flip_bit(&scratch.snapshot_path(2_000, 1).join("image/chunks"), 9_000, 4);
     check_snapshot(&scratch.open().recovered, 100);
 }
 
 /// Runs `check` on snapshots of many sizes, because sled rewrites only about one database in eight when
 /// reading it. Each is installed as if received from the leader, so that recovery cannot fall back to the
 /// log.
-fn with_many_snapshots(check: impl Fn(&Scratch, &std::path::Path, &Store)) {
+fn with_many_snapshots(check: impl Fn(&TempDataDir, &std::path::Path, &Store)) {
     for keys in (20..70).step_by(2) {
-        let (scratch, mut state) = (Scratch::new(), store_with_keys(20 + keys));
+        let (scratch, mut state) = (TempDataDir::new(), store_with_keys(20 + keys));
         for number in 0..keys {
             let put = Put::file(Key::parse(format!("/l{number}")).unwrap(), vec![3; 3000]);
             state.apply(&Kind::Set(put).into()).unwrap();
         }
         let snapshot = received_snapshot(snapshot_meta(9, 1), state.clone(), Vec::new(), hard_state(1, 0, 9));
         scratch.with_disk(|disk| disk.persist(&snapshot).unwrap());
-        check(&scratch, &scratch.snapshot(9, 1).join("image"), &state);
+        check(&scratch, &scratch.snapshot_path(9, 1).join("image"), &state);
     }
 }
 
@@ -399,10 +407,10 @@ fn loading_a_snapshot_changes_none_of_its_files() {
             )
         };
         let before = contents();
-        assert_eq!(scratch.recovered().snapshot.unwrap().1.digest(), state.digest());
+        assert_eq!(scratch.recover_state().snapshot.unwrap().1.digest(), state.digest());
         assert!(contents() == before);
         assert_eq!(
-            file_names(&scratch.data().join("snapshots")).len(),
+            file_names(&scratch.data_dir().join("snapshots")).len(),
             1,
             "the temporary copy was not removed"
         );
@@ -429,16 +437,16 @@ fn snapshot_rewritten_by_older_release_is_last_resort() {
 
 #[test]
 fn rewritten_snapshot_is_used_if_newer_one_is_corrupt() {
-    let scratch = Scratch::new();
+    let scratch = TempDataDir::new();
     write_log_with_two_snapshots(&scratch);
     corrupt_database(&scratch, 200);
     // Simulate the state after a restart: sled's new page table was not in the manifest and has been removed.
-    let database_dir = scratch.snapshot(100, 1).join("image");
+    let database_dir = scratch.snapshot_path(100, 1).join("image");
     let table = file_names(&database_dir)
         .into_iter()
         .find(|name| name.starts_with("snap."));
     std::fs::remove_file(database_dir.join(table.unwrap())).unwrap();
-    let recovered = scratch.recovered();
+    let recovered = scratch.recover_state();
     check_snapshot(&recovered, 100);
     assert_eq!(recovered.entries, entries(101..=300, 1));
 }

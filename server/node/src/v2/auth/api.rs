@@ -4,8 +4,8 @@ use super::documents::{self, Document, InvalidJson};
 use super::require_root;
 use crate::api::auth::{MAX_PASSWORD_BYTES, RequestCredentials};
 use crate::api::error::{KeysError, RouteError, request_error, require_method};
-use crate::api::{App, X_ETCD_CLUSTER_ID};
-use crate::budget::{Account, ConnectionClass, Reservation};
+use crate::api::{AppState, X_ETCD_CLUSTER_ID};
+use crate::budget::{ConnectionClass, ConnectionMemory, Reservation};
 use crate::http::path;
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -32,21 +32,21 @@ const USERS_PATH: &[u8] = b"/v2/auth/users";
 const ROLES_PATH: &[u8] = b"/v2/auth/roles";
 
 /// A status code and optional JSON body.
-struct Reply {
+struct AuthApiResponse {
     status: StatusCode,
     document: Option<Document>,
 }
 
-impl Reply {
-    fn empty() -> Reply {
-        Reply {
+impl AuthApiResponse {
+    fn empty() -> AuthApiResponse {
+        AuthApiResponse {
             status: StatusCode::OK,
             document: None,
         }
     }
 
-    fn with_document(document: Document) -> Reply {
-        Reply {
+    fn with_document(document: Document) -> AuthApiResponse {
+        AuthApiResponse {
             status: StatusCode::OK,
             document: Some(document),
         }
@@ -54,31 +54,31 @@ impl Reply {
 }
 
 /// Whether a path refers to the collection or to one named item.
-enum Target {
+enum ResourceSelector {
     All,
     One(String),
 }
 
 /// Handles `/v2/auth/users` and `/v2/auth/users/{name}`.
-pub(crate) async fn users(State(app): State<Arc<App>>, request: Request) -> Response {
-    serve(&app, request, USERS_PATH, handle_user).await
+pub(crate) async fn serve_users(State(app): State<Arc<AppState>>, request: Request) -> Response {
+    serve_users_or_roles(&app, request, USERS_PATH, handle_user).await
 }
 
 /// Handles `/v2/auth/roles` and `/v2/auth/roles/{name}`.
-pub(crate) async fn roles(State(app): State<Arc<App>>, request: Request) -> Response {
-    serve(&app, request, ROLES_PATH, handle_role).await
+pub(crate) async fn serve_roles(State(app): State<Arc<AppState>>, request: Request) -> Response {
+    serve_users_or_roles(&app, request, ROLES_PATH, handle_role).await
 }
 
 /// Handles `/v2/auth/enable`. GET needs no credentials.
-pub(crate) async fn enable(State(app): State<Arc<App>>, request: Request) -> Response {
+pub(crate) async fn serve_auth_enable(State(app): State<Arc<AppState>>, request: Request) -> Response {
     if let Err(error) = require_method(request.method(), "GET,PUT,DELETE") {
         return error_response(&app, error, false);
     }
     if *request.method() == Method::GET {
-        let enabled = app.handle.published().view.auth().is_enabled();
+        let enabled = app.handle.latest_state().view.auth().is_enabled();
         return build_response(
             &app,
-            Ok(Reply::with_document(Document::enabled(enabled))),
+            Ok(AuthApiResponse::with_document(Document::render_auth_status(enabled))),
             Reservation::Free,
         );
     }
@@ -94,17 +94,17 @@ pub(crate) async fn enable(State(app): State<Arc<App>>, request: Request) -> Res
 }
 
 /// Common handling for users and roles: validates the path and method, then the credentials, then the body.
-async fn serve<F>(app: &App, request: Request, prefix: &[u8], handler: F) -> Response
+async fn serve_users_or_roles<F>(app: &AppState, request: Request, prefix: &[u8], handler: F) -> Response
 where
-    F: AsyncFnOnce(&App, String, Request) -> Result<Reply, RouteError>,
+    F: AsyncFnOnce(&AppState, String, Request) -> Result<AuthApiResponse, RouteError>,
 {
     let target = match parse_target(&request, prefix) {
         Ok(target) => target,
         Err(error) => return error_response(app, error, false),
     };
     let allowed = match target {
-        Target::All => require_method(request.method(), "GET"),
-        Target::One(_) => require_method(request.method(), "GET,PUT,DELETE"),
+        ResourceSelector::All => require_method(request.method(), "GET"),
+        ResourceSelector::One(_) => require_method(request.method(), "GET,PUT,DELETE"),
     };
     if let Err(error) = allowed {
         return error_response(app, error, false);
@@ -113,7 +113,7 @@ where
     if let Err(failure) = require_root(app, credentials).await {
         return error_response(app, RouteError::Failed(failure), false);
     }
-    let Some(account) = request.extensions().get::<Arc<Account>>().cloned() else {
+    let Some(account) = request.extensions().get::<Arc<ConnectionMemory>>().cloned() else {
         return error_response(app, RouteError::NotFound, false);
     };
     // A GET reserves memory for the largest possible response before rendering it. The unused part is
@@ -123,10 +123,10 @@ where
         _ => None,
     };
     let reply = match target {
-        Target::One(name) => handler(app, name, request).await,
-        Target::All if prefix == USERS_PATH => all_users(app.handle.published().view.auth()),
-        Target::All => {
-            let published = app.handle.published();
+        ResourceSelector::One(name) => handler(app, name, request).await,
+        ResourceSelector::All if prefix == USERS_PATH => all_users(app.handle.latest_state().view.auth()),
+        ResourceSelector::All => {
+            let published = app.handle.latest_state();
             let roles: Vec<Role> = published
                 .view
                 .auth()
@@ -134,14 +134,14 @@ where
                 .into_iter()
                 .map(Cow::into_owned)
                 .collect();
-            Ok(Reply::with_document(Document::roles(&roles)))
+            Ok(AuthApiResponse::with_document(Document::render_roles(&roles)))
         }
     };
     let reservation = match (reserved, &reply) {
         (Some(reserved), _) => reserved,
         (
             None,
-            Ok(Reply {
+            Ok(AuthApiResponse {
                 document: Some(document),
                 ..
             }),
@@ -151,7 +151,7 @@ where
     build_response(app, reply, reservation)
 }
 
-fn parse_target(request: &Request, prefix: &[u8]) -> Result<Target, RouteError> {
+fn parse_target(request: &Request, prefix: &[u8]) -> Result<ResourceSelector, RouteError> {
     let path::ParsedPath::Clean(path) = path::parse(request.uri().path()) else {
         return Err(RouteError::NotFound);
     };
@@ -159,38 +159,41 @@ fn parse_target(request: &Request, prefix: &[u8]) -> Result<Target, RouteError> 
     let rest = rest.strip_prefix(b"/").unwrap_or(rest);
     let name = rest.strip_suffix(b"/").unwrap_or(rest);
     if name.is_empty() {
-        return Ok(Target::All);
+        return Ok(ResourceSelector::All);
     }
     if name.contains(&b'/') {
         return Err(RouteError::InvalidAuthRequest("Invalid path"));
     }
-    Ok(Target::One(String::from_utf8_lossy(name).into_owned()))
+    Ok(ResourceSelector::One(String::from_utf8_lossy(name).into_owned()))
 }
 
 /// Lists all users, omitting roles that do not exist.
-fn all_users(auth: &Auth) -> Result<Reply, RouteError> {
+fn all_users(auth: &Auth) -> Result<AuthApiResponse, RouteError> {
     let with_roles = auth.effective_users().map(|user| {
         let names = distinct_roles(&user);
         let roles = names.filter_map(|role| auth.role(role)).map(Cow::into_owned);
         let roles: Vec<Role> = roles.collect();
         (user.name, roles)
     });
-    Document::users(with_roles, MAX_USER_LIST_BYTES)
-        .map(Reply::with_document)
+    Document::render_users(with_roles, MAX_USER_LIST_BYTES)
+        .map(AuthApiResponse::with_document)
         .ok_or(RouteError::InvalidAuthRequest(
             "auth: the list of users with their roles exceeds 16 MiB: list the users through v3",
         ))
 }
 
-async fn handle_user(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
+async fn handle_user(app: &AppState, name: String, request: Request) -> Result<AuthApiResponse, RouteError> {
     match *request.method() {
         Method::GET => {
-            let published = app.handle.published();
+            let published = app.handle.latest_state();
             let auth = published.view.auth();
             let Some(user) = auth.effective_user(&name) else {
                 return Err(not_found_error(&format!("auth: User {name} does not exist.")));
             };
-            Ok(Reply::with_document(Document::user(&name, &roles_of(auth, &user)?)))
+            Ok(AuthApiResponse::with_document(Document::render_user(
+                &name,
+                &resolve_user_roles(auth, &user)?,
+            )))
         }
         Method::PUT => put_user(app, name, request).await,
         _ => apply_change(app, AuthChange::DeleteUser { name }).await,
@@ -203,7 +206,7 @@ fn distinct_roles(user: &User) -> impl Iterator<Item = &String> {
     user.roles.iter().flatten().filter(move |name| seen.insert(*name))
 }
 
-fn roles_of(auth: &Auth, user: &User) -> Result<Vec<Role>, RouteError> {
+fn resolve_user_roles(auth: &Auth, user: &User) -> Result<Vec<Role>, RouteError> {
     distinct_roles(user)
         .map(|name| {
             let role = auth.role(name).map(Cow::into_owned);
@@ -212,7 +215,7 @@ fn roles_of(auth: &Auth, user: &User) -> Result<Vec<Role>, RouteError> {
         .collect()
 }
 
-async fn put_user(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
+async fn put_user(app: &AppState, name: String, request: Request) -> Result<AuthApiResponse, RouteError> {
     let requested = documents::parse_user_request(&read_body(request).await?)?;
     if requested.user != name {
         return Err(RouteError::InvalidAuthRequest(
@@ -258,12 +261,12 @@ async fn put_user(app: &App, name: String, request: Request) -> Result<Reply, Ro
     apply_change(app, change).await
 }
 
-async fn handle_role(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
+async fn handle_role(app: &AppState, name: String, request: Request) -> Result<AuthApiResponse, RouteError> {
     match *request.method() {
         Method::GET => {
-            let published = app.handle.published();
+            let published = app.handle.latest_state();
             match published.view.auth().role(&name) {
-                Some(role) => Ok(Reply::with_document(Document::role(&role))),
+                Some(role) => Ok(AuthApiResponse::with_document(Document::render_role(&role))),
                 None => Err(not_found_error(&format!("auth: Role {name} does not exist."))),
             }
         }
@@ -272,7 +275,7 @@ async fn handle_role(app: &App, name: String, request: Request) -> Result<Reply,
     }
 }
 
-async fn put_role(app: &App, name: String, request: Request) -> Result<Reply, RouteError> {
+async fn put_role(app: &AppState, name: String, request: Request) -> Result<AuthApiResponse, RouteError> {
     let requested = documents::parse_role_request(&read_body(request).await?)?;
     if requested.role != name {
         return Err(RouteError::InvalidAuthRequest(
@@ -298,7 +301,7 @@ async fn put_role(app: &App, name: String, request: Request) -> Result<Reply, Ro
 }
 
 /// Proposes an auth change through Raft and builds the response.
-async fn apply_change(app: &App, change: AuthChange) -> Result<Reply, RouteError> {
+async fn apply_change(app: &AppState, change: AuthChange) -> Result<AuthApiResponse, RouteError> {
     let failed = |failure: KeysError| RouteError::Failed(failure);
     // One change at a time, because the result of even a small change holds a copy of the whole role.
     let permit = app.costly_txns.take(1).await;
@@ -312,15 +315,15 @@ async fn apply_change(app: &App, change: AuthChange) -> Result<Reply, RouteError
         if created { StatusCode::CREATED } else { StatusCode::OK }
     };
     Ok(match applied.auth {
-        Some(AuthOutcome::User { user, created: new }) => Reply {
+        Some(AuthOutcome::User { user, created: new }) => AuthApiResponse {
             status: created(new),
-            document: Some(Document::changed_user(&user)),
+            document: Some(Document::render_changed_user(&user)),
         },
-        Some(AuthOutcome::Role { role, created: new }) => Reply {
+        Some(AuthOutcome::Role { role, created: new }) => AuthApiResponse {
             status: created(new),
-            document: Some(Document::role(&role)),
+            document: Some(Document::render_role(&role)),
         },
-        Some(AuthOutcome::Done) | None => Reply::empty(),
+        Some(AuthOutcome::Done) | None => AuthApiResponse::empty(),
     })
 }
 
@@ -344,13 +347,13 @@ fn not_found_error(text: &str) -> RouteError {
     RouteError::Failed(request_error(code::AUTH_NOT_FOUND, text).into())
 }
 
-fn build_response(app: &App, reply: Result<Reply, RouteError>, reservation: Reservation) -> Response {
+fn build_response(app: &AppState, reply: Result<AuthApiResponse, RouteError>, reservation: Reservation) -> Response {
     let reply = match reply {
         Ok(reply) => reply,
         Err(error) => return error_response(app, error, true),
     };
     let document = reply.document.map(Document::into_bytes).unwrap_or_default();
-    let mut response = Response::new(Body::from(reservation.attach(document)));
+    let mut response = Response::new(Body::from(reservation.attach_to_buffer(document)));
     *response.status_mut() = reply.status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -359,7 +362,7 @@ fn build_response(app: &App, reply: Result<Reply, RouteError>, reservation: Rese
 }
 
 /// Builds an error response. It includes the cluster ID if the request passed authentication.
-fn error_response(app: &App, error: RouteError, with_cluster_id: bool) -> Response {
+fn error_response(app: &AppState, error: RouteError, with_cluster_id: bool) -> Response {
     let mut response = axum::response::IntoResponse::into_response(error);
     if with_cluster_id {
         response.headers_mut().insert(X_ETCD_CLUSTER_ID, app.cluster_id.clone());

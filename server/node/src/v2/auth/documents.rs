@@ -28,7 +28,7 @@ pub(super) struct RoleRequest {
 pub(super) struct InvalidJson;
 
 pub(super) fn parse_user_request(body: &[u8]) -> Result<UserRequest, InvalidJson> {
-    let fields = first_document(body)?;
+    let fields = parse_first_json_object(body)?;
     Ok(UserRequest {
         user: string_field(&fields, "user")?,
         password: string_field(&fields, "password")?,
@@ -39,7 +39,7 @@ pub(super) fn parse_user_request(body: &[u8]) -> Result<UserRequest, InvalidJson
 }
 
 pub(super) fn parse_role_request(body: &[u8]) -> Result<RoleRequest, InvalidJson> {
-    let fields = first_document(body)?;
+    let fields = parse_first_json_object(body)?;
     Ok(RoleRequest {
         role: string_field(&fields, "role")?,
         permissions: permissions_field(&fields, "permissions")?.unwrap_or_default(),
@@ -50,7 +50,7 @@ pub(super) fn parse_role_request(body: &[u8]) -> Result<RoleRequest, InvalidJson
 
 /// Parses the first JSON value, ignoring trailing data; `null` yields no fields. serde limits the nesting
 /// depth, and the body limit the size.
-fn first_document(body: &[u8]) -> Result<Map<String, Value>, InvalidJson> {
+fn parse_first_json_object(body: &[u8]) -> Result<Map<String, Value>, InvalidJson> {
     let mut documents = Deserializer::from_slice(body).into_iter::<Value>();
     match documents.next() {
         Some(Ok(Value::Object(fields))) => Ok(fields),
@@ -60,21 +60,21 @@ fn first_document(body: &[u8]) -> Result<Map<String, Value>, InvalidJson> {
 }
 
 /// Looks up a field case-insensitively, preferring an exact match. `null` counts as absent.
-fn field<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
+fn get_field_ignoring_case<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     let same = || fields.iter().find(|(given, _)| given.eq_ignore_ascii_case(name));
     let value = fields.get(name).or_else(|| same().map(|(_, value)| value));
     value.filter(|value| !value.is_null())
 }
 
 fn string_field(fields: &Map<String, Value>, name: &str) -> Result<String, InvalidJson> {
-    match field(fields, name) {
+    match get_field_ignoring_case(fields, name) {
         None => Ok(String::new()),
         Some(value) => value.as_str().map(str::to_owned).ok_or(InvalidJson),
     }
 }
 
 fn string_list_field(fields: &Map<String, Value>, name: &str) -> Result<Option<Vec<String>>, InvalidJson> {
-    let Some(value) = field(fields, name) else {
+    let Some(value) = get_field_ignoring_case(fields, name) else {
         return Ok(None);
     };
     let texts = value.as_array().ok_or(InvalidJson)?.iter().map(|each| {
@@ -85,11 +85,11 @@ fn string_list_field(fields: &Map<String, Value>, name: &str) -> Result<Option<V
 }
 
 fn permissions_field(fields: &Map<String, Value>, name: &str) -> Result<Option<Permissions>, InvalidJson> {
-    let Some(value) = field(fields, name) else {
+    let Some(value) = get_field_ignoring_case(fields, name) else {
         return Ok(None);
     };
     let kinds = value.as_object().ok_or(InvalidJson)?;
-    let Some(value) = field(kinds, "kv") else {
+    let Some(value) = get_field_ignoring_case(kinds, "kv") else {
         return Ok(Some(Permissions::default()));
     };
     let lists = value.as_object().ok_or(InvalidJson)?;
@@ -104,7 +104,7 @@ pub(super) struct Document(Vec<u8>);
 
 impl Document {
     /// The response to a user change, listing roles by name only.
-    pub(super) fn changed_user(user: &User) -> Document {
+    pub(super) fn render_changed_user(user: &User) -> Document {
         let mut out = b"{\"user\":".to_vec();
         json::write_string(&mut out, user.name.as_bytes());
         out.extend_from_slice(b",\"roles\":");
@@ -113,14 +113,14 @@ impl Document {
     }
 
     /// A user with full role details.
-    pub(super) fn user(name: &str, roles: &[Role]) -> Document {
+    pub(super) fn render_user(name: &str, roles: &[Role]) -> Document {
         let mut out = Vec::new();
         write_user(&mut out, name, roles);
         Document::finish(out)
     }
 
     /// All users with full role details.
-    pub(super) fn users(users: impl Iterator<Item = (String, Vec<Role>)>, max_bytes: usize) -> Option<Document> {
+    pub(super) fn render_users(users: impl Iterator<Item = (String, Vec<Role>)>, max_bytes: usize) -> Option<Document> {
         let (mut out, mut separator) = (b"{\"users\":".to_vec(), b'[');
         for (name, roles) in users {
             out.push(std::mem::replace(&mut separator, b','));
@@ -137,19 +137,19 @@ impl Document {
         self.0.len()
     }
 
-    pub(super) fn role(role: &Role) -> Document {
+    pub(super) fn render_role(role: &Role) -> Document {
         let mut out = Vec::new();
         write_role(&mut out, role);
         Document::finish(out)
     }
 
-    pub(super) fn roles(roles: &[Role]) -> Document {
+    pub(super) fn render_roles(roles: &[Role]) -> Document {
         let mut out = b"{\"roles\":".to_vec();
-        write_all(&mut out, roles, write_role);
+        write_array_or_null(&mut out, roles, write_role);
         Document::close_object(out)
     }
 
-    pub(super) fn enabled(enabled: bool) -> Document {
+    pub(super) fn render_auth_status(enabled: bool) -> Document {
         Document(format!("{{\"enabled\":{enabled}}}\n").into_bytes())
     }
 
@@ -173,7 +173,7 @@ fn write_user(out: &mut Vec<u8>, name: &str, roles: &[Role]) {
     json::write_string(out, name.as_bytes());
     if !roles.is_empty() {
         out.extend_from_slice(b",\"roles\":");
-        write_all(out, roles, write_role);
+        write_array_or_null(out, roles, write_role);
     }
     out.push(b'}');
 }
@@ -192,13 +192,13 @@ fn write_role(out: &mut Vec<u8>, role: &Role) {
 fn write_list(out: &mut Vec<u8>, list: Option<&[String]>) {
     match list {
         Some([]) => out.extend_from_slice(b"[]"),
-        Some(list) => write_all(out, list, |out, text| json::write_string(out, text.as_bytes())),
+        Some(list) => write_array_or_null(out, list, |out, text| json::write_string(out, text.as_bytes())),
         None => out.extend_from_slice(b"null"),
     }
 }
 
 /// Writes an array, or `null` if it is empty.
-fn write_all<T>(out: &mut Vec<u8>, list: &[T], write: impl Fn(&mut Vec<u8>, &T)) {
+fn write_array_or_null<T>(out: &mut Vec<u8>, list: &[T], write: impl Fn(&mut Vec<u8>, &T)) {
     if list.is_empty() {
         out.extend_from_slice(b"null");
         return;

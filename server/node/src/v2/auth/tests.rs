@@ -1,8 +1,8 @@
 //! Example-based and fuzz tests for auth JSON and credentials.
 
 use super::documents::{Document, RoleRequest, UserRequest, parse_role_request, parse_user_request};
-use crate::api::auth::basic::{BasicAuth, read};
-use crate::mutate::{Mutator, Naming, ROUNDS, rounds};
+use crate::api::auth::basic::{BasicAuth, parse_basic_auth};
+use crate::mutate::{Mutator, PrintInputOnPanic, ROUNDS, rounds};
 use berth_store::{Permissions, Role, User};
 use http::{HeaderMap, HeaderValue, header};
 
@@ -71,7 +71,7 @@ fn json_encoding_matches_go() {
         (Some(&["x", "y"][..]), r#"["x","y"]"#),
     ] {
         let expected = format!("{{\"user\":\"\\u003ca\\u003e\",\"roles\":{json}}}\n");
-        assert_eq!(text(Document::changed_user(&user(roles))), expected);
+        assert_eq!(text(Document::render_changed_user(&user(roles))), expected);
     }
     let role = Role {
         name: "r".to_owned(),
@@ -81,15 +81,15 @@ fn json_encoding_matches_go() {
         },
     };
     let json = r#"{"role":"r","permissions":{"kv":{"read":["/x/*"],"write":null}}}"#;
-    assert_eq!(text(Document::role(&role)), format!("{json}\n"));
-    assert_eq!(text(Document::user("u", &[])), "{\"user\":\"u\"}\n");
+    assert_eq!(text(Document::render_role(&role)), format!("{json}\n"));
+    assert_eq!(text(Document::render_user("u", &[])), "{\"user\":\"u\"}\n");
     assert_eq!(
-        text(Document::users(std::iter::empty(), 0).unwrap()),
+        text(Document::render_users(std::iter::empty(), 0).unwrap()),
         "{\"users\":null}\n"
     );
     let users = [("u".to_owned(), vec![role])];
     assert_eq!(
-        text(Document::users(users.into_iter(), usize::MAX).unwrap()),
+        text(Document::render_users(users.into_iter(), usize::MAX).unwrap()),
         format!("{{\"users\":[{{\"user\":\"u\",\"roles\":[{json}]}}]}}\n")
     );
 }
@@ -116,13 +116,13 @@ fn mutated_json_and_credentials_do_not_panic() {
     let (mut users, mut roles, mut pairs) = (0_u64, 0_u64, 0_u64);
     for round in 0..rounds(ROUNDS) {
         let input = inputs.next();
-        let _report_on_panic = Naming { round, input: &input };
+        let _report_on_panic = PrintInputOnPanic { round, input: &input };
         users += u64::from(parse_user_request(&input).is_ok());
         roles += u64::from(parse_role_request(&input).is_ok());
         if let Ok(value) = HeaderValue::from_bytes(&input) {
             let mut headers = HeaderMap::new();
             headers.insert(header::AUTHORIZATION, value);
-            pairs += u64::from(matches!(read(&headers), BasicAuth::Pair { .. }));
+            pairs += u64::from(matches!(parse_basic_auth(&headers), BasicAuth::Pair { .. }));
         }
     }
     assert!(

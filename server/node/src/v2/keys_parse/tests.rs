@@ -23,7 +23,7 @@ fn parse_line(line: &str) -> String {
     }
 }
 
-const ACTIONS: &[(&str, &str, &str)] = &[
+const VALID_REQUESTS: &[(&str, &str, &str)] = &[
     ("GET /a", "Get {", "recursive: false, quorum: false"),
     (
         "GET /a/?recursive=true&sorted=1",
@@ -109,7 +109,7 @@ const ACTIONS: &[(&str, &str, &str)] = &[
 
 #[test]
 fn valid_requests_parse_to_operations() {
-    for (line, start, parts) in ACTIONS {
+    for (line, start, parts) in VALID_REQUESTS {
         let parsed = parse_line(line);
         assert!(parsed.starts_with(start) && parsed.contains(parts), "{line}: {parsed}");
     }

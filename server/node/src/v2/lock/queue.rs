@@ -16,7 +16,7 @@ const LOCKS_PREFIX: &[u8] = b"/_etcd/mod/lock/";
 const NO_VALUE: &[u8] = b"-";
 
 /// Number of digits in an in-order key name.
-const NAME_DIGITS: usize = 20;
+const IN_ORDER_KEY_DIGITS: usize = 20;
 
 /// The queue of one lock.
 pub(crate) struct Queue<'a> {
@@ -81,13 +81,13 @@ struct EntryGuard {
 
 impl EntryGuard {
     /// Disarms the guard, so that the entry remains until it expires.
-    fn keep(mut self) {
+    fn disarm(mut self) {
         self.key = None;
     }
 
-    async fn leave(mut self) {
+    async fn leave_queue(mut self) {
         if let Some(key) = self.key.take() {
-            remove(&self.handle, key).await;
+            remove_queue_entry(&self.handle, key).await;
         }
     }
 }
@@ -99,20 +99,20 @@ impl Drop for EntryGuard {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let handle = self.handle.clone();
-            runtime.spawn(async move { remove(&handle, key).await });
+            runtime.spawn(async move { remove_queue_entry(&handle, key).await });
         }
     }
 }
 
 /// Deletes a queue entry. On failure it expires by TTL.
-async fn remove(handle: &Handle, key: Key) {
-    let removed = handle.propose(delete(key)).await;
+async fn remove_queue_entry(handle: &Handle, key: Key) {
+    let removed = handle.propose(delete_command(key)).await;
     if !matches!(&removed, Ok(reply) if reply.outcome.is_ok()) {
         tracing::debug!(?removed, "cannot remove a lock queue entry; it will expire by TTL");
     }
 }
 
-fn delete(key: Key) -> Kind {
+fn delete_command(key: Key) -> Kind {
     Kind::Delete {
         key,
         dir: false,
@@ -136,14 +136,14 @@ impl<'a> Queue<'a> {
     /// The current holder, if any. Fails if the lock was never acquired.
     pub(crate) async fn holder(&self) -> Result<Option<QueueEntry>, KeysError> {
         self.handle.quorum_read().await??;
-        let entries = self.entries(&self.handle.published().view)?;
+        let entries = self.entries(&self.handle.latest_state().view)?;
         Ok(entries.into_iter().next())
     }
 
     /// Finds the queue entry of the holder or a waiter.
     pub(crate) async fn find(&self, selector: EntrySelector) -> Result<QueueEntry, KeysError> {
         self.handle.quorum_read().await??;
-        let view = &self.handle.published().view;
+        let view = &self.handle.latest_state().view;
         let entries = self.entries(view)?;
         let (found, cause) = match selector {
             EntrySelector::Index(text) => {
@@ -172,7 +172,7 @@ impl<'a> Queue<'a> {
 
     /// Removes a queue entry.
     pub(crate) async fn release(&self, entry: QueueEntry) -> Result<(), KeysError> {
-        self.handle.propose(delete(entry.key)).await?.outcome?;
+        self.handle.propose(delete_command(entry.key)).await?.outcome?;
         Ok(())
     }
 
@@ -192,11 +192,11 @@ impl<'a> Queue<'a> {
                 Ok(WaitOutcome::Acquired) => match self.renew(&entry, request.ttl).await {
                     Ok(()) => {
                         if let Some(guard) = guard {
-                            guard.keep();
+                            guard.disarm();
                         }
                         return Ok(entry.index);
                     }
-                    Err(failure) if is_missing(&failure) => WaitOutcome::Gone,
+                    Err(failure) if is_key_not_found(&failure) => WaitOutcome::Gone,
                     Err(failure) => return Err(failure.into()),
                 },
                 Ok(outcome) => outcome,
@@ -205,12 +205,12 @@ impl<'a> Queue<'a> {
             match (outcome, guard) {
                 (WaitOutcome::Gone, None) => {}
                 (WaitOutcome::Gone, Some(_)) => {
-                    let index = self.handle.published().view.index();
+                    let index = self.handle.latest_state().view.index();
                     return Err(StoreError::new(code::KEY_NOT_FOUND, &entry.key, index).into());
                 }
                 (WaitOutcome::Acquired | WaitOutcome::TimedOut, guard) => {
                     if let Some(guard) = guard {
-                        guard.leave().await;
+                        guard.leave_queue().await;
                     }
                     return Err(LockError::TimedOut);
                 }
@@ -225,7 +225,7 @@ impl<'a> Queue<'a> {
         }
         match self.find(EntrySelector::Value(value.clone())).await {
             Ok(entry) => Ok(Some(entry)),
-            Err(failure) if is_missing(&failure) => Ok(None),
+            Err(failure) if is_key_not_found(&failure) => Ok(None),
             Err(failure) => Err(failure),
         }
     }
@@ -240,7 +240,7 @@ impl<'a> Queue<'a> {
         };
         let put = Put::file(self.directory.clone(), value.clone()).with_ttl(waiter_ttl(request.ttl));
         let handle = self.handle.clone();
-        let created = self.handle.shared.budget.detach(value.len(), async move {
+        let created = self.handle.shared.budget.run_detached(value.len(), async move {
             let reply = handle.propose(Kind::CreateInOrder(put)).await?;
             let applied = reply.outcome?;
             let key = applied.event().map(|event| event.node.key.clone());
@@ -262,7 +262,7 @@ impl<'a> Queue<'a> {
     async fn wait(&self, entry: &QueueEntry, ttl: u64, deadline: Option<Instant>) -> Result<WaitOutcome, KeysError> {
         let mut renewal = Instant::now() + renewal_interval(ttl);
         loop {
-            let published = self.handle.published();
+            let published = self.handle.latest_state();
             let entries = match self.entries(&published.view) {
                 Ok(entries) => entries,
                 Err(error) if error.code == code::KEY_NOT_FOUND => return Ok(WaitOutcome::Gone),
@@ -294,7 +294,7 @@ impl<'a> Queue<'a> {
                 }
                 renewal = Instant::now() + renewal_interval(ttl);
                 match self.renew(entry, ttl).await {
-                    Err(failure) if is_missing(&failure) => return Ok(WaitOutcome::Gone),
+                    Err(failure) if is_key_not_found(&failure) => return Ok(WaitOutcome::Gone),
                     // Ignore other errors: there are three renewal attempts per TTL.
                     Ok(()) | Err(_) => {}
                 }
@@ -344,7 +344,7 @@ impl<'a> Queue<'a> {
 /// Parses the index from an in-order key's name.
 fn parse_entry_index(key: &Key) -> Option<u64> {
     let name = str::from_utf8(key.name()).ok()?;
-    (name.len() == NAME_DIGITS).then(|| name.parse().ok())?
+    (name.len() == IN_ORDER_KEY_DIGITS).then(|| name.parse().ok())?
 }
 
 /// The TTL of an entry while it waits for the lock.
@@ -358,7 +358,7 @@ fn renewal_interval(ttl: u64) -> Duration {
     Duration::from_secs(ttl.min(3 * 3_600)) / 3
 }
 
-fn is_missing(failure: &KeysError) -> bool {
+fn is_key_not_found(failure: &KeysError) -> bool {
     match failure {
         KeysError::Store(error) | KeysError::Reply(ReplyError::Store(error)) => error.code == code::KEY_NOT_FOUND,
         KeysError::Reply(_)

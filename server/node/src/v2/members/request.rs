@@ -1,7 +1,7 @@
 //! Request body parsing for the members API, with etcd's error messages.
 
 use crate::api::error::RouteError;
-use crate::api::member_urls::checked_urls;
+use crate::api::member_urls::validate_and_sort_urls;
 use crate::v2::members::syntax;
 use axum::extract::Request;
 use http::{HeaderMap, header};
@@ -13,15 +13,15 @@ const MAX_BODY_BYTES: usize = 64 << 10;
 /// Timeout for reading the request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
-const JSON: &str = "application/json";
+const JSON_CONTENT_TYPE: &str = "application/json";
 
 /// Parses the sorted peer URLs from an add or update request.
-pub(super) async fn peer_urls(request: Request) -> Result<Vec<String>, RouteError> {
+pub(super) async fn read_peer_urls(request: Request) -> Result<Vec<String>, RouteError> {
     parse_urls(&read_json_body(request).await?).map_err(RouteError::InvalidBody)
 }
 
 /// Parses the target ID of a leadership transfer; `None` means any other member.
-pub(super) async fn next_leader(request: Request) -> Result<Option<String>, RouteError> {
+pub(super) async fn read_new_leader_id(request: Request) -> Result<Option<String>, RouteError> {
     parse_leader(&read_json_body(request).await?).map_err(RouteError::InvalidBody)
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn require_json(headers: &HeaderMap) -> Result<(), RouteError> {
         .map(|kind| String::from_utf8_lossy(kind.as_bytes()).into_owned())
         .unwrap_or_default();
     // Compare only the media type, ignoring any parameters.
-    if kind.split(';').next().map(str::trim) != Some(JSON) {
+    if kind.split(';').next().map(str::trim) != Some(JSON_CONTENT_TYPE) {
         return Err(RouteError::ContentType(kind));
     }
     Ok(())
@@ -51,12 +51,12 @@ pub(crate) fn require_json(headers: &HeaderMap) -> Result<(), RouteError> {
 
 /// Parses the JSON body. Invalid UTF-8 is replaced, as in Go.
 fn parse_json(document: &[u8]) -> Result<Value, String> {
-    syntax::check(document)?;
+    syntax::check_json_syntax(document)?;
     serde_json::from_str(&String::from_utf8_lossy(document)).map_err(|error| error.to_string())
 }
 
 /// Looks up a field case-insensitively, preferring an exact match.
-fn field<'a>(document: &'a Value, name: &str) -> Option<&'a Value> {
+fn get_field_ignoring_case<'a>(document: &'a Value, name: &str) -> Option<&'a Value> {
     let fields = document.as_object()?;
     let like = || fields.iter().find(|(found, _)| found.eq_ignore_ascii_case(name));
     fields.get(name).or_else(|| like().map(|(_, value)| value))
@@ -75,7 +75,7 @@ fn json_type_name(value: &Value) -> &'static str {
 
 fn parse_leader(document: &[u8]) -> Result<Option<String>, String> {
     let document = parse_json(document)?;
-    match field(&document, "id") {
+    match get_field_ignoring_case(&document, "id") {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(id)) if id.is_empty() => Ok(None),
         Some(Value::String(id)) => Ok(Some(id.clone())),
@@ -97,7 +97,7 @@ fn parse_urls(document: &[u8]) -> Result<Vec<String>, String> {
         let found = json_type_name(value);
         format!("json: cannot unmarshal {found} into Go struct field .peerURLs of type {wanted}")
     };
-    let list = match field(&document, "peerURLs") {
+    let list = match get_field_ignoring_case(&document, "peerURLs") {
         None | Some(Value::Null) => &[],
         Some(Value::Array(list)) => list.as_slice(),
         Some(other @ (Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_))) => {
@@ -114,13 +114,13 @@ fn parse_urls(document: &[u8]) -> Result<Vec<String>, String> {
             }
         }
     }
-    checked_urls(texts)
+    validate_and_sort_urls(texts)
 }
 
 #[cfg(test)]
 mod tests {
     use super::{parse_leader, parse_urls};
-    use crate::mutate::{Mutator, Naming, ROUNDS, rounds};
+    use crate::mutate::{Mutator, PrintInputOnPanic, ROUNDS, rounds};
 
     #[test]
     fn urls_are_trimmed_validated_and_sorted() {
@@ -181,7 +181,7 @@ mod tests {
         assert!(leader("").is_err());
     }
 
-    const DICTIONARY: &[&[u8]] = &[
+    const FUZZ_DICTIONARY: &[&[u8]] = &[
         b"\"peerURLs\":",
         b"\"id\":",
         b"[",
@@ -201,14 +201,14 @@ mod tests {
 
     #[test]
     fn scanner_agrees_with_serde_and_parser_never_panics() {
-        let mut inputs = Mutator::new("members", Vec::new(), DICTIONARY, 4 << 10);
+        let mut inputs = Mutator::new("members", Vec::new(), FUZZ_DICTIONARY, 4 << 10);
         let mut read = 0;
         for round in 0..rounds(ROUNDS) {
             let input = inputs.next();
-            let _report_on_panic = Naming { round, input: &input };
+            let _report_on_panic = PrintInputOnPanic { round, input: &input };
             let text = String::from_utf8_lossy(&input);
             let parsed = serde_json::from_str::<serde_json::Value>(&text);
-            match super::syntax::check(&input) {
+            match super::syntax::check_json_syntax(&input) {
                 Ok(()) => {
                     // Go's scanner accepts deep nesting, huge numbers and lone surrogates, which serde rejects.
                     let excused = text.contains(['e', 'E', '[', '{']) || text.contains("\\u");

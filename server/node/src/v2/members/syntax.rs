@@ -41,7 +41,7 @@ struct Scanner {
 }
 
 /// Checks that the input is a single JSON value, returning Go's error message if not.
-pub(super) fn check(text: &[u8]) -> Result<(), String> {
+pub(super) fn check_json_syntax(text: &[u8]) -> Result<(), String> {
     let mut scanner = Scanner {
         step: ScanState::Value,
         stack: Vec::new(),
@@ -239,7 +239,7 @@ impl Scanner {
 
 #[cfg(test)]
 mod tests {
-    use super::check;
+    use super::check_json_syntax;
 
     #[test]
     fn error_messages_match_go() {
@@ -274,7 +274,7 @@ mod tests {
             ),
             ("1e", "invalid character ' ' in exponent of numeric literal"),
         ] {
-            assert_eq!(check(text.as_bytes()), Err(message.to_owned()), "{text}");
+            assert_eq!(check_json_syntax(text.as_bytes()), Err(message.to_owned()), "{text}");
         }
         for text in [
             "{}",
@@ -284,9 +284,9 @@ mod tests {
             "0",
             "{\"a\":{\"b\":[{}]}}",
         ] {
-            assert_eq!(check(text.as_bytes()), Ok(()), "{text}");
+            assert_eq!(check_json_syntax(text.as_bytes()), Ok(()), "{text}");
         }
         let deep = "[".repeat(20_000);
-        assert_eq!(check(deep.as_bytes()), Err("exceeded max depth".to_owned()));
+        assert_eq!(check_json_syntax(deep.as_bytes()), Err("exceeded max depth".to_owned()));
     }
 }

@@ -2,10 +2,10 @@
 //! and applied.
 
 use super::{MAX_CONDITIONS_AND_WRITES, parse};
-use crate::mutate::{Mutator, Naming, ROUNDS, corpus, rounds};
+use crate::mutate::{Mutator, PrintInputOnPanic, ROUNDS, corpus, rounds};
 use berth_store::{Command, Kind, Store, code};
 
-const DICTIONARY: &[&[u8]] = &[
+const FUZZ_DICTIONARY: &[&[u8]] = &[
     b"\"lease\":\"/lease\"",
     b"\"ttl\":9",
     b"\"ttl\":18446744073709551615",
@@ -44,12 +44,12 @@ fn inputs_parse_or_fail_with_an_error_code() {
         code::REFRESH_WITH_VALUE,
         code::REFRESH_WITHOUT_TTL,
     ];
-    let mut inputs = Mutator::new("transaction", Vec::new(), DICTIONARY, 4 << 10);
+    let mut inputs = Mutator::new("transaction", Vec::new(), FUZZ_DICTIONARY, 4 << 10);
     let mut store = Store::new();
     let mut parsed = 0;
     for round in 0..rounds(ROUNDS / 5) {
         let input = inputs.next();
-        let _report_on_panic = Naming { round, input: &input };
+        let _report_on_panic = PrintInputOnPanic { round, input: &input };
         let transaction = match parse(&input) {
             Ok(transaction) => transaction,
             Err(error) => {

@@ -2,10 +2,10 @@
 
 use super::{HeadParseResult, parse};
 
-const PUT: &str = "PUT /v2/keys/a/b%20c?prevExist=true HTTP/1.1\r\nHost: x:1\r\ncontent-type:  text/plain \r\n\
+const SAMPLE_PUT_REQUEST: &str = "PUT /v2/keys/a/b%20c?prevExist=true HTTP/1.1\r\nHost: x:1\r\ncontent-type:  text/plain \r\n\
                    Content-Length: 7\r\nConnection: Keep-Alive\r\nX-A:\r\n\r\n";
 
-fn classify(text: &[u8]) -> &'static str {
+fn parse_outcome_name(text: &[u8]) -> &'static str {
     match parse(text) {
         HeadParseResult::Complete(_) => "whole",
         HeadParseResult::Partial => "part",
@@ -15,22 +15,26 @@ fn classify(text: &[u8]) -> &'static str {
 
 #[test]
 fn parses_simple_request() {
-    let bytes = [PUT.as_bytes(), b"value=xGET /v2"].concat();
+    let bytes = [SAMPLE_PUT_REQUEST.as_bytes(), b"value=xGET /v2"].concat();
     let HeadParseResult::Complete(head) = parse(&bytes) else {
         panic!("{:?}", parse(&bytes));
     };
     assert_eq!(head.method, http::Method::PUT);
     assert_eq!((head.path, head.query), ("/v2/keys/a/b%20c", &b"prevExist=true"[..]));
     assert_eq!(head.content_type, Some(&b"text/plain"[..]));
-    assert_eq!((head.body_length, head.length), (7, PUT.len()));
+    assert_eq!((head.body_length, head.length), (7, SAMPLE_PUT_REQUEST.len()));
 }
 
 #[test]
 fn every_prefix_of_a_request_is_partial() {
-    for end in 0..PUT.len() {
-        assert_eq!(classify(&PUT.as_bytes()[..end]), "part", "{end}");
+    for end in 0..SAMPLE_PUT_REQUEST.len() {
+        assert_eq!(
+            parse_outcome_name(&SAMPLE_PUT_REQUEST.as_bytes()[..end]),
+            "part",
+            "{end}"
+        );
     }
-    assert_eq!(classify(PUT.as_bytes()), "whole");
+    assert_eq!(parse_outcome_name(SAMPLE_PUT_REQUEST.as_bytes()), "whole");
 }
 
 #[test]
@@ -87,7 +91,7 @@ fn other_http_features_fall_back_to_hyper() {
         cases.push(text.to_owned());
     }
     for text in cases {
-        assert_eq!(classify(text.as_bytes()), "other", "{text:?}");
+        assert_eq!(parse_outcome_name(text.as_bytes()), "other", "{text:?}");
     }
 }
 
@@ -97,7 +101,7 @@ fn mutated_heads_are_parsed_safely() {
     let mut random = fastrand::Rng::with_seed(1);
     let letters = b"\r\n :?/%\0\xff0aG-\t";
     for _ in 0..50_000 {
-        let mut bytes = PUT.as_bytes().to_vec();
+        let mut bytes = SAMPLE_PUT_REQUEST.as_bytes().to_vec();
         for _ in 0..=random.u8(..4) {
             let at = random.usize(..bytes.len());
             match random.u8(..3) {
@@ -110,7 +114,7 @@ fn mutated_heads_are_parsed_safely() {
             continue;
         };
         assert!(head.length <= bytes.len() && bytes[..head.length].ends_with(b"\r\n\r\n"));
-        assert_eq!(classify(&bytes[..head.length - 1]), "part");
+        assert_eq!(parse_outcome_name(&bytes[..head.length - 1]), "part");
         let longer = [&bytes[..], b"GET / HTTP/1.1\r\n\r\n"].concat();
         assert_eq!(parse(&longer), HeadParseResult::Complete(head));
     }
