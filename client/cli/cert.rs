@@ -72,7 +72,7 @@ impl CertFiles {
     fn write(self, cert: &str, key: &str) -> anyhow::Result<Vec<PathBuf>> {
         create_private_file(&self.key, key)?;
         if let Err(error) = create_private_file(&self.cert, cert) {
-            // The key that was just written is useless without its certificate.
+            // Remove the private key file again, since it is useless without its certificate.
             drop(fs::remove_file(&self.key));
             return Err(error);
         }

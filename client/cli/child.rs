@@ -45,7 +45,7 @@ use crate::lease::Lease;
 pub(crate) use guard::{GUARD_SUBCOMMAND, run as guard};
 pub(crate) use signals::{ReceivedSignal, Signals};
 
-/// Maximum size of a message to or from the guard process.
+/// Maximum size of a message to or from the guard process, which supervises the child command.
 const MAX_MESSAGE_BYTES: usize = 1024;
 
 /// Delay between attempts to kill the command's remaining processes after its supervisor (the guard process)
@@ -55,7 +55,7 @@ const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// A message to the guard process, which supervises the command.
 #[derive(Debug, Serialize, Deserialize)]
 enum GuardMessage {
-    /// The lock was acquired or renewed with this lease.
+    /// The lock that the command runs under was acquired or renewed, and is held until this lease expires.
     Hold(Lease),
     /// A signal to forward to the command; `is_sent` is true if the terminal already delivered it.
     Signal { number: i32, is_sent: bool },
@@ -74,9 +74,9 @@ enum GuardReport {
 /// How the supervised command exited. Reported only after any descendants that must be terminated have exited too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CommandExit {
-    /// Shell-style exit code.
+    /// The child command's exit code as a shell reports it: 128 + N if killed by signal N.
     pub(crate) code: u8,
-    /// The command was terminated because its lock was no longer held.
+    /// Whether the child command was terminated because the lock it ran under was lost.
     pub(crate) is_cut: bool,
 }
 
@@ -89,8 +89,8 @@ pub(crate) struct Child {
 }
 
 impl Child {
-    /// Starts a command with extra environment variables. With a lease, the command is terminated before the
-    /// lease expires.
+    /// Starts a command with extra environment variables. If it runs under a lock, it is terminated before
+    /// the lock's `lease` expires.
     pub(crate) fn start(
         program: &OsString,
         args: &[OsString],
@@ -100,14 +100,16 @@ impl Child {
         let (ours, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         send_stdin_and_lease(&ours, lease)?;
         if lease.is_some() {
-            // If the guard is killed, its descendants are reparented to this process.
+            // Become a subreaper, so that this process can still find and kill the command's processes if
+            // their supervisor (the guard) is killed.
             nix::sys::prctl::set_child_subreaper(true)?;
         }
         let variables = variables.iter().map(|(name, value)| (name, value));
         let mut guard = Command::new("/proc/self/exe");
         guard.arg0("berth").arg(GUARD_SUBCOMMAND).arg(program).args(args);
         let process = guard.envs(variables).stdin(Stdio::from(theirs)).spawn();
-        // Dropping the `Command` closes our copy of the guard's end of the socket.
+        // Drop the `Command` to close our copy of the child's end of the socket, so that we see EOF when the
+        // child exits.
         drop(guard);
         let process = process.map_err(|error| {
             let text = "cannot start the command's guard process";
@@ -129,7 +131,7 @@ impl Child {
         self.send_to_guard(&GuardMessage::Hold(lease));
     }
 
-    /// Notifies the guard that the lock is lost, so the command must stop soon.
+    /// Tells the guard (supervisor) process that the lock is lost, so that it terminates the command.
     pub(crate) fn notify_lease_lost(&self) {
         self.send_to_guard(&GuardMessage::Lose);
     }
@@ -185,7 +187,7 @@ impl Child {
         }
     }
 
-    /// Receives the guard's next message, or `None` if it has exited.
+    /// Receives the next message from the guard (supervisor) process; `None` if that process has exited.
     async fn receive_report(&self) -> io::Result<Option<GuardReport>> {
         let mut message = [0; MAX_MESSAGE_BYTES];
         loop {
@@ -201,8 +203,8 @@ impl Child {
         }
     }
 
-    /// Resolves at the lease deadline by which the guard (supervisor) process should have killed the command
-    /// and its descendants.
+    /// Waits until the lock is so close to expiry that the guard (supervisor) process should already have
+    /// killed the command and its descendants.
     async fn wait_for_kill_deadline(&self) {
         loop {
             let Some(lease) = self.lease.get() else {
@@ -215,7 +217,7 @@ impl Child {
         }
     }
 
-    /// Reaps the guard. It exits right after its last message, so this does not block.
+    /// Reaps the guard (supervisor) process. It exits right after sending its result, so this does not block.
     fn reap_guard(&self) {
         if let Some(mut process) = self.process.take() {
             drop(process.wait());
@@ -223,8 +225,8 @@ impl Child {
     }
 }
 
-/// Sends the guard its first message, passing our stdin for the command via `SCM_RIGHTS`; the guard's own
-/// stdin is this socket.
+/// Sends the lease and our stdin descriptor to the guard (supervisor) process. The command cannot simply
+/// inherit stdin, because the guard's stdin is this socket.
 fn send_stdin_and_lease(guard: &OwnedFd, lease: Option<Lease>) -> io::Result<()> {
     let input = io::stdin();
     let descriptors = [input.as_fd()];
@@ -245,7 +247,7 @@ async fn kill_descendants() {
             // Ignore `kill` errors: the process may have just exited.
             let _ = kill(Pid::from_raw(process), Signal::SIGKILL);
         }
-        // Orphans are reparented to this process and stay zombies until reaped.
+        // Reap the killed processes, which were reparented to this process and would otherwise stay zombies.
         while let Ok(Some(_)) = rustix::process::wait(rustix::process::WaitOptions::NOHANG) {}
         tokio::time::sleep(KILL_RETRY_INTERVAL).await;
     }

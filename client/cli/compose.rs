@@ -1,4 +1,5 @@
-//! `berth compose`: loads the project, gets a plan from `berth-compose`, and executes it.
+//! `berth compose`: loads the project, has the `berth-compose` crate compute the required Engine API calls,
+//! and executes them.
 
 mod down;
 mod events;

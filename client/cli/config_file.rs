@@ -37,8 +37,8 @@ impl From<clap::Error> for ConfigError {
 
 /// Parses the arguments, the environment and the config file.
 pub(crate) fn parse(argv: &[OsString]) -> Result<Cli, ConfigError> {
-    // Choose between the fast and the full argument parser before reading the config file, which may be a
-    // pipe that can be read only once.
+    // Try the fast single-command parser, then the full one. Read the config file only afterwards, because it
+    // may be a pipe that can be read only once.
     let single = || args::fast_parser::parser_for(argv);
     match single().try_get_matches_from(argv).and_then(cli_from_matches) {
         Ok(cli) => reparse_with_config_defaults(cli, single, argv),
@@ -50,7 +50,7 @@ pub(crate) fn parse(argv: &[OsString]) -> Result<Cli, ConfigError> {
     }
 }
 
-/// Parses a server's arguments again, with the settings of its file and of etcd's variables as defaults.
+/// Reparses a server's command line, using its config file and the `ETCD_*` environment variables as defaults.
 fn reparse_with_config_defaults(
     cli: Cli,
     parser: impl FnOnce() -> Command,
@@ -81,8 +81,8 @@ fn reparse_with_config_defaults(
     Ok(cli_from_matches(command.try_get_matches_from(argv)?)?)
 }
 
-/// Builds the `Cli` and records whether `--host` and `--endpoints` came from the command line, so that client
-/// environment variables do not reconfigure a server.
+/// Builds the `Cli` and records whether `--host` and `--endpoints` came from the command line. Their
+/// environment variables are meant for clients and must not affect a server.
 fn cli_from_matches(matches: ArgMatches) -> Result<Cli, clap::Error> {
     let mut cli = Cli::from_arg_matches(&matches)?;
     let typed = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
@@ -142,8 +142,8 @@ pub(crate) fn read_text_file(file: &Path) -> std::io::Result<String> {
     String::from_utf8(bytes).map_err(|_| std::io::Error::other("it is not valid UTF-8"))
 }
 
-/// Makes the file's value the flag's default. clap needs a `'static` string; leaking is fine because this
-/// runs once per process.
+/// Makes a config file value the default of its flag. clap needs a `'static` string; leaking is fine because
+/// this runs once per process.
 fn with_default(arg: Arg, value: String) -> Arg {
     let value: &'static str = value.leak();
     arg.default_value(value)
@@ -205,7 +205,7 @@ pub(crate) fn to_flag_value(value: &DeValue<'_>, arg: &Arg) -> Result<String, &'
     }
 }
 
-/// Validates a value with the flag's own parser.
+/// Validates a config file value with the clap parser of the corresponding flag.
 pub(crate) fn validate_value(arg: &Arg, value: &str) -> Result<(), String> {
     if matches!(arg.get_action(), ArgAction::SetTrue) {
         return Ok(());

@@ -13,10 +13,11 @@ use crate::config_file;
 /// The nested TLS sections of etcd's config file, each with the prefix that turns its keys into flag names.
 const TLS_SECTIONS: [(&str, &str); 2] = [("client-transport-security", ""), ("peer-transport-security", "peer-")];
 
-/// An escaped colon: the Unicode private-use character in front makes libyaml treat it as part of a string.
+/// Replaces the leading colon in values such as `:80`. The Unicode private-use character makes libyaml read
+/// the colon as part of a string.
 const ESCAPED_COLON: &str = "\u{e000}:";
 
-/// Reads a file; the error names file, line and key.
+/// Loads the settings from a YAML config file. Errors include the file, line and key.
 pub(crate) fn load(file: &Path) -> Result<Vec<ConfigFileSetting>, String> {
     let text = config_file::read(file)?;
     let mut reader = SettingsParser {
@@ -107,8 +108,8 @@ impl<'a> Tokens<'a> {
         }
     }
 
-    /// Enters the document's top-level mapping; returns false if the file is empty. `expected` is the error
-    /// message for any other content.
+    /// Consumes tokens up to the start of the top-level YAML mapping; returns false if the file is empty.
+    /// Fails with the message `expected` if the document is not a mapping.
     pub(crate) fn enter_document(&mut self, expected: &str) -> Result<bool, String> {
         loop {
             match self.next()? {
@@ -130,7 +131,7 @@ impl<'a> Tokens<'a> {
         }
     }
 
-    /// Reads the rest of an open list and joins its strings with commas.
+    /// Reads a YAML list whose start token has been consumed, and joins its items with commas.
     pub(crate) fn read_list(&mut self, key: &str) -> Result<String, String> {
         let mut texts: Vec<String> = Vec::new();
         loop {
@@ -146,7 +147,7 @@ impl<'a> Tokens<'a> {
 }
 
 impl SettingsParser<'_> {
-    /// Parses the single document, which must be empty or a mapping.
+    /// Parses the file's only YAML document, which must be empty or a mapping.
     fn read_document(&mut self) -> Result<(), String> {
         if self
             .tokens
@@ -158,7 +159,8 @@ impl SettingsParser<'_> {
         Ok(())
     }
 
-    /// Reads the settings of an open mapping; inside a group, names get the group's prefix.
+    /// Reads settings up to the end of the current YAML mapping. In a nested TLS section (`group`), keys get
+    /// that section's flag prefix.
     fn read_mapping(&mut self, group: Option<(&str, &str)>) -> Result<(), String> {
         loop {
             let key = match self.tokens.next()? {
@@ -208,7 +210,8 @@ fn strip_stray_tabs(text: &str) -> String {
     for line in text.split_inclusive('\n') {
         let rest = line.trim_start_matches([' ', '\t']);
         let is_blank = line.contains('\t') && rest.trim_end().is_empty();
-        // Only strip comments that start with a tab: after leading spaces, a `#` may be the content of a block scalar.
+        // Unindent a `#` line only if it starts with a tab. If it starts with spaces, it may be part of a
+        // YAML block scalar.
         let is_comment = line.starts_with('\t') && rest.starts_with('#');
         out.push_str(if is_blank || is_comment { rest } else { line });
     }

@@ -46,7 +46,7 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
     }
     print_line("")?;
     show::print_waiting("cleaning up")?;
-    // Another Ctrl-C leaves the remaining cleanup to the janitor process.
+    // On another Ctrl-C, stop waiting and let the background cleanup process finish.
     let cleaned = tokio::select! {
         cleaned = world.shut_down() => cleaned,
         _ = interrupt.next() => Err(anyhow!("interrupted while cleaning up, the rest is being removed in the background")),

@@ -35,7 +35,7 @@ pub(crate) const INTERRUPTED: u8 = 130;
 /// A failed command's exit code and error.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// The exit code.
+    /// The process exit code for this failure.
     pub(crate) code: u8,
     /// The error to print; `None` if it was already reported.
     pub(crate) error: Option<Error>,
@@ -59,7 +59,7 @@ impl Failure {
     }
 }
 
-/// Other errors exit with 1, except a broken pipe, which exits silently with 141.
+/// Converts any error to a failure with exit code 1, except a broken pipe, which exits silently with 141.
 impl<E: std::error::Error + Send + Sync + 'static> From<E> for Failure {
     fn from(error: E) -> Self {
         let error = Error::new(error);

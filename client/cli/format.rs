@@ -34,7 +34,7 @@ impl OutputTemplate {
             None => (false, text),
         };
         let text = if text == "json" { "{{json .}}" } else { text };
-        // The shell passes `\t` and `\n` through as literal two-character sequences.
+        // Expand `\t` and `\n`, which the shell passes through as literal two-character sequences.
         let text = text.replace("\\t", "\t").replace("\\n", "\n");
         // In docker's templates `.Label` is a method. Here it is a field holding a function, which Go
         // templates must invoke with `call`.

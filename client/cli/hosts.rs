@@ -97,7 +97,7 @@ async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
     let join_token = if args.token == ["-"] {
         std::io::read_to_string(std::io::stdin().take(MAX_TOKEN_BYTES))?
     } else {
-        // Copying and pasting may have split the token into several arguments.
+        // Concatenate the arguments, because copying and pasting may have inserted whitespace into the join token.
         args.token.concat()
     };
     let request = JoinRequest {
@@ -124,7 +124,7 @@ fn warn_if_two_hosts(hosts: &[HostRow]) {
     let voters: Vec<&str> = voters.map(|row| row.host.name.as_str()).collect();
     let needed = match voters[..] {
         [one] if hosts.len() == 2 => format!("{one} is"),
-        // Both hosts are Raft voters if the cluster has shrunk from three hosts to two.
+        // A two-host cluster normally has one Raft voter, but has two if it has shrunk from three hosts.
         [_, _] if hosts.len() == 2 => "both are".to_owned(),
         _ => return,
     };
@@ -199,8 +199,8 @@ async fn remove_hosts(global: &GlobalFlags, names: &[String], force: bool) -> Ou
             .iter()
             .find(|row| row.host.name == name)
             .or_else(|| rows.iter().find(|row| row.host.id.starts_with(name)));
-        // Also warn for an unreachable non-member: it may have been a store member, with the CA key, before
-        // it was replaced.
+        // Warn that the removed host may hold the cluster's CA key, as store members do. An unreachable host
+        // may have been a member until another host replaced it.
         if let Some(row) = host.filter(|row| row.host.is_member || row.silent.is_some()) {
             let condition = if row.host.is_member {
                 ""
@@ -267,7 +267,7 @@ fn format_host_table(hosts: &[HostRow]) -> String {
     let lines = hosts.iter().map(|row| {
         let host = &row.host;
         let size = |bytes: u64| output::format_size(i64::try_from(bytes).unwrap_or(i64::MAX));
-        // A host that has just joined has not reported its metrics yet.
+        // Show `?` if the host has not reported its metrics yet, as right after joining.
         let reported = |text: String| {
             if row.memory_free == 0 { "?".to_owned() } else { text }
         };

@@ -23,7 +23,7 @@ const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum delay after a failed renewal attempt.
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// A TTL, measured from the last renewal.
+/// How long a lock or leadership remains valid: a TTL, measured from the last renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lease {
     life: Duration,
@@ -31,7 +31,7 @@ pub(crate) struct Lease {
     renewed: BootTime,
 }
 
-/// The result of a renewal attempt.
+/// The result of an attempt to renew a lease.
 #[derive(Debug)]
 pub(crate) enum RenewalResult {
     Done,
@@ -69,7 +69,7 @@ impl Lease {
         }
     }
 
-    /// Whether the next renewal is not yet due.
+    /// Whether the lease does not need renewing yet: less than a third of its TTL has passed.
     pub(crate) fn is_fresh(&self) -> bool {
         BootTime::now() < self.next_renewal()
     }
@@ -160,7 +160,7 @@ mod tests {
             panic!("expected a renewal error");
         };
         assert!(tries.get() > 1 && why == format!("no leader, {}", tries.get()));
-        // No renewal is sent after the machine or process was suspended past the deadline.
+        // A lease that has already expired, as after a system suspend, must not be renewed.
         let old = Lease {
             life: Duration::from_millis(1),
             renewed: lease.renewed,

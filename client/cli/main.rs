@@ -41,7 +41,8 @@ use crate::exit::{ENGINE_ERROR, FAILED, Failure, Outcome};
 const USAGE_EXIT_CODE: u8 = 2;
 
 fn main() {
-    // Internal re-exec modes. They must start single-threaded, without a Tokio runtime.
+    // Handle the hidden subcommands with which berth re-executes itself as a helper process. They must start
+    // single-threaded, without a Tokio runtime.
     match std::env::args_os().nth(1).as_deref().and_then(|arg| arg.to_str()) {
         Some("__keeper") => berth_exec::keeper::run(),
         Some(berth_docker_api::FRONT_PROCESS_ARG) => {
@@ -50,8 +51,8 @@ fn main() {
         }
         Some("__hello") => help::hello::run(),
         Some("__init") => berth_exec::init::run(std::env::args_os()),
-        // Container init is normally launched through the dynamic loader. A static binary has no loader, so
-        // it receives the loader's arguments (`--library-path …`) itself.
+        // The container init process is normally run as `ld.so --library-path … berth __init`. A static build
+        // is run in the loader's place, so it sees those arguments itself.
         Some("--library-path") if std::env::args_os().nth(4).is_some_and(|arg| arg == "__init") => {
             berth_exec::init::run(std::env::args_os())
         }
@@ -160,7 +161,7 @@ fn execute(cli: Cli) -> Outcome {
     let mut global = cli.global;
     global.output = global.format.text_or_json();
     let runtime = runtime?;
-    // Server commands do their own SRV discovery.
+    // Resolve `--discovery-srv` to store endpoints for client commands only; servers do their own SRV lookup.
     if let Some(domain) = global
         .discovery_srv
         .take()

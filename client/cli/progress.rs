@@ -58,8 +58,8 @@ impl Progress {
         }
     }
 
-    /// Displays a progress stream until it ends; an error message fails the command. Returns the messages
-    /// with a `stream` or `aux` field.
+    /// Displays the engine's JSON progress stream until it ends, and fails if it reports an error. Returns
+    /// the messages with a `stream` or `aux` field.
     pub(crate) async fn follow(&mut self, mut messages: LineStream) -> Result<Vec<ProgressMessage>, Failure> {
         let mut kept = Vec::new();
         while let Some(message) = messages.next::<ProgressMessage>().await? {
@@ -83,7 +83,7 @@ impl Progress {
         }
     }
 
-    /// Shows an item's new status.
+    /// Updates the status text shown for `id`.
     pub(crate) fn set_status(&mut self, id: &str, status: &str) {
         self.show(&ProgressMessage {
             id: Some(id.to_owned()),

@@ -92,7 +92,7 @@ impl ForwardedSignals {
         Ok(Self { signals: signals? })
     }
 
-    /// The name of the next signal.
+    /// Waits for the next signal and returns its name.
     pub(crate) async fn next(&mut self) -> &'static str {
         std::future::poll_fn(|context| {
             for (name, signal) in &mut self.signals {

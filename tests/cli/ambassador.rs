@@ -31,7 +31,7 @@ impl Instance {
                 count.fetch_add(1, SeqCst);
                 std::thread::spawn(move || {
                     stream.write_all(name.as_bytes()).unwrap();
-                    // A connection reset also counts as a close.
+                    // Wait for the client to disconnect. Ignore errors, since a connection reset is also a disconnect.
                     drop(stream.read(&mut [0]));
                     count.fetch_sub(1, SeqCst);
                 });
@@ -123,7 +123,7 @@ fn routes_connections_to_registered_instances() {
     until("the dropped connections to close", TIMEOUT, || {
         (one.open_connections() + two.open_connections() == 10).then_some(())
     });
-    // Connections to a deregistered instance are closed after the drain time.
+    // The proxy closes connections to a deregistered service instance after the drain timeout.
     deregister_instance(&store, "web/80-tcp");
     until("its connections to close", TIMEOUT, || {
         (one.open_connections() == 0).then_some(())

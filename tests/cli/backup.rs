@@ -28,7 +28,8 @@ fn cluster_id(store: SocketAddr) -> String {
     response.header("x-etcd-cluster-id").unwrap().to_owned()
 }
 
-/// Checks the hint to run `berth store`: `berth dev` expects its store in a subdirectory, and would start empty.
+/// Checks that both the restore and `berth dev` advise running `berth store` on the restored directory.
+/// `berth dev` cannot use it: it expects the store in a subdirectory and would start empty.
 fn assert_next_step_hint(restored: &CommandOutput, to: &str) {
     let next = format!("berth store --data-dir {to}");
     assert!(restored.stdout.contains(&next), "{}", restored.stdout);
@@ -231,7 +232,7 @@ fn three_members_restored_from_one_file_are_a_cluster_that_old_ones_cannot_join(
         assert_eq!(get(new.client(at), "/k?quorum=true")["node"]["value"], "kept");
         assert_ne!(cluster_id(new.client(at)), before);
     }
-    // Run an old member, with its old data, at a new member's address.
+    // Start a member of the original cluster, with its data, at the address of a member of the restored cluster.
     new.kill(2);
     let (_, client, peer) = addresses[2];
     let member = start_old_cluster_member(&scratch, &list, client, peer);

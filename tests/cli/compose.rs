@@ -303,8 +303,8 @@ fn services_start_in_dependency_order_after_a_reboot() {
          networks: {default: {ipam: {config: [{subnet: 10.213.77.0/24}]}}}\n",
     );
     fixture.compose(&["up", "-d"]).ok();
-    // While the engine is down, another test's engine could allocate a free subnet, so this one is outside
-    // the automatic range.
+    // The subnet above is outside the automatically allocated range, so that another test's engine cannot
+    // take it while this engine is stopped.
     fixture.engine.stop();
     fixture.engine.restart();
     let state = |name: &str| {

@@ -34,7 +34,8 @@ fn berth_lists_adopts_and_removes_a_docker_compose_project() {
     assert_eq!(fixture.container_names(), ["shop_db_1", "shop_web_1"]);
     assert!(fixture.compose(&["logs"]).code == 0);
     fixture.compose(&["exec", "-T", "web", "touch", "/data/kept"]).ok();
-    // The containers are recreated once, because the two tools detect changes differently; volumes are kept.
+    // The first `berth compose up` recreates docker-compose's containers, because the two tools detect
+    // configuration changes differently. Volumes are kept.
     fixture.compose(&["up", "-d"]).ok();
     assert_eq!(fixture.container_names(), ["shop-db-1", "shop-web-1"]);
     assert_eq!(fixture.compose(&["exec", "-T", "web", "ls", "/data"]).ok(), "kept");

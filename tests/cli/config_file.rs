@@ -56,7 +56,7 @@ fn flags_override_environment_which_overrides_the_file() {
     let mut process = Process::start(command.env("BERTH_CONFIG", &file), &scratch.join("log"));
     assert_eq!(wait_for_member_name(&mut process, port), "x");
     assert!(process.stop().success());
-    // etcd's environment variables apply when nothing else sets the value.
+    // `ETCD_*` environment variables are the fallback for settings that are not configured in any other way.
     let url = format!("http://127.0.0.1:{port}");
     let mut command = berth().command(&["store", "--listen-peer", "127.0.0.1:0"]);
     command

@@ -90,7 +90,7 @@ fn killed_demo_cleans_up() {
     }
 }
 
-/// Covers the window in which a server has been spawned but is not yet tracked for cleanup.
+/// Kills the demo at varying moments, to hit the gap between spawning a server and registering it for cleanup.
 #[test]
 fn demo_killed_during_server_start_cleans_up() {
     need_root();

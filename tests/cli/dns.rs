@@ -84,8 +84,8 @@ fn set_key(store: &Store, key: &str, value: &str) {
     berth().run(&args).ok();
 }
 
-/// Clients accept a response only from the address they queried, but on a wildcard socket the kernel would
-/// pick another source address.
+/// A DNS response must come from the address that was queried, or clients drop it. On a wildcard socket the
+/// kernel might otherwise pick a different source address.
 #[test]
 fn responses_come_from_the_queried_address() {
     need_root();
@@ -99,7 +99,7 @@ fn responses_come_from_the_queried_address() {
             let at = |host| SocketAddr::from((host, dns_address(|| store.log()).port()));
             for host in [[127, 0, 0, 1], [127, 0, 0, 7]] {
                 wait_for_addresses(at(host), "web.berth.", &["10.0.0.2"]);
-                // This name must be forwarded upstream, so its response takes a different code path.
+                // Also query an external name: it is forwarded upstream, so a different code path sends its response.
                 let other = query_udp(at(host), "example.com.", RecordType::A);
                 assert_eq!(other.metadata.response_code, ResponseCode::ServFail);
             }

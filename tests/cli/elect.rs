@@ -103,7 +103,7 @@ fn removed_leader_campaigns_again() {
     assert!(one.stop().success());
 }
 
-/// The store may have elected a candidate before the candidate learns of it.
+/// A candidate must give up leadership even if it is stopped after the store elected it but before it learned of that.
 #[test]
 fn candidate_stopped_while_being_elected_leaves_no_leader() {
     let scratch = Scratch::new();
@@ -137,7 +137,7 @@ fn election_survives_member_failure() {
     until("two to campaign", TIMEOUT, || {
         (output_without_diagnostics(&two) == "one\n").then_some(())
     });
-    // Both candidates are connected to the first member in the list.
+    // Kill the store member that both election candidates are connected to: the first endpoint.
     cluster.kill(0);
     one.kill();
     until("two to lead", TIMEOUT, || {

@@ -102,7 +102,8 @@ fn every_etcd_flag_is_recognized() {
     assert!(names.len() > 70, "cannot parse etcd's help: {names:?}");
     for name in names {
         let arg = format!("--{name}=\u{1}");
-        // The trailing unknown flag prevents startup. If the tested flag were unknown too, it would be reported first.
+        // Append an unknown flag so that the server exits instead of starting. If the flag under test were
+        // also unknown, the error would name it instead.
         let output = run(&mut etcd.command(&[&arg, "--no-such-flag"]), TIMEOUT);
         assert_eq!(output.code, 2, "{name}: {}", output.stderr);
         assert!(
@@ -128,7 +129,7 @@ fn no_op_flags_log_a_warning() {
         let line = format!("{name} has no effect: ");
         assert!(output.stderr.contains(&line), "no {line:?} in {}", output.stderr);
     }
-    // Flags that match berth's fixed behaviour cause no warning.
+    // etcd flags that ask for what Berth always does must not cause a warning.
     args.truncate(4);
     args.extend([
         "--pre-vote",

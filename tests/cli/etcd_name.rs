@@ -282,7 +282,7 @@ fn supports_cors_and_runtime_log_level_change() {
     let level = br#"{"Level":"DEBUG"}"#;
     let changed = request(store.address(), "PUT", "/config/local/log", &[], level).unwrap();
     assert_eq!(changed.status, 204);
-    // Aborted connections are logged at debug level.
+    // Trigger a debug-level log line by sending garbage and aborting the connection.
     until("a line at the new level", TIMEOUT, || {
         drop(
             std::net::TcpStream::connect(store.address())
@@ -337,7 +337,8 @@ fn lock_module_provides_mutual_exclusion() {
     assert_eq!(last.wait(TIMEOUT).code(), Some(0));
     assert_eq!(std::fs::read_to_string(log).unwrap(), "in\nout\nnext\n");
     assert_eq!(queue_len(), 0);
-    // The signal may arrive after the store grants the lock but before the client learns of it.
+    // The lock must be released even if SIGTERM arrives after the store grants it but before the client
+    // learns of that. Repeat to hit this race.
     for _ in 0..5 {
         let mut brief = lock("brief", "exec sleep 60");
         until("the queue entry", TIMEOUT, || (queue_len() == 1).then_some(()));

@@ -85,7 +85,8 @@ impl Etcdctl {
                 && !rest[end..].starts_with(|c: char| c.is_ascii_alphanumeric());
             let index = end < 5 || end == 20 && rest.starts_with('0');
             if plain.ends_with("\"ttl\":") || plain.ends_with("TTL: ") {
-                // Round the TTL up: on a busy machine it counts down between the write and the read.
+                // Round the TTL up to a multiple of 10 to keep outputs comparable: on a busy machine it
+                // counts down between the write and the read.
                 plain.push_str(&number.next_multiple_of(10).to_string());
             } else if alone && index && number >= self.base_index {
                 plain.push_str(&format!("+{}", number - self.base_index));
@@ -338,8 +339,8 @@ fn next_candidate_is_elected_when_leader_is_killed() {
     until("two sees one", TIMEOUT, || two.output().contains("one").then_some(()));
     one.kill();
     wait_for_leader("two");
-    // Until the candidate prints its own name it may not know it has won, and would let the key expire
-    // instead of deleting it.
+    // Wait until candidate `two` prints its own name, so it knows that it won. If stopped earlier, it would
+    // let the leader key expire instead of deleting it.
     until("two knows that it leads", TIMEOUT, || {
         (two.output().lines().last() == Some("two")).then_some(())
     });

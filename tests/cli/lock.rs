@@ -193,8 +193,8 @@ fn a_command_keeps_its_terminal() {
         .env("BERTH_ENDPOINTS", store.url());
     let mut shell = PtyClient::start(&bash);
     shell.expect_output("<1>");
-    // Both sides of the pipeline read from the terminal. Empty quotes in the input distinguish its echo from
-    // the output.
+    // Both commands in the shell pipeline read from the terminal. The `""` keeps the terminal's echo of the
+    // typed command from matching the expected output.
     let reads = |name: &str| format!("sh -c 'read a </dev/tty; echo {name}\"\"=$a; exec cat'");
     shell.send_keys(&format!(
         "$berth lock --ttl 60 /l {} | {}\n",

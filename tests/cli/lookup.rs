@@ -62,7 +62,7 @@ fn filters_by_tag_and_reachability() {
     for (key, id, tag, network) in [
         ("80-tcp", "aaaaaaaaaaaa", "shop", ""),
         ("80-tcp.bbbbbbbbbbbb", "bbbbbbbbbbbb", "blog", ""),
-        // The address is local to this host, but the container is on another host.
+        // This container is on another host's bridge network, although its address looks local.
         ("80-tcp.cccccccccccc", "cccccccccccc", "blog", "elsewhere:1"),
     ] {
         let address = addresses.next().unwrap();

@@ -179,8 +179,8 @@ fn commands_of_other_tools_suggest_berth_equivalent() {
         assert!(refused.stderr.contains(hint), "{args:?}: {}", refused.stderr);
         assert!(!refused.stderr.contains("similar"), "{args:?}: {}", refused.stderr);
     }
-    // The hint for another tool's command name applies only at the top level: as a subcommand, `del` may mean
-    // something else.
+    // Hints for other tools' commands (such as etcdctl's `del`) apply only at the top level, so
+    // `berth container del` gets the normal usage error.
     let inner = berth().run(&["container", "del", "x"]);
     assert!(inner.stderr.contains("Usage: berth container "), "{}", inner.stderr);
 }
@@ -238,7 +238,7 @@ fn socket_permission_error_says_who_has_access() {
     let scratch = Scratch::new();
     let open = |path: &std::path::Path| fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     open(scratch.path());
-    // Other users may have no access to the binary's directory.
+    // Put the binary in the scratch directory, because an unprivileged user may have no access to the build directory.
     let program = scratch.join("berth");
     fs::hard_link(berth().program(), &program)
         .or_else(|_| fs::copy(berth().program(), &program).map(drop))

@@ -83,7 +83,8 @@ fn lost_instances_are_reported_once() {
     until("the initial service listing", TIMEOUT, || {
         notify.output().contains("2 services are followed").then_some(())
     });
-    // One web instance stops and the other takes over its key. The db key expires, as if its host were lost.
+    // Simulate two losses: one `web` instance stops and the other takes over its registration key; the `db`
+    // key expires as if its host had died.
     run_berth(&store, &["set", "/services/web/80-tcp", "10.0.0.3:80"]);
     run_berth(&store, &["rm", "/services/web/80-tcp.1"]);
     run_berth(&store, &["set", "--ttl", "1", "/services/db/1-tcp", "10.0.0.2:1"]);

@@ -18,7 +18,7 @@ fn the_reference_has_every_setting() {
     let mut seen = 0;
     for command in ["store", "engine", "proxy", "ambassador"] {
         let help = berth().run(&[command, "--help"]);
-        // Skip the global flags, which are not server settings.
+        // Ignore the help text from "Connections:" on: it lists global flags, which are not server settings.
         let own = help.ok().split("\nConnections:").next().unwrap();
         for setting in parse_settings(own) {
             seen += 1;

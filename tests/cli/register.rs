@@ -10,7 +10,7 @@ use crate::berth;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Number of signals sent to the command while health checks are being spawned.
+/// Number of signals that `berth register` must forward to its child command while it spawns health checks.
 const SIGNAL_COUNT: usize = 200;
 
 fn register(store: &Store, scratch: &Scratch, args: &[&str]) -> Process {
@@ -37,7 +37,8 @@ fn process_is_registered_while_healthy() {
     let healthy_marker = scratch.join("works");
     let check = format!("script:test -e {}", healthy_marker.display());
     let last = scratch.join("last");
-    // On SIGTERM the script saves its registration keys to a file. It also exits if `berth register` is killed.
+    // On SIGTERM, this script dumps the service's keys from the store to a file. It also exits if its parent,
+    // `berth register`, is killed.
     let script = format!(
         "trap 'curl -s {}/v2/keys/services/db > {}; exit 7' TERM; while kill -0 $PPID; do sleep 0.05; done",
         store.url(),
@@ -80,7 +81,7 @@ fn signals_are_forwarded_while_a_check_is_spawning() {
         "trap 'echo >> {}' USR1; trap 'exit 0' TERM; echo >> {0}; while kill -0 $PPID; do sleep 0.01; done",
         got.display()
     );
-    // With such a short interval, a health check is always about to start.
+    // Use a very short health check interval, so that signals arrive while a check is being spawned.
     let args = [
         "--name",
         "db",

@@ -211,7 +211,8 @@ fn renders_confd_template_resources() {
     assert_eq!(read("reloads"), read("web.conf"));
     let mode = fs::metadata(scratch.join("web.conf")).unwrap().permissions().mode();
     assert_eq!(mode & 0o7777, 0o600);
-    // The global prefix in `confd.toml` takes precedence. Resources are watched like any other template.
+    // The global key prefix in `confd.toml` overrides a template resource's own. confd resources are
+    // re-rendered on changes like any other template.
     save("confd.toml", "backend = \"etcdv2\"\nprefix = \"/test\"\n");
     let all = dir.join("conf.d/all.toml").display().to_string();
     let reload = format!("cp {{{{.src}}}} {}; test -e {{{{.dest}}}}", scratch_path("copy"));

@@ -222,7 +222,8 @@ services:
     command: cat /word
 ";
 
-/// Compose builds both services concurrently, and newer versions upload the shared context only once.
+/// Compose builds both services concurrently, and newer Compose versions upload their shared build context
+/// only once; both builds must still get it.
 #[test]
 fn two_services_share_a_build_context() {
     let fixture = if is_full_run() {
@@ -343,7 +344,8 @@ fn build_uses_registry_credentials_for_base_image() {
     fixture.teardown();
 }
 
-/// Uninstalling Docker Desktop leaves its `credsStore` entry in `config.json`.
+/// A `credsStore` entry in `config.json` that names a missing helper, as left by uninstalling Docker Desktop,
+/// must be tolerated.
 #[test]
 fn missing_credential_helper_is_tolerated() {
     let fixture = DockerFixture::new();
@@ -411,7 +413,8 @@ target "app" {
 }
 "#;
 
-/// One build's image is another build's context, with `buildx bake`, Compose and `berth compose`.
+/// An image from one build can serve as a named build context of another, in `buildx bake`, Compose and
+/// `berth compose`.
 #[test]
 fn built_image_can_be_context_of_another_build() {
     let fixture = if is_full_run() {

@@ -14,7 +14,7 @@ use crate::programs::{
     source_path,
 };
 
-/// The Go test that relies on this harness to kill members.
+/// Name of the Go test during which this Rust harness must kill and restart cluster members.
 const MEMBER_KILL_TEST: &str = "TestWhileMembersAreKilled";
 const KILL_COUNT: usize = 6;
 /// Number of mutex handoffs to wait for before each kill and each restart.

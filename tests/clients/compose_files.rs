@@ -74,7 +74,7 @@ fn describe_compose_mismatch(programs: &Path, case: &Case) -> Option<String> {
     let theirs = theirs
         .load_project()
         .and_then(|project| theirs.planned_engine_calls(&project));
-    // Compare only the reason: line numbers in the errors may differ.
+    // Compare only the last part of each error message, because the line numbers before it may differ.
     let reason = |error: &String| error.rsplit(": ").next().unwrap_or_default().to_owned();
     match (&ours, &theirs) {
         (Ok(ours), Ok(theirs)) if ours == theirs => None,

@@ -62,7 +62,7 @@ fn three_etcd_members_find_each_other_through_the_store() {
             assert!(first.0.exit_status().is_none(), "etcd exited: {}", first.0.output());
             (listed["node"]["nodes"].as_array()?.len() == 1).then_some(())
         });
-        // The first member watches the discovery key for the others.
+        // Wait until the first etcd member is watching the discovery key for the other members to register.
         until("the first member's watch", SHORT_TIMEOUT, || {
             (server.watch_count() > 0).then_some(())
         });

@@ -26,13 +26,13 @@ const EXPECTED_TEST_COUNT: usize = 200;
 const CONCURRENCY: usize = 4;
 /// Per-test timeout, because some tests hang when a response never arrives.
 const TEST_TIMEOUT: Duration = Duration::from_secs(90);
-/// Marks an entry in `exceptions.txt` that also applies to real etcd.
+/// Text in `exceptions.txt` (the list of expected failures) that marks a test as failing on real etcd too.
 const FAILS_ON_ETCD_MARKER: &str = "Fails on etcd too";
 
 /// The only test that checks etcdctl's version; the others check the server's.
 const ETCDCTL_VERSION_TEST: &str = "TestCtlV3Version";
 
-/// The Go test binaries, each linked with the version string it should expect.
+/// Two builds of etcd's e2e test binary: one expects etcdctl's version string, the other the server's.
 struct GoTestBinaries {
     with_etcdctl_version: PathBuf,
     with_server_version: PathBuf,

@@ -258,7 +258,7 @@ fn etcdctl_3_administers_three_members_and_survives_leader_failure() {
             let etcdctl = Etcdctl::new(program, &members.urls(), members.dir());
             let listed = etcdctl.run_ok("member list");
             assert_eq!(listed.matches(", started, m").count(), 3, "{listed}");
-            // A newly started member learns the other members' URLs only once it connects to them.
+            // Retry, because a newly started member learns the other members' URLs only once it connects to them.
             until("three healthy endpoints", SHORT_TIMEOUT, || {
                 let health = etcdctl.json("endpoint health --cluster");
                 let all = health.as_array().unwrap().iter();

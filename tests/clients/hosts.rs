@@ -59,7 +59,8 @@ impl Project {
         fs::write(self.0.join("project/compose.yaml"), file).unwrap();
     }
 
-    /// Runs docker-compose (0), Compose (1) or `berth compose` (2) against a host's cluster socket.
+    /// Runs a Compose command against the cluster-wide Docker API socket of host `at`. `client` selects
+    /// `docker-compose` (0), `docker compose` (1) or `berth compose` (2).
     fn compose(&self, hosts: &Hosts, client: usize, at: u8, args: &[&str]) -> String {
         let scratch = &self.0;
         let mut command: Command = match client {
@@ -94,11 +95,11 @@ fn latest_docker_py_works_through_cluster_socket() {
     run(&mut python, LONG_TIMEOUT).ok();
 }
 
-/// Starts the project through one host and runs all other commands through the other.
+/// Runs `compose up` on one host of a two-host cluster, and all other Compose commands on the other host.
 #[test]
 fn projects_are_the_same_from_every_host_with_each_client() {
     let hosts = start_cluster(2);
-    // Leave the image on only one host, as after a build.
+    // Remove the image from host 0 so that only one host has it, as it would after a build.
     hosts.docker(0)[0].ok(&["rmi", "app"]);
     let project = Project::new(COMPOSE_FILE);
     let compose = |client: usize, at: u8, args: &[&str]| project.compose(&hosts, client, at, args);

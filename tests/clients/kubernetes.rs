@@ -167,7 +167,7 @@ fn check_kubectl_commands(kubernetes: &Kubernetes) {
     kubernetes.run("get service web").assert_fails("not found");
 }
 
-/// The acknowledged writes and received watch events.
+/// Shared state of the test's Kubernetes clients: which writes were acknowledged and which watch events arrived.
 #[derive(Default)]
 struct Workload {
     stop: AtomicBool,
@@ -189,7 +189,7 @@ impl Drop for StopGuard<'_> {
 }
 
 impl Workload {
-    /// Creates objects and increments a counter shared by all writers.
+    /// Until stopped, creates ConfigMaps and increments a counter that all writer threads share.
     fn write_until_stopped(&self, writer: usize) {
         for number in (0..).take_while(|_| !self.stop.load(Relaxed)) {
             let name = format!("w{writer}-{number}");
@@ -212,8 +212,8 @@ impl Workload {
         }
     }
 
-    /// Watches for one second. If the apiserver's own watch on the store broke, it has lost its history and
-    /// sends an error event.
+    /// Watches the ConfigMaps for one second. kube-apiserver sends an error event if its own watch on the
+    /// store broke, because it then loses its event history.
     fn poll_watch(&self) {
         let mut watched = self.watched.lock().unwrap();
         let target = format!(

@@ -231,7 +231,7 @@ fn assert_round_trip(release: &EtcdRelease) {
     let uncompacted = release.client(uncompacted.address());
     assert_same_keys_and_hashes(&etcd, &uncompacted, 1);
 
-    // The same writes and the same compaction on both sides give the same hashes.
+    // After identical writes and compaction, etcd and Berth must report the same hashes.
     let compacted = etcd.revision() - 5;
     for side in [&etcd, &uncompacted] {
         side.run_random_transactions(2, 5);
@@ -268,7 +268,7 @@ fn assert_round_trip(release: &EtcdRelease) {
         side.compact(side.revision() - 1);
     }
     assert_same_keys_and_hashes(&ours, &back, ours.revision());
-    // etcd hashes an empty keyspace differently.
+    // Also compare the hashes after deleting all keys, because etcd hashes an empty keyspace as a special case.
     for side in [&ours, &back] {
         side.post("kv/deleterange", &json!({"key": "AA==", "range_end": "AA=="}));
     }
@@ -458,7 +458,8 @@ fn import_copies_a_running_etcd_and_follows_it() {
     });
 }
 
-/// Checks that an imported lease that is renewed only in etcd outlives a later Berth lease with the same TTL.
+/// Checks that renewing a lease in etcd keeps its imported copy in Berth alive: it must outlive a newer,
+/// unrenewed Berth lease with the same TTL.
 fn assert_imported_lease_is_kept_alive(etcd: &Client, ours: &Client) {
     let renew = || etcd.post("lease/keepalive", &json!({"ID": 9}));
     etcd.grant_lease(9, 2);

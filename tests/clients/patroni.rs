@@ -255,7 +255,7 @@ fn patroni_fails_over_when_the_leader_dies() {
         expect_change_of_leader(&server, &first, &second, index);
         let took = killed.elapsed();
         let limit = Duration::from_secs(LEADER_KEY_TTL_SECS) + FAILOVER_MARGIN;
-        // Allow one second, because the store rounds the TTL up.
+        // Allow one second of tolerance, because the store rounds the reported remaining TTL up.
         assert!(
             took.as_secs() + 1 >= left,
             "the key expired after {took:?} though it had {left} s left"

@@ -57,7 +57,7 @@ pub(crate) fn install_debian_rootfs() -> PathBuf {
 struct ComposeFixture {
     docker_fixture: DockerFixture,
     store: Store,
-    // Dropped last, because it contains the store's files.
+    // Declared last so that this directory, which holds the store's files, is removed only after the store stops.
     _files: Scratch,
 }
 
@@ -203,7 +203,8 @@ fn three_tier_project_starts_in_dependency_order_with_each_client() {
             let published = compose(&["port", "page", "5000"]);
             fetch_page(published.ok().parse().unwrap())
         };
-        // The health check of `app` also increments the visit counter.
+        // Parse the visit counter instead of expecting a fixed value, because the health check of `app` also
+        // increments it.
         let number = |page: &str| -> u32 {
             let inner = page.trim_start_matches("<p>visit ").trim_end_matches("</p>");
             inner.parse().unwrap_or_else(|_| panic!("{client:?}: {page}"))

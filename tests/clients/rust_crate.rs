@@ -20,7 +20,7 @@ pub(crate) fn build_client() -> PathBuf {
         .arg(source_path("rust-etcd/Cargo.toml"))
         .arg("--target-dir")
         .arg(&target)
-        // The workspace's rustflags do not suit such an old crate.
+        // Do not pass on the workspace's compiler flags, which are unsuitable for the old `etcd` crate.
         .env_remove("RUSTFLAGS")
         .env_remove("CARGO_ENCODED_RUSTFLAGS");
     install("the etcd crate", &mut cargo);

@@ -140,7 +140,7 @@ fn garbage_on_peer_port_is_harmless() {
     ] {
         let mut socket = TcpStream::connect(peer).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-        // The member may close the connection before the write completes.
+        // Ignore write errors: the member may close the connection before all bytes are sent.
         let _ = socket.write_all(&bytes);
         let mut response = Vec::new();
         let _ = socket.read_to_end(&mut response);

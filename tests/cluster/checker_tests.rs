@@ -123,7 +123,8 @@ fn valid_history_passes() {
         (2, 2, 2, 6)
     );
     assert_eq!((counts.expired, counts.undecided), (1, 0));
-    // One member fell behind by more than the retained event history.
+    // The history is still valid if one member's watch skipped events because it fell behind the retained
+    // event history.
     let mut late = valid_history();
     late.watch_logs[1].events.drain(1..);
     late.watch_logs[1].gaps.push((5, 1_007));
@@ -144,7 +145,8 @@ fn departed_member_must_deliver_earlier_events() {
         },
         "never delivered event 5",
     );
-    // A departing member's events after its last required index are optional, but must have no gaps either.
+    // A member that leaves the cluster may stop delivering watch events, but any that it still delivers must
+    // have no gaps.
     assert_detected(
         |history| {
             history.watch_logs[1].events.remove(2);
@@ -228,7 +230,7 @@ fn injected_violations_are_detected() {
     );
 }
 
-/// Applies the same change to the events of both recursive watchers.
+/// Applies `change` to the event logs of both watchers that watch all keys, so that they still agree.
 fn edit_events(history: &mut History, change: impl Fn(&mut Vec<(u64, WatchEvent)>)) {
     history.watch_logs[..2]
         .iter_mut()

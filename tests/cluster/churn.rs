@@ -13,16 +13,17 @@ use crate::{FAST_ELECTION_FLAGS, berth};
 
 /// Cluster size before and after each membership change.
 const CLUSTER_SIZE: u8 = 3;
-/// Enough hosts for one extra member, plus one that joins while another is still leaving.
+/// Number of simulated hosts: the cluster size, one for an added member, and one for a member that joins
+/// while another is still leaving.
 const HOST_COUNT: u8 = CLUSTER_SIZE + 2;
 /// Timeout for a membership change, including faults injected during it.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for one members API request; a partitioned leader never responds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Duration in milliseconds of a fault during a membership change: the minimum and the maximum random addition.
+/// How long a fault injected during a membership change lasts, in milliseconds: (minimum, maximum random extra time).
 const FAULT_DURATION_MS: (u64, u64) = (300, 900);
 
-/// The cluster, each member's host, and the history recorder.
+/// Fixture for repeated membership changes: the cluster, each member's host, and the recording of client operations.
 struct ChurnFixture<'a> {
     cluster: Cluster,
     lan: &'a Lan,
@@ -61,8 +62,8 @@ impl ChurnFixture<'_> {
         format!("http://{}", self.cluster.members()[at].peer)
     }
 
-    /// Sends the removal to each member in turn until it succeeds. A request without a response may still
-    /// have been applied.
+    /// Removes member `victim` by sending the request to each member in `through` in turn until it succeeds.
+    /// A request that got no response may still have been applied.
     fn remove_member(&self, through: &[usize], victim: usize) {
         let url = self.peer_url(victim);
         let id = until("a listed member", MEMBERSHIP_CHANGE_TIMEOUT, || {
@@ -117,7 +118,8 @@ impl ChurnFixture<'_> {
         let known = until("an added member", MEMBERSHIP_CHANGE_TIMEOUT, || {
             let through = *candidates.next()?;
             let response = self.request(through, "POST", "/v2/members", &body)?;
-            // No other client adds this member, so a 409 means that an earlier attempt succeeded without a response.
+            // Treat 409 (member exists) as success: only this loop adds the member, so an earlier attempt
+            // succeeded and its response was lost.
             let added = [201, 409].contains(&response.status);
             let known = self.member_list(through).filter(|_| added)?;
             known.iter().any(|(known, _)| *known == url).then_some(known)
@@ -147,7 +149,8 @@ fn change_membership(fixture: &mut ChurnFixture<'_>, prng: &mut Prng) -> &'stati
     match prng.below(7) {
         0 => {
             let departure = fixture.recording().mark_departure(fixture.cluster.client(leader));
-            // Try the leader itself first, then the others, because it may exit before responding.
+            // Send the removal request to the leader being removed. Retry on the other members, because the
+            // leader may exit before responding.
             let through: Vec<usize> = [leader].into_iter().chain(fixture.other_members(leader)).collect();
             fixture.remove_member(&through, leader);
             fixture.wait_for_removed_exit(leader, departure);

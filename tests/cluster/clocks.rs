@@ -54,7 +54,7 @@ fn clock_jumps_do_not_expire_leases_early() {
             });
             let leader = cluster.leader();
             cluster.kill(leader);
-            // Alternate between the smallest and the largest offset.
+            // Restart the killed leader with a shifted clock, alternating between the smallest and the largest offset.
             let offset = if jump % 2 == 0 { 0 } else { MAX_OFFSET_SECS };
             set_clock(&scratch, leader, offset + prng.below(1_000));
             cluster.restart(leader);

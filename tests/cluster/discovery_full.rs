@@ -80,7 +80,7 @@ impl DiscoveryFixture {
         Process::start(&mut command, &self.scratch.join("late.log"))
     }
 
-    /// Waits until a write through the gateway reaches the member.
+    /// Checks that `process` acts as a proxy (gateway): a write sent to `address` must reach the cluster member.
     fn expect_gateway(&self, process: &mut Process, address: SocketAddr) {
         until("a write through the gateway", TIMEOUT, || {
             assert_eq!(process.exit_status(), None, "{}", process.output());
@@ -149,7 +149,8 @@ fn extra_member_becomes_gateway_or_exits() {
     );
     assert_eq!(odd.wait(TIMEOUT).code(), Some(2), "{}", odd.output());
 
-    // Both processes that found the cluster full restart as proxies, even when the discovery service is down.
+    // Both processes that became proxies because the cluster was full are still proxies after a restart, even
+    // with the discovery service down.
     fixture.service.kill();
     let address = free_address();
     let mut gateway = spawn_store(&fixture.scratch, "second", address, &args);
@@ -221,7 +222,8 @@ fn forward_request(mut socket: TcpStream, seen: &mpsc::Sender<String>) -> std::i
     loop {
         let length = lines.read(&mut rest)?;
         service.write_all(&rest[..length])?;
-        // In this test a request arrives in one or two chunks, and the connection is closed after the response.
+        // If the discovery service does not respond in time, loop to forward the rest of the request. Here a
+        // request has at most two chunks, and the service closes the connection after responding.
         service.set_read_timeout(Some(Duration::from_millis(200)))?;
         let mut response = Vec::new();
         match service.read_to_end(&mut response) {

@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use crate::recorder::{MIN_FINAL_VALUE, REQUEST_TIMEOUT, record_history, verify_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-/// The fault is injected at every Nth opportunity.
+/// The proxy injects its fault into one of this many eligible requests or events.
 const FAULT_PERIOD: u64 = 10;
-/// How long the clients record a history.
+/// How long client operations are recorded before the consistency checker examines them.
 const RECORDING_DURATION: Duration = Duration::from_millis(1_200);
 /// Number of faults tested in parallel. Each recording keeps one CPU busy.
 const PARALLEL_FAULT_TESTS: usize = 3;
@@ -106,7 +106,7 @@ impl Request {
         let key = self.target.strip_prefix("/v2/keys/h/").unwrap_or_default();
         let shared = key.parse::<u64>().is_ok();
         let value = self.body.strip_prefix("value=").and_then(|text| text.parse().ok());
-        // Exclude the final writes, which are retried until they succeed.
+        // Exclude the writes that mark the end of the recording, because they are retried until they succeed.
         shared && value.is_some_and(|value: u64| value < MIN_FINAL_VALUE)
     }
 
@@ -142,11 +142,11 @@ fn read_request(client: &TcpStream) -> Option<Request> {
 struct FaultInjectingProxy {
     member: SocketAddr,
     fault: InjectedFault,
-    /// Number of opportunities to inject the fault so far.
+    /// Counts the requests or events so far into which the fault could have been injected.
     opportunities: AtomicU64,
     /// The `X-Etcd-Index` of the last response.
     last_index: AtomicU64,
-    /// An earlier write or read response, saved for replay.
+    /// An earlier write or read response, saved so that an injected fault can return it again.
     saved_response: std::sync::Mutex<Option<Response>>,
 }
 
@@ -171,7 +171,7 @@ impl FaultInjectingProxy {
         address
     }
 
-    /// Whether to inject this fault now.
+    /// Whether to inject `fault` now: true on every `FAULT_PERIOD`-th call for the proxy's configured fault.
     fn should_inject(&self, fault: InjectedFault) -> bool {
         self.fault == fault && self.opportunities.fetch_add(1, Ordering::Relaxed) % FAULT_PERIOD == FAULT_PERIOD - 1
     }
@@ -316,7 +316,7 @@ impl FaultInjectingProxy {
                 .is_ok()
     }
 
-    /// The events to send in place of one real event.
+    /// Applies the injected fault to one watch event, and returns the events to send to the client instead.
     fn corrupt_event(&self, line: &str, held: &mut Option<String>) -> Vec<String> {
         let line = line.to_owned();
         let is_end_marker = line.contains(crate::recorder::END_MARKER_KEY);
@@ -362,8 +362,9 @@ fn hide_first_listed_key(mut response: Response) -> Response {
     response
 }
 
-/// The checker's verdict on a history recorded through a faulty gateway. If it finds nothing, retries with
-/// longer recordings, because a busy machine records fewer operations.
+/// Records client operations through a proxy that injects `fault`, and returns the consistency checker's
+/// verdict. If no violation is found, retries with longer recordings, because a busy machine records fewer
+/// operations.
 fn checker_verdict(fault: InjectedFault) -> String {
     let mut found = String::new();
     for times in [1, 4, 16] {
@@ -375,7 +376,8 @@ fn checker_verdict(fault: InjectedFault) -> String {
     found
 }
 
-/// Records and checks one history. Returns the counts, or the violation as an error.
+/// Records client operations through a proxy that injects `fault` and checks their consistency. Returns
+/// statistics, or the violation as an error.
 fn record_and_check(fault: InjectedFault, recorded_for: Duration) -> Result<String, String> {
     let scratch = Scratch::new();
     let cluster = Cluster::start(&berth(), &scratch, 1, &FAST_ELECTION_FLAGS);

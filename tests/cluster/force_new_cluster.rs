@@ -58,7 +58,7 @@ fn survivor_keeps_all_acknowledged_writes() {
     let before = cluster_id(cluster.client(2));
     let list = cluster.initial_cluster(2, 2);
 
-    // The flag is rejected while the other members are still reachable.
+    // `--force-new-cluster` is rejected while the other members are still reachable.
     cluster.stop(2);
     cluster.start_joining(2, &list, &[FORCE_NEW_CLUSTER_FLAG]);
     let (code, log) = cluster.wait_exit(2);

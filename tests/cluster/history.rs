@@ -20,13 +20,13 @@ pub(crate) struct RecordedRequest {
 #[derive(Clone, Debug)]
 pub(crate) struct TtlKeyWrite {
     pub(crate) key: String,
-    /// When the write was sent.
+    /// When the request that created this TTL key was sent, in microseconds since the recording started.
     pub(crate) sent: u64,
-    /// TTL in microseconds.
+    /// The key's TTL, in microseconds.
     pub(crate) ttl: u64,
-    /// The value written.
+    /// The value written to this TTL key.
     pub(crate) value: u64,
-    /// The write was acknowledged.
+    /// Whether the store acknowledged the write that created this TTL key.
     pub(crate) acknowledged: bool,
 }
 
@@ -48,15 +48,16 @@ pub(crate) struct WatchLog {
     pub(crate) events: Vec<(u64, WatchEvent)>,
     /// Half-open index ranges that the server reported as cleared from its event history.
     pub(crate) gaps: Vec<(u64, u64)>,
-    /// Set if the member left the cluster early. It must have delivered all events up to this index; later
-    /// events are optional but must have no gaps.
+    /// If the watched member left the cluster during the test, the index up to which it must have delivered
+    /// all events. Later events are optional but must have no gaps.
     pub(crate) left: Option<u64>,
-    /// Set if the watch covers only this key.
+    /// The watched key if this is a single-key watch; `None` for a recursive watch.
     pub(crate) only_key: Option<String>,
 }
 
 impl WatchLog {
-    /// The last index that this watcher must have received, unless it was reported as cleared.
+    /// The index up to which this watcher must have received every event, except those that the server
+    /// reported as cleared from its history.
     pub(crate) fn last_required_index(&self) -> u64 {
         let last = self.events.last().map_or(0, |(_, event)| event.index);
         match self.left {
@@ -80,7 +81,8 @@ pub(crate) struct History {
     pub(crate) leases: Vec<TtlKeyWrite>,
     pub(crate) watch_logs: Vec<WatchLog>,
     pub(crate) observations: Vec<Observation>,
-    /// The index after which the watches start. None of the keys existed at that point.
+    /// The store index at which the recording began; watches start after it. None of the test's keys existed
+    /// at that point.
     pub(crate) start_index: u64,
 }
 
@@ -96,7 +98,7 @@ pub(crate) struct HistoryStats {
     pub(crate) left: usize,
     pub(crate) expired: usize,
     pub(crate) undecided: usize,
-    /// Number of state observations from quorum and non-quorum reads.
+    /// Number of read results, quorum and non-quorum, in the history.
     pub(crate) observations: usize,
 }
 
@@ -172,7 +174,7 @@ impl History {
         Ok(union)
     }
 
-    /// Checks that no watcher missed an event, unless it was reported as cleared.
+    /// Checks that every watcher received every event, except those for which it got an "event index cleared" error.
     fn check_no_missed_events(&self, union: &BTreeMap<u64, WatchEvent>) -> CheckResult {
         for (member, watch_log) in self.watch_logs.iter().enumerate() {
             let seen: BTreeSet<u64> = watch_log.events.iter().map(|(_, event)| event.index).collect();
@@ -241,7 +243,8 @@ impl History {
         Ok(counts)
     }
 
-    /// The operations on a key. Values are unique, so the events reveal the outcome of a write that got no response.
+    /// Collects the operations on `key` for the linearizability check. Every written value is unique, so the
+    /// watch events show whether a write that got no response was applied.
     fn operations_on_key(&self, key: &str, union: &BTreeMap<u64, WatchEvent>) -> CheckResult<Vec<Op>> {
         let mut ops = Vec::new();
         let mut open_removals = 0_usize;
@@ -287,7 +290,8 @@ impl History {
             if explained.contains(&event.index) {
                 continue;
             }
-            // Unacknowledged deletes are indistinguishable, so any of them may have caused this event.
+            // No acknowledged request explains this event, so attribute it to a delete that got no response.
+            // Such deletes are interchangeable.
             if event.value.is_some() || open_removals == 0 {
                 return Err(format!("no request explains {event:?}"));
             }
@@ -306,7 +310,7 @@ impl History {
     }
 }
 
-/// The value that a call writes.
+/// The value that a client operation writes, or `None` for reads, deletes and expiry.
 pub(crate) fn written_value(call: Call) -> Option<u64> {
     match call {
         Call::Set(value) | Call::Create(value) | Call::Update(value) | Call::Swap { value, .. } => Some(value),

@@ -88,7 +88,7 @@ fn writes_not_forwarded_to_dead_leader_go_to_new_leader() {
         until("a lost connection", Duration::from_secs(10), || {
             (!is_connected(&cluster, follower, &id)).then_some(())
         });
-        // The follower may not have noticed the failure yet and may still try to forward to the dead leader.
+        // The write must succeed even if the follower still considers the dead member its leader.
         let response = cluster.request(follower, "PUT", &format!("/v2/keys/lost/{round}"), "value=1");
         assert_eq!(response.unwrap().status, 201);
         cluster.restart(leader);

@@ -62,7 +62,8 @@ fn lagging_member_gets_snapshot_and_watchers_get_event_or_401() {
     };
     let seen = put_key(client, "/watched", "first").unwrap();
     std::thread::scope(|scope| {
-        // The snapshot's event history covers the watch index, so the watcher gets its event.
+        // The index being watched is still in the event history that the snapshot carries, so the watcher
+        // gets its event.
         let waiting = scope.spawn(|| watch(seen + 1));
         wait_for_watchers(&cluster, lagging, 1);
         cluster.pause(lagging);
@@ -72,11 +73,11 @@ fn lagging_member_gets_snapshot_and_watchers_get_event_or_401() {
         cluster.wait_healthy(lagging);
         let event = waiting.join().unwrap().json();
         assert_eq!(event["node"]["modifiedIndex"].as_u64(), Some(missed), "{event}");
-        // The leader may have a newer snapshot by the time the first arrives, and send that too.
+        // Accept more than one snapshot: the leader may take and send a newer one while the first is in transit.
         let before = snapshots_received(&cluster, lagging);
         assert!(before > 0, "no snapshot was sent");
-        // The history no longer covers the watch index: the open response ends without an event, and the next
-        // watch gets error 401.
+        // If the watch index has dropped out of the event history, the pending watch ends without an event,
+        // and the next watch gets error 401 (event index cleared).
         let waiting = scope.spawn(move || watch(missed + 1));
         wait_for_watchers(&cluster, lagging, 1);
         cluster.pause(lagging);

@@ -62,7 +62,7 @@ fn a_lone_member_grows_to_five_and_shrinks_to_three_under_load() {
         cluster.wait_healthy(at);
         assert_eq!(member_count(&cluster, at), 3);
     }
-    // Two of three form a quorum, which shows that all three are voters.
+    // Kill one member. The other two can only accept a write if both are voters.
     cluster.kill(0);
     until("a write", Duration::from_secs(30), || {
         put_key(cluster.client(1), "/after", "v")
@@ -134,7 +134,8 @@ fn member_joins_by_snapshot_after_log_compaction() {
     for number in 0..500 {
         put_key(cluster.client(0), &format!("/k/{number}"), "v").unwrap();
     }
-    // A single-member cluster retains no log entries behind a snapshot.
+    // Wait for a snapshot. A single-member cluster then discards all earlier log entries, so a new member can
+    // only catch up from the snapshot.
     until("a snapshot", Duration::from_secs(30), || {
         (crate::snapshot_large::snapshots_saved(&cluster, 0) > 0).then_some(())
     });
@@ -176,7 +177,8 @@ fn a_member_moves_to_another_address() {
     let shown = shown.iter().find(|member| member["id"] == id.as_str()).unwrap();
     assert_eq!(shown["peerURLs"][0], format!("http://{peer}"));
     assert_eq!(shown["name"], cluster.members()[at].name.as_str());
-    // Prove that the new address is reachable: with another member down, quorum needs the moved one.
+    // Check that the member is reachable at its new peer address: with another member killed, writes need it
+    // for quorum.
     cluster.kill(through);
     until("a write", Duration::from_secs(30), || {
         put_key(cluster.client(at), "/moved", "v")
@@ -193,7 +195,8 @@ fn member_removed_during_startup_learns_of_its_removal() {
     let added = cluster.request_json(0, "POST", "/v2/members", &body).json();
     let list = cluster.initial_cluster(0, at);
     cluster.start_joining(at, &list, &[]);
-    // The new member may or may not have applied its own addition yet.
+    // Remove the new member as soon as it has a data directory, possibly before it has applied the log entry
+    // that added it.
     until("a data directory", Duration::from_secs(30), || {
         cluster.members()[at].data.join("member").exists().then_some(())
     });
@@ -209,7 +212,7 @@ fn learner_status_appears_only_in_berth_specific_output() {
     let mut cluster = Cluster::start(&berth(), &scratch, 2, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let leader = cluster.leader();
-    // The member is never started, so it stays a learner.
+    // Add a member but never start it, so that it stays a learner.
     let at = cluster.prepare_member(&scratch);
     let peer = cluster.members()[at].peer;
     let body = format!("{{\"peerURLs\":[\"http://{peer}\"]}}");

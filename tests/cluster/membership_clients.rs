@@ -23,7 +23,7 @@ impl EtcdctlClient {
     fn run(&self, args: &[&str]) -> CommandOutput {
         let mut command = Command::new(&self.program);
         command
-            // On a busy machine a response may exceed etcdctl's default 2 s timeout.
+            // Raise etcdctl's timeouts, because a response on a busy machine may take longer than the default 2 s.
             .args(["--endpoints", &self.url, "--timeout", "30s", "--total-timeout", "60s"])
             .args(args)
             .env("ETCDCTL_API", "2")
@@ -89,7 +89,7 @@ fn member_commands_match_debian_etcdctl_output() {
         assert_eq!(settings["ETCD_INITIAL_CLUSTER_STATE"], "existing");
         let unstarted = format!("{id}[unstarted]: peerURLs={peer}");
         for ctl in [&real, &ours] {
-            // The client may ask a member that has not applied the change yet.
+            // Poll, because `member list` may reach a member that has not applied the `member add` yet.
             until(&unstarted, Duration::from_secs(30), || {
                 let listed = ctl.ok(&["member", "list"]);
                 listed.lines().any(|line| line == unstarted).then_some(())
@@ -100,7 +100,8 @@ fn member_commands_match_debian_etcdctl_output() {
             let listed = real.ok(&["member", "list"]);
             listed.contains(&format!("name={name} ")).then_some(())
         });
-        // Skip the `ETCD_INITIAL_CLUSTER` line, which has one more member in the second run.
+        // Leave the `ETCD_INITIAL_CLUSTER` line out of the comparison: it lists one more member after the
+        // second `member add`.
         outputs.push(
             plain
                 .lines()

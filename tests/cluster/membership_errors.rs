@@ -151,7 +151,7 @@ fn join_flags_that_mismatch_the_cluster_are_rejected() {
         &["--initial-cluster-token", "t2"],
         "--initial-cluster-token: the cluster was bootstrapped with a token other than",
     );
-    // Correct flags are accepted, but the member cannot join again with an empty data directory.
+    // With correct flags the member joins. After its data directory is wiped, it cannot join again.
     let list = format!("{listed},{own}");
     cluster.start_joining(at, &list, &[]);
     cluster.wait_voter(at);

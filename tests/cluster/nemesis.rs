@@ -9,7 +9,7 @@ use berth_harness::{Cluster, Lan, Scratch, need_root, short_or_full, until};
 use crate::recorder::{assert_history_consistent, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-/// Fault duration in milliseconds: the minimum and the maximum random addition.
+/// How long an injected fault lasts, in milliseconds: (minimum, maximum random extra time).
 const FAULT_DURATION_MS: (u64, u64) = (300, 1_700);
 /// Maximum time between faults, in milliseconds.
 pub(crate) const MAX_FAULT_INTERVAL_MS: u64 = 600;

@@ -48,11 +48,12 @@ fn partitioned_leader_is_replaced_without_losing_writes() {
     });
 }
 
-/// Percentage of the leader's outgoing packets that are dropped, and the default duration of the loss.
+/// Percentage of the leader's outgoing packets to drop.
 const PACKET_LOSS_PERCENT: u8 = 30;
 const PACKET_LOSS_SECS: u64 = 4;
 const FULL_RUN_PACKET_LOSS_SECS: u64 = 8;
-/// Minimum writes acknowledged during packet loss: TCP retransmits, and a barely reachable leader is replaced.
+/// Minimum number of writes that must succeed during packet loss. Progress is expected because TCP
+/// retransmits, and a barely reachable leader gets replaced.
 const MIN_WRITES: usize = 100;
 const FULL_RUN_MIN_WRITES: usize = 200;
 

@@ -153,7 +153,8 @@ fn a_follower_whose_disk_is_full_stays_and_catches_up() {
     assert!(read.status >= 500, "{}", read.status);
     let refused = request(clients[full], "PUT", "/v2/keys/small", &form, b"value=x").unwrap();
     assert_eq!(refused.status, 503);
-    // No WAL write may be blocked waiting for space: that would terminate the process after ten seconds.
+    // Check that no WAL write is blocked waiting for disk space, because a member exits once a write has been
+    // blocked for ten seconds.
     let metrics = request(clients[full], "GET", "/metrics", &[], b"").unwrap();
     let metrics = String::from_utf8(metrics.body).unwrap();
     assert!(
@@ -187,8 +188,8 @@ fn leader_stays_and_reads_work_when_all_disks_are_full() {
         let stays = |at| cluster.log(at).contains("no other member has space");
         (0..3).any(stays).then_some(())
     });
-    // Check for the disk-full error only at this point: followers keep forwarding writes until they learn
-    // that the leader's disk is full too.
+    // Every member must now reject writes with "the disk is full". Poll, because followers forward writes
+    // until they learn that the leader's disk is full too.
     for at in 0..3 {
         until("a refused write", Duration::from_secs(30), || {
             let refused = send(at, "PUT", "/new", "value=1");

@@ -31,7 +31,7 @@ fn without_quorum_reads_work_and_writes_time_out() {
             response.text()
         );
     }
-    // Two requests, each timing out after 5 s plus two election timeouts.
+    // This limit allows for the two requests above, each of which times out after 5 s plus two election timeouts.
     assert!(started.elapsed() < Duration::from_secs(16), "{:?}", started.elapsed());
     until("no leader", Duration::from_secs(10), || {
         let response = cluster.request(leader, "GET", "/v2/members/leader", "").ok()?;
@@ -52,7 +52,8 @@ fn without_quorum_reads_work_and_writes_time_out() {
 #[test]
 fn peer_messages_are_handled_without_waiting_for_a_tick() {
     let scratch = Scratch::new();
-    // Slow Raft ticks make any wait for a tick measurable.
+    // Use a long heartbeat interval, so that requests become measurably slow if peer messages wait for the
+    // next Raft tick.
     let slow = ["--heartbeat-interval", "400", "--election-timeout", "4000"];
     let cluster = Cluster::start(&berth(), &scratch, 3, &slow);
     cluster.wait_all_healthy();

@@ -38,14 +38,15 @@ const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(LEASE_TTL_SECS + 10);
 const FORM_HEADERS: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
 pub(crate) const BEGIN_MARKER_KEY: &str = "/h/begin";
 pub(crate) const END_MARKER_KEY: &str = "/h/end";
-/// Highest v2 store index that a five-member cluster can reach by bootstrapping alone. As in etcd, that is
-/// two per member plus one.
+/// Highest v2 store index of a new five-member cluster before any client writes. As in etcd, bootstrapping
+/// uses two indexes per member plus one.
 const MAX_BOOTSTRAP_INDEX: u64 = 11;
-/// Timeout for the final event to reach every watcher.
+/// Timeout for every watcher to receive the write that marks the end of the recording.
 const LAST_EVENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Marker key written before a member leaves. That member's watcher must receive it.
 pub(crate) const DEPARTURE_KEY: &str = "/h/farewell";
-/// The shared key that a second watcher on each member long-polls, one event at a time.
+/// The key for testing long-poll watches. All clients write it, and an extra watcher on each member polls it
+/// one event at a time.
 pub(crate) const POLLED_KEY: &str = "/h/0";
 /// Values at or above this threshold mark the final writes to `POLLED_KEY`, made after all clients have
 /// stopped. They signal the long-polling watchers to exit.
@@ -182,7 +183,7 @@ fn random_key_operation(prng: &mut Prng, value: u64, known: Option<RegisterValue
 /// The two threads that record one member's watch events: a streaming watch and a long poll.
 struct Watcher {
     address: SocketAddr,
-    /// The next index that the watcher expects.
+    /// The store index of the next event that the watcher expects.
     next: Arc<AtomicU64>,
     /// Set once the watched member has left the cluster: the index up to which it must have delivered all watch events.
     left: Arc<Mutex<Option<u64>>>,
@@ -199,7 +200,7 @@ pub(crate) struct Recording {
     watchers: Mutex<Vec<Watcher>>,
     stop: AtomicBool,
     pub(crate) aborted: AtomicBool,
-    /// Throttles the clients while a test is only waiting for a timeout.
+    /// If set, the clients send requests less often. Used while a test is only waiting for a timeout to expire.
     pub(crate) is_slow: AtomicBool,
 }
 
@@ -284,7 +285,8 @@ impl Recording {
     }
 }
 
-/// Writes a marker key that no client uses and returns its index.
+/// Writes a key that marks a point in the recording, such as its start, and returns the write's index. No
+/// client uses these keys.
 fn put_marker(address: SocketAddr, key: &str) -> Option<u64> {
     let target = format!("/v2/keys{key}");
     let response = request_within(address, "PUT", &target, &FORM_HEADERS, b"value=1", REQUEST_TIMEOUT).ok()?;
@@ -374,8 +376,8 @@ fn run_ttl_key_writer(recording: &Recording) -> Vec<TtlKeyWrite> {
     leases
 }
 
-/// Records a history while `faults` runs, using several clients, a lease writer and a watcher per member. All
-/// remaining members must be running when `faults` returns.
+/// Records client operations and watch events while `faults` runs. Uses several clients, one writer of TTL
+/// keys, and a watcher per member. All remaining members must be running when `faults` returns.
 pub(crate) fn record_history(clients: &[SocketAddr], seed: u64, faults: impl FnOnce(&Arc<Recording>)) -> History {
     let recording = Arc::new(Recording {
         clock: Clock(Instant::now()),
@@ -414,13 +416,14 @@ pub(crate) fn record_history(clients: &[SocketAddr], seed: u64, faults: impl FnO
         history.leases = leaser.join().unwrap();
         done
     });
-    // Write the final event only after all clients have stopped.
+    // All clients have stopped, so make the final writes that tell the watchers to exit.
     let done = done.and_then(|()| {
         let clients = recording.clients();
         std::panic::catch_unwind(|| write_final_events(&clients, recording.clock))
     });
     let done = done.map(|last| history.requests.extend(last));
-    // Abort watchers that are still waiting at the deadline; the checker reports the missing event.
+    // Abort watchers that have not received the end marker by the deadline; the consistency check then
+    // reports the missing event.
     let deadline = Instant::now() + LAST_EVENT_TIMEOUT;
     while done.is_ok() && !recording.watchers_finished() && Instant::now() < deadline {
         std::thread::park_timeout(REQUEST_INTERVAL);

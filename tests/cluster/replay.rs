@@ -26,7 +26,8 @@ pub(crate) struct Observation {
 #[derive(Default)]
 struct ReplayedState {
     cells: BTreeMap<String, RegisterValue>,
-    /// After a gap in the events, the keys whose state is known again from a later event. `None` if there was no gap.
+    /// The keys that have had an event since watch events were last missed; only their state is known. `None`
+    /// if no events were missed.
     since_gap: Option<BTreeSet<String>>,
 }
 
@@ -35,7 +36,7 @@ impl ReplayedState {
         self.since_gap.as_ref().is_none_or(|known| known.contains(key))
     }
 
-    /// Marks all keys as unknown after a gap in the events.
+    /// Marks the state of every key as unknown, because some watch events were missed.
     fn mark_all_keys_unknown(&mut self) {
         self.cells.clear();
         self.since_gap = Some(BTreeSet::new());
@@ -127,8 +128,8 @@ impl History {
         Ok(())
     }
 
-    /// Checks that an index is missing from the recorded watch events only if every watcher either got "event
-    /// index cleared" for it or was watching a member that had left the cluster.
+    /// Checks that a gap in the recorded watch events is legitimate: for each index in `from..to`, every
+    /// recursive watcher must have received "event index cleared", or its member must have left the cluster.
     fn check_gap_was_reported(&self, from: u64, to: u64) -> CheckResult {
         let recursive_watches = || {
             let all = self.watch_logs.iter();
@@ -216,7 +217,7 @@ fn check_observation(state: &ReplayedState, observation: &Observation) -> CheckR
     Err(format!("{observation:?} shows a state that never existed: {expected}"))
 }
 
-/// Collects the leaf keys of a listing, except the recording's begin and end markers.
+/// Collects the leaf keys of a recursive v2 listing, except the keys that mark the start and end of the recording.
 pub(crate) fn collect_keys(node: &serde_json::Value, found: &mut BTreeMap<String, RegisterValue>) {
     match node["nodes"].as_array() {
         Some(nodes) => nodes.iter().for_each(|node| collect_keys(node, found)),

@@ -22,7 +22,7 @@ fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
     let on_first = |args: &[&str]| berth().run(&[&["--endpoints", &endpoint], args].concat());
     on_first(&["backup", &backup]).ok();
     assert!(put_key(cluster.client(0), "/k", "new").is_some());
-    // A member publishes its client URLs shortly after it starts.
+    // Poll, because `cluster-health` needs each member's client URLs, which are published shortly after it starts.
     until("a healthy cluster", TIMEOUT, || {
         let health = on_first(&["cluster-health"]).stdout;
         health.ends_with("cluster is healthy\n").then_some(())
@@ -36,7 +36,8 @@ fn restored_member_is_not_mistaken_for_part_of_old_cluster() {
         .run(&["restore", &backup, "--data-dir", &data, "--name", "m2"])
         .ok();
     cluster.restart(2);
-    // Even the first request is rejected: the member checks with its peers before serving clients.
+    // The restored member rejects even the very first request, because it contacts its old peers before
+    // serving clients.
     assert_rejects_requests(&cluster);
     until("an unhealthy member", TIMEOUT, || {
         let response = request(cluster.client(2), "GET", "/health", &[], b"").ok()?;

@@ -1,5 +1,6 @@
-//! A large snapshot is sent to a watched member over a slow link that breaks mid-transfer. It eventually
-//! arrives, does not delay heartbeats or cause an election, and watchers never miss events silently.
+//! Sends a large snapshot over a slow link that breaks mid-transfer, to a member with active watches. The
+//! snapshot must eventually arrive without delaying heartbeats or causing an election, and watchers must
+//! never miss events silently.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,12 +13,13 @@ use crate::snapshot_large::{
     INSTALL_TIMEOUT, POLL_TIMEOUT, StopGuard, leader_and_term, poll_leadership, send_put, write_data_and_compact_log,
 };
 
-/// Bandwidth to the receiver: 8 MB/s.
+/// Bandwidth limit (8 MB/s) of the link to the member that receives the snapshot.
 const LINK_KBIT_PER_SEC: u32 = 64_000;
-/// Snapshot bytes sent before the link is cut. The rest takes at least a second.
+/// Snapshot bytes to transfer before the test cuts the network link. Sending the remaining bytes would take
+/// at least a second.
 const BYTES_BEFORE_CUT: u64 = 4 << 20;
-/// Histogram bucket limit, in seconds, above which a peer round trip counts as slow, meaning that the message
-/// was queued behind other data. The throttled link alone adds half a second.
+/// The `le` bound, in seconds, of a bucket in the peer round-trip time histogram. A slower round trip means
+/// that the message was queued behind other data, since the throttled link alone adds only half a second.
 const SLOW_RTT_BUCKET: &str = "0.8192";
 
 /// Reads one of a member's per-peer metrics.
@@ -42,10 +44,10 @@ fn bytes_sent(cluster: &Cluster, at: usize, other: &str) -> u64 {
     peer_metric(cluster, at, other, "etcd_network_peer_sent_bytes_total", "")
 }
 
-/// Number of peer messages with a slow round trip.
+/// Counts the round trips from member `at` to peer `other` that took longer than `SLOW_RTT_BUCKET`.
 fn slow_round_trips(cluster: &Cluster, at: usize, other: &str) -> u64 {
     let name = "etcd_network_peer_round_trip_time_seconds_bucket";
-    // Read both buckets from one scrape, because they keep growing.
+    // Read both histogram buckets from one `/metrics` response, because their counts change between requests.
     let page = cluster.request(at, "GET", "/metrics", "").unwrap().text();
     let within = |bound: &str| parse_peer_metric(&page, other, name, &format!("le=\"{bound}\""));
     within("+Inf") - within(SLOW_RTT_BUCKET)
@@ -55,7 +57,7 @@ fn failed_snapshot_sends(cluster: &Cluster, at: usize) -> usize {
     cluster.log(at).matches("snapshot not sent").count()
 }
 
-/// Heals the link, cuts it during the snapshot transfer, and heals it again.
+/// Reconnects the lagging member, partitions it again while it receives a snapshot, and then reconnects it once more.
 fn interrupt_snapshot_transfer(recording: &Recording, cluster: &Cluster, lan: &Lan, leader: usize, lagging: usize) {
     let id = cluster.member_id(leader, lagging);
     let host = u8::try_from(lagging).unwrap();

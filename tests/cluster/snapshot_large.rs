@@ -13,9 +13,9 @@ use crate::workload::run_under_load;
 /// Value size in bytes, close to the request size limit.
 const VALUE_BYTES: usize = 400 << 10;
 const WRITER_THREADS: usize = 4;
-/// Number of snapshots needed before the large writes are compacted out of the Raft log. A snapshot is taken
-/// every 1,000 entries, and the log keeps 2,500 entries before it while all connected members are caught up.
-/// The test triggers them with no-op writes.
+/// Number of snapshots that the test triggers, with no-op writes, to compact its large values out of the Raft
+/// log. A snapshot is taken every 1,000 entries, and the log retains 2,500 entries before the snapshot while
+/// all connected members are caught up.
 const SNAPSHOT_COUNT: usize = 4;
 /// Timeout for one status request to a member.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -92,7 +92,7 @@ pub(crate) fn poll_leadership(
     stop: &AtomicBool,
 ) -> (usize, Vec<(String, String)>) {
     let (mut as_expected, mut others) = (0, Vec::new());
-    // A term only grows, so no election is missed between two polls.
+    // Polling cannot miss an election, because every election permanently increases the Raft term.
     until("the end of the test", 3 * INSTALL_TIMEOUT, || {
         for view in clients.iter().filter_map(|client| leader_and_term(*client)) {
             if view == *expected {

@@ -54,7 +54,8 @@ fn exchange_frame(at: SocketAddr, bytes: &[u8]) -> Option<(u8, Vec<u8>)> {
     Some((header[8], payload))
 }
 
-/// Queries the cluster ID and the named member's ID. Anyone may do so; the cluster ID is also in every client response.
+/// Asks a peer port for the cluster ID and the ID of member `name`. Non-members may ask too; the cluster ID
+/// is also in every client response.
 fn query_cluster_and_member_id(at: SocketAddr, name: &str) -> (u64, u64) {
     let query = br#"{"protocol":"berth-peer","versions":[1,1]}"#;
     let (kind, payload) = exchange_frame(at, &encode_frame(QUERY_FRAME, query)).expect("a response");
@@ -107,7 +108,8 @@ fn idle_or_oversized_connections_do_not_block_members() {
     let cluster = Cluster::start(&berth(), &scratch, 3, &FAST_ELECTION_FLAGS);
     cluster.wait_all_healthy();
     let at = cluster.members()[0].peer;
-    // A frame that only members may send is rejected from its header alone.
+    // Announce an 8 MiB frame of a type that only members may send. The connection must be closed without
+    // waiting for the payload.
     let mut large = encode_frame(MESSAGE_FRAME, b"");
     large[..4].copy_from_slice(&(8_u32 << 20).to_be_bytes());
     let mut socket = TcpStream::connect(at).unwrap();
@@ -126,12 +128,13 @@ fn idle_or_oversized_connections_do_not_block_members() {
             let SocketAddr::V4(to) = at else { panic!("{at}") };
             bind(caller.as_raw_fd(), &from).unwrap();
             let to = SockaddrIn::from(to);
-            // Connections over the limit are closed immediately.
+            // Ignore errors: the member immediately closes peer connections that exceed its per-address limit.
             let _ = socket::connect(caller.as_raw_fd(), &to);
             caller
         })
         .collect();
-    // A connection from the members' IP address still gets a response.
+    // Despite the idle connections from another IP address, the peer port still responds to the address that
+    // the real members use.
     query_cluster_and_member_id(at, "m0");
     drop(silent);
 }

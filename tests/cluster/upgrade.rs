@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::recorder::{assert_history_consistent, record_history};
 use crate::{FAST_ELECTION_FLAGS, berth};
 
-/// The members' peer port and the rewriting proxies' port.
+/// The members' Raft peer port. The proxies that rewrite protocol versions listen on `PROXY_PORT`.
 const PEER_PORT: u16 = 2380;
 const PROXY_PORT: u16 = 12_380;
 /// Peer protocol frame types whose payload includes the sender's supported version range: the handshake
@@ -43,7 +43,7 @@ fn encode_frame(kind: u8, payload: &[u8]) -> Vec<u8> {
 
 /// A proxy that rewrites the protocol versions that connecting peers advertise.
 struct VersionProxy {
-    /// The version range to advertise.
+    /// The lowest peer protocol version to advertise in rewritten handshakes.
     min_version: u16,
     max_version: AtomicU16,
     rewritten: AtomicU64,
@@ -80,7 +80,8 @@ impl VersionProxy {
         proxy
     }
 
-    /// Rewrites the first frame and relays the rest unchanged until either side disconnects.
+    /// Relays a peer connection until either side disconnects, rewriting only the protocol versions in its
+    /// handshake frame.
     fn relay(&self, mut caller: TcpStream, member: SocketAddr) -> Option<()> {
         let mut header = [0; HEADER_BYTES];
         caller.read_exact(&mut header).ok()?;
@@ -182,14 +183,14 @@ fn transactions_are_accepted_once_all_members_are_upgraded() {
             cluster.restart(at);
             cluster.wait_all_healthy();
         }
-        // Try every member, so that the two followers forward the transaction to the leader.
+        // Send a transaction to every member, which also tests forwarding from the followers to the leader.
         for at in 0..3 {
             until("a transaction", TIMEOUT, || {
                 (send_transaction(&cluster, at).status == 200).then_some(())
             });
         }
-        // A member that restarts while a peer is down does not know that peer's protocol version. It still
-        // accepts transactions, because earlier ones prove that all members support them, even after being
+        // A restarted member accepts transactions even while a peer is down and cannot report its protocol
+        // version. Earlier transactions show that all members support them, even once those have been
         // compacted into a snapshot.
         for number in 0..50 {
             assert!(crate::workload::put_key(cluster.client(0), "/single", &number.to_string()).is_some());
@@ -226,8 +227,8 @@ fn v3_is_served_once_the_last_member_is_upgraded() {
         until("a put", TIMEOUT, || {
             V3JsonClient::new(cluster.client(0)).put("k", "1").ok()
         });
-        // A member that restarts while a peer is down does not know that peer's version, but its log proves
-        // that all members support v3.
+        // A restarted member serves the v3 API even while a peer is down. It cannot ask for that peer's
+        // version, but its Raft log shows that all members support v3.
         cluster.kill(2);
         cluster.stop(0);
         cluster.restart(0);

@@ -24,7 +24,8 @@ fn start_cluster(scratch: &Scratch, size: usize) -> Cluster {
     cluster
 }
 
-/// A put that is retried across elections, so it may be applied twice.
+/// Writes a key and returns the new revision. Retries until it succeeds, so an election may cause the write
+/// to be applied twice.
 fn put_with_retry(client: &V3JsonClient, key: &str, value: &str) -> i64 {
     until("a write", TIMEOUT, || client.put(key, value).ok())
 }
@@ -168,9 +169,10 @@ fn all_members_reject_the_same_requests() {
     assert_members_agree(&cluster, &root.token);
 }
 
-/// Watches with `prev_kv` on a starved stream lose no events (etcd #17529), and progress notifications never
-/// overtake events (#15220). A transaction's events are delivered once (#17247). Compacting at a delete keeps
-/// its event, both for open watches (#18089) and for those starting at that revision (#19179).
+/// Watches with `prev_kv` lose no events when their stream is backed up (etcd #17529), and progress
+/// notifications never overtake events (#15220). A transaction's events are delivered once (#17247).
+/// Compacting at the revision of a delete keeps the delete event, both for open watches (#18089) and for
+/// those starting at that revision (#19179).
 #[test]
 fn watches_deliver_each_event_once_and_before_progress_notifications() {
     const WATCH_COUNT: usize = 20;
@@ -221,9 +223,9 @@ fn watches_deliver_each_event_once_and_before_progress_notifications() {
     }
 }
 
-/// A partitioned member catches up by snapshot while defragmenting (etcd #20271), and by a second one soon
-/// after (#18055). Its watches never go back in time (#15271), and a watch on a future revision gets neither
-/// progress notifications nor older events (both #20221).
+/// A partitioned member installs a snapshot while defragmenting (etcd #20271), and a second snapshot soon
+/// after (#18055). Its watch revisions must never decrease (#15271), and a watch on a future revision must
+/// get neither progress notifications nor older events (both #20221).
 #[test]
 fn watches_honour_start_revision_across_snapshot_catch_up() {
     need_root();
@@ -268,8 +270,8 @@ fn watches_honour_start_revision_across_snapshot_catch_up() {
             });
             expect_revisions(&mut present, before + 1..=last);
             let response = future.next().unwrap();
-            // After a short partition, the old connection delivers some entries before the snapshot, each in
-            // its own watch response.
+            // The events may be split over several watch responses: after a short partition, the surviving
+            // peer connection delivers some log entries before the snapshot arrives.
             let newest = watch_response_events(&response)
                 .iter()
                 .map(mod_revision)

@@ -30,7 +30,7 @@ struct Recording {
     record: Mutex<ClientRecording>,
     /// Counter for unique values and lease IDs.
     last_id: AtomicU64,
-    /// The revision that each member's watcher waits for.
+    /// For each member, the next revision that its watcher expects.
     next: Vec<AtomicI64>,
     clients_running: AtomicBool,
     watchers_running: AtomicBool,

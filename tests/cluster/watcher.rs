@@ -23,7 +23,7 @@ fn parse_event(json: &Value) -> WatchEvent {
     }
 }
 
-/// Long-polls one key on one member until the final value arrives or the member leaves.
+/// Long-polls `POLLED_KEY` on one member until the test's final write arrives or the member leaves the cluster.
 pub(crate) fn long_poll_key(
     address: SocketAddr,
     recording: &Recording,
@@ -76,7 +76,8 @@ pub(crate) fn stream_watch_events(
     let mut watch_log = WatchLog::default();
     let mut next = next_index.load(Ordering::Relaxed);
     while !recording.aborted.load(Ordering::Relaxed) {
-        // `left` is set only after the member has exited, so its last response has been fully read by now.
+        // Stop if the watched member has left the cluster. No events are lost: `left` is set only after the
+        // member exits, and its last response has been fully read by now.
         watch_log.left = *left.lock().unwrap();
         if watch_log.left.is_some() {
             break;

@@ -42,7 +42,7 @@ pub(crate) fn put_key(address: SocketAddr, target: &str, value: &str) -> Option<
     done.then(|| response.json()["node"]["modifiedIndex"].as_u64().unwrap())
 }
 
-/// Writes new keys and a counter until `stop` is set.
+/// Repeatedly creates a new key and updates this writer's counter key, until `stop` is set.
 fn run_writer(clients: &[SocketAddr], writer: usize, stop: &AtomicBool, count: &AtomicUsize) -> Vec<AcknowledgedWrite> {
     let mut acknowledged = Vec::new();
     let mut member = writer;
@@ -147,7 +147,7 @@ impl WorkloadResults {
         }
     }
 
-    /// The longest write outage in each interval between consecutive timestamps.
+    /// For each interval between consecutive `timestamps`, the longest time without an acknowledged write.
     pub(crate) fn longest_write_outages(&self, timestamps: &[Instant]) -> Vec<Duration> {
         let end = self.acknowledged.last().map(|write| write.at);
         let ends = timestamps.iter().skip(1).copied().chain(end);

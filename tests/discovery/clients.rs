@@ -22,7 +22,8 @@ pub(crate) struct ClientSupervisor {
     thread: Option<JoinHandle<()>>,
 }
 
-/// Callback run on the clients at each poll, before exited ones are restarted.
+/// A callback that receives the client processes each time their supervisor thread checks them, before it
+/// restarts those that have exited.
 pub(crate) type PollHook = Box<dyn FnMut(&mut [Process]) + Send>;
 
 impl ClientSupervisor {
@@ -30,7 +31,7 @@ impl ClientSupervisor {
     pub(crate) fn start(commands: Vec<Vec<String>>, logs: Vec<PathBuf>, mut on_poll: PollHook) -> ClientSupervisor {
         let count = commands.len();
         let spawn = move |at: usize| {
-            // Discard the previous process's output.
+            // Delete the log left by this client's previous run.
             drop(std::fs::remove_file(&logs[at]));
             let mut client = Command::new("ip");
             Process::start(client.args(&commands[at]), &logs[at])
@@ -66,7 +67,7 @@ impl ClientSupervisor {
     pub(crate) fn stop(&mut self) {
         self.stop_sender = None;
         if let Some(thread) = self.thread.take() {
-            // Ignore the result: a panic has already printed its message.
+            // Ignore the join result: if the supervisor thread panicked, its message has already been printed.
             drop(thread.join());
         }
         let mut clients = lock_clients(&self.all);

@@ -10,12 +10,12 @@ use nix::sys::signal::Signal;
 
 use crate::clients::{ClientSupervisor, netns_exec_args};
 
-/// TTL of the election leader's key, in seconds. A leader that cannot renew it has the last quarter of the
-/// TTL to report the loss of leadership, which must suffice on a busy machine.
+/// TTL of the election leader's key, in seconds. A leader that cannot renew the key must report that it lost
+/// leadership within the last quarter of the TTL, so that quarter must be long enough on a busy machine.
 const LEADER_KEY_TTL_SECS: &str = "8";
 
-/// Time allowed for a candidate that resumes after SIGSTOP to notice leadership changes that it missed. It
-/// takes no action before it notices.
+/// Grace period for an election candidate resumed after SIGSTOP to notice that the leader has changed. The
+/// candidate takes no action until then.
 const RESUME_GRACE: Duration = Duration::from_secs(2);
 
 /// The election candidates, one per host.
@@ -29,7 +29,7 @@ pub(crate) struct Candidates {
 /// The leadership claims observed so far.
 #[derive(Debug, Default)]
 struct LeaderLog {
-    /// The successive leaders.
+    /// The candidates that became leader, in chronological order.
     leaders: Vec<String>,
     /// The full output of clients that claimed leadership simultaneously.
     conflicts: Vec<String>,
@@ -81,8 +81,8 @@ impl Candidates {
 }
 
 impl LeaderLog {
-    /// Records which candidates claim leadership. All are sampled twice and only unchanged claims count,
-    /// which proves that two such claims overlapped in time.
+    /// Records which candidates claim to be the leader. Reads all claims twice and keeps only the unchanged
+    /// ones, so that two recorded claims are known to have been held at the same time.
     fn observe(&mut self, names: &[String], clients: &mut [Process], paused_at: &mut [Option<Instant>]) {
         let mut sample = || {
             let all = names.iter().zip(clients.iter_mut()).zip(paused_at.iter_mut());
@@ -107,7 +107,7 @@ impl LeaderLog {
     }
 }
 
-/// The client's full output if it currently claims to be the leader.
+/// Returns an election candidate's full output if it currently claims to be the leader, otherwise `None`.
 fn leadership_claim(
     name: &str,
     names: &[String],

@@ -13,13 +13,14 @@ use crate::locks::LockContenders;
 /// Number of test hosts. With three, the store keeps quorum when one fails.
 pub(crate) const HOST_COUNT: u8 = 3;
 
-/// The DNS ports of each host's member and engine.
+/// The port on which each host's store member serves DNS. Its engine uses `ENGINE_DNS_PORT`.
 const MEMBER_DNS_PORT: u16 = 5300;
 const ENGINE_DNS_PORT: u16 = 5301;
 const JSON_HEADERS: [(&str, &str); 1] = [("Content-Type", "application/json")];
 
-/// Registration TTL in seconds, short to keep the test fast. `BERTH_TEST_FULL` uses the default TTL, because
-/// an engine needs several seconds to fail over from an unresponsive member and then renew all its keys.
+/// TTL of service registrations in seconds, short to keep the test fast. With `BERTH_TEST_FULL` it is Berth's
+/// default TTL, because an engine needs several seconds to switch away from an unresponsive store member and
+/// renew all its keys.
 pub(crate) fn registration_ttl_secs() -> u64 {
     short_or_full(5, 30)
 }
@@ -53,7 +54,7 @@ fn member_client_urls(cluster: &Cluster) -> String {
 }
 
 impl Hosts {
-    /// Starts members, then engines, then imports the image `app` into each.
+    /// Starts a store member and then an engine on each host, and imports the test image `app` into every engine.
     pub(crate) fn start(berth: &Berth) -> Hosts {
         let scratch = Scratch::new();
         let lan = Lan::new(&scratch, HOST_COUNT);
@@ -100,7 +101,7 @@ impl Hosts {
         self.hosts[usize::from(host)].faults
     }
 
-    /// Whether all members are up and connected, so that one may fail.
+    /// Whether all store members are up and connected, so that one can fail without losing quorum.
     pub(crate) fn can_tolerate_member_failure(&self) -> bool {
         self.hosts
             .iter()
@@ -231,7 +232,7 @@ impl Drop for Hosts {
             // Each engine is torn down in its own network namespace. After a failed start, some hosts are missing.
             let entry = self.hosts.get_mut(usize::from(host));
             let engine = entry.and_then(|entry| entry.engine.take());
-            // A panic in one teardown must not prevent the others.
+            // Catch panics, so that one engine's failed teardown does not skip the remaining engines.
             let removed = catch_unwind(AssertUnwindSafe(|| self.lan.on_host(host, || drop(engine))));
             if removed.is_err() {
                 println!("the engine of host {host} was not removed");

@@ -14,7 +14,7 @@ use crate::clients::{ClientSupervisor, netns_exec_args};
 const LOCK_HOLDER_SCRIPT: &str = r#"flock --nonblock --conflict-exit-code 9 "$0" sh -c 'echo $BERTH_LOCK_INDEX >>"$0"; setsid sleep 1' "$1"
 [ $? != 9 ] || echo $BERTH_LOCK_INDEX >>"$2""#;
 
-/// The lock clients, one per host.
+/// Client processes that compete for one distributed lock, one per host.
 #[derive(Debug)]
 pub(crate) struct LockContenders {
     clients: ClientSupervisor,
@@ -22,7 +22,7 @@ pub(crate) struct LockContenders {
 }
 
 impl LockContenders {
-    /// Starts a client in each of these network namespaces.
+    /// Starts a client that competes for the lock in each of the network namespaces in `hosts`.
     pub(crate) fn start(berth: &Berth, hosts: &[String], stores: &str) -> LockContenders {
         let scratch = Scratch::new();
         let files = ["held", "turns", "both"].map(|name| scratch.join(name).display().to_string());

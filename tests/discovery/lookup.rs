@@ -24,7 +24,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between background service lookups. It limits their load, since they share the CPUs with the
 /// system under test.
 const PROBE_INTERVAL: Duration = Duration::from_millis(2);
-/// Of every 256 probes, this many are HTTP listings; the rest are DNS queries.
+/// How many of every 256 background service lookups use HTTP; the rest use DNS.
 const HTTP_PROBES_PER_256: u8 = 8;
 
 /// The services that a member lists, or `None` if it does not respond.
@@ -78,7 +78,7 @@ pub(crate) fn lookup_dns(server: SocketAddr, service: &str) -> Option<BTreeSet<I
     Some(addresses)
 }
 
-/// The servers and names to probe.
+/// The HTTP and DNS servers that the background lookups query, and the service names that they look up.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ProbeTargets {
     pub(crate) http: Vec<SocketAddr>,
@@ -99,7 +99,7 @@ pub(crate) struct BackgroundLookups {
 #[derive(Debug, Default)]
 pub(crate) struct ProbeResults {
     pub(crate) responses: u64,
-    /// Responses that contained another service's address.
+    /// Lookup responses that wrongly contained the address of a different service.
     pub(crate) wrong_addresses: Vec<String>,
 }
 
@@ -139,7 +139,7 @@ impl BackgroundLookups {
 impl Drop for BackgroundLookups {
     fn drop(&mut self) {
         self.stop_sender = None;
-        // Ignore the result: a panic has already printed its message.
+        // Ignore the join result: if the lookup thread panicked, its message has already been printed.
         drop(self.thread.take().map(JoinHandle::join));
     }
 }

@@ -19,7 +19,7 @@ use berth_harness::{Berth, need_root, short_or_full};
 use hosts::{HOST_COUNT, Hosts};
 use scenario::Scenario;
 
-/// Duration of fault injection; the second value applies with `BERTH_TEST_FULL`.
+/// How long the test injects faults, unless `BERTH_TEST_FULL` is set.
 const FAULT_PHASE_DURATION: Duration = Duration::from_secs(6);
 const FULL_RUN_FAULT_PHASE_DURATION: Duration = Duration::from_secs(600);
 /// Containers per host. With `BERTH_TEST_FULL` there are about 200 in total.
@@ -43,7 +43,7 @@ fn names_resolve_to_running_containers_under_random_faults() {
     );
     scenario.start_containers();
     scenario.wait_for_convergence();
-    // Partition the first member in the endpoint list, which all engines are using by now.
+    // Partition host 0. Its store member is first in the endpoint list, so all engines are connected to it.
     scenario.isolate(0);
     scenario.wait_for_convergence();
     scenario.heal(0);

@@ -18,12 +18,12 @@ use crate::owners::{AddressOwner, AddressOwners};
 
 /// Extra time allowed for name lookups to become correct after a fault, in case the test machine is busy.
 const BUSY_MACHINE_MARGIN: Duration = Duration::from_secs(20);
-/// Maximum number of faults between two convergence checks.
+/// Maximum number of faults to inject before checking again that all service names resolve correctly.
 const MAX_FAULTS_PER_ROUND: usize = 4;
 /// Instances per service: few enough to fit in one DNS datagram.
 const INSTANCES_PER_SERVICE: usize = 10;
 
-/// The guaranteed time for all names to resolve correctly after any fault.
+/// Time limit after any fault for all service names to resolve correctly again.
 fn lookup_recovery_time_limit() -> Duration {
     Duration::from_secs(registration_ttl_secs() + 1)
 }
@@ -46,17 +46,17 @@ pub(crate) struct Scenario {
     hosts: Hosts,
     random: fastrand::Rng,
     containers: Vec<Container>,
-    /// The approximate number of containers to maintain.
+    /// The approximate number of containers that the scenario keeps as it adds and removes them.
     target_count: usize,
     created: usize,
-    /// Names that resolved at the last convergence check.
+    /// The names that resolved when service lookups were last verified.
     known_names: BTreeSet<String>,
     owners: AddressOwners,
     times: Vec<Duration>,
     fault_counts: BTreeMap<&'static str, usize>,
 }
 
-/// The latest mismatch between a lookup and the expected addresses.
+/// The latest service lookup that did not return the expected addresses, shown if the wait times out.
 #[derive(Default)]
 struct LookupMismatch(RefCell<String>);
 
@@ -168,7 +168,7 @@ impl Scenario {
         }
     }
 
-    /// Kills a random lock client, or pauses it until the next round.
+    /// Sends SIGKILL or SIGSTOP to a random client that competes for the lock, after resuming any that were stopped.
     fn kill_or_pause_lock_client(&mut self) -> &'static str {
         for host in 0..HOST_COUNT {
             self.contenders.signal(host, Signal::SIGCONT);
@@ -182,7 +182,7 @@ impl Scenario {
         }
     }
 
-    /// Kills a random election candidate, or pauses it until the next round.
+    /// Sends SIGKILL or SIGSTOP to a random leader election candidate, after resuming any that were stopped.
     fn kill_or_pause_candidate(&mut self) -> &'static str {
         for host in 0..HOST_COUNT {
             self.candidates.signal(host, Signal::SIGCONT);

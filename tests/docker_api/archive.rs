@@ -50,7 +50,7 @@ fn files_are_copied_both_ways() {
             assert_eq!(read_text(&here.join(format!("renamed-{name}"))), "one");
             out("/data/sub/deep", &format!("deep-{name}"));
             assert_eq!(read_text(&here.join(format!("deep-{name}"))), "two");
-            // A symlink in the image is resolved inside the container.
+            // Copy out the contents of a directory that comes from the container's image.
             out("/www/.", &format!("www-{name}"));
             assert!(here.join(format!("www-{name}/index.html")).exists());
             assert_fails(bench, &["cp", &format!("{name}:/nothing"), &path("x")], "/nothing");

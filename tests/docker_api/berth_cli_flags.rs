@@ -19,7 +19,7 @@ fn strip_defaults(value: Value) -> Value {
     match value {
         Value::Object(map) => map
             .into_iter()
-            // These fields vary per container or with the client's terminal.
+            // Drop `Created` and `ConsoleSize`, which differ between containers and between terminals.
             .filter(|(key, _)| !["Created", "ConsoleSize"].contains(&key.as_str()))
             .map(|(key, value)| (key, strip_defaults(value)))
             .filter(|(_, value)| match value {
@@ -43,7 +43,7 @@ fn inspect_and_remove(bench: &TestBench, id: &str) -> String {
         .expect_status("GET", &format!("/containers/{id}/json"), "", 200)
         .json();
     api.expect_status("DELETE", &format!("/containers/{id}"), "", 204);
-    // The Docker CLI sometimes reorders environment variables.
+    // Sort the environment variables, because the Docker CLI sometimes reorders them.
     if let Some(variables) = found["Config"]["Env"].as_array_mut() {
         variables.sort_by(|one, other| one.as_str().cmp(&other.as_str()));
     }

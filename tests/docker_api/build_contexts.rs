@@ -69,7 +69,7 @@ fn builds_from_archives_and_dockerfiles_on_stdin_or_at_urls() {
         let check = |mut command: Command, input: Option<&str>, expected: &str| {
             bench.docker.run(&["rmi", "-f", "built"]);
             let input = input.map(|name| File::open(bench.scratch.join(name)).unwrap());
-            // Run the command directly, because the harness provides no stdin.
+            // Use `Command::output`, because the test harness's `run` helper cannot supply stdin.
             let output = command
                 .stdin(input.map_or(Stdio::null(), Stdio::from))
                 .output()

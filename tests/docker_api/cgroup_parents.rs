@@ -191,7 +191,7 @@ fn restarted_engine_finds_container_under_cgroup_parent() {
     assert_cgroup_operations_work(&bench, &parent, "67108864");
     bench.docker.ok(&["rm", "-f", "box"]);
     assert_container_removed(&bench, &parent);
-    // Engine teardown also stops paused containers under the parent.
+    // Engine teardown also stops paused containers that use a custom `--cgroup-parent`.
     start_container_under_parent(&bench, &parent);
     bench.docker.ok(&["pause", "box"]);
     bench.engine.teardown();
@@ -209,7 +209,7 @@ fn cgroup_parent_may_be_inside_engine_cgroup() {
     let name = bench.scratch.name();
     let flag = format!("--cgroup-parent=/{name}/batch");
     bench.docker.ok(&["run", "--rm", &flag, "app", "true"]);
-    // The engine exits cleanly even though its own cgroup is not empty.
+    // The engine exits cleanly even though its cgroup still contains the child cgroup `batch`.
     bench.engine.stop();
     for dir in cgroup_directories(&name) {
         fs::remove_dir(dir.join("batch")).unwrap();

@@ -15,7 +15,7 @@ use crate::{TestBench, skip_on_reference};
 /// Timeout for the engine to release a disconnected client's socket.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Number of clients per endpoint.
+/// Number of clients that connect to each streaming API endpoint.
 const CLIENTS_PER_ENDPOINT: usize = 20;
 
 /// Sends a request with a long-lived response and reads only its status line.
@@ -47,7 +47,7 @@ fn disconnected_clients_leak_no_sockets() {
         bench
             .docker
             .ok(&["run", "-d", "--name", "quiet", "app", "sleep", "1000"]);
-        // This initial set of open sockets may still include connections from the preceding `docker run`.
+        // Baseline of the engine's open sockets. It may still include connections from the preceding `docker run`.
         let before = engine_open_sockets(&bench);
         let new = || engine_open_sockets(&bench).difference(&before).count();
         let mut clients = Vec::new();

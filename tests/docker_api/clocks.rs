@@ -192,8 +192,8 @@ fn assert_duration(time: Duration, seconds: u64, what: &str) {
     assert!(time >= min && time < min + TIMER_TOLERANCE, "{what} took {time:?}");
 }
 
-/// Starts two containers with failing health checks: one with a start period of `seconds`, one with a long
-/// start period.
+/// Starts two containers whose health checks always fail. Their `--health-start-period` is `seconds` for one
+/// and 600 s for the other.
 fn start_failing_containers(bench: &TestBench, seconds: u32) -> Instant {
     let period = format!("{seconds}s");
     for (name, period) in [("young", period.as_str()), ("grown", "600s")] {
@@ -260,7 +260,8 @@ fn check_timers_during_jumps(clocks: &FakeClocks, store: &Store, bench: &TestBen
 
 /// Checks that clock jumps do not change the frequency of restarts and health checks.
 fn check_periodic_timers(bench: &TestBench, start_times: &StartTimes) {
-    // Each run takes 0.3 s and the restart backoff doubles from 0.1 s; the last backoff may still be pending.
+    // Check that the container did not restart too often: it runs for 0.3 s each time, and the restart
+    // backoff doubles from 0.1 s. The last backoff may not have elapsed yet.
     let restarts: u32 = inspect_field(bench, "again", ".RestartCount").parse().unwrap();
     let elapsed = start_times.restarting.elapsed();
     let waits = 0.1 * (f64::from(restarts - 1).exp2() - 1.0);
@@ -359,13 +360,13 @@ fn check_timestamps_follow_wall_clock(clocks: &FakeClocks, bench: &TestBench) {
         "--format",
         "{{.Actor.Attributes.name}}",
     ]);
-    // Ignore the restart-looping container, which may have exited in this window.
+    // Ignore events of the container `again`, which restarts constantly and may have exited in the queried time range.
     let seen: Vec<&str> = seen.lines().filter(|name| *name != "again").collect();
     assert_eq!(seen, ["future"]);
     let up = docker.ok(&["ps", "--filter", "name=both", "--format", "{{.Status}}"]);
     assert_eq!(up, "Up 13 months");
     clocks.set_wall_clock_offset(-400 * DAY);
-    // By the wall clock, the container finishes before it started.
+    // The wall clock has jumped back, so the container's `FinishedAt` is earlier than its `StartedAt`.
     docker.ok(&["stop", "-t", "0", "both"]);
     assert!(inspect_field(bench, "both", FINISHED_AT_FIELD) < inspect_field(bench, "both", STARTED_AT_FIELD));
     let row = docker.ok(&["ps", "-a", "--filter", "name=both", "--format", "{{.Status}}"]);

@@ -8,7 +8,8 @@ use berth_harness::{is_full_run, need_root, run};
 
 use crate::skip_on_reference;
 
-/// Suites that need only the API socket. The others access containers, registries or files on the client's host.
+/// Test modules to rerun against the cluster socket: those that need only the Docker API. The other modules
+/// access containers, registries or files on the client's host.
 const TEST_MODULES_TO_RERUN: &str = "archive:: build_contexts:: commit:: exec:: health:: logs:: namespace_modes:: networks:: old_api:: pause:: restart:: \
     stats:: transcript:: volumes:: websocket::";
 
@@ -18,20 +19,20 @@ const QUICK_RUN_TESTS: &str =
 
 /// Tests that do not apply to the cluster socket; `docs/COMPATIBILITY.md` explains why.
 const EXCLUDED_TESTS: [&str; 10] = [
-    // Excluded because a prune request to the cluster socket must name a host.
+    // These tests prune, which on the cluster-wide Docker socket requires naming a host.
     "networks::unused_networks_are_pruned",
     "volumes::volumes_are_created_listed_and_removed",
     "volumes::anonymous_volumes_are_removed_with_container_only_on_request",
-    // Excluded because a bind mount forces the container to run on the client's host.
+    // These tests use bind mounts, which force the container to run on the client's host.
     "volumes::bind_volume_and_tmpfs_mount_options_work",
     "volumes::ps_filters_by_volume_and_missing_volumes_can_be_removed",
     "volumes::mount_propagation_follows_the_requested_mode",
-    // The container's host has different namespaces and routes from the test process.
+    // These tests assume that the container's host has the same namespaces and routes as the test process.
     "namespace_modes::host_namespaces_can_be_shared",
     "networks::invalid_network_operations_fail_with_specific_errors",
-    // Excluded because the cluster socket adds the host name to the container's status text.
+    // This test compares a container's status text, to which the cluster-wide Docker socket adds the host name.
     "transcript::basic_docker_commands_work",
-    // Excluded because the test inspects the engine process directly.
+    // This test inspects the engine process directly.
     "logs::a_reader_that_pauses_gets_every_line",
 ];
 

@@ -84,7 +84,8 @@ impl CompromisedApiListener {
         )
     }
 
-    /// Opens a request stream. Returns the local end and a copy of the end that was passed to the engine.
+    /// Starts a request as the API listener process would, by passing one end of a socket pair to the engine.
+    /// Returns the other end and a copy of the passed end.
     fn open_request_stream(&self) -> (UnixStream, UnixStream) {
         let (local, remote) = stream_pair();
         until("space in the control socket", REJECT_TIMEOUT, || {
@@ -130,7 +131,7 @@ fn read_until_closed(mut stream: &UnixStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     match stream.read_to_end(&mut bytes) {
         Ok(_) => bytes,
-        // The engine closed the socket with unread data in it.
+        // A reset also counts as closed: it occurs if the engine closes the socket without reading all its data.
         Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => bytes,
         Err(error) => panic!("the stream was not closed: {error}"),
     }
@@ -151,7 +152,7 @@ fn engine_fd_count(bench: &TestBench) -> usize {
     fs::read_dir(format!("/proc/{}/fd", bench.engine.id())).unwrap().count()
 }
 
-/// Asserts that normal clients are still served through the real front process.
+/// Asserts that normal clients are still served through the real front process (the unprivileged API listener).
 fn assert_still_serving(bench: &TestBench) {
     assert_eq!(
         bench.docker.ok(&["version", "--format", "{{.Server.Version}}"]),
@@ -209,7 +210,7 @@ fn malformed_requests_from_front_are_rejected() {
     ] {
         let (local, remote) = intruder.open_request_stream();
         drop(remote);
-        // The engine may close the socket before the write completes.
+        // Ignore write errors: the engine may reject the request and close the socket before all of it is sent.
         drop((&local).write_all(&bytes));
         drop(local.shutdown(std::net::Shutdown::Write));
         assert_eq!(read_until_closed(&local), b"", "{case}");
@@ -320,13 +321,13 @@ fn half_open_requests_are_limited_and_time_out() {
     for _ in 0..MAX_REQUESTS + 50 {
         let (local, remote) = intruder.open_request_stream();
         drop(remote);
-        // Start a header frame and never finish it.
+        // Send only the first byte of the request's header frame, so that the request stalls.
         drop((&local).write_all(b"H"));
         open.push(local);
     }
     let peak = engine_fd_count(&bench);
     assert!(peak <= before + MAX_REQUESTS + EXTRA_FD_ALLOWANCE, "{peak} of {before}");
-    // Requests over the limit are closed immediately.
+    // The engine immediately closes the sockets of requests beyond `MAX_REQUESTS`.
     for last in &open[MAX_REQUESTS + 40..] {
         assert_eq!(read_until_closed(last), b"");
     }
@@ -355,15 +356,15 @@ fn front_process_cannot_block_the_engine() {
         (&local)
             .write_all(&[header_frame(&export), encode_frame(b'E', b"")].concat())
             .unwrap();
-        // The export has started and fills the socket buffer, because the test stops reading.
+        // Read only the response header, so that the container export fills the socket buffer.
         assert!(read_response_header(&local).contains("\"status\":200"));
         remote.set_nonblocking(false).unwrap();
-        // Drain part of the buffer so that the engine writes again.
+        // Read part of the response to free socket buffer space, so that the engine attempts another write.
         (&local).read_exact(&mut vec![0; 100_000]).unwrap();
         remote.set_nonblocking(false).unwrap();
         kept.push((local, remote));
     }
-    // Make the socket readable with one byte, then never send the rest.
+    // Send only the first byte of a request, so that the engine would hang if it used a blocking read for the rest.
     for _ in 0..2 * threads {
         let (local, remote) = intruder.open_request_stream();
         remote.set_nonblocking(false).unwrap();

@@ -118,7 +118,7 @@ fn run_concurrent_operations(flags: &[&str]) {
     if flags.is_empty() {
         assert_state_matches_host(&api, &id);
     }
-    // The container must still work normally.
+    // After the concurrent operations, the container must still work normally.
     drop(api.request("POST", "/containers/box/unpause", ""));
     bench.docker.ok(&["restart", "-t", "0", "box"]);
     assert_eq!(bench.docker.ok(&["exec", "box", "echo", "there"]), "there");

@@ -26,7 +26,7 @@ const BUILD_TIMEOUT: Duration = Duration::from_secs(120);
 /// Number of parallel builds.
 const PARALLEL_BUILDS: usize = 4;
 
-/// Without `BERTH_TEST_FULL`, only every Nth case is built.
+/// Without `BERTH_TEST_FULL`, only one in this many Dockerfile cases is built.
 const QUICK_RUN_CASE_STRIDE: usize = 3;
 
 /// The case files in `cases/builds/`.
@@ -275,7 +275,8 @@ fn describe_image(image: &SavedImage, base: &SavedImage) -> String {
     if let Some(author) = image.config["author"].as_str().filter(|author| !author.is_empty()) {
         writeln!(text, "Author {author}").unwrap();
     }
-    // For a `FROM scratch` image, list all files.
+    // List only the files that differ from the base image, or all files if the image is not built on it
+    // (`FROM scratch`).
     let is_child = image.layers.first() == base.layers.first();
     for (path, shown) in &image.tree {
         if !is_child || base.tree.get(path) != Some(shown) {
@@ -305,7 +306,7 @@ fn compare_with_recordings(files: &mut BTreeMap<&str, Vec<Case>>, builder: Build
     let cases = files.values_mut().flatten();
     for (case, actual) in cases.zip(results) {
         let expected = case.expected(builder);
-        // BuildKit words its errors differently, so only require that both builds fail.
+        // BuildKit words its errors differently, so if a failure is expected, accept any error message.
         let messages_differ = builder == Builder::Buildkit;
         let both_fail = messages_differ && actual.starts_with("= ") && expected.starts_with("= ");
         if actual == expected || both_fail {

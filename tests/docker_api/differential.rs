@@ -32,7 +32,7 @@ struct Case {
 /// Suffixes of lines that the Docker CLI prints nondeterministically, because of its own races.
 const RACY_CLIENT_MESSAGES: [&str; 2] = [
     "msg=\"error waiting for container: context canceled\"",
-    // Printed when the CLI aborts a copy while still writing the tar archive.
+    // The Docker CLI prints this when it aborts `docker cp` while still writing the tar archive.
     "io: read/write on closed pipe\"",
 ];
 
@@ -193,7 +193,7 @@ fn match_run_specific_value(text: &str) -> Option<(usize, &'static str)> {
     }
     match_timestamp(text).or_else(|| match_address(text)).or_else(|| {
         let number: u32 = text[..digits].parse().ok()?;
-        // Ephemeral ports assigned by the daemon.
+        // Mask numbers in the ephemeral port range, because the daemon assigns different ports in each run.
         (digits == 5 && (32_768..=65_535).contains(&number) && !text[digits..].starts_with('.')).then_some((5, "PORT"))
     })
 }
@@ -208,7 +208,7 @@ fn match_timestamp(text: &str) -> Option<(usize, &'static str)> {
             b' ' => matches!(byte, b' ' | b'T'),
             _ => byte == shape,
         });
-    // Keep Go's zero time, which is constant.
+    // Do not mask Go's zero time (`0001-01-01`), because it is the same in every run.
     if !fits || text.starts_with("0001-") {
         return None;
     }
@@ -267,12 +267,12 @@ fn write_docker_wrapper(bench: &TestBench) {
 }
 
 fn check_case_file(name: &str) {
-    // A private network namespace avoids conflicts with the cases' ports and subnets.
+    // Use a private network namespace, so that the ports and subnets in the test cases cannot conflict with the host's.
     enter_new_netns();
-    // The transcripts were recorded with Debian's Docker CLI.
+    // Use Debian's Docker CLI (last in the list), because the expected outputs were recorded with it.
     let bench = TestBench::start(&[], |clients| clients.into_iter().next_back().unwrap());
     write_docker_wrapper(&bench);
-    // Remove Berth's built-in image.
+    // Remove Berth's built-in image, which dockerd does not have, so that image listings match.
     bench.docker.run(&["rmi", "berth/hello"]);
     let path = case_file_path(name);
     let mut cases = parse(&std::fs::read_to_string(&path).unwrap());

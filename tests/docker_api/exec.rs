@@ -41,12 +41,12 @@ fn container_can_have_a_tty() {
         assert_eq!(docker.ok(&["logs", "plain"]), output);
         let mut shell = spawn_in_pty(bench, &["run", "--rm", "-it", "--name", "shell", "app", "sh"]);
         shell.expect_output("#");
-        // The client sends the window size only after the container has started.
+        // Wait for a nonzero terminal size, because the Docker CLI sends it only after the container has started.
         shell.send_keys("until busybox stty size | busybox grep -v '^0 0'; do busybox usleep 20000; done\r");
         shell.send_keys("echo size: $(busybox stty size) on $(busybox tty)\r");
         shell.expect_output("size: 31 97 on /dev/pts/0\r");
-        // The child process prints `go` itself, which proves that it is in the foreground. A Ctrl-C sent any
-        // earlier would be lost.
+        // Wait for the child to print `go`, which shows that it is the terminal's foreground process. A
+        // Ctrl-C sent earlier would be lost.
         shell.send_keys("sh -c 'echo go; exec sleep 100'\r");
         shell.expect_output("\r\ngo\r");
         shell.send_keys("\u{3}");

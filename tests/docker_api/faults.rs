@@ -221,8 +221,8 @@ fn socket_is_restricted_to_root_and_its_group() {
     bench.finish();
 }
 
-/// Starts a second engine on the given scratch subdirectories and the existing bridge, expects it to fail,
-/// and returns its stderr.
+/// Starts a second engine with the given data and run directories and the first engine's bridge. Expects it
+/// to fail and returns its stderr.
 fn engine_start_error(bench: &TestBench, data: &str, run: &str) -> String {
     let (path, name) = (bench.scratch.path(), bench.scratch.name());
     let at = |part: &str| path.join(part).to_string_lossy().into_owned();

@@ -24,14 +24,14 @@ const DISK_SIZE_MIB: u64 = 1024;
 struct SmallDiskEngine {
     engine: Engine,
     docker: DockerCli,
-    /// `None` once the disk has been removed.
+    /// The engine's data disk; `None` once it has been removed.
     disk: Option<Disk>,
     scratch: Scratch,
 }
 
 impl Drop for SmallDiskEngine {
     fn drop(&mut self) {
-        // Engine teardown after a test failure needs free space.
+        // Delete the file that fills the disk, because tearing down the engine after a failed test needs free space.
         drop(std::fs::remove_file(self.scratch.join("engine").join("fill")));
         if std::thread::panicking() {
             println!("the engine's log:\n{}", self.engine.log());
@@ -139,7 +139,7 @@ fn fill_disk_leaving(disk: &Path, mebibytes: u64) -> std::path::PathBuf {
 
 #[test]
 fn downloaded_layer_is_kept_when_disk_is_too_full_to_unpack() {
-    /// Free space reserved for containers, in MiB.
+    /// Disk space in MiB that the engine keeps free for containers when it unpacks images.
     const RESERVED_MIB: u64 = 1024;
     let small = SmallDiskEngine::new(RESERVED_MIB + 600);
     let registry = Registry::start(&small.scratch);
@@ -159,7 +159,8 @@ fn downloaded_layer_is_kept_when_disk_is_too_full_to_unpack() {
     docker.ok(&["push", &name]);
     docker.ok(&["rmi", &name]);
     drop(gate.take_request_log());
-    // Counts blob requests without a `Range` header: the config on every pull, the layer only once.
+    // Counts blob downloads that start from the beginning (no `Range` header). Every pull fetches the image
+    // config, but the layer should be fetched only once.
     let full_downloads = || {
         let requests = gate.take_request_log().into_iter();
         let blobs = requests.filter(|line| line.starts_with("GET ") && line.contains("/blobs/"));

@@ -97,7 +97,7 @@ fn host_network_uses_the_hosts_etc_hosts() {
     };
     let on_host = fs::read_to_string("/etc/hosts").unwrap();
     assert_eq!(names(&[]).trim(), on_host.trim());
-    // `--add-host` entries take precedence, as in dockerd.
+    // As in dockerd, `--add-host` entries also apply to a container on the host network.
     assert!(names(&["--add-host", "nas:10.1.1.9"]).contains("10.1.1.9\tnas"));
     bench.finish();
 }

@@ -8,7 +8,8 @@ use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time limit that covers the one-second grace period plus the engine's wait after SIGKILL.
+/// Maximum time for `docker stop` to return: covers the one-second stop timeout plus the time that the engine
+/// waits after SIGKILL.
 const MAX_STOP_DURATION: Duration = Duration::from_secs(20);
 
 #[test]

@@ -101,7 +101,7 @@ fn past_events_are_replayed_with_since_and_until() {
             let all = ["events", "--format", "{{.Action}} {{.Actor.Attributes.name}}"];
             docker.ok(&[&all, args].concat())
         };
-        // Docker clients use timestamps in whole seconds.
+        // Round up to the next second, because Docker clients send `--since` and `--until` in whole seconds.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let soon = (now.as_secs() + 1).to_string();
         let past = events(&["--until", &soon]);

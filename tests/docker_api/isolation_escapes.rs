@@ -27,7 +27,8 @@ fn symlinked_mount_points_in_image_cannot_escape() {
     let outside = bench.scratch.join("outside");
     fs::create_dir(&outside).unwrap();
     let target = outside.to_string_lossy();
-    // Put the symlinks in a tar archive, because a container cannot replace its own mount points.
+    // Build the image from a tar archive, because a running container could not replace mount points such as
+    // `/proc` with symlinks.
     let tar = bench.scratch.join("links.tar");
     let rootfs = bench.scratch.join("links");
     fs::create_dir_all(rootfs.join("bin")).unwrap();
@@ -54,8 +55,8 @@ fn symlinked_mount_points_in_image_cannot_escape() {
         &["run", "--rm", "-t"],
         &["run", "--rm", "--device", "/dev/zero:/there/zero"],
     ] {
-        // The run may fail or resolve the link inside the container. Either is fine as long as the host
-        // directory is untouched.
+        // `docker run` may fail, or resolve the symlink inside the container. Either is fine as long as the
+        // host directory is untouched.
         bench.docker.run(&[flags, &["links", "/bin/sh", "-c", "true"]].concat());
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "{flags:?}");
     }
@@ -214,7 +215,8 @@ fn container_files_are_inaccessible_to_host_users() {
         .ok(&["volume", "inspect", "--format", "{{.Mountpoint}}", "data"]);
     let tool = Path::new(&path).join("tool");
     assert_eq!(fs::metadata(&tool).unwrap().mode() & 0o7777, 0o4755);
-    // At least one ancestor directory must be traversable only by root.
+    // Host users must not reach the setuid file, so at least one directory above it must be closed to
+    // everyone but root.
     let restricted = tool
         .ancestors()
         .skip(1)

@@ -21,12 +21,12 @@ use crate::{TestBench, skip_on_reference};
 const KILLS_PER_STEP: usize = 1;
 const FULL_RUN_KILLS_PER_STEP: usize = 19;
 
-/// Maximum extra attempts to kill the engine during a container start step that all earlier kills missed. A
-/// step can be shorter than the polling interval.
+/// Maximum number of extra kill attempts for a step of container startup that no kill has hit yet. Steps
+/// shorter than the polling interval are easy to miss.
 const MAX_EXTRA_KILL_ATTEMPTS: usize = 150;
 
-/// Maximum delay between observing a container start step and killing the engine, in nanoseconds. It is
-/// shorter than the following step takes.
+/// Maximum delay between seeing a step of container startup complete and killing the engine, in nanoseconds.
+/// Short enough for the kill to land within the next step.
 const MAX_KILL_DELAY_NANOS: u64 = 200_000;
 
 /// Progress of a container start, as observed from the host.
@@ -34,7 +34,7 @@ const MAX_KILL_DELAY_NANOS: u64 = 200_000;
 enum StartStep {
     /// The start request has been sent.
     Requested,
-    /// overlayfs has initialized its work directory.
+    /// The container's root filesystem is mounted, as shown by overlayfs having initialized its work directory.
     RootMounted,
     /// The engine has written the container's launch configuration to its on-disk journal.
     PlanRecorded,
@@ -47,11 +47,11 @@ enum StartStep {
     ProcessSpawned,
     /// The process has switched to the container's root filesystem.
     RootEntered,
-    /// The process has dropped its capabilities and loaded the seccomp filter.
+    /// The container process has dropped its capabilities and loaded the seccomp filter.
     SeccompLoaded,
     /// The process has exec'd the container's command.
     CommandRunning,
-    /// The client has received the response.
+    /// The client has received the response to its start request.
     Acknowledged,
 }
 
@@ -81,13 +81,13 @@ struct StartObserver {
     interfaces: usize,
     children: PathBuf,
     initial_children: String,
-    /// The `/proc` directory of the new process, once it exists.
+    /// The `/proc/PID` directory of the starting container's process, once it exists.
     process: Option<PathBuf>,
     root: u64,
     reached: usize,
 }
 
-/// Returns the journal's latest modification time.
+/// Returns when the engine last wrote to its journal (on-disk container state).
 fn latest_journal_mtime(journal: &Path) -> SystemTime {
     let times = ["a", "b"].map(|name| fs::metadata(journal.join(name)).unwrap().modified().unwrap());
     times[0].max(times[1])
@@ -171,7 +171,8 @@ impl StartObserver {
     }
 }
 
-/// Starts a container, kills the engine `delay` after `step`, and returns the step that the start reached.
+/// Starts a container, waits for the start to reach `step`, and kills the engine after a further `delay`.
+/// Returns the last step reached.
 fn kill_engine_at_step(
     bench: &mut TestBench,
     api: &RawApiClient,
@@ -256,7 +257,8 @@ fn start_is_atomic_when_engine_is_killed_at_any_step() {
         .docker
         .ok(&["run", "-d", "--name", "beside", "app", "sleep", "2000"]);
     let keeper = keeper_pid(&bench, "beside");
-    // Warm up with one uninterrupted start, so that lazily created resources are part of the baseline.
+    // Run one container to completion first, so that resources which the engine creates on first use are not
+    // later counted as leaks.
     bench.docker.ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
     let host = |bench: &TestBench| HostResources::capture(bench).without_descriptors();
     let before = until("the warm-up container to be removed", TIMEOUT, || {
@@ -272,7 +274,7 @@ fn start_is_atomic_when_engine_is_killed_at_any_step() {
             if attempt >= rounds && reached.contains_key(&step) {
                 break;
             }
-            // Alternate between an immediate kill and a random delay.
+            // Alternate between killing the engine immediately and after a random delay.
             let delay = if attempt % 2 == 0 {
                 0
             } else {

@@ -24,7 +24,7 @@ const JSON_HEADERS: [(&str, &str); 1] = [("Content-Type", "application/json")];
 /// Script that prints ten lines 20 ms apart and exits. The caller appends the exit code.
 const SHORT_LIVED_SCRIPT: &str = "for i in 1 2 3 4 5 6 7 8 9 10; do echo line $i; sleep 0.02; done; exit ";
 
-/// The last lifecycle operation acknowledged to the client before the engine died.
+/// The last operation on a container that the engine acknowledged before it was killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum LifecycleStep {
     Nothing,
@@ -324,7 +324,8 @@ fn failing_start_is_rolled_back_after_engine_kill() {
     }
     let mut bench = TestBench::new();
     let api = RawApiClient::new(&bench);
-    // With a missing executable the start fails in its last step, when the engine may already be dead.
+    // Use a missing executable, so that the container start fails only in its last step, possibly after the
+    // engine has been killed.
     for round in (0..10_u64).step_by(berth_harness::short_or_full(3, 1)) {
         let name = format!("none{round}");
         let config = r#"{"Image":"app","Cmd":["not-there"]}"#;

@@ -96,7 +96,7 @@ fn syslog_receives_every_line_across_an_outage() {
 
 #[test]
 fn log_burst_reaches_syslog_across_engine_crash() {
-    /// More lines than fit in the buffer of an unread socket.
+    /// Number of log lines to write: more than the syslog socket can buffer while it is not being read.
     const LOG_LINE_COUNT: usize = 3000;
     let mut bench = TestBench::new();
     let (socket, address) = bind_fake_syslog(&bench);

@@ -43,7 +43,8 @@ fn logs_rotate_at_the_size_limit() {
         wait_for_container_exit(bench, "box");
         let sizes = log_file_sizes(bench, "box");
         assert_eq!(sizes.len(), 3, "{sizes:?}");
-        // A file is rotated after the record that exceeds its size limit.
+        // A log file may slightly exceed its size limit, because it is rotated only after the record that
+        // crosses the limit.
         assert!(sizes.iter().all(|size| *size < 20_200), "{sizes:?}");
         let kept = parse_number_lines(&docker.ok(&["logs", "box"]));
         assert!(kept.len() > 400 && kept.len() < 2000, "{}", kept.len());
@@ -123,7 +124,8 @@ fn follow_continues_across_log_rotation() {
     {
         assert_eq!(received, (1..=3000).collect::<Vec<u32>>());
     }
-    // With dockerd on a busy machine, `logs -f` may miss the container's exit.
+    // Wait for the container explicitly: with dockerd on a busy machine, the end of `logs -f` does not
+    // reliably mean that it has exited.
     docker.ok(&["wait", "box"]);
     assert_eq!(log_file_sizes(&bench, "box").len(), 4);
     docker.ok(&["rm", "box"]);
@@ -132,9 +134,10 @@ fn follow_continues_across_log_rotation() {
 
 #[test]
 fn a_reader_that_pauses_gets_every_line() {
-    /// Far more lines than can be buffered for a client that is not reading.
+    /// Number of log lines to write: far more than can be buffered for a client that is not reading.
     const LOG_LINE_COUNT: usize = 40_000;
-    /// Less than one log file. The engine must open each file before the second rotation deletes it.
+    /// Log lines written at a time. They fill less than one log file, so that the engine can open each file
+    /// before two rotations delete it.
     const LINES_PER_BATCH: usize = 2_000;
     let bench = TestBench::new();
     let docker = &bench.docker;
@@ -233,7 +236,7 @@ fn log_drivers_and_options_are_validated() {
             .skip_if_reference_differs("dockerd has more log drivers, and compresses")
         {
             refused(&["--log-driver", "gelf"], "plugin \"gelf\" not found");
-            // dockerd validates these options only when the container starts.
+            // Berth rejects invalid `--log-opt` values when the container is created; dockerd only when it starts.
             refused(&["--log-opt", "max-size=x"], "max-size=x");
             refused(&["--log-opt", "max-file=0"], "max-file cannot be less than 1");
         }

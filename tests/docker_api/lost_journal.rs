@@ -48,8 +48,8 @@ fn containers_survive_loss_of_the_journal() {
     assert_eq!(docker.ok(&["ps", "-aq"]), "");
     let process_name = || std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     assert_eq!(process_name(), "sleep\n");
-    // Engine shutdown also leaves running the containers that it has no record of. Putting the journal
-    // directory back restores their original state.
+    // Stopping the engine does not kill containers that are missing from its journal (on-disk container
+    // state). Restoring the journal directory brings back their original state.
     bench.engine.stop();
     assert_eq!(process_name(), "sleep\n");
     std::fs::remove_dir_all(data.join("journal")).unwrap();

@@ -72,7 +72,7 @@ fn container_with_missing_layer_cannot_start_but_can_be_removed() {
     std::fs::remove_dir_all(&layer).unwrap();
     assert_missing_layer_errors(&bench, &digest);
     docker.ok(&["rm", "unwanted"]);
-    // Running containers have lost their files. These commands may fail, but the engine must keep managing
+    // The running containers' image layer is gone. These commands may fail, but the engine must keep managing
     // the containers.
     docker.run(&["exec", "stays", "true"]);
     docker.run(&["export", "-o", &bench.scratch.join("rest").to_string_lossy(), "stays"]);
@@ -94,8 +94,8 @@ fn container_with_missing_layer_cannot_start_but_can_be_removed() {
     docker.ok(&["start", "-a", "made"]);
     docker.ok(&["rm", "made", "ended"]);
     docker.ok(&["rmi", "app"]);
-    // The engine started while the layer was missing and does not track it. After a restart it
-    // garbage-collects the layer as unreferenced.
+    // The engine does not know about the restored layer, which was missing when it started. The next startup
+    // finds the layer unreferenced and deletes it.
     bench.engine.kill();
     bench.engine.restart();
     assert!(!layer.exists(), "an unreferenced layer is left");

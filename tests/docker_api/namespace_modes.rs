@@ -83,7 +83,8 @@ fn host_namespaces_can_be_shared() {
         "400"
     );
     assert_eq!(fs::read_to_string("/proc/1/oom_score_adj").unwrap(), before);
-    // All of a container's processes exit with it, even without a PID namespace to make the kernel kill them.
+    // With `--pid host`, background processes must still be killed when the container exits, although no PID
+    // namespace teardown does that.
     let script = "sleep 4242 & exit 0";
     run_shell_script(&bench, &["--pid", "host"], script);
     let left = run_shell_script(&bench, &["--pid", "host"], "ps");
@@ -251,7 +252,8 @@ fn limits_apply_in_new_and_joined_user_namespaces() {
         "/made",
     ];
     let command = "pwd; exec cat /proc/self/limits /proc/self/oom_score_adj /proc/sys/kernel/shmmax";
-    // Even `nproc=1` must work, although entering the namespaces takes two processes.
+    // The container must start even with `--ulimit nproc=1`, although the runtime uses two processes to enter
+    // its namespaces.
     for join_flags in [&[][..], &JOIN_NAMESPACES_FLAGS] {
         let output = run_shell_script(&bench, &[join_flags, &limits].concat(), command);
         assert!(

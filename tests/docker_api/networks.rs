@@ -144,7 +144,7 @@ fn running_container_can_connect_to_and_disconnect_from_networks() {
 fn wait_for_network_events(docker: &DockerCli) {
     let expected = ["create one", "connect two", "disconnect one", "destroy one"];
     until("the network events", TIMEOUT, || {
-        // `--until 0s` omits events from the current second.
+        // This needs polling, because `--until 0s` omits events from the current second.
         let events = docker.ok(&[
             "events",
             "--since",

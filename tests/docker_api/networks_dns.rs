@@ -115,7 +115,7 @@ fn start_dns_server(address: String) {
         let mut buffer = [0; 512];
         while let Ok((length, from)) = socket.recv_from(&mut buffer) {
             let mut response = buffer[..length].to_vec();
-            // Reply with one record (queried name, A, IN, TTL 60, 203.0.113.9), or with none for AAAA.
+            // Reply to an A query with 203.0.113.9 (TTL 60), and to an AAAA query with no records.
             let is_a = response[length - 3] == 1 || response.windows(4).any(|part| part == [0, 1, 0, 1]);
             response[2] = 0x81;
             response[3] = 0x80;
@@ -249,7 +249,7 @@ fn host_and_dns_flags_appear_in_hosts_and_resolv_conf() {
     });
 }
 
-/// Compose sets links, driver options and addresses before any container runs.
+/// Docker Compose relies on this: it configures links, driver options and addresses before any container runs.
 #[test]
 fn link_can_be_declared_before_its_target_exists() {
     let bench = TestBench::new();

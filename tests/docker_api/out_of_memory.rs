@@ -1,4 +1,4 @@
-//! Containers that have no memory left.
+//! Tests containers that have reached their memory limit.
 
 use std::time::Duration;
 

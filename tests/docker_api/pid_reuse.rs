@@ -20,7 +20,7 @@ use crate::{TestBench, berth, skip_on_reference};
 const RACE_ATTEMPTS: u32 = 3;
 const FULL_RUN_RACE_ATTEMPTS: u32 = 10;
 
-/// Attempts to obtain a specific PID, since another new process may take it first.
+/// Maximum number of attempts to spawn a process with a specific PID; another new process may take that PID first.
 const MAX_PID_ATTEMPTS: u32 = 200;
 
 /// A PID namespace in which the engine runs and PID reuse can be forced.
@@ -95,7 +95,7 @@ impl PidNamespace {
         self.spawn_bystander_with(pid, "sleep 4321")
     }
 
-    /// Like `spawn_bystander`, with a custom command that must end up running `sleep 4321`.
+    /// Spawns an unrelated process with the given PID from a custom `command`, which must end up running `sleep 4321`.
     fn spawn_bystander_with(&self, pid: u32, command: &str) -> Bystander<'_> {
         let text = format!(
             "i=0; while test $i -lt {MAX_PID_ATTEMPTS}; do i=$((i+1)); echo {} > /proc/sys/kernel/ns_last_pid; \
@@ -109,7 +109,7 @@ impl PidNamespace {
             pid,
             initial_snapshot: String::new(),
         };
-        // The process may not have called exec yet.
+        // Wait until the new process has exec'd `sleep` before recording its initial state.
         until("the bystander to exec sleep", TIMEOUT, || {
             bystander.initial_snapshot = bystander.capture_process_state();
             bystander.initial_snapshot.starts_with("sleep 4321").then_some(())
@@ -305,7 +305,8 @@ fn process_reusing_dead_keeper_pid_is_untouched() {
     });
 }
 
-/// An archive request arrives before the engine has processed the container's exit event.
+/// A `docker cp` request that arrives before the engine has noticed the container's exit must not read the
+/// files of a process that reused its PID.
 #[test]
 fn archive_request_racing_exit_event_does_not_read_from_reused_pid() {
     if skip_on_reference("an engine stopped with SIGSTOP") {
@@ -325,7 +326,8 @@ fn archive_request_racing_exit_event_does_not_read_from_reused_pid() {
             kill(engine, Signal::SIGSTOP).unwrap();
             namespace.kill(pid);
             let bystander = namespace.spawn_bystander_with(pid, &command);
-            // The request and the exit event both stay queued until the engine resumes.
+            // Send a request while the engine is suspended, so that it finds both the request and the
+            // container's exit event waiting when it resumes.
             let mut stream = UnixStream::connect(bench.engine.socket()).unwrap();
             let request_text =
                 "GET /containers/box/archive?path=/mark HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n";

@@ -120,7 +120,8 @@ fn each_publish_form_binds_only_its_address_families() {
             wait_for_http(&format!("{reached}:{fixed}"));
             let refused = refused.map(|host| is_refused(&format!("{host}:{fixed}")));
             assert_ne!(refused, Some(false), "{publish} is reachable over both IPv4 and IPv6");
-            // The next container reuses the port while this one's connections are still closing.
+            // Remove the container. The next one must be able to publish the same port while old connections
+            // are still closing.
             bench.docker.ok(&["rm", "-f", name]);
         }
         run_http_server(bench, "exposed", &["-P", "--expose", "80"]);
@@ -196,7 +197,7 @@ fn published_port_of_ipv6_container_is_reachable() {
             "{address} after the disconnect"
         );
     }
-    // Reconnect, then move the container to a network without IPv6.
+    // Reconnect the container to the IPv6 network, then move it to a network without IPv6.
     docker.ok(&["network", "connect", "six", "web"]);
     wait_for_http(&format!("[::1]:{}", host_port(&bench, "web")));
     crate::networks::create_network(&bench, "four", 2, &[]);
@@ -249,7 +250,7 @@ fn published_udp_port_works_over_ipv6() {
         .text();
     let mut lines = page.lines();
     let count = lines.find_map(|line| line.strip_prefix("berth_engine_relayed_clients{protocol=\"udp\"} "));
-    // Some clients may have reused an earlier client's source port.
+    // Allow fewer UDP sessions than clients, because a client may reuse an earlier client's source port.
     let count: u32 = count.unwrap().parse().unwrap();
     assert!((257..=300).contains(&count), "{count}");
     drop(inside);
@@ -273,7 +274,8 @@ fn ipv6_ports_survive_engine_restart_and_are_freed_on_removal() {
     let relayed = [format!("[::1]:{web}"), format!("[::1]:{plain}")];
     wait_for_http(&direct);
     bench.engine.kill();
-    // Kernel forwarding continues; ports that the engine relays in userspace are down until it restarts.
+    // With the engine dead, ports forwarded by the kernel still work; those that the engine proxies in
+    // userspace are down until it restarts.
     wait_for_http(&direct);
     assert!(relayed.iter().all(|address| is_refused(address)));
     bench.engine.restart();

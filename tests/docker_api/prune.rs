@@ -133,7 +133,8 @@ fn image_removed_during_save_is_freed_afterwards() {
     }
     let bench = TestBench::new();
     let size = || disk_usage(&bench)["LayersSize"].as_i64().unwrap();
-    // The layer must be larger than the buffers between the engine and this test.
+    // Create a layer larger than the buffers between the engine and this test, so that an unread image save
+    // stays in progress.
     bench.docker.ok(&[
         "run",
         "--name",

@@ -31,7 +31,8 @@ pub(crate) enum Daemon {
     Berth(Engine),
     /// The real dockerd.
     Reference(Dockerd),
-    /// A two-host cluster. Tests use the first host's cluster socket; no containers are scheduled on that host.
+    /// A two-host Berth cluster. Tests use the first host's cluster-wide Docker socket, and containers run on
+    /// the second host.
     Cluster(Box<Hosts>),
 }
 

@@ -148,7 +148,8 @@ fn running_engine_refreshes_registration_ttl() {
         .ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
     let value = format!("{}:80", bench.container_address("web"));
     wait_for_value(&store, &value);
-    // Use a key with twice the TTL as a timer: when it expires, the refreshed registration must still exist.
+    // Wait for twice the registration TTL, using an expiring key as a timer. The registration must still
+    // exist, because the engine refreshes it.
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     request(store.address(), "PUT", "/v2/keys/clock", &form, b"ttl=7").unwrap();
     until("the timer key to expire", Duration::from_secs(12), || {

@@ -1,4 +1,5 @@
-//! All of an engine's registration keys share one lease. In stores other than Berth, each key has its own TTL.
+//! Tests that all service registration keys of an engine share one lease. If the store is not Berth, each key
+//! has its own TTL instead.
 
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ fn host_returning_after_lease_expiry_registers_alongside_its_replacement() {
     let (id, first) = run_service_container(&late, "web");
     wait_for_web_keys(&store, &[("80-tcp".to_owned(), &first)]);
     let engine = Pid::from_raw(i32::try_from(late.engine.id()).unwrap());
-    // Simulate a host that stalls for longer than the TTL.
+    // Simulate a host that stalls until its service registrations expire.
     kill(engine, Signal::SIGSTOP).unwrap();
     wait_for_web_keys(&store, &[]);
     let replacement = start_registering_engine(&store, &[]);
@@ -86,7 +87,7 @@ fn registration_in_etcd_uses_per_key_ttls() {
     assert!((1..=3).contains(&ttl), "{ttl}");
     assert_eq!(get("/_berth"), None);
     assert_eq!(get("/services/_instances"), None);
-    // The restarted engine adopts the existing keys and keeps them up to date.
+    // The restarted engine takes over its existing service registration keys and keeps them up to date.
     bench.engine.kill();
     bench.engine.restart();
     bench.docker.ok(&["restart", "-t", "0", "web"]);

@@ -84,7 +84,7 @@ fn containers_are_registered_under_their_service_name() {
         &store,
         &[service_entry("api/80-tcp", &two), service_entry("two/80-tcp", &two)],
     );
-    // A service name equal to the container name yields a single key.
+    // If the service name equals the container name, the container is registered under one key instead of two.
     bench.docker.ok(&["rm", "-f", "two"]);
     let (_, same) = run_service_container(&bench, "api", &["-l", "berth.service=api"]);
     wait_for_service_keys(&store, &[service_entry("api/80-tcp", &same)]);

@@ -122,7 +122,7 @@ fn container_sharing_a_network_namespace_is_registered() {
         });
     };
     wait(Some(format!("{}:9100", bench.container_address("web"))));
-    // Restarting `web` gives it a new network namespace, which `metrics` does not share.
+    // Restarting `web` gives it a new network namespace. `metrics` stays in the old one, so it is deregistered.
     docker.ok(&["restart", "-t", "0", "web"]);
     wait(None);
     docker.ok(&["restart", "-t", "0", "metrics"]);

@@ -14,7 +14,7 @@ use crate::{TestBench, skip_on_reference};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Logged when a stop times out waiting for deregistration.
+/// The engine's log message when a container stop times out waiting for its service to be deregistered.
 const DEREGISTRATION_TIMEOUT_LOG: &str = "stopping before deregistration is confirmed";
 
 /// An HTTP server that exits with code 7 on SIGTERM.
@@ -100,7 +100,8 @@ fn container_is_deregistered_before_the_stop_signal() {
     }
     let scratch = Scratch::new();
     let (store, bench) = start_store_and_engine(&scratch);
-    // The container survives SIGTERM, so the test can check the store as it was when the signal arrived.
+    // The container only records SIGTERM and keeps running, so the test can verify that deregistration
+    // happened before the signal.
     let script = "trap 'touch /asked' TERM; while :; do sleep 0.1; done";
     let line = [
         "run", "-d", "--name", "web", "--expose", "80", "app", "sh", "-c", script,

@@ -131,7 +131,7 @@ impl Traefik {
         )))
     }
 
-    /// Waits until several consecutive requests return exactly this set of responses.
+    /// Waits until a series of requests through Traefik reaches exactly the `expected` backends.
     fn expect_responses(&self, expected: &[&str]) {
         let Some((_, address)) = &self.0 else {
             return;

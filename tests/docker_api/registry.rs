@@ -160,7 +160,8 @@ fn push_requests_one_token_per_scope() {
         requests.filter(|line| line.contains(" /token")).count()
     };
     assert_eq!(push_and_count_tokens("one/app:1"), 1);
-    // The cross-repository mount needs a second token; the rest of the push reuses the first.
+    // Mounting blobs from the first repository needs a second auth token; all other requests of the push
+    // share one token.
     assert_eq!(push_and_count_tokens("two/app:1"), 2);
     drop(registry);
     bench.finish();
@@ -227,8 +228,8 @@ fn remove_image_if_present(docker: &DockerCli, image: &str) {
     docker.run(&["rmi", "-f", image]);
 }
 
-/// Wraps `berth` with a private `/etc` in which `name` resolves to loopback, so its certificate is verified
-/// like a remote host's.
+/// Wraps `berth` with a private `/etc/hosts` that maps `name` to loopback, so that a local registry's
+/// certificate is verified as if the registry were remote.
 fn berth_with_hosts_entry(scratch: &Scratch, name: &str) -> Berth {
     use std::os::unix::fs::PermissionsExt as _;
     let (etc, program) = (scratch.join("etc"), scratch.join("berth-with-etc"));

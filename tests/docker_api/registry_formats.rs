@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs an external tool and returns its stdout.
 fn run_tool(program: &str, arguments: &[&str]) -> String {
-    // As root, skopeo would keep a cache in /var/lib/containers, which all runs share.
+    // Give skopeo a private cache directory. As root it would use `/var/lib/containers`, which all test runs share.
     let home = berth_harness::Scratch::new();
     let mut command = Command::new(program);
     command

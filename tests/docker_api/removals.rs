@@ -13,7 +13,7 @@ use crate::{TestBench, skip_on_reference};
 /// Timeout for waits, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Enough files that deleting them takes much longer than creating a container.
+/// Number of files to create: enough that deleting them takes much longer than creating a container.
 const FILE_COUNT: u32 = 60_000;
 
 fn run_ip(args: &[&str]) -> String {
@@ -76,7 +76,7 @@ fn interrupted_removal_deletes_anonymous_volumes_after_restart() {
             .ok(&["create", "--name", name, "-v", "/data", "app", "true"]);
     }
     let id = bench.docker.ok(&["inspect", "-f", "{{.Id}}", "box"]);
-    // A mount on the container's directory keeps the removal retrying.
+    // Mount over the container's directory so that it cannot be deleted, and the removal stays in progress.
     let busy = bench.data_dir().join("containers").join(id);
     mount_over(&busy);
     let api = RawApiClient::new(&bench);
@@ -118,7 +118,8 @@ fn file_deletion_is_asynchronous_and_resumes_after_restart() {
         bench.docker.ok(&["run", "--name", name, "app", "true"]);
         bench.docker.ok(&["inspect", "-f", "{{.Id}}", name])
     });
-    // A mount point cannot be deleted, which stalls the background deletion.
+    // Stall the background deletion of the container's files by placing a mount point, which cannot be
+    // deleted, among them.
     let busy = containers.join(&ids[0]).join("upper/busy");
     mount_over(&busy);
     bench.docker.ok(&["rm", "full"]);
@@ -161,7 +162,7 @@ fn preexisting_bridge_survives_network_removal() {
     bench.docker.ok(&create);
     let echo = ["run", "--rm", "--network", "lent", "app", "echo", "there"];
     assert_eq!(bench.docker.ok(&echo), "there");
-    // The restarted engine must also know that it does not own the bridge.
+    // Even after a restart, the engine must remember that it did not create this bridge and must not delete it.
     bench.engine.kill();
     bench.engine.restart();
     bench.docker.ok(&["network", "rm", "lent"]);

@@ -56,13 +56,13 @@ fn deleted_bridges_and_rules_are_restored_for_running_containers() {
     }
     let before = container_pid(&bench, "web");
     let table = ["delete", "table", "inet", &bench.scratch.name()];
-    // The engine restores the table and bridges automatically within seconds.
+    // The engine automatically recreates its deleted nftables table and bridges within seconds.
     run_ok("nft", &table);
     delete_bridges(&bench);
     assert!(is_unreachable(&own) && is_unreachable(&lan));
     wait_for_http(&own);
     wait_for_http(&lan);
-    // Starting a container restores the network immediately.
+    // Starting a container immediately recreates the deleted bridges and nftables table.
     run_ok("nft", &table);
     delete_bridges(&bench);
     std::thread::scope(|scope| {
@@ -73,7 +73,7 @@ fn deleted_bridges_and_rules_are_restored_for_running_containers() {
     });
     wait_for_http(&lan);
     wait_for_http(&own);
-    // Delete the table and bridges while the engine is stopped.
+    // Delete the nftables table and the bridges while the engine is stopped; it must recreate them at startup.
     bench.engine.stop();
     run_ok("nft", &table);
     delete_bridges(&bench);

@@ -10,7 +10,8 @@ use berth_harness::{request_unix, until};
 use crate::TestBench;
 use crate::kills::RawApiClient;
 
-/// Number of stalled transfers of each kind; together they exceed the blocking thread pool.
+/// Number of stalled archive transfers in each direction. Together they outnumber the threads in the engine's
+/// blocking pool.
 const STALLED_TRANSFERS: usize = 300;
 
 /// Timeout for waits, long enough for a busy machine.
@@ -120,8 +121,8 @@ fn start_waits_for_upload_into_the_container() {
     let api = RawApiClient::new(&bench);
     std::thread::scope(|scope| {
         let start = scope.spawn(|| api.expect_status("POST", "/containers/box/start", "", 204));
-        // Run three other containers to let time pass: the pending start would finish meanwhile if it were
-        // not waiting for the upload.
+        // Let time pass by running three other containers. The start of `box` would finish meanwhile if it
+        // were not waiting for the archive upload.
         for _ in 0..3 {
             docker.ok(&["run", "--rm", "app", "true"]);
         }
@@ -129,7 +130,7 @@ fn start_waits_for_upload_into_the_container() {
             !start.is_finished(),
             "the container started with its layers mounted twice"
         );
-        // Finish the upload, which unblocks the start.
+        // Finish the archive upload, which lets the pending container start proceed.
         send_chunk(&mut copy, &[tar_entry("second", b"2"), vec![0; 1024]].concat());
         copy.write_all(b"0\r\n\r\n").unwrap();
         let mut response = [0; 15];

@@ -14,11 +14,11 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Output size that exceeds all buffers between the process and the client, in bytes.
 const LARGE_OUTPUT_BYTES: usize = 20_000_000;
 
-/// Output size in bytes that fits in the buffers, so that a process can write it all and exit while its
-/// client reads nothing.
+/// An output size in bytes that fits in the buffers between a container and its client, so that the process
+/// can exit before the client reads anything.
 const BUFFERED_OUTPUT_BYTES: usize = 600_000;
 
-/// More events than the buffers between the engine and the client can hold.
+/// Number of Docker events to generate: more than the buffers between the engine and the client can hold.
 const EVENT_COUNT: usize = 3_000;
 
 /// A Docker CLI process whose stdout is read only on demand.
@@ -42,7 +42,7 @@ impl SlowClient {
         self
     }
 
-    /// Reads the remaining output. Returns its total length including the first byte, the exit code and stderr.
+    /// Reads the remaining stdout. Returns (stdout length including the one byte read earlier, exit code, stderr).
     fn read_all(mut self) -> (usize, Option<i32>, String) {
         let (mut all, mut stderr) = (Vec::new(), String::new());
         self.output.read_to_end(&mut all).unwrap();
@@ -146,7 +146,7 @@ fn engine_shutdown_flushes_output_or_reports_truncation() {
         length < LARGE_OUTPUT_BYTES && code != Some(0),
         "{length} {code:?} {stderr}"
     );
-    // The client has both an attach and a wait request open, and prints whichever error arrives first.
+    // Accept either error: the Docker CLI has both an attach and a wait request open, and prints whichever fails first.
     let reasons = ["the engine stops", "the engine is shutting down"];
     assert!(reasons.iter().any(|reason| stderr.contains(reason)), "{stderr}");
     let exited = exited.read_all();

@@ -98,13 +98,14 @@ fn bridge_ports(bench: &TestBench) -> BTreeSet<String> {
         let (name, id) = network.split_once(' ').unwrap();
         let mut bridge = bench.scratch.name();
         if name != "bridge" {
-            // A user-defined network's bridge name ends with as much of the network ID as fits.
+            // A user-defined network's bridge is named after the default bridge plus the network ID,
+            // truncated to the interface name limit.
             bridge += &id[..MAX_INTERFACE_NAME_LEN - bridge.len()];
         }
         let path = Path::new("/sys/class/net").join(bridge).join("brif");
         let ports = std::fs::read_dir(&path).unwrap_or_else(|error| panic!("{path:?}: {error}"));
         let ports = ports.map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned());
-        // Ignore the engine's DNS veth, which exists as long as the bridge does.
+        // Skip the veth interface of the engine's DNS resolver, which stays attached as long as the bridge exists.
         found.extend(ports.filter(|port| !port.starts_with("vethdns")));
     }
     found
@@ -173,8 +174,8 @@ fn container_namespace_ids(api: &RawApiClient, names: &[String]) -> BTreeSet<Str
     found
 }
 
-/// Returns those namespaces that still contain a process started by `cutoff` (seconds since boot). Later
-/// processes are ignored because namespace inode numbers are reused.
+/// Returns the `namespace_ids` that still contain a process started no later than `cutoff` (seconds since
+/// boot). Newer processes are ignored, because namespace inode numbers are reused.
 fn namespaces_in_use(namespace_ids: &BTreeSet<String>, cutoff: f64) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
@@ -239,7 +240,7 @@ fn assert_all_serving(api: &RawApiClient, names: &[String]) {
 pub(crate) fn wait_for_baseline(before: &HostResources, capture: impl Fn() -> HostResources) {
     let mut after = capture();
     let deadline = Instant::now() + TIMEOUT;
-    // The kernel tears down network namespaces asynchronously.
+    // Poll, because the kernel tears down network namespaces asynchronously.
     until("the host to return to its baseline", 2 * TIMEOUT, || {
         after = capture();
         (after == *before || Instant::now() > deadline).then_some(())
@@ -255,8 +256,8 @@ fn many_concurrent_containers_leak_nothing() {
     let bench = TestBench::new();
     let api = RawApiClient::new(&bench);
     bench.docker.ok(&["network", "create", "many"]);
-    // Warm up before recording the baseline: the first container starts the keeper (container shim) and
-    // allocates database pages.
+    // Run one container before recording the baseline for leak checks: the first one starts the keeper
+    // (container shim) and allocates database pages.
     bench.docker.ok(&["run", "--rm", "-p", "127.0.0.1::80", "app", "true"]);
     let before = until("the first container to be gone", TIMEOUT, || {
         let host = HostResources::capture(&bench);

@@ -64,7 +64,7 @@ fn check_listed_network_ids_resolve(bench: &TestBench) {
     }
 }
 
-/// Image builders send their own config with the commit request.
+/// Checks that a config sent with a commit request, as image build tools do, is merged with the container's config.
 fn check_commit_merges_config(bench: &TestBench) {
     let create = [
         "create",

@@ -195,7 +195,8 @@ fn a_browser_with_a_certificate_reads_a_log_as_text() {
     let mut lines: Vec<&str> = log.lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, ["<script>out</script>", "err"]);
-    // API clients get the multiplexed stream, and clients without a certificate are rejected.
+    // Non-browser clients get the logs in Docker's multiplexed stdout/stderr format. Clients without a
+    // certificate are rejected.
     assert!(get_logs("Accept: */*", &client_cert).stdout.contains("\u{1}\0\0\0"));
     assert_ne!(get_logs(accept_html, &[]).code, 0);
     // Browsers also present the client certificate on cross-origin requests, so those must be rejected.

@@ -17,7 +17,7 @@ use crate::{TestBench, skip_on_reference};
 pub(crate) const FIRST_REMAPPED_ID: u32 = 1_000_000;
 const ID_RANGE: &str = "1000000+65536";
 
-/// Subdirectory of the data directory that holds the images, containers and volumes for this ID range.
+/// The data subdirectory, named `UID.GID` after the remapped root user, that holds images, containers and volumes.
 const REMAPPED_DATA_DIR: &str = "1000000.1000000";
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -214,7 +214,8 @@ fn container_capabilities_do_not_apply_to_the_host() {
         file_uid_and_gid(&host.join("shared/file")),
         (FIRST_REMAPPED_ID, FIRST_REMAPPED_ID)
     );
-    // Control: with `--userns host`, two of these operations succeed, so the test is meaningful.
+    // Control case: with `--userns host`, reading the secret and `mknod` succeed, which shows that the user
+    // namespace blocked them above.
     let script = "cat /host/secret && mknod /tmp/null c 1 3 && echo ' made'";
     let output = run_docker(&bench, &format!("{bind} --userns host app"), script);
     assert_eq!(output, "of root made");
@@ -301,8 +302,8 @@ fn userns_host_disables_remapping() {
     bench.finish();
 }
 
-/// An engine started with a different ID range, or none, must fail and report the running containers without
-/// touching them.
+/// Asserts that an engine restarted with a different user namespace ID range, or none, fails and reports the
+/// running containers without touching them.
 fn assert_other_id_ranges_rejected(bench: &TestBench) {
     let path = |name: &str| bench.scratch.join(name).to_string_lossy().into_owned();
     let (data, run, socket) = (path("engine"), path("run"), path("other.sock"));

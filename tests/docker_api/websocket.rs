@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 fn open_websocket(bench: &TestBench, origin: &str) -> (UnixStream, String) {
     let mut stream = UnixStream::connect(bench.engine.socket()).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    // The key and its accept value are the example from RFC 6455.
+    // `Sec-WebSocket-Key` and the expected `Sec-WebSocket-Accept` are the example values from RFC 6455.
     let request = format!(
         "GET /v1.41/containers/box/attach/ws?stream=1&stdin=1&stdout=1&stderr=1 HTTP/1.1\r\nHost: engine\r\n\
          Origin: {origin}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\

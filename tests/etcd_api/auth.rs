@@ -209,7 +209,8 @@ fn wrong_password_flood_does_not_delay_valid_clients() {
             "only {} requests during the flood",
             latencies.len()
         );
-        // A request normally takes a millisecond; queued behind the flood's hashes it would take as long as the flood.
+        // A valid request normally takes a millisecond. If it had to wait while the wrong passwords were
+        // hashed, it would take as long as the whole flood.
         let (p99, flood) = (latencies[latencies.len() * 99 / 100], started.elapsed());
         assert!(p99 < flood / 3, "{p99:?} during a flood of {flood:?}");
     });

@@ -15,15 +15,15 @@ use crate::{Member, print_summary, run_against_berth};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const FORM_CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 
-/// Minimum and maximum number of measurement rounds. The CPU times of all kinds of credentials must converge
-/// within the maximum.
+/// Bounds on how often each kind of credentials is timed. The test fails if their CPU times still differ
+/// after `MAX_ROUNDS`.
 const MIN_ROUNDS: usize = 6;
 const MAX_ROUNDS: usize = 250;
-/// Maximum ratio between the best CPU times of any two kinds of credentials. Tight enough to detect a
-/// difference of a fraction of one password hash.
+/// Maximum ratio between the minimum CPU times to authenticate any two of `CREDENTIAL_KINDS`. Tight enough to
+/// detect a difference of less than one password hash.
 const MAX_TIME_RATIO: f64 = 1.12;
-/// A request without credentials must take less than this fraction of the CPU time of one that hashes a
-/// password, which proves that the test measures hashing.
+/// Maximum CPU time of a request without credentials, as a fraction of that of a request with a password.
+/// Verifies that the measurements are dominated by password hashing.
 const MAX_NO_HASH_FRACTION: f64 = 0.5;
 
 /// The kinds of credentials that are compared.

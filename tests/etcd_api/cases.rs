@@ -126,7 +126,8 @@ pub(crate) fn matches_pattern(pattern: &str, text: &str) -> bool {
     open_end || rest.is_empty()
 }
 
-/// Parses an expectation as `Name: value`. Returns `None` for a status-and-body line.
+/// Parses an expected-response line of a case file as an HTTP header, `Name: value`. Returns `None` if the
+/// line gives the status and body instead.
 fn parse_header(expected: &str) -> Option<(&str, &str)> {
     expected.split_once(": ").filter(|(name, _)| !name.contains([' ', '{']))
 }

@@ -1,4 +1,4 @@
-//! The examples from the introduction, run with stock curl.
+//! Runs the documentation's introductory etcd v2 API examples with unmodified curl.
 
 use std::process::Command;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use crate::{Member, is_etcd_only_run, print_summary};
 
 /// Requests per run. Only a few key names are used, so that most requests hit an existing key.
 const REQUESTS_PER_RUN: usize = 4_000;
-/// How far back the event history is compared at the end; etcd keeps 1000 events.
+/// Number of recent watch events to compare between etcd and Berth after a run; etcd keeps 1000.
 const HISTORY_DEPTH: usize = 900;
 
 fn pick_random(random: &mut fastrand::Rng, from: &[&'static str]) -> &'static str {

@@ -40,7 +40,7 @@ fn each_write_increments_exactly_one_counter() {
             member.request(method, target, form);
             let after = fetch_store_stats(member);
             for (other, value) in after.as_object().unwrap() {
-                // etcd also counts its internal reads.
+                // Skip the `gets*` counters, in which etcd also counts its internal reads.
                 if other.starts_with("gets") {
                     continue;
                 }

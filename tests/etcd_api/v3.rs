@@ -71,7 +71,7 @@ fn keys_history_and_leases_survive_kill_and_are_separate_from_v2() {
     );
 }
 
-/// Covers the upstream issues etcd-io/etcd#16779 and #7551.
+/// Regression test for recovery from an exceeded storage quota (etcd-io/etcd#16779 and #7551).
 #[test]
 fn store_over_quota_allows_delete_and_compaction_and_clears_its_alarm() {
     let scratch = Scratch::new();
@@ -133,8 +133,8 @@ fn history_is_auto_compacted_and_idle_watch_gets_progress_notifications() {
     assert!(idle_watch.any(|response| response["events"].is_array()));
 }
 
-/// Covers the upstream issues etcd-io/etcd#13976 and #11954. etcd 3.4 does not check permissions in nested
-/// transactions.
+/// Regression test for the permission checks discussed in etcd-io/etcd#13976 and #11954. etcd 3.4 does not
+/// check permissions in nested transactions.
 #[test]
 fn permissions_apply_to_nested_txns_open_watches_and_both_apis() {
     let scratch = Scratch::new();
@@ -227,7 +227,7 @@ fn lock_passes_to_next_waiter_only_after_lease_expires() {
     assert_eq!(decode_text(&lock(&client, 1).unwrap()["key"]), "l/1");
     let renewed = Instant::now();
     assert_eq!(client.ok("lease/keepalive", &json!({"ID": 1}))["result"]["TTL"], "1");
-    // A waiter that times out does not block later waiters.
+    // A lock request that timed out does not block later requests for the lock.
     assert!(
         lock(
             &V3JsonClient {
@@ -275,7 +275,8 @@ fn election_observer_sees_every_value_and_leader() {
     assert_eq!(values, ["a", "b", "c"]);
 }
 
-/// Covers the upstream issues etcd-io/etcd#12342, etcd-io/etcd#15220 and gazette/core#294.
+/// Regression test for large responses and for watches at shutdown (etcd-io/etcd#12342, etcd-io/etcd#15220
+/// and gazette/core#294).
 #[test]
 fn large_responses_arrive_complete_and_watches_report_shutdown() {
     let scratch = Scratch::new();

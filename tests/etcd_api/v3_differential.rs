@@ -90,8 +90,8 @@ fn random_delete(rng: &mut Rng) -> Value {
     delete
 }
 
-/// Generates a transaction without nested deletes or deletes of an empty range: etcd's duplicate-key check
-/// misses those cases.
+/// Generates a random transaction. It has no deletes in nested transactions and none of an empty range,
+/// because etcd's duplicate-key check overlooks those.
 fn random_txn(rng: &mut Rng, revision: i64, depth: u8) -> Value {
     let compare = |rng: &mut Rng| {
         let mut compare = random_key_range(rng);

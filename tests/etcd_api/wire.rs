@@ -142,7 +142,8 @@ fn check_raw_http_case(member: &Member, exchange: &RawHttpCase) -> Vec<String> {
     let closed = if exchange.expects_close {
         connection.read_response("GET").is_none()
     } else {
-        // The write fails if the connection is closed.
+        // Send another request to see whether the connection is still open. Ignore write errors: the read
+        // below detects a closed connection.
         let _ = connection
             .0
             .get_mut()
@@ -400,7 +401,7 @@ fn header_names_use_go_canonical_case() {
     });
 }
 
-/// etcd resets a connection whose first request line is longer than 4 KiB.
+/// Runs only against Berth, because etcd resets a connection whose first request line is longer than 4 KiB.
 #[test]
 fn a_long_first_line_is_served() {
     run_against_berth(|member| {

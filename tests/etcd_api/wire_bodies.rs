@@ -182,7 +182,7 @@ fn truncated_body_is_rejected() {
             "PUT /v2/keys/k HTTP/1.1\r\nHost: a\r\n{FORM_CONTENT_TYPE_LINE}Content-Length: 100\r\n\r\nvalue=1"
         ));
         connection.0.get_mut().shutdown(Shutdown::Write).unwrap();
-        // The server may or may not respond, but it must not write the key.
+        // The server need not respond to the truncated request, but it must not write the key.
         if let Some(response) = connection.read_response("PUT") {
             assert_eq!(response.status, 400);
             assert!(

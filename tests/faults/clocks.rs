@@ -14,18 +14,18 @@ const CLOCK_OFFSETS: [u64; 4] = [5_000_000, 0, 90_000_000, 1_000];
 const RUN_TIME_PER_CLOCK_OFFSET: Duration = Duration::from_secs(3);
 /// TTLs in seconds, one per key; the last outlives the test.
 const KEY_TTLS_SECS: [u64; 6] = [2, 4, 7, 10, 14, 600];
-/// How late a key may expire beyond its TTL plus downtime. The store needs half a second; the rest allows for
-/// a busy machine.
+/// Maximum delay of a key's expiry beyond its TTL plus the store's downtime. Expiry itself can lag by half a
+/// second; the rest allows for a busy machine.
 const EXPIRY_TOLERANCE: Duration = Duration::from_secs(4);
 
 struct LeaseTracker {
     store: Store,
-    /// The earliest allowed expiry time of each key, indexed by TTL.
+    /// The earliest time at which each test key may expire. Keys are identified by their TTL, which is unique.
     earliest_expiry: BTreeMap<u64, Instant>,
     /// Total downtime, measured from the last write before each restart to the first write after it.
     outage: Duration,
-    /// Time of the test's last heartbeat write. Each write persists the store's TTL clock in the Raft log, so
-    /// a restart delays expiry by no more than the downtime.
+    /// Time of the test's last periodic write. Each write records in the Raft log how much TTL time has
+    /// elapsed, so a restart delays expiry by no more than the downtime.
     last_heartbeat: Instant,
 }
 

@@ -165,8 +165,8 @@ impl FullDiskStoreClient<'_> {
         response.unwrap().status == 200
     }
 
-    /// Uses up the disk space left for TTL renewals by rewriting `key` in large transactions until the store
-    /// rejects them. Keeps refreshing the key `kept` meanwhile.
+    /// Uses up the disk space that the store keeps for TTL renewals, by rewriting `key` in large transactions
+    /// until they are rejected. Meanwhile refreshes the TTL of the key `kept`.
     fn exhaust_renewal_space(&self, key: &str, kept: &str) {
         let write = format!(
             r#"{{"action":"set","key":"{key}","ttl":100,"value":"{}"}}"#,

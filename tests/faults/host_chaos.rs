@@ -9,7 +9,7 @@ use berth_harness::{run, short_or_full, until};
 
 use crate::single_host::SingleHost;
 
-/// Number of rounds, by default and with `BERTH_TEST_FULL=1`. Each round injects every incident once.
+/// Number of test rounds without `BERTH_TEST_FULL=1`. Each round injects every kind of fault once.
 const ROUNDS: usize = 1;
 const FULL_RUN_ROUNDS: usize = 12;
 
@@ -42,7 +42,8 @@ fn inject_full_disk(host: &mut SingleHost) {
         host.engine.restart();
     }
     std::fs::remove_file(ballast).unwrap();
-    // Sync the directory so that the ballast file does not reappear after a power failure.
+    // Sync the directory, so that the deleted file that filled the disk does not reappear after a simulated
+    // power failure.
     File::open(host.data_dir()).unwrap().sync_all().unwrap();
 }
 
@@ -83,7 +84,8 @@ fn delete_run_directory(host: &mut SingleHost) {
     });
 }
 
-/// Restarts the engine half of the time: it must detect missing resources both while running and at startup.
+/// Restarts the engine with 50% probability, to test that it detects deleted host resources both while
+/// running and at startup.
 fn maybe_restart(host: &mut SingleHost) {
     if host.random.bool() {
         kill_and_restart_engine(host);
@@ -122,7 +124,7 @@ fn single_host_recovers_from_random_faults() {
     host.finish();
 }
 
-/// The power is cut immediately after the last response.
+/// Simulates a power failure immediately after the engine acknowledges the last operation.
 #[test]
 fn acknowledged_operations_survive_a_power_cut() {
     let mut host = SingleHost::start(berth_harness::choose_random_seed(1));

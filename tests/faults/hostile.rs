@@ -106,7 +106,7 @@ fn connection_bursts_do_not_leak_memory() {
         wait_for_no_connections(&store, "closed connections", Duration::from_secs(60));
     }
     println!("KiB with each of five bursts: {peaks:?}");
-    // Skip the first burst, which creates the allocator's arenas.
+    // Compare with the second burst of connections, because the first one creates the allocator's arenas.
     assert!(
         peaks[4] < peaks[1] + 6 * 1024,
         "memory grows with each burst: {peaks:?}"
@@ -158,7 +158,8 @@ fn stalled_readers_are_disconnected() {
     let store = Store::start(&berth(), &scratch);
     let address = store.address();
     let value = format!("value={}", "x".repeat(1 << 20));
-    // The total size stays below the limit on bytes buffered for slow readers.
+    // Keep the responses below the store's memory limit for slow readers, so that only a timeout can
+    // disconnect these readers.
     for number in 0..16 {
         let target = format!("/v2/keys/large/{number}");
         let response = request(address, "PUT", &target, &[FORM_CONTENT_TYPE], value.as_bytes()).unwrap();
@@ -183,7 +184,8 @@ fn stalled_readers_are_disconnected() {
         if last.elapsed() > Duration::from_secs(1) {
             last = Instant::now();
             for socket in &mut trickling {
-                // After the server closes the connection, this only drains data that was in flight.
+                // Read 1 KiB per second to act as a slow reader. Once the server has closed the connection,
+                // this only returns buffered data.
                 let _ = socket.read(&mut [0; 1024]);
             }
         }

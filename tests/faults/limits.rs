@@ -30,7 +30,7 @@ const MAX_KEY_DEPTH: usize = 128;
 const MAX_TTL_SECS: u64 = 9_223_372_036;
 /// Maximum form size in bytes; a larger one gets 413.
 const MAX_FORM_BYTES: usize = 3 << 19;
-/// Total form bytes that a test declares in `Content-Length` without sending them.
+/// Combined size of the form bodies that test clients announce in `Content-Length` but never send.
 const DECLARED_FORM_BYTES: usize = 64 << 20;
 /// Maximum bytes drained from an unused request body; a longer body closes the connection.
 const MAX_DRAINED_BYTES: usize = 256 << 10;
@@ -90,7 +90,7 @@ fn header_and_uri_limits_are_enforced() {
         request_of_size,
         [200, 200, 431],
     );
-    // The headers never end; the server stops reading at the limit.
+    // Send headers that never end. The server must stop reading at its size limit and return 431.
     let endless = get_request_with_headers(&format!("X: {}", "x".repeat(2 * MAX_HEADER_BYTES)));
     assert_eq!(raw_request_status(address, endless.trim_end().as_bytes()), 431);
     let target = |bytes: usize| {
@@ -174,7 +174,8 @@ fn body_limits_are_enforced() {
         chunked,
         [200, 200, 413],
     );
-    // An unused body is drained; if it is too long, the connection closes after the response.
+    // The server reads and discards a request body that it does not need. If that body is too long, it closes
+    // the connection after responding.
     for (bytes, stays_open) in [
         (MAX_DRAINED_BYTES - 1, true),
         (MAX_DRAINED_BYTES, true),
@@ -382,8 +383,8 @@ fn responses_buffered_for_slow_readers_are_limited() {
     let remaining = until(description, Duration::from_secs(20), || {
         Some(connection_count(&store)).filter(|remaining| *remaining <= slow.len() / 2)
     });
-    // Allow twice the buffer limit, because the allocator retains some freed memory and releases the rest
-    // lazily. Buffering all responses would take four times the limit.
+    // Allow memory to grow by twice `MAX_BUFFERED_MIB`, because the allocator retains some freed memory and
+    // releases the rest lazily. Buffering all responses would take four times that limit.
     let max_kib = 1024 * 2 * MAX_BUFFERED_MIB as u64;
     let held = until("memory to be released", TIMEOUT, || {
         Some(resident_kib(&store).saturating_sub(before)).filter(|held| *held < max_kib)
@@ -419,8 +420,8 @@ fn events_buffered_for_slow_watchers_are_limited() {
     let mut fast_reader = Process::start(&mut curl, &scratch.join("curl"));
     let value = format!("value={}", "x".repeat(1 << 20));
     let mut peak = 0;
-    // Write far fewer events than a watch stream may lag behind, so that only the limit on buffered bytes can
-    // drop the watchers.
+    // Write far fewer events than the limit on a watcher's queued events, so that slow watchers can only be
+    // dropped by the limit on buffered bytes.
     for _ in 0..100 {
         let target = "/v2/keys/s?noValueOnSuccess=true";
         let response = request(address, "PUT", target, &[FORM_CONTENT_TYPE], value.as_bytes());
@@ -428,8 +429,8 @@ fn events_buffered_for_slow_watchers_are_limited() {
         peak = peak.max(buffered_bytes(address));
     }
     println!("at most {peak} bytes were buffered");
-    // Allow a margin: each event also carries the previous value, and one more event may arrive before the
-    // lagging watchers are dropped.
+    // Allow 16 MiB above the buffer limit: each event also carries the previous value, and one more event may
+    // arrive before the slow watchers are dropped.
     assert!(
         (MAX_BUFFERED_MIB / 2) << 20 < peak && peak <= (MAX_BUFFERED_MIB + 16) << 20,
         "{peak} bytes were buffered"

@@ -21,12 +21,12 @@ const FULL_RUN_KEY_COUNT: usize = 200_000;
 const WRITER_COUNT: usize = 200;
 /// Pipelined requests per batch; each batch writes to its own directory.
 const BATCH_SIZE: usize = 200;
-/// Assumed minimum write rate, in keys per second. All keys expire when writing at this rate would finish;
-/// keys written later get the minimum TTL.
+/// Assumed minimum write rate, in keys per second. It predicts when all keys will have been written, and
+/// their TTLs are chosen to expire then. Keys written later get the minimum TTL.
 const MIN_WRITE_RATE: usize = 12_000;
 /// Minimum required expiry rate once the keys are due, in keys per second.
 const MIN_EXPIRY_RATE: usize = 7_000;
-/// Extra time allowed for the expiry on a busy machine.
+/// Extra time allowed for all keys to expire on a busy machine.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
 /// Maximum request latency during the expiry, on a busy machine; an idle one needs milliseconds.
 const MAX_LATENCY: Duration = Duration::from_secs(15);
@@ -148,7 +148,7 @@ fn sample_latencies(address: SocketAddr, stop: &AtomicBool) -> [Vec<(Instant, Du
     [writes, reads]
 }
 
-/// Prints and checks the latencies sampled since the first key was due.
+/// Prints and checks the latencies of requests sent after the first key was due to expire.
 fn check_latencies(samples: [Vec<(Instant, Duration)>; 2], first_due: Instant) {
     for (method, method_samples) in ["PUT", "GET"].into_iter().zip(samples) {
         let during_expiry = method_samples.into_iter().filter(|(sent_at, _)| *sent_at >= first_due);

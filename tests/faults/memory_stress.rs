@@ -26,10 +26,10 @@ enum ReadMode {
     Nothing,
 }
 
-/// A kind of client, with its maximum number of connections or calls per round.
+/// A kind of abusive client. The first field is its maximum number of connections or calls in each round of the test.
 enum AbusiveClient {
     Http(usize, Bytes, ReadMode),
-    /// gRPC calls whose responses are read completely.
+    /// A well-behaved gRPC client that reads every response to the end.
     Calls(usize, &'static str, Bytes),
     /// gRPC calls whose requests are never finished and whose responses are never read.
     Abandoned(usize, &'static str, Bytes),
@@ -61,7 +61,7 @@ fn abusive_client_kinds() -> Vec<AbusiveClient> {
             "Watch/Watch",
             encode_grpc_frame(&watch_request(vec![b'k'; 60_000])),
         ),
-        // Slow readers.
+        // Clients that read their responses slowly.
         AbusiveClient::Http(40, complete_request("GET /v2/keys/cold", ""), ReadMode::Slowly),
         AbusiveClient::Http(20, complete_request("POST /v3/kv/range", everything), ReadMode::Slowly),
         // Stalled clients that stop sending or never read.
@@ -80,7 +80,7 @@ fn abusive_client_kinds() -> Vec<AbusiveClient> {
         AbusiveClient::Abandoned(600, "KV/Put", large.slice(..LARGE_VALUE_BYTES)),
         AbusiveClient::Abandoned(1_000, "KV/Range", encode_grpc_frame(&range_request("\0", "\0"))),
         AbusiveClient::Abandoned(1_000, "Watch/Watch", encode_grpc_frame(&watch_request("hot"))),
-        // Oversized requests.
+        // Clients that send oversized requests.
         AbusiveClient::Http(
             10,
             complete_request("PUT /v2/keys/never", &form.repeat(4)),
@@ -204,7 +204,8 @@ fn member_survives_abusive_clients_and_accepts_all_normal_writes() {
                 load.is_finished().then_some(revision)
             })
         });
-        // Compact, because a store over its quota rejects puts from every client.
+        // Compact the v3 history to stay below the storage quota, above which the store would reject every
+        // client's puts.
         member.v3_client().ok("kv/compaction", &json!({ "revision": revision }));
     }
     eventually("the memory to be released", TIMEOUT, || {

@@ -124,7 +124,7 @@ pub(crate) fn p99_latency(address: SocketAddr) -> Duration {
 /// Asserts that a well-behaved client sees low latency. Retries, because other load on the machine can spoil
 /// a single measurement.
 pub(crate) fn expect_low_latency(description: &str, address: SocketAddr) {
-    // A blocked client would wait for seconds; a busy machine adds far less.
+    // This limit is above the delays of a busy machine, but well below the seconds that a blocked client would wait.
     let max_latency = Duration::from_millis(500);
     let p99 = until(description, Duration::from_secs(20), || {
         Some(p99_latency(address)).filter(|p99| *p99 < max_latency)

@@ -25,7 +25,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const DISK_SIZE_MIB: u64 = 512;
 
-/// The first published port. The host has its own network namespace.
+/// The first host port that test containers publish. Fixed ports are safe, because the test has its own
+/// network namespace.
 const FIRST_PORT: u16 = 8000;
 
 /// Maximum number of networks that a long run creates; the engine has subnets for about 28.

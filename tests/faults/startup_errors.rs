@@ -111,7 +111,8 @@ fn a_bit_flip_in_the_log_is_found_and_never_served() {
         .unwrap();
     }
     store.kill();
-    // The first acknowledged value is far from the end of the log, so corruption there is not a torn tail.
+    // Corrupt the first acknowledged value. It is far from the end of the Raft log, so the store cannot
+    // mistake the damage for an incomplete final write.
     let mut damaged = 0;
     let mut dirs = vec![scratch.join("store")];
     while let Some(dir) = dirs.pop() {

@@ -21,7 +21,7 @@ const MASKED_PATHS: &[&str] = &[
     "/sys/firmware",
 ];
 
-/// The masked paths that dockerd 20.10 does not mask.
+/// Paths that Berth masks in containers but dockerd 20.10 does not.
 const MASKED_AFTER_DOCKER_20_10: &[&str] = &["/proc/interrupts", "/sys/devices/virtual/powercap"];
 
 /// Paths that are mounted read-only.
@@ -297,7 +297,8 @@ fn device_access_is_filtered_by_major_and_minor() {
 fn ipv6_router_advertisements_are_ignored() {
     let fixture = Fixture::new();
     if !Path::new("/proc/sys/net/ipv6").exists() {
-        // Without IPv6 in the kernel there are no router advertisements.
+        // If the kernel has no IPv6, router advertisements cannot occur, so only check that the container has
+        // no IPv6 either.
         let output = fixture.run_script(&[], "ls /proc/sys/net");
         assert!(!output.contains("ipv6"), "{output}");
         return fixture.finish();

@@ -23,11 +23,12 @@ const DEFAULT_CAPABILITIES: [&str; 14] = [
     "CAP_SYS_CHROOT",
 ];
 
-/// The directory in the container that holds `runtimetest` and its configuration.
+/// The directory in the container that holds `runtimetest`, the OCI runtime validation tool, and its configuration.
 const RUNTIMETEST_DIR: &str = "/oci";
 const RUNTIMETEST_PATH: &str = "/oci/runtimetest";
 
-/// Minimum number of passed checks for a meaningful run; each capability of each set counts as one.
+/// Minimum number of OCI `runtimetest` checks that must pass, so that a run that checks little fails. Each
+/// capability in each capability set is one check.
 const MIN_CHECKS: usize = 150;
 
 fn oci_mount_entry(destination: &str, kind: &str) -> Value {
@@ -81,7 +82,7 @@ fn assert_runtimetest_passes(
     let format = "[{{json .HostConfig.MaskedPaths}},{{json .HostConfig.ReadonlyPaths}}]";
     let protected_paths = fixture.docker.ok(&["inspect", "--format", format, "tested"]);
     let mut protected_paths: Value = serde_json::from_str(&protected_paths).unwrap();
-    // `runtimetest` aborts on a path that this kernel does not have.
+    // Omit protected paths that do not exist on this kernel, because the OCI `runtimetest` tool aborts on them.
     let exists = |path: &Value| std::path::Path::new(path.as_str().unwrap()).exists();
     protected_paths[1].as_array_mut().unwrap().retain(exists);
     let config = expected_oci_config(&protected_paths, process, root, linux);

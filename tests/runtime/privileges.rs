@@ -16,8 +16,9 @@ fn capability_sets(status: &str) -> String {
         .join(" ")
 }
 
-/// `docker run` flags and the five expected capability sets. The default is `CHOWN DAC_OVERRIDE FOWNER FSETID
-/// KILL SETGID SETUID SETPCAP NET_BIND_SERVICE NET_RAW SYS_CHROOT MKNOD AUDIT_WRITE SETFCAP`.
+/// `docker run` flags, and the expected inheritable, permitted, effective, bounding and ambient capability
+/// masks. The default mask, `a80425fb`, is `CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETUID SETPCAP
+/// NET_BIND_SERVICE NET_RAW SYS_CHROOT MKNOD AUDIT_WRITE SETFCAP`.
 const CAPABILITY_CASES: &[(&[&str], &str)] = &[
     (&[], "0 a80425fb a80425fb a80425fb 0"),
     (&["-u", "app"], "0 0 0 a80425fb 0"),
@@ -44,7 +45,7 @@ const CAPABILITY_CASES: &[(&[&str], &str)] = &[
 fn capability_sets_are_exact() {
     let fixture = Fixture::new();
     for (flags, expected) in CAPABILITY_CASES {
-        // Also check a child process, which must have the same sets after `exec`.
+        // Also check a child process, which must have the same capability sets after `exec`.
         let status = fixture.run_script(flags, "cat /proc/$$/status; cat /proc/self/status");
         let status = status.replace('\r', "");
         let second = status.rfind("Name:").unwrap();
@@ -228,7 +229,8 @@ fn environment_has_exactly_the_specified_variables() {
 fn nproc_limit_of_two_allows_one_exec() {
     let fixture = Fixture::new();
     let user = "47110815";
-    // `RLIMIT_NPROC` counts the user's processes host-wide: the container's main process plus one more.
+    // `RLIMIT_NPROC` counts the user's processes host-wide, so a limit of 2 allows the container's main
+    // process and one exec.
     for limit in ["2:2", "2:4"] {
         let line = ["run", "-d", "--name", "box", "-u", user, "--ulimit"];
         let limit = format!("nproc={limit}");
@@ -279,7 +281,7 @@ fn main_process_is_fully_set_up_in_a_shared_pid_namespace() {
     let [ids, pid1_command, terminal, write_error, count] = lines[..] else {
         panic!("{lines:?}");
     };
-    // The main process's parent is outside the namespace, and it leads its own process group and session.
+    // The container's main process leads its own process group and session. Its parent is outside the PID namespace.
     let ids: Vec<u32> = ids.split(' ').map(|number| number.parse().unwrap()).collect();
     assert!(ids.iter().all(|number| *number == ids[0]), "{lines:?}");
     assert_eq!(

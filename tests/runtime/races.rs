@@ -9,7 +9,7 @@ use berth_harness::{short_or_full, until};
 
 use crate::{Fixture, TIMEOUT, skip_on_reference};
 
-/// How long each race runs: enough for a few dozen attempts on a slow machine.
+/// How long each test tries to trigger its race condition: enough for a few dozen attempts on a slow machine.
 const RACE_DURATION: Duration = Duration::from_secs(2);
 const FULL_RACE_DURATION: Duration = Duration::from_secs(6);
 
@@ -113,7 +113,8 @@ fn mounts_never_land_on_the_host() {
     fs::create_dir(&outside).unwrap();
     let shared = fixture.scratch.join("shared");
     fs::create_dir(&shared).unwrap();
-    // One container swaps a directory and a symlink that lie on the other container's mount path.
+    // One container keeps swapping a directory with a symlink to a host path, while another container mounts
+    // through that path.
     let script = format!(
         "mkdir -p /shared/real && /bin/busybox ln -s {} /shared/link && exec /probe swap /shared/real /shared/link",
         outside.display()
@@ -149,7 +150,7 @@ fn mounts_never_land_on_the_host() {
             "app",
             "true",
         ]);
-        // The mount is either rejected or created inside the container.
+        // The container may fail to start, but its mount point must never be created in the host directory.
         started += u32::from(finished.code == 0);
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "after {started} starts");
     }
@@ -195,8 +196,8 @@ fn processes_entering_a_container_leak_nothing() {
         let leaks: BTreeSet<&str> = log
             .lines()
             .filter(|line| !line.starts_with("rounds") && *line != "over")
-            // With `SYS_PTRACE`, a container can inspect entering processes. They have no more privileges
-            // than the tracer and hold nothing from the host.
+            // With `SYS_PTRACE`, a container can inspect runtime processes that are entering it. That is
+            // allowed: they have no more privileges than the tracer and hold no host resources.
             .filter(|line| {
                 !can_ptrace
                     || !ALLOWED_PTRACE_FINDINGS
@@ -213,7 +214,8 @@ fn processes_entering_a_container_leak_nothing() {
 /// A secret given to a second container, which the tracing container must never find.
 const SECRET: &str = "word-that-only-another-container-knows";
 
-/// The file descriptors that a process traced while entering a container may have: stdio and its status channel.
+/// File descriptors that a tracer may find in a runtime process entering a container: stdio and its status
+/// channel to the keeper (container shim).
 const ALLOWED_FDS: [&str; 4] = ["is /dev/null", "is pipe:", "is socket:", "is /dev/pts/"];
 
 /// Attaches with ptrace to processes entering a container. Returns the number of attaches that succeeded
@@ -237,7 +239,8 @@ fn trace_entering_processes(fixture: &Fixture, flags: &[&str], sharing: &[&str])
         assert_eq!(fixture.docker.run(&args).code, 0, "{args:?}");
         fixture.docker.ok(&["exec", "-e", &secret, "other", "true"]);
     }
-    // The main process of a container that shares the PID namespace can be traced while entering, too.
+    // Also start containers that join the tracer's PID namespace: their main process can be traced during
+    // setup, like an exec process.
     let line = [
         "run",
         "--rm",
@@ -277,7 +280,7 @@ fn trace_entering_processes(fixture: &Fixture, flags: &[&str], sharing: &[&str])
     (numbers[0], numbers[1])
 }
 
-/// Starts a container that holds a secret.
+/// Starts a container with `SECRET` in its environment and its log output.
 fn start_container_with_secret(fixture: &Fixture) {
     let secret = format!("SECRET={SECRET}");
     let args = ["run", "-d", "--name", "other", "-e", &secret, "app"];
@@ -325,8 +328,8 @@ fn keeper_ignores_reports_sent_on_a_stolen_fd() {
     if fixture.engine.skip_if_reference_differs("runc has no keeper") {
         return fixture.finish();
     }
-    // A host process whose PID is sent in a forged status report, to check that the keeper (container shim)
-    // does not take it for a container process.
+    // Spawn a host process. The container sends its PID in a forged status report, and the keeper (container
+    // shim) must not treat it as a container process.
     let mut victim = Command::new("sleep");
     let quiet = victim.arg("1000").stdout(Stdio::null()).stderr(Stdio::null());
     let mut victim = quiet.spawn().unwrap();
@@ -423,7 +426,7 @@ fn the_runtime_runs_from_a_sealed_copy() {
     let keeper = status.lines().find_map(|line| line.strip_prefix("PPid:\t")).unwrap();
     let program = fs::read_link(format!("/proc/{keeper}/exe")).unwrap();
     assert!(program.to_string_lossy().starts_with("/memfd:"), "{program:?}");
-    // The memfd is permanently sealed, so not even root can write to it.
+    // The keeper (container shim) runs from a sealed memfd, so not even root can overwrite its executable.
     let opened = fs::File::options().write(true).open(format!("/proc/{keeper}/exe"));
     assert!(opened.is_err(), "the keeper's program can be opened for writing");
     // The container cannot see the keeper (container shim), which is in another PID namespace.
@@ -531,7 +534,7 @@ fn keeper_does_not_spin_on_a_zombie_held_by_a_tracer() {
         exec.try_wait().unwrap().is_none(),
         "the tracer did not hold the process"
     );
-    // Killing the tracer releases the zombie.
+    // Removing the container kills the ptrace tracer in it, so that the zombie exec process can be reaped.
     fixture.docker.ok(&["rm", "-f", "box"]);
     exec.wait().unwrap();
     fixture.finish();

@@ -5,7 +5,7 @@ use nix::libc;
 
 use crate::Fixture;
 
-/// Error results as the probe prints them: `E` followed by the errno.
+/// How the in-container probe program prints a failed system call: `E` followed by the errno.
 const EPERM: &str = "E1";
 const ENOSYS: &str = "E38";
 

@@ -7,7 +7,8 @@ use berth_harness::{Hosts, Process, need_root, run, until};
 
 use crate::{TIMEOUT, berth, cluster_docker_cli, expect_voters, put_key, run_sleep_container, start_cluster};
 
-/// The host-to-host endpoints as (port, ALPN flag, path of a request that succeeds there).
+/// The TLS endpoints that cluster hosts use to talk to each other, as (port, `openssl s_client` ALPN flag, a
+/// valid request path).
 const PEER_ENDPOINTS: [(u16, &str, &str); 3] = [
     (2377, "-alpn berth-engine/1", "/_ping"),
     (2377, "-alpn berth-store/1", "/v2/keys/?quorum=true"),
@@ -83,7 +84,8 @@ fn unauthenticated_clients_can_neither_get_access_nor_lock_out_hosts() {
         .assert_fails("have https URLs");
     let docker = cluster_docker_cli(&hosts, 1);
     run_sleep_container(&docker, "box", "-e constraint:node==host0").ok();
-    // The store's client port listens on loopback only; containers can reach the other ports like any machine.
+    // Containers cannot reach the store's client port (2379), which listens on loopback only. Like any
+    // machine, they can reach the host-to-host ports.
     for (index, port, is_open) in [(0, 2379, false), (0, 2377, true), (1, 2379, false), (1, 2380, true)] {
         let line = format!("busybox nc {} {port} -e true", hosts.lan.address(index));
         assert_eq!(

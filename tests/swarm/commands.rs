@@ -1,4 +1,5 @@
-//! A command on the cluster socket succeeds only if a later failover or drain cannot undo it.
+//! Tests that a Docker command on the cluster-wide socket reports success only if a later failover or host
+//! drain cannot undo its effect.
 
 use berth_harness::{DockerCli, until};
 
@@ -53,7 +54,8 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
         let (stop, kill) = (run("stop stopped"), run("kill killed"));
         let (update, rename) = (run("update --restart no updated"), run("rename renamed other"));
         let (start, connect) = (run("start started"), run("network connect back updated"));
-        // Removal succeeds, because the host that receives the request records it in the store itself.
+        // Unlike the other commands, `rm -f` succeeds: the host that receives the request records it in the
+        // store, without relying on the container's host.
         docker.ok(&["rm", "-f", "removed"]);
         update.join().unwrap().assert_fails("updated");
         rename.join().unwrap().assert_fails("renamed");
@@ -89,7 +91,7 @@ fn a_command_fails_unless_the_store_has_recorded_it() {
 fn a_container_that_is_removed_during_a_drain_stays_removed() {
     let hosts = start_cluster(2);
     let docker = cluster_docker_cli(&hosts, 0);
-    // The container ignores SIGTERM, so stopping it on the old host takes a long time.
+    // The container ignores SIGTERM, so the drain is still waiting for it to stop when it is removed.
     run_on_last_host(&docker, 2, &["web"], "--stop-timeout 600");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     expect_berth_why_contains(&hosts, 0, "web", "which was drained");
@@ -164,13 +166,14 @@ fn host_restart_does_not_undo_a_stop() {
     });
     docker.ok(&["stop", "confirmed"]);
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
-    // With the only voter down, host1's containers wait to start after it reboots.
+    // Reboot host1 while the only Raft voter, host0, is down, so that host1's containers have to wait before
+    // they start.
     hosts.power_off(0);
     hosts.power_off(1);
     hosts.lan.heal();
     hosts.start_host(1, "host1");
     hosts.docker(1)[0].ok(&["stop", "waiting"]);
-    // A failed manual start does not cancel the pending automatic start.
+    // A failed `docker start` does not cancel the container's pending automatic start after the reboot.
     assert_ne!(hosts.docker(1)[0].run(&["start", "other"]).code, 0);
     hosts.start_host(0, "host0");
     until("the container named other to start", TIMEOUT, || {
@@ -186,7 +189,7 @@ fn prune_skips_a_container_stopped_by_a_drain() {
     let docker = cluster_docker_cli(&hosts, 0);
     hosts.docker(1)[0].ok(&["network", "create", "back"]);
     run_on_last_host(&docker, 2, &["web"], "--network back --stop-signal KILL");
-    // The `db` container ignores SIGTERM, which keeps the drain in progress during the prune.
+    // The `db` container ignores SIGTERM, so its host is still being drained when `container prune` runs.
     run_on_last_host(&docker, 2, &["db"], "--network back --stop-timeout 600");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     until("web to stop", TIMEOUT, || {
@@ -254,7 +257,8 @@ fn job_started_manually_after_an_outage_does_not_run_again() {
 fn returning_host_removes_anonymous_volumes_only_for_rm_v() {
     let mut hosts = start_cluster(2);
     let docker = cluster_docker_cli(&hosts, 0);
-    // The constraint prevents a failover, after which `rm -v` would remove the new host's volume instead.
+    // Pin the containers to host1. If they failed over, `rm -v` would remove the volume on their new host
+    // instead of the one under test.
     let flags = "-v /data --stop-timeout 0 -e constraint:node==host1";
     run_on_last_host(&docker, 2, &["with", "without"], flags);
     let kept = docker.ok(&["inspect", "-f", "{{(index .Mounts 0).Name}}", "without"]);
@@ -313,7 +317,7 @@ fn store_tracks_a_container_in_restart_backoff() {
     crate::schedule_only_on(&hosts, 1, || {
         docker.ok(&["run", "-d", "--name=loop", "--restart=always", "app", "false"])
     });
-    // From the fifth restart on, the backoff is longer than a second.
+    // Wait for the fifth restart, from which on the restart backoff lasts longer than a second.
     until("a long restart backoff", TIMEOUT, || {
         let state = docker.ok(&["inspect", "-f", "{{.State.Status}} {{ge .RestartCount 5}}", "loop"]);
         (state == "restarting true").then_some(())

@@ -54,7 +54,7 @@ fn check_original_keeps_its_identity(starts_offline: bool) {
             .all(|host_index| hosts.log(*host_index).contains("copied disk"))
             .then_some(())
     });
-    // The clone remembers that it is a clone, even when it cannot reach the original.
+    // After a restart, the cloned host remembers that its disk was copied, even when it cannot reach the original host.
     hosts.process(3).kill();
     run_shell_on_host(&hosts, 3, "ip link set eth0 down");
     hosts.start_host(3, "host2");

@@ -101,7 +101,8 @@ fn a_change_of_labels_does_not_repeat_a_drain() {
     docker.ok(&["node", "update", "--label-add", "rack=7", "host1"]);
     docker.ok(&["node", "update", "--label-add", "rack=7", "host1"]);
     hosts.run_berth(0, &["hosts", "label", "host1", "row=2"]).ok();
-    // `berth why` only shows reasons that the scheduler wrote after the latest change.
+    // `berth why` shows only scheduler decisions made after the latest change, so this also waits for the
+    // scheduler to see the new labels.
     expect_berth_why_contains(&hosts, 0, "web", "it was started after the drain");
     assert_eq!(containers_running_on(&hosts, 1), ["web"]);
     hosts.run_berth(0, &["drain", "host1"]).ok();
@@ -137,7 +138,8 @@ fn a_restart_does_not_start_the_instance_that_a_move_is_stopping() {
         local_docker
             .run(&["restart", "-t", "0", "web"])
             .assert_fails("is moving to another host");
-        // Until the old container is removed, its restart policy keeps it listed as restarting.
+        // Check only for running containers: the old instance on the drained host may be listed as restarting
+        // until it is removed.
         assert_eq!(local_docker.ok(&["ps", "-q", "--filter", "status=running"]), "");
         drain.join().unwrap().ok();
     });

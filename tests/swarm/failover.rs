@@ -10,7 +10,8 @@ use crate::{
     expect_voters, registered_addresses, run_sleep_container, wait_until_ps_contains,
 };
 
-/// Starts three hosts and pauses all but `first`, so that containers are placed there until [`resume_scheduling_on_all`].
+/// Starts three hosts and pauses scheduling on all but `first`, so that containers are placed there until
+/// [`resume_scheduling_on_all`] is called.
 fn start_cluster_scheduling_on(first: u8) -> Hosts {
     need_root();
     let hosts = Hosts::start(&berth(), 3);
@@ -36,7 +37,7 @@ fn resume_scheduling_on_all(hosts: &Hosts) {
     }
 }
 
-/// Waits until a standby host has the container's image.
+/// Waits until a second host has fetched the container's image in preparation for a failover.
 fn wait_for_image_on_standby(hosts: &Hosts, name: &str) {
     let docker = cluster_docker_cli(hosts, 0);
     let (image, current_host) = (
@@ -188,7 +189,7 @@ fn partitioned_host_keeps_running_and_stops_replaced_containers_after_healing() 
     run_sleep_container(&minority, "other", "--restart always -e constraint:node!=host0").ok();
     wait_for_image_on_standby(&hosts, "web");
     let before = ["stuck", "other"].map(|name| running_state_and_start_time(&minority, name));
-    // host0 is the Raft leader and runs the scheduler.
+    // Partition host0, which is the Raft leader and runs the scheduler.
     hosts.lan.isolate(0);
     let refused = run_sleep_container(&minority, "new", "");
     assert!(refused.stderr.contains("it needs host1 or host2 back"), "{refused:?}");
@@ -237,7 +238,8 @@ fn drain_does_not_report_a_partitioned_host_as_empty() {
     assert_eq!(containers_running_on(&hosts, 2), ["web"]);
 }
 
-/// A backup lacks containers created after it and still lists those removed since.
+/// Restoring a store backup must not stop containers, although the backup lacks newer containers and still
+/// lists removed ones.
 #[test]
 fn store_restore_and_upgrade_stop_no_containers() {
     need_root();
@@ -307,7 +309,8 @@ fn failover_completes_within_seconds() {
     times.sort();
     let (median, worst) = (times[times.len() / 2], times[times.len() - 1]);
     println!("{} losses: median {median:?}, worst {worst:?}", times.len());
-    // Apply the strict limits only in a full run: one sample taken alongside other tests gives no meaningful median.
+    // Enforce the strict failover time limits only with `BERTH_TEST_FULL`. A normal run measures one failover
+    // alongside other tests, which gives no meaningful median.
     let limits = short_or_full((TIMEOUT, TIMEOUT), (Duration::from_secs(10), Duration::from_secs(15)));
     assert!(median <= limits.0 && worst <= limits.1, "{times:?}");
 }

@@ -40,7 +40,8 @@ fn scheduler_avoids_port_used_by_a_host_process_without_stopping_the_container()
         "{drained:?}"
     );
     assert_eq!(started(), before);
-    // If the port is not free on any host, the container is still created; only its start fails.
+    // `docker create` succeeds even if the published port is in use on every host; only starting the
+    // container would fail.
     docker.ok(&["rm", &docker.ok(&["create", "-p", "8000:80", "app", "true"])]);
     drop(port_holder);
     hosts.run_berth(0, &["drain", "host1"]).ok();
@@ -162,7 +163,7 @@ services:
     });
     assert_eq!(log, "hello from the container\n");
     assert_eq!(docker.ok(&["exec", "shop-web-1", "cat", "/settings"]), "live");
-    // Remove the Compose project before its old host returns.
+    // Remove the Compose project while the host that it failed over from is still down.
     docker.ok(&["rm", "-f", "shop-web-1", "shop-db-1"]);
     let has_network = |host_index: &u8| {
         !hosts.docker(*host_index)[0]

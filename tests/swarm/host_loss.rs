@@ -38,7 +38,7 @@ fn unresponsive_host_is_reported_and_lost_host_recovers() {
     });
     hosts.process(2).signal(Signal::SIGSTOP);
     let (time, rows) = timed(|| list_containers(&hosts, 0));
-    // Listing must not wait for the 5 s timeout that applies to requests for a single container.
+    // `docker ps` must give up on the unresponsive host sooner than the 5 s timeout used for single-container requests.
     assert!(time < Duration::from_secs(5), "ps took {time:?}");
     assert!(rows.contains("web2 Unknown (host2"), "{rows}");
     assert!(
@@ -87,7 +87,8 @@ fn host_is_reachable_after_an_address_change() {
         let args: Vec<&str> = ["-n", &namespace].into_iter().chain(args.split(' ')).collect();
         run(Command::new("ip").args(args), TIMEOUT).ok();
     };
-    // For a while the host's only address is that of its container bridge, as between two DHCP leases.
+    // Remove the host's LAN address, as happens between two DHCP leases. Only its container bridge still has
+    // an address.
     run_ip("addr del 192.0.2.3/24 dev eth0");
     until("the host to detect the loss of its address", TIMEOUT, || {
         hosts.log(2).contains("has lost its address").then_some(())
@@ -148,7 +149,7 @@ fn join_reports_key_count_and_keeps_v3_keys_and_static_services() {
             .to_owned()
     };
     etcdctl(0, &["put", "taken", "first"]);
-    // Write more keys than fit in one page.
+    // Write enough keys that the join has to read them in more than one page.
     for key in (0..33).map(|number| format!("key{number}")).chain(["taken".to_owned()]) {
         etcdctl(1, &["put", &key, "second"]);
     }
@@ -186,7 +187,7 @@ fn hosts_get_their_standalone_keys_back_after_leaving() {
         "the host's containers keep running"
     );
     until("two hosts", TIMEOUT, || (host_list(&hosts, 0).len() == 2).then_some(()));
-    // The leaving host is either the only voter or one of two.
+    // Leaving a two-host cluster must work whether host0 is the only Raft voter or one of two.
     hosts.run_berth(0, &["leave"]).ok();
     expect_key(&hosts, 2, "shared", "x");
     put_key(&hosts, 2, "alone", "x");
@@ -194,7 +195,7 @@ fn hosts_get_their_standalone_keys_back_after_leaving() {
     expect_key(&hosts, 2, "shared", "x");
     let after_leave = hosts.run_berth(2, &["hosts"]);
     assert!(after_leave.stderr.contains("berth up"), "{after_leave:?}");
-    // The standalone state survives a restart.
+    // After a restart, the host that left the cluster is still standalone and keeps its keys.
     assert!(hosts.process(2).stop().success());
     hosts.start_host(2, "host2");
     expect_key(&hosts, 2, "alone", "x");
@@ -298,7 +299,7 @@ fn gateway_replaces_a_member_that_stays_unresponsive() {
         let row = host_list(&hosts, 0).remove(1);
         (row["silent"].is_null() && row["host"]["is_member"] == false).then_some(())
     });
-    // The cluster rejects connections from a removed host, so it cannot announce its leave and needs `--force`.
+    // A removed host needs `berth leave --force`: it cannot notify the cluster, which rejects its connections.
     hosts.run_berth(0, &["hosts", "rm", "--force", "host1"]).ok();
     hosts.run_berth(1, &["leave", "--force"]).ok();
     expect_key(&hosts, 1, "own", "before");

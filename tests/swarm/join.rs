@@ -42,7 +42,8 @@ fn docker_swarm_init_join_and_leave_work() {
     assert!(after_leave.stderr.contains("not a swarm manager"), "{after_leave:?}");
 }
 
-/// Covers k3s#532 (two Raspberry Pis with the default hostname) and moby/moby#34635 (the address in the token).
+/// Regression test for k3s#532 (two Raspberry Pis with the same default hostname) and moby/moby#34635 (the
+/// host address in the join token).
 #[test]
 fn hosts_with_the_same_hostname_get_unique_names() {
     need_root();

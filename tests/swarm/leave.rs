@@ -157,7 +157,7 @@ fn new_host_reusing_a_lost_hosts_address_is_not_mistaken_for_it() {
 fn a_host_that_leaves_keeps_no_container_that_has_failed_over() {
     let hosts = start_cluster(2);
     let docker = cluster_docker_cli(&hosts, 0);
-    // The container ignores SIGTERM, so its removal is still in progress during the leave.
+    // The container ignores SIGTERM, so it is still being removed when its host runs `berth leave`.
     let run = "run -d --name web --restart always --stop-timeout 8 app sleep 10000";
     schedule_only_on(&hosts, 1, || docker.ok(&run.split(' ').collect::<Vec<_>>()));
     expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
@@ -217,7 +217,8 @@ fn a_token_that_names_only_the_joining_host_is_refused() {
     berth_harness::need_root();
     let hosts = Hosts::start(&crate::berth(), 2);
     let join_command = hosts.run_berth(0, &["up"]).ok().to_owned();
-    // With `ip_nonlocal_bind` (used by keepalived), any address can be bound without belonging to this host.
+    // Enable `ip_nonlocal_bind`, as keepalived users do. The host can then bind any address, and must not
+    // mistake the join token's address for its own.
     crate::run_shell_on_host(&hosts, 1, "echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind");
     join_cluster(&hosts, 1, 0);
     hosts.run_berth(0, &["leave"]).ok();
@@ -257,7 +258,8 @@ fn voter_with_a_full_disk_transfers_its_vote_on_forced_leave() {
     expect_key(&hosts, 1, "before", "1");
     hosts.set_free_space(0, 0);
     let leave_output = hosts.run_berth(0, &["leave", "--force"]);
-    // The host's standalone store may fail for lack of space, in which case the command reports that.
+    // After leaving, the host starts its own standalone store. That may fail on the full disk, which
+    // `berth leave` must then report.
     assert!(
         leave_output.code == 0 || leave_output.stderr.contains("does not work on its own yet"),
         "{leave_output:?}"

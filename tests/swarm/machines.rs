@@ -65,8 +65,8 @@ impl Drop for CleanupGuard<'_> {
     }
 }
 
-/// Starts sshd on a LAN host and creates the operator's SSH keys. Two keys use `setarch` to fake an i686
-/// machine and a 2.6 kernel.
+/// Starts sshd on a simulated host and creates the test user's SSH keys. Logins with two of the keys run
+/// under `setarch`, to fake an i686 machine and a 2.6 kernel.
 fn start_sshd(operator: &SimulatedUser<'_>, lan: &Lan, host_index: u8) -> Process {
     let keys = r#"
         for key in host-key key stranger i686 old; do ssh-keygen -q -t ed25519 -N '' -f $key; done
@@ -189,7 +189,7 @@ fn check_machine_subcommands(operator: &SimulatedUser<'_>) {
             "echo x > file; berth machine scp -q file 'box:/run/open/a b+'; berth machine scp -q 'box:/run/open/a b+' back; cat back",
             "x",
         ),
-        // Another user with an empty home directory gets the same client key.
+        // `berth machine env` gives a second user, with an empty home directory, the same TLS client key.
         (
             "export HOME=$PWD/other; eval $(berth machine env box); docker ps --format '{{.Names}}'",
             "db",
@@ -297,7 +297,8 @@ fn expect_stop_and_restart(operator: &SimulatedUser<'_>, docker: &DockerCli) {
     expect_log("started stopped started stopped started");
 }
 
-/// A failed VM creation leaves nothing behind. `cargo xtask hosts` boots real VMs.
+/// Checks that a failed VM creation leaves nothing behind. Successful creation is tested by
+/// `cargo xtask hosts`, which boots real VMs.
 fn expect_failed_vm_is_cleaned_up(operator: &SimulatedUser<'_>) {
     for (flags, expected_error) in [
         ("", "needs --qemu-image"),

@@ -36,7 +36,7 @@ fn volume_name_resolves_to_the_same_data_from_every_host() {
     assert_eq!(run_with_data_volume(&first, &[], "cat /data/table").ok(), "rows");
     let on_host1 = ["-e", "constraint:node==host1"];
     run_with_data_volume(&first, &on_host1, "true").assert_fails("no host fits: volume data");
-    // A separate volume per host is possible when explicitly requested.
+    // With explicit node constraints, each host can have its own volume of the same name.
     let cached = |docker: &DockerCli, host: &str| {
         docker.ok(&["volume", "create", "cache"]);
         let constraint = format!("constraint:node=={host}");
@@ -113,7 +113,7 @@ fn tag_resolves_to_the_most_recently_tagged_image() {
     let old = build(1);
     assert_eq!(version(&first), "1");
     let new = build(2);
-    // The other hosts learn about a new image after a short delay.
+    // Poll, because other hosts learn about a new image only after a short delay.
     let expect_image = |id: &str| {
         until("the tag to move", TIMEOUT, || {
             let resolves = |docker: &DockerCli| docker.ok(&["image", "inspect", "-f", "{{.Id}}", "site"]) == id;
@@ -121,7 +121,7 @@ fn tag_resolves_to_the_most_recently_tagged_image() {
         });
     };
     expect_image(&new);
-    // Adding another tag to the old image does not change what `site` resolves to.
+    // Adding another tag to the old image does not change which image the tag `site` refers to.
     second.ok(&["tag", &old, "site:previous"]);
     assert_eq!(version(&second), "2");
     second.ok(&["tag", &old, "site"]);
@@ -131,7 +131,8 @@ fn tag_resolves_to_the_most_recently_tagged_image() {
     local_docker.ok(&["tag", &old, "site"]);
     expect_image(&old);
     assert_eq!(version(&first), "1");
-    // If a host cannot remove the tag from an older image, the tag must not revert to that image.
+    // If `rmi site` fails because host1 is using an older image with that tag, `site` must still refer to the
+    // newer image.
     hosts.docker(1)[0].ok(&["create", "site", "true"]);
     hosts.docker(1)[0].ok(&["rmi", "site:previous"]);
     local_docker.ok(&["tag", &new, "site"]);
@@ -153,7 +154,8 @@ fn empty_duplicate_volume_is_ignored_and_partitioned_host_creates_none() {
     cluster_docker_cli(&hosts, 0)
         .run(&["volume", "create", "other"])
         .assert_fails("majority");
-    // Simulate an earlier `volume create` that the store did not record.
+    // Create the volume on the local engine, to simulate an earlier `volume create` that was never recorded
+    // in the cluster store.
     hosts.docker(0)[0].ok(&["volume", "create", "other"]);
     cluster_docker_cli(&hosts, 0)
         .run(&["volume", "create", "other"])
@@ -178,9 +180,9 @@ fn compose_project_is_placed_with_its_volume_regardless_of_start_order() {
         "com.docker.compose.project=shop",
         "shop_default",
     ];
-    // Simulate the network that `compose down` leaves on an offline host.
+    // Simulate a leftover Docker network on a host that was offline during `compose down`.
     other.ok(&network);
-    // This volume belongs to another project whose name has the same prefix.
+    // Create a volume of another Compose project, `shop_a`, which must not be mistaken for one of `shop`.
     docker.ok(&[
         "volume",
         "create",
@@ -215,14 +217,14 @@ fn untagged_images_count_for_moves_and_removals() {
         cluster_docker_cli(&hosts, 0),
         [0, 1].map(|host_index| hosts.docker(host_index).remove(0)),
     );
-    // On host1 the image is only the parent of another one.
+    // Untag `app` on host1, where it then exists only as the parent of the image `child`.
     second.ok(&["create", "--name", "base", "app", "true"]);
     second.ok(&["commit", "base", "child"]);
     second.ok(&["rm", "base"]);
     second.ok(&["rmi", "app"]);
     crate::schedule_only_on(&hosts, 0, || run_sleep_container(&docker, "web", "--restart always")).ok();
     hosts.run_berth(0, &["drain", "host0"]).ok();
-    // On host1 the tag stays on the older image, so its copy of the newer image is untagged.
+    // Point `site` at an older image on host1, so that host1's copy of the new `site` image stays untagged.
     second.ok(&["tag", "child", "site"]);
     first.ok(&["create", "--name", "base", "app", "true"]);
     let new = first.ok(&["commit", "-c", "ENV NEW=1", "base", "site"]);
@@ -233,7 +235,7 @@ fn untagged_images_count_for_moves_and_removals() {
     });
     docker.ok(&["rmi", "site"]);
     assert_ne!(second.run(&["image", "inspect", &new]).code, 0);
-    // Only host0's copy of the image is deleted.
+    // `rmi` deletes only host0's copy of the image, because host1's copy has a second tag.
     let kept = first.ok(&["commit", "-c", "ENV NEW=2", "base", "old-name"]);
     docker.ok(&["node", "update", "--availability", "active", "host0"]);
     docker.ok(&["run", "--rm", "-e", "constraint:node==host1", "old-name", "true"]);
@@ -326,7 +328,8 @@ fn unused_duplicate_network_does_not_split_a_compose_project() {
         "--network shop -e constraint:node==host1",
     )
     .ok();
-    // `volume create` waits for host1's status report, which then includes the network too.
+    // Use `volume create` as a barrier: it waits until host1 has reported its status to the store, and that
+    // report includes the network.
     cluster_docker_cli(&hosts, 1).ok(&["volume", "create", "later"]);
     let docker = cluster_docker_cli(&hosts, 0);
     run_sleep_container(&docker, "refused", "--network shop -e constraint:node==none").assert_fails("no host fits");
@@ -430,7 +433,7 @@ fn move_does_not_restore_a_removed_image_tag() {
         docker.ok(&["run", "-d", "--stop-signal", "KILL", "old", "sleep", "1000"])
     });
     docker.ok(&["rmi", "old"]);
-    // `volume create` returns once the host's status is in the store.
+    // Use `volume create` as a barrier: it returns only after the host has written its current status to the store.
     docker.ok(&["volume", "create", "later"]);
     hosts.run_berth(0, &["drain", "host0"]).ok();
     docker.run(&["image", "inspect", "old"]).assert_fails("No such image");

@@ -14,7 +14,7 @@ fn expect_rejected(output: &CommandOutput, expected: &str) {
     );
 }
 
-/// The example from the classic Swarm manual.
+/// Reproduces the `storage=ssd` constraint example from the classic Docker Swarm manual.
 #[test]
 fn constraints_select_the_host_and_errors_give_the_reason() {
     need_root();

@@ -14,7 +14,7 @@ pub(crate) struct SleepProcess {
     pub(crate) marker: u32,
 }
 
-/// The cgroup path components of the first `count` hosts.
+/// Returns `/PARENT_CGROUP/` for each of the first `count` hosts, to identify a process's host from its cgroup path.
 pub(crate) fn host_cgroup_patterns(hosts: &Hosts, count: u8) -> Vec<String> {
     (0..count)
         .map(|host_index| format!("/{}/", hosts.cgroup(host_index)))

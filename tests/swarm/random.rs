@@ -18,7 +18,7 @@ use berth_harness::{Berth, CommandOutput, Hosts, need_root, run, short_or_full, 
 use crate::processes::host_cgroup_patterns;
 use crate::{TIMEOUT, berth, expect_voters};
 
-/// Cluster sizes to pick from; two and three hosts are equally likely.
+/// Cluster sizes to pick from at random. Sizes 2 and 3 are listed twice to make them more likely.
 const CLUSTER_SIZES: [u8; 7] = [1, 2, 2, 3, 3, 4, 5];
 const STEPS_PER_SEED: usize = 40;
 /// Seconds after which a user abandons a command, leaving its outcome unknown.
@@ -42,10 +42,11 @@ struct Container {
     /// number for singleton (`berth.single`) containers.
     marker: u32,
     expected: ExpectedState,
-    /// The expected name and CPU shares; each is `None` after a command with an unknown outcome.
+    /// The container's expected name, or `None` after a rename whose outcome is unknown. The same applies to
+    /// its CPU shares.
     name: Option<String>,
     cpu_shares: Option<u32>,
-    /// The content of `/version` when the container first ran.
+    /// The content of the image's `/version` file when the container first ran.
     version: Option<String>,
     volume: Option<usize>,
 }
@@ -63,7 +64,7 @@ struct RandomClusterTest {
     /// The last byte of each host's address.
     addresses: Vec<u8>,
     containers: Vec<Container>,
-    /// The acknowledged lines written to each volume.
+    /// For each volume, the lines that were confirmed as written to it.
     volumes: Vec<Vec<String>>,
     keys: Vec<String>,
     serial: u32,
@@ -102,7 +103,7 @@ impl RandomClusterTest {
         );
     }
 
-    /// Runs `berth` on a host against one of its sockets, without logging it.
+    /// Runs the `berth` CLI on a host against the given API socket, without adding the command to the test log.
     fn run_unlogged_command(&self, host_index: u8, socket: &str, arguments: &[&str]) -> CommandOutput {
         let mut command = Command::new("timeout");
         command.arg(COMMAND_TIMEOUT).arg(self.hosts.binary().program());
@@ -151,7 +152,7 @@ impl RandomClusterTest {
     }
 }
 
-/// Sets the flag on drop, even if the run panics.
+/// Sets an `AtomicBool` on drop, so that it is also set if the test panics.
 struct SetOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
@@ -173,7 +174,8 @@ fn run_seed(seed: u64) {
     });
 }
 
-/// Runs one seed, or in a full run fifty consecutive seeds starting from a random one.
+/// Runs the randomized test with one seed, or with `BERTH_TEST_FULL` fifty consecutive seeds starting from a
+/// random one.
 fn run_seeds(fixed: u64) {
     need_root();
     let first = berth_harness::choose_random_seed(fixed);

@@ -1,4 +1,5 @@
-//! The procedures under "Recovery" in `docs/CLUSTER.md`, with three members and a gateway.
+//! Tests the procedures under "Recovery" in `docs/CLUSTER.md`, with three store members and one host that
+//! only proxies to the store (a gateway).
 
 use std::collections::BTreeSet;
 
@@ -9,8 +10,8 @@ use crate::{
     host_list, put_key, registered_addresses, run_sleep_container, schedule_only_on, start_cluster, store_request,
 };
 
-/// Length of a prefix of the line `berth join TOKEN` that includes part of the token's secret but none of its
-/// host addresses.
+/// Number of leading characters of the `berth join TOKEN` command to compare. They cover part of the token's
+/// secret but none of its host addresses.
 const JOIN_COMMAND_PREFIX_LEN: usize = 75;
 
 /// Runs a container on a host, and returns its process id.

@@ -86,8 +86,8 @@ fn a_fail_over_starts_the_link_target_that_has_no_restart_policy() {
     run_sleep_container(&docker, "web", "--restart always --link db").ok();
     run_sleep_container(&docker, "job", "--link db").ok();
     expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
-    // If the lost host returns before the failover, it starts the same containers that a failover would,
-    // including the link target.
+    // If the lost host returns before its containers fail over, it starts the same containers that a failover
+    // would, including the `--link` target `db`.
     docker.ok(&["node", "update", "--availability", "pause", "host0"]);
     hosts.power_off(1);
     hosts.lan.heal();

@@ -13,10 +13,10 @@ use crate::{
     store_request,
 };
 
-/// The first commit that has `berth up`.
+/// The first Git commit that supports multi-host clusters (`berth up`).
 pub(crate) const FIRST_CLUSTER_COMMIT: &str = "425f5ddb1f4dbae00bd487e8deca0430664d3900";
 
-/// The commit of the released version.
+/// The Git commit of the Berth release from which upgrades are tested.
 pub(crate) const RELEASE_COMMIT: &str = "d13e35b";
 
 /// Builds a commit from this checkout's history, caching the result.
@@ -110,8 +110,8 @@ fn list_service_registrations(hosts: &Hosts, host_index: u8) -> Vec<String> {
     all.iter().map(line).collect()
 }
 
-/// With `BERTH_TEST_FULL=1`, upgrades five hosts from the first build that had `berth up`; otherwise three
-/// hosts from the current build.
+/// Upgrades hosts to the current build. With `BERTH_TEST_FULL=1`, five hosts start on `FIRST_CLUSTER_COMMIT`;
+/// otherwise three start on the current build.
 #[test]
 fn hosts_are_upgraded_under_load() {
     need_root();

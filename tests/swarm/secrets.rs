@@ -80,7 +80,7 @@ fn secrets_do_not_leak_through_routes_backups_logs_or_readable_files() {
     };
     assert_eq!(["own", "_berth/cluster"].map(status), [200, 404]);
 
-    // The last host to leave keeps the store, including its event history.
+    // The last host to leave the cluster keeps the store and its event history, so secrets must stay hidden there too.
     hosts.run_berth(0, &["leave"]).ok();
     expect_hidden();
 }

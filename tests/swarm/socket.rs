@@ -1,4 +1,5 @@
-//! The cluster socket behaves like a host's local socket, and names resolve as they did before `berth up`.
+//! Tests that the cluster-wide Docker socket behaves like a host's local socket, and that names resolve as
+//! they did before `berth up` created the cluster.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;

@@ -42,7 +42,7 @@ fn member_without_quorum_reports_unresponsive_hosts_and_lists_its_containers() {
 #[test]
 fn lost_member_is_unhealthy_and_its_services_are_deregistered() {
     let mut hosts = start_cluster(3);
-    // Use a long TTL, so that host2's registrations cannot simply expire.
+    // Use a long TTL, so that host2's service registrations disappear only if the cluster actively removes them.
     assert!(hosts.process(2).stop().success());
     hosts.start_host_with(2, "host2", &["--ttl", "600"]);
     run_sleep_container(&hosts.docker(2)[0], "web", "-p 8000:80").ok();
@@ -59,7 +59,7 @@ fn lost_member_is_unhealthy_and_its_services_are_deregistered() {
         health.code == 5 && health.stdout.contains("no result from host host2"),
         "{health:?}"
     );
-    // After SIGSTOP, the host's kernel still accepts TCP connections.
+    // Suspend host2's daemon. It stops responding, but its kernel still accepts TCP connections.
     hosts.process(2).signal(nix::sys::signal::Signal::SIGSTOP);
     until("no registration", TIMEOUT, || {
         registered_addresses(&hosts, 0, "web").is_empty().then_some(())

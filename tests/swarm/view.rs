@@ -21,7 +21,7 @@ fn containers_are_reached_from_every_host() {
     };
     let before: Vec<String> = (0..3).map(started_at).collect();
     let (time, ()) = timed(|| hosts.join_all());
-    // The time limit detects joins that wait out the store's start timeout, which would add 10 s per host.
+    // Joining must be fast: if it waited for the store's startup timeout to expire, each host would take an extra 10 s.
     assert!(time < Duration::from_secs(20), "two hosts took {time:?} to join");
     assert_eq!(
         (0..3).map(started_at).collect::<Vec<_>>(),
@@ -63,7 +63,7 @@ fn containers_are_reached_from_every_host() {
         remote.ok(&["logs", "web2"]).contains("asked"),
         "the container exited gracefully"
     );
-    // Poll, because the Docker CLI sends the time range in whole seconds.
+    // Poll, because the Docker CLI rounds `--until` down to a whole second, which can exclude the newest events.
     until("the stop event", TIMEOUT, || {
         let args = ["events", "--since", "1m", "--until", "0s", "--filter", "container=web2"];
         let events = remote.ok(&args);
@@ -100,7 +100,8 @@ fn container_names_are_unique_at_the_cluster_socket() {
     }
     one.ok(&["rename", "other", "free"]);
     other.ok(&["rm", "-f", "free"]);
-    // A host's local socket still allows the duplicate name. Other hosts see that container as `NAME.HOST`.
+    // A host's local socket still accepts a container name that is in use on another host. Other hosts see
+    // that container as `NAME.HOST`.
     sleeper(&hosts.docker(1)[0], "web").ok();
     until("both names", TIMEOUT, || {
         let names = one.ok(&["ps", "--format", "{{.Names}}"]);

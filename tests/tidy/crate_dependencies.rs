@@ -165,7 +165,7 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("axum", &["berth-node", "berth-docker-api", "berth-cluster"]),
 ];
 
-/// The pure crates, each with its own `clippy.toml` that bans I/O, clocks and threads.
+/// Crates that must be free of side effects. Each has its own `clippy.toml` that bans I/O, clocks and threads.
 const PURE_CRATES: &[&str] = &[
     "client/wire",
     "client/compose",

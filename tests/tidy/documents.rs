@@ -83,7 +83,7 @@ fn paths_in_architecture_doc_exist() {
         let word = word.trim_end_matches(['.', ',', ';', ':', ')']);
         let looks_like_path =
             word.contains('/') && (word.ends_with(".rs") || word.ends_with(".md") || word.ends_with('/'));
-        // `markdown_links_resolve` checks the links.
+        // Skip Markdown links, which the test `markdown_links_resolve` checks.
         if looks_like_path && !word.contains("](") && !word.contains("://") && !word.starts_with('/') {
             path_count += 1;
             if !repository_root().join(word).exists() {

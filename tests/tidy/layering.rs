@@ -8,7 +8,7 @@ use crate::{assert_no_violations, read_repository_file, repository_files};
 /// The engine's layers, lowest first. Each may depend only on itself and lower layers.
 const ENGINE_LAYERS: [&str; 4] = ["model", "host", "service", "builder"];
 
-/// Crates whose module graph must be acyclic, with the number of path segments that identify a module.
+/// Crates whose module dependencies must be acyclic, each with the module depth to check (1 means top-level modules).
 const ACYCLIC_CRATES: [(&str, usize); 7] = [
     ("client/cli", 1),
     ("client/compose/src", 1),

@@ -96,7 +96,8 @@ fn every_crate_forbids_unsafe_code() {
 #[test]
 fn no_todo_markers_or_machine_specific_paths() {
     let marks = ["todo!(", "unimplemented!(", "FIXME", "XXX", "#[ignore]", "dbg!("];
-    // Match absolute paths into this checkout, not its bare path, which may also occur as ordinary text.
+    // Search for the absolute paths of this checkout's subdirectories. The root path alone could also match
+    // ordinary text.
     let checkout_paths = ["client", "server", "runtime", "tests", "docs", "target"];
     let checkout_paths = checkout_paths.map(|dir| repository_root().join(dir).display().to_string());
     let marks: Vec<&str> = marks
@@ -124,7 +125,7 @@ fn tests_wait_for_conditions_and_never_sleep() {
         .iter()
         .filter(|path| path.starts_with("tests") && !path.starts_with("tests/tidy"))
     {
-        // Exempt the harness's polling loop and the test runner.
+        // Only the harness's polling helper and the test runner may call `sleep`.
         if path.ends_with("harness/src/wait.rs") || path.starts_with("tests/xtask") {
             continue;
         }

@@ -100,7 +100,7 @@ fn existing_files_are_never_overwritten() {
             "{args:?}: {refused:?}"
         );
     }
-    // If only the certificate file exists, its key is not created either.
+    // If the certificate file already exists without its key, `berth cert` fails and does not create the key file.
     fs::write(dir.join("half.pem"), "").unwrap();
     assert_eq!(run_cert_command(&dir, &["client", "--name", "half"]).code, 1);
     fs::remove_file(dir.join("half.pem")).unwrap();

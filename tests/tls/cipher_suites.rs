@@ -67,7 +67,7 @@ impl Fixture {
     }
 }
 
-/// The client's openssl flags and the expected negotiation result.
+/// Flags for `openssl s_client`, and the TLS version and cipher suite that it should negotiate.
 type NegotiationCase<'a> = (&'a [&'a str], &'a str);
 
 fn check_tls_negotiation(extra_args: &[&str], cases: &[NegotiationCase<'_>]) {
@@ -93,7 +93,7 @@ fn configured_suites_replace_the_defaults_of_their_tls_version() {
             (&["-tls1_2"], &chosen),
             (&["-tls1_2", "-cipher", ENABLED_SUITE.1], &chosen),
             (&["-tls1_2", "-cipher", DISABLED_SUITE], ""),
-            // As in etcd, the TLS 1.3 suites stay enabled.
+            // As in etcd, listing only TLS 1.2 cipher suites leaves the TLS 1.3 suites enabled.
             (
                 &["-tls1_3", "-ciphersuites", "TLS_CHACHA20_POLY1305_SHA256"],
                 "TLSv1.3 TLS_CHACHA20_POLY1305_SHA256",

@@ -165,7 +165,7 @@ fn peer_port_verifies_client_certificates() {
         .sign("elsewhere", "alice", &["10.9.9.9"], CertUsage::Both, VALID_YEARS);
     let flags = client_auth_flags_for_port("peer-", "peer-crl-file", &fixture, Some("alice"));
     let member = Member::start(&fixture.scratch, "m0", &flags);
-    // An accepted client gets 501, because the peer port does not serve HTTP.
+    // A client whose certificate is accepted gets HTTP 501, because the peer port does not serve HTTP.
     fixture.check_client_auth(&member.peer_url(), "501");
     // Retry, because the logging of rejected connections is rate-limited.
     until("a log line about a SAN mismatch", TIMEOUT, || {

@@ -205,7 +205,7 @@ fn large_responses_arrive_complete_over_tls() {
         command.args(["-XPUT", "--data", &body, &url(index)]);
         assert_eq!(run(&mut command, TIMEOUT).ok(), "201");
     }
-    // Several responses on one connection, one of them far larger than the socket buffer.
+    // Fetch several responses over one TLS connection, one of them far larger than the socket buffer.
     let mut command = Command::new("curl");
     command
         .args(["-sS"])

@@ -17,7 +17,7 @@ fn docker_cli_with_app_image(scratch: &Scratch, socket: &Path) -> DockerCli {
     docker
 }
 
-/// Runs a container, and waits until its key is in the store.
+/// Runs a container and waits until its service registration appears in the store.
 fn expect_container_registers(docker: &DockerCli, ca: &Path, client_cert: &CertPair, url: &str) {
     docker.ok(&["run", "-d", "--name", "web", "-p", "80", "app", "sleep", "1000"]);
     let address = docker.ok(&["inspect", "--format", "{{.NetworkSettings.IPAddress}}", "web"]);

@@ -54,7 +54,8 @@ fn certificates_reload_without_closing_connections() {
     check_certificate_reload(false);
 }
 
-/// With `--privilege-split`, the unprivileged API process cannot open files, so the engine sends it their contents.
+/// With `--privilege-split`, the unprivileged API process cannot open the certificate files, so the engine
+/// must send it the new contents.
 #[test]
 fn certificates_reload_with_privilege_split() {
     check_certificate_reload(true);

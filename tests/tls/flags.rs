@@ -74,7 +74,8 @@ fn invalid_flag_cases(test_ca: &TestCa) -> Vec<(String, &'static str)> {
     ]
 }
 
-/// The listen address is already in use, so binding before validating the flags would produce a different error.
+/// Also checks that flags are validated before any port is bound: the listen address is in use, so binding
+/// first would give a different error.
 #[test]
 fn conflicting_flags_are_named_in_the_error() {
     let scratch = Scratch::new();

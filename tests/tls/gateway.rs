@@ -134,7 +134,7 @@ fn gateway_returns_502_when_tls_to_the_member_fails() {
         );
         (curl_http_status(&response).to_owned(), gateway.process.output())
     };
-    // The gateway does not trust the member's CA.
+    // The proxy (gateway) does not trust the CA that signed the member's certificate.
     let (code, log) = request_via_gateway(&file_flags(&[("store-ca-file", &fixture.client_ca.pem)]));
     assert_eq!(code, "502", "{log}");
     assert!(log.contains("UnknownIssuer"), "{log}");

@@ -56,7 +56,7 @@ fn alpn_selects_http2_for_grpc_and_http1_when_both_are_offered() {
         refused.assert_fails("deadline exceeded");
     }
 
-    // The gRPC C library rejects a server that does not negotiate ALPN.
+    // Also test the Python client, whose gRPC C library rejects servers that do not negotiate ALPN.
     let script = "import sys, etcd3; \
                   print(etcd3.client('127.0.0.1', *sys.argv[1:], timeout=30).get('k')[0].decode())";
     let mut python = Command::new("/usr/bin/python3");

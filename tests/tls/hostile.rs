@@ -142,7 +142,7 @@ fn random_bytes_do_no_harm() {
             };
             bytes.splice(0..0, prefix.iter().copied());
             let mut socket = connect_tcp(port);
-            // The server may close the connection during the write.
+            // Ignore write errors: the server may close the connection as soon as it sees invalid data.
             drop(socket.write_all(&bytes));
             drop(socket.shutdown(std::net::Shutdown::Write));
             drop(read_until_closed(socket));

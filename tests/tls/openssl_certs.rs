@@ -116,7 +116,8 @@ fn create_cas(workdir: &OpensslDir) {
         "ca -batch -notext -config ca.conf -selfsign -in expired.csr -keyfile expired.key -extfile expired.ext \
          -startdate 20200101000000Z -enddate 20200102000000Z -out expired.crt",
     );
-    // Self-signed client certificates that are in the trust bundle themselves and issue nothing.
+    // Create self-signed client certificates that the server trusts directly through its CA bundle. They sign
+    // no other certificates.
     workdir.create_ca("own", RSA, " -addext basicConstraints=critical,CA:FALSE");
     workdir.create_ca("own-authority", RSA, "");
 }

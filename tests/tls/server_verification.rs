@@ -32,7 +32,7 @@ struct InvalidServerCase {
     name: &'static str,
     pair: CertPair,
     extra_args: &'static [&'static str],
-    /// The expected CLI error.
+    /// The error that the `berth` CLI should print for this server certificate.
     cli_error: &'static str,
     /// The expected error in a member's log.
     member_error: &'static str,

@@ -39,7 +39,8 @@ pub(crate) fn add_users(address: SocketAddr) {
         ),
         ("users/alice", r#"{"user":"alice","password":"pw","roles":["r"]}"#),
         ("users/root", r#"{"user":"root","password":"pw"}"#),
-        // The guest role applies to everyone, and gets full access unless it exists before auth is enabled.
+        // Create a restricted guest role first. Otherwise enabling auth creates one with full access, which
+        // applies to everyone.
         (
             "roles/guest",
             r#"{"role":"guest","permissions":{"kv":{"read":["/none"],"write":[]}}}"#,
@@ -62,7 +63,7 @@ fn users_sign_in(fixture: &UiFixture) {
     browser.fill("#login [name=directory]", "/config");
     browser.click("#login .first");
     browser.wait_text("#login .trouble", "wrong user or password");
-    // A user who can read only one directory starts in that directory.
+    // For a user who can read only one directory, the key browser opens in that directory.
     browser.fill("#login [name=password]", "pw");
     browser.click("#login .first");
     browser.wait_text("#user", "alice");

@@ -50,7 +50,7 @@ impl Browser {
             "--disable-background-networking",
             "--disable-component-update",
             "--disable-sync",
-            // Chromium's built-in UI pages would use more CPU than the page under test.
+            // Disable Chromium's built-in UI pages, which would use more CPU than the page under test.
             "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,InitialWebUI,WebUIReloadButton,PreloadTopChromeWebUI",
             "--disable-component-extensions-with-background-pages",
             "--disable-software-rasterizer",
@@ -64,7 +64,7 @@ impl Browser {
             address: SocketAddr::from(([127, 0, 0, 1], port)),
             session: String::new(),
         };
-        // The script timeout must be longer than the condition timeout in `wait`.
+        // WebDriver's script timeout must exceed that of `Browser::wait`, which polls from a script in the page.
         let timeouts = json!({"script": 2 * TIMEOUT.as_millis()});
         let capabilities =
             json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": options, "timeouts": timeouts}}});

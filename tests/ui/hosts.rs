@@ -22,7 +22,7 @@ fn the_page_shows_the_containers_of_all_hosts_and_their_logs() {
         browser.open("http://127.0.0.1:2379/ui/#/hosts");
         browser.wait_text(".group h2", "host0");
         browser.wait_text(".group", "worker");
-        // The page is public, but logs require access to the engine or a login.
+        // Anyone can view the hosts page, but container logs require access to the engine or a login.
         browser.click(".container .quiet");
         browser.wait_text(".container .command", "berth -H cluster logs --tail 100 ");
         add_users("127.0.0.1:2379".parse().unwrap());

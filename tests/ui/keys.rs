@@ -5,7 +5,7 @@ use crate::UiFixture;
 const SAVE_BUTTON: &str = ".panel .first";
 const VALUE_FIELD: &str = ".panel textarea";
 
-/// Number of entries in the large directory, and of threads that write them.
+/// Number of keys used to test how the UI displays a large directory.
 const LARGE_DIRECTORY_ENTRIES: usize = 300;
 const WRITER_THREADS: usize = 20;
 
@@ -36,7 +36,8 @@ pub(crate) fn key_is_created_edited_and_deleted(fixture: &UiFixture) {
     assert_eq!(fixture.get_key_value("/notes/a%20b/50%25%3F%23"), "");
 }
 
-/// The page cannot list hidden keys; only the store knows that the directory is not empty.
+/// A directory with only hidden (`_`-prefixed) keys looks empty in the UI, so deleting it needs a second
+/// confirmation once the store reports that it is not empty.
 pub(crate) fn deleting_directory_with_hidden_keys_needs_second_confirmation(fixture: &UiFixture) {
     let browser = &fixture.browser;
     fixture.put("/cellar/_wine", "value=1");
@@ -66,7 +67,7 @@ pub(crate) fn concurrent_changes_are_not_overwritten(fixture: &UiFixture) {
     browser.click(".conflict .danger");
     browser.wait_text(".panel [role=status]", "saved");
     assert_eq!(fixture.get_key_value("/shared"), "mine");
-    // With the watch active, the conflict is shown immediately.
+    // `pageshow` resumes the page's watch on the store, so a conflicting write is shown immediately.
     browser.run_script("window.dispatchEvent(new Event('pageshow'))");
     browser.fill(VALUE_FIELD, "more");
     fixture.put("/shared", "value=yours");

@@ -71,7 +71,7 @@ pub(crate) fn all_views_fit_on_every_screen(fixture: &UiFixture) {
             "{view} is wider than {width} by {overflow}"
         );
     }
-    // The remaining steps use a small screen, which renders faster.
+    // Switch to a small screen for the rest of the UI tests, because it renders faster.
     browser.emulate_screen(800, 600, "light");
     // A service instance that has both a JSON record and a plain address key in the store is shown only once.
     browser.wait("document.querySelectorAll('.instance').length === 3");

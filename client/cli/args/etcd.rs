@@ -46,9 +46,9 @@ fn parse_error(message: String) -> FlagError {
 pub(crate) struct ConfigFileSetting {
     /// The flag's name.
     pub(crate) name: String,
-    /// The value in command-line syntax.
+    /// The setting's value, written as it would be on the command line.
     pub(crate) value: String,
-    /// File, line and key, for error messages.
+    /// Where the setting appears in the config file (file, line and key), for error messages.
     pub(crate) location: String,
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct ParsedFlags {
 }
 
 impl ParsedFlags {
-    /// The value of a flag that was given.
+    /// The value of flag `name`; `None` if it was not set.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.values.get(name).map(String::as_str)
     }

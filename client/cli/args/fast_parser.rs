@@ -13,7 +13,8 @@ use super::{
 
 type AugmentArgsFn = fn(Command) -> Command;
 
-/// Commands that get a single-command parser for faster startup: the servers, and those that scripts call frequently.
+/// Commands that are parsed without building the full clap command tree, to start faster: the servers, and
+/// those that scripts call frequently.
 const FAST_PATH_COMMANDS: [(&str, AugmentArgsFn); 17] = [
     ("compose", ComposeArgs::augment_args),
     ("dev", DevArgs::augment_args),
@@ -34,9 +35,9 @@ const FAST_PATH_COMMANDS: [(&str, AugmentArgsFn); 17] = [
     ("why", WhyArgs::augment_args),
 ];
 
-/// Builds a parser for the first known subcommand in the arguments. Anything it accepts is parsed identically
-/// by the full parser. Do not show its errors or help to users: the matched name may have been a flag's
-/// value.
+/// Builds a clap parser for only the first known subcommand in `arguments`. Anything it accepts is parsed
+/// identically by the full parser. Do not show its errors or help to users: the presumed subcommand may
+/// really be a flag's value.
 pub(crate) fn parser_for(arguments: &[OsString]) -> Command {
     let root = StoreClientFlags::augment_args(GlobalFlags::augment_args(Command::new("berth")));
     env_vars::prefix_command_env_vars(add_invoked_subcommand(root, arguments))

@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum as _};
 
 use super::{Format, Output};
 
-/// For commands that write a file: `-o` names the file, and the output format goes before the subcommand.
+/// For commands that use `-o` for an output file. The global `-o FORMAT` must then precede the subcommand.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct OutputFlagOverride {
     /// Shadows the global output flag under another name, which frees `-o` for this command
@@ -36,7 +36,8 @@ pub(crate) struct DriverOptions {
 }
 
 impl DriverOptions {
-    /// Separates driver options from output formats, so that `-o json` works as in all other commands.
+    /// Splits the `-o` values into driver options and an output format, so that `-o json` works as in all
+    /// other commands.
     pub(crate) fn split_options_and_format(self, output: Output) -> (Vec<String>, Output) {
         let format = |arg: &String| Format::from_str(arg, false).ok();
         let (formats, options): (Vec<_>, Vec<_>) = self.opt.into_iter().partition(|arg| format(arg).is_some());

@@ -99,7 +99,7 @@ pub(crate) enum ServiceCheck {
     Tcp,
     /// Passes if a GET of this path returns a status below 400.
     Http(String),
-    /// An HTTP check against this endpoint instead of the service's address.
+    /// An HTTP health check of an explicit URL (server and path) instead of the service's own address.
     Url(Endpoint, String),
     /// Passes if this command exits with 0.
     Script(String),

@@ -355,7 +355,7 @@ pub(crate) struct EngineFlags {
     pub(crate) registry_layout: Vec<RegistryLayout>,
 }
 
-/// Name, value and help text of each registration layout.
+/// The key layouts available for service registrations, as (flag value, layout, help text).
 const REGISTRATION_LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
     ("plain", RegistryLayout::Plain, "PREFIX/NAME/PORT-PROTOCOL with ip:port"),
     (
@@ -376,7 +376,7 @@ const REGISTRATION_LAYOUTS: [(&str, RegistryLayout, &str); 5] = [
     ),
 ];
 
-/// A value parser for layouts that also lists them in help and shell completions.
+/// A clap parser for the key layouts of service registrations, which also lists them in help and shell completions.
 pub(super) fn layout_value_parser() -> impl TypedValueParser<Value = RegistryLayout> {
     let values = REGISTRATION_LAYOUTS.map(|(name, _, help)| PossibleValue::new(name).help(help));
     PossibleValuesParser::new(values).map(|name| {

@@ -35,7 +35,7 @@ pub(crate) struct TopArgs {
 }
 
 impl TopArgs {
-    /// The container, and the arguments of ps.
+    /// Splits the positional arguments into the container name and the arguments for `ps`.
     pub(crate) fn container_and_ps_args(&self) -> (&str, String) {
         let (container, arguments) = self
             .words

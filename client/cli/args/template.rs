@@ -35,7 +35,7 @@ pub(crate) struct TemplateArgs {
     /// File owner; defaults to the old file's owner
     #[arg(long, value_name = "USER[:GROUP]", value_parser = parse_owner)]
     pub(crate) owner: Option<Owner>,
-    /// Debounce: quiet period to wait for after a change, and the maximum total delay
+    /// Render once nothing has changed for MIN, but at most MAX after the first change
     #[arg(long, value_name = "MIN[:MAX]", value_parser = parse_wait, default_value = "100ms:2s")]
     pub(crate) wait: Debounce,
     /// Key prefix under which engines register containers

@@ -51,7 +51,7 @@ pub(crate) struct V3Flags {
 const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 impl V3Flags {
-    /// The configured limits; 0 means the default, as in etcd's config files.
+    /// The v3 API limits from the flags. A value of 0 selects the default, as in etcd's config files.
     pub(crate) fn limits(&self, memory: u64) -> V3Limits {
         let defaults = V3Limits::for_memory(memory);
         if self.max_request_bytes > V3Limits::MAX_REQUEST_BYTES {
@@ -99,8 +99,8 @@ impl V3Flags {
         };
         match retention {
             Duration::ZERO => Ok(AutoCompaction::Never),
-            // In revision mode etcd treats the duration's nanoseconds as a revision count, which in effect
-            // keeps all history.
+            // Never compact if a duration is given in revision mode: etcd reads its nanoseconds as a revision
+            // count, which in effect keeps all history.
             _ if counts_revisions => Ok(AutoCompaction::Never),
             retention => Ok(AutoCompaction::Periodic(retention)),
         }

@@ -24,7 +24,7 @@ use crate::boot_time::BootTime;
 use crate::lease::Lease;
 use crate::terminal::print_diagnostic;
 
-/// The hidden subcommand that runs the guard.
+/// The hidden subcommand that runs the guard, the process that supervises a child command.
 pub(crate) const GUARD_SUBCOMMAND: &str = "__guard";
 
 /// Poll interval for surviving processes during termination, since they may keep forking.
@@ -34,7 +34,7 @@ const POLL_INTERVAL: Timespec = Timespec {
 };
 
 struct CommandSupervisor {
-    /// Socket to the lock-holding parent process; `None` once it has exited.
+    /// Socket to the parent process, which holds the distributed lock; `None` once the parent has exited.
     holder: Option<OwnedFd>,
     /// Becomes readable on SIGCHLD.
     sigchld: SignalFd,
@@ -46,7 +46,8 @@ struct CommandSupervisor {
     eperm_reported: bool,
 }
 
-/// Entry point of the guard. The arguments are the command; stdin is the socket to the parent process.
+/// Entry point of the guard (supervisor) process. Its arguments are the command to run; its stdin is a socket
+/// to the parent process.
 pub(crate) fn run() -> ! {
     let guarded = io::stdin().as_fd().try_clone_to_owned().and_then(|holder| {
         let outcome = match spawn_and_supervise(&holder) {
@@ -91,14 +92,14 @@ fn spawn_and_supervise(holder: &OwnedFd) -> io::Result<GuardReport> {
     };
     guard.command = command.spawn()?.as_raw();
     drop(input);
-    // Call `setsid`, so that the guard does not count as a same-session parent of the command's process
-    // group. Otherwise the group could never become orphaned, and Ctrl-Z could suspend it with no shell left
-    // to resume it. `setsid` fails only for a group leader, which this process is not.
+    // Move this supervisor process to a new session, so that the command's process group becomes orphaned
+    // when the shell exits. Otherwise Ctrl-Z could suspend the group with no shell left to resume it.
+    // `setsid` fails only for a group leader, which this process is not.
     let _ = nix::unistd::setsid();
     Ok(GuardReport::Ended(guard.supervise()))
 }
 
-/// Receives the first message: the command's stdin and its lease.
+/// Receives the parent process's first message: the stdin descriptor for the command, and the lock's lease, if any.
 fn receive_stdin_and_lease(holder: &OwnedFd) -> io::Result<(OwnedFd, Option<Lease>)> {
     let mut message = [0; MAX_MESSAGE_BYTES];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -137,12 +138,12 @@ impl CommandSupervisor {
         }
     }
 
-    /// Blocks until a message, SIGCHLD or the timer arrives, or the timeout elapses.
+    /// Blocks until the parent process sends a message, SIGCHLD arrives, `timer` fires or `timeout` elapses.
     fn wait(&self, timer: Option<&OwnedFd>, timeout: Option<&Timespec>) {
         let all = [self.holder.as_ref(), timer].into_iter().flatten();
         let all = all.map(AsFd::as_fd).chain([self.sigchld.as_fd()]);
         let mut all: Vec<PollFd<'_>> = all.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
-        // `poll` fails only with EINTR or ENOMEM; the caller's loop retries.
+        // Ignore errors: `poll` fails only with EINTR or ENOMEM, and the caller's loop retries.
         let _ = poll(&mut all, timeout);
         // Just drain the signalfd; `reap` finds out which children have exited.
         while let Ok(Some(_)) = self.sigchld.read_signal() {}
@@ -162,7 +163,7 @@ impl CommandSupervisor {
                     return;
                 }
             };
-            // The guard and its parent process run the same binary, so messages always parse.
+            // Ignore parse errors, which cannot occur: this process and its parent run the same binary.
             match request {
                 Ok(GuardMessage::Hold(lease)) => self.state.set_lease(lease),
                 Ok(GuardMessage::Lose) => self.state.on_lease_lost(BootTime::now()),
@@ -202,7 +203,7 @@ impl CommandSupervisor {
 
     /// Sends a signal to all descendants.
     fn signal_all(&mut self, signal: Signal) {
-        // Without `/proc`, only the command itself can be found.
+        // If `/proc` is unavailable, descendants cannot be listed, so signal only the direct child.
         let all = process_tree::descendants(std::process::id()).unwrap_or_else(|_| vec![self.command]);
         for process in all {
             if signal != Signal::SIGKILL && !self.sigterm_sent.insert(process) {
@@ -214,7 +215,8 @@ impl CommandSupervisor {
                         "process {process} cannot be killed: it belongs to another user"
                     ));
                 }
-                // A stopped process needs SIGCONT to handle the signal. Errors are ignored: it may have just exited.
+                // Also send SIGCONT, since a stopped process cannot handle the signal. Ignore errors: the
+                // process may have just exited.
                 Ok(()) | Err(_) => drop(kill(Pid::from_raw(process), Signal::SIGCONT)),
             }
         }

@@ -17,7 +17,7 @@ pub(super) fn descendants(root: u32) -> io::Result<Vec<i32>> {
         let Some(process) = name.to_str().and_then(|name| name.parse().ok()) else {
             continue;
         };
-        // The read fails if the process has exited in the meantime.
+        // Ignore read errors: the process may have exited since `/proc` was listed.
         let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
         if let Some(parent) = parse_ppid(&stat) {
             children.entry(parent).or_default().push(process);

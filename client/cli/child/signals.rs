@@ -1,4 +1,4 @@
-//! Receives signals for this process and its guarded command.
+//! Receives termination signals, so that this process can handle them or forward them to its child command.
 
 use std::io;
 
@@ -29,7 +29,7 @@ pub(crate) struct Signals(AsyncFd<SignalFd>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReceivedSignal {
     pub(crate) signal: Signal,
-    /// The signal came from the terminal, so the command received it too.
+    /// Whether the signal came from the terminal, in which case the child command received it too.
     pub(crate) by_terminal: bool,
 }
 
@@ -61,7 +61,8 @@ impl Signals {
                 let signal = Signal::try_from(read.ssi_signo.cast_signed())?;
                 return Ok(ReceivedSignal {
                     signal,
-                    // On hangup, SIGHUP goes only to the session leader, which may not be the command.
+                    // Always forward SIGHUP: on hangup the kernel signals only the session leader, so the
+                    // child command may not have received it.
                     by_terminal: read.ssi_code == SI_KERNEL && signal != Signal::SIGHUP,
                 });
             }

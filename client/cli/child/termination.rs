@@ -14,11 +14,11 @@ const GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Grace period before SIGKILL when another client may already hold the lock.
 const LOST_LEASE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// State machine that decides when to signal a guarded command.
+/// State machine that decides when to send SIGTERM and SIGKILL to a supervised child command.
 #[derive(Debug, Default)]
 pub(super) struct TerminationState {
     lease: Option<Lease>,
-    /// The command received a terminating signal.
+    /// Whether the child command has received a terminating signal.
     is_signalled: bool,
     /// The command's exit code, once it has exited.
     code: Option<u8>,
@@ -32,15 +32,15 @@ pub(super) struct TerminationState {
 /// The next action of the guard process, which supervises the command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum GuardAction {
-    /// Wait until this time, or indefinitely.
+    /// Send no signal yet; wait until this deadline, or indefinitely if `None`.
     Wait(Option<BootTime>),
-    /// Send this signal to all remaining processes.
+    /// Send this signal to the child command and all its remaining descendants.
     SignalAll(Signal),
     Done(CommandExit),
 }
 
 impl TerminationState {
-    /// Records the lease that the command now runs under.
+    /// Records the lock's latest lease; the child command must be terminated before it expires.
     pub(super) fn set_lease(&mut self, lease: Lease) {
         self.lease = Some(lease);
     }
@@ -66,7 +66,8 @@ impl TerminationState {
         self.is_signalled |= by_signal;
     }
 
-    /// Returns the next action; `all_exited` is true if the command has no descendants left.
+    /// Decides whether to wait, signal the child command or finish. `all_exited` is true if the command has
+    /// no descendants left.
     pub(super) fn next_action(&mut self, now: BootTime, all_exited: bool) -> GuardAction {
         if let Some(code) = self.code {
             // After a normal exit, background processes that the command started (a server, for example) are
@@ -148,7 +149,8 @@ mod tests {
         state.on_lease_lost(at(10));
         assert_eq!(state.next_action(at(10), false), SEND_SIGTERM);
         assert_eq!(state.next_action(at(20), false), SEND_SIGKILL);
-        // After the holder exits, the lock stays held until its TTL expires.
+        // If the lock-holding parent exits, the lock lasts until its TTL expires, so the command gets longer
+        // to shut down.
         let mut state = state_with_ten_second_lease(start);
         state.on_holder_exit(at(10));
         assert_eq!(state.next_action(at(89), false), SEND_SIGTERM);

@@ -8,7 +8,7 @@ use crate::args::DownArgs;
 use crate::exit::Outcome;
 
 pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
-    // Passing the project makes `fetch_resources` look up its images, which only `--rmi` needs.
+    // Pass the project only with `--rmi`, to avoid looking up its images needlessly.
     let project = context.project.as_ref().filter(|_| args.rmi.is_some());
     let resources = super::fetch_resources(&context.client, &context.name, project).await?;
     context.check_services(&args.services, &resources)?;
@@ -26,8 +26,8 @@ pub(super) async fn down(context: &ProjectContext, args: &DownArgs) -> Outcome {
         .with_stop_timeout(args.timeout)
         .execute(plan)
         .await?;
-    // A cluster omits an unreachable host's volumes from listings, but inspecting one returns an error that
-    // names the host.
+    // Inspect each volume to report any left on an unreachable cluster host: listings omit such volumes, but
+    // inspecting one returns an error that names the host.
     let declared = context.project.iter().flat_map(|project| project.volumes.values());
     for volume in declared.filter(|volume| args.volumes && args.services.is_empty() && !volume.external) {
         match context.client.inspect_volume(&volume.create.name).await {

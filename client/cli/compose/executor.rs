@@ -19,7 +19,7 @@ const MAX_CONCURRENT_CALLS: usize = 16;
 /// Poll interval while waiting for a container to become healthy.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Executes plans against one engine.
+/// Executes the planned Engine API calls of a Compose operation.
 #[derive(Clone)]
 pub(super) struct PlanExecutor {
     client: EngineClient,
@@ -27,15 +27,15 @@ pub(super) struct PlanExecutor {
     signal: Option<String>,
 }
 
-/// A finished step's index and result.
+/// The index and result of one finished step (Engine API call) of a Compose operation.
 type StepResult = (usize, Result<(), Failure>);
 
-/// Dependency tracking for a plan in progress.
+/// Tracks which steps of a Compose operation are ready to run, based on their dependencies.
 struct StepGraph {
     steps: Vec<Step>,
     /// Number of unfinished dependencies of each step.
     pending_deps: Vec<usize>,
-    /// The steps that depend on each step.
+    /// For each step, the indexes of the steps that must wait for it.
     dependents: Vec<Vec<usize>>,
     ready: VecDeque<usize>,
 }
@@ -95,7 +95,7 @@ impl PlanExecutor {
         Self { grace, ..self }
     }
 
-    /// Sets the signal sent by kill steps.
+    /// Sets the signal that `compose kill` sends to containers.
     pub(super) fn with_kill_signal(self, signal: Option<&str>) -> Self {
         Self {
             signal: signal.map(ToOwned::to_owned),

@@ -62,7 +62,8 @@ fn build_order<'a>(project: &'a Project, services: impl Iterator<Item = &'a Serv
             let mut sources = sources(service).into_iter();
             sources.any(|other| remaining.iter().any(|known| known.name == other.name))
         };
-        // On a dependency cycle take the first service; its build fails if an image is missing.
+        // If the images depend on each other in a cycle, build the first remaining service anyway; that fails
+        // if an image it needs is missing.
         let next = remaining.iter().position(|service| !waits(service)).unwrap_or(0);
         ordered.push(remaining.remove(next));
     }
@@ -108,7 +109,7 @@ async fn build_one(
     })
 }
 
-/// The ID and value of a secret that is not read from a file.
+/// The ID and value of a build secret; `None` if its value must be read from a file.
 fn inline_secret(secret: &BuildSecret) -> Option<(String, String)> {
     match &secret.text {
         BuildSecretSource::Here(text) => Some((secret.id.clone(), text.clone())),
@@ -116,7 +117,7 @@ fn inline_secret(secret: &BuildSecret) -> Option<(String, String)> {
     }
 }
 
-/// The equivalent `berth build` arguments for a service.
+/// Converts a service's `build` section to `berth build` arguments.
 fn build_args(service: &Service, build: &BuildConfig) -> BuildArgs {
     let pair = |(name, value): (&String, &String)| format!("{name}={value}");
     let secrets = build.secrets.iter().filter_map(|secret| match &secret.text {

@@ -94,7 +94,7 @@ pub(super) async fn logs(context: &ProjectContext, args: &ComposeLogsArgs) -> Ou
     }
 }
 
-/// The selected containers sorted by name, with prefixes padded to equal width.
+/// The containers of `services` (all if empty), sorted by name, with log line prefixes padded to equal width.
 fn log_sources(
     client: &EngineClient,
     resources: &ExistingResources,
@@ -148,7 +148,7 @@ impl LogSource {
         let inspected = self.client.inspect(&self.id).await?;
         let frames = match self.client.logs(&self.id, options).await {
             Ok(frames) => frames,
-            // Some log drivers do not support reading.
+            // Print the error without failing: some log drivers do not support reading logs back.
             Err(error) if error.engine_status().is_some() => {
                 eprint_line(&format!("{}{error}", self.prefix));
                 return Ok(());

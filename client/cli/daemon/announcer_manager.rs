@@ -64,7 +64,7 @@ impl AnnouncerManager {
     pub(crate) async fn restart_registration(&self, cluster: Option<ClusterRegistration>) -> anyhow::Result<()> {
         let mut running = self.running.lock().await;
         if let Some((stop, announcer)) = running.take() {
-            // Sending the stop signal fails only if the registration task has already exited.
+            // Ignore a send error: it means that the service registration task has already exited.
             let _ = stop.send(KeysAtShutdown::Keep);
             drop(announcer.await);
         }

@@ -102,7 +102,8 @@ struct TemporaryFile {
 }
 
 impl TemporaryFile {
-    /// Creates the file next to its destination so that it can be linked there. Mode 0600, since values may be secrets.
+    /// Creates a temporary file next to `destination`, so that it can be hard-linked there. Uses mode 0600,
+    /// since a backup may contain secrets.
     fn new(destination: &Path) -> io::Result<Self> {
         let mut name = destination.file_name().unwrap_or_default().to_owned();
         name.push(format!(".{}.tmp", std::process::id()));
@@ -112,7 +113,8 @@ impl TemporaryFile {
         Ok(Self { file, path })
     }
 
-    /// Syncs the file and links it to its destination. Never overwrites a file created there in the meantime.
+    /// Syncs the temporary file and hard-links it to `destination`. Unlike a rename, this never overwrites an
+    /// existing file.
     fn persist(self, destination: &Path) -> io::Result<()> {
         self.file.sync_all()?;
         fs::hard_link(&self.path, destination)?;
@@ -123,7 +125,7 @@ impl TemporaryFile {
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
-        // A leftover temporary file is harmless.
+        // Ignore errors: a leftover temporary file is harmless.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -153,7 +155,8 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
     let next = if is_host_data_dir {
         "restore the other members, and then start berth on all of them".to_owned()
     } else {
-        // A restored data directory contains the membership, so no cluster flags are needed.
+        // The suggested start command needs no `--initial-cluster` flags, because the restored data directory
+        // contains the membership.
         format!(
             "berth store --data-dir {} --name {}",
             options.data_dir.display(),

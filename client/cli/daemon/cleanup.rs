@@ -12,7 +12,8 @@ use tokio::sync::watch;
 
 use crate::args::EngineArgs;
 
-/// Returns a gate that blocks all container starts for a cleanup-only engine, otherwise `None`.
+/// Returns a hook that blocks all container starts if the engine was started only to clean up after a
+/// previous run; otherwise `None`.
 pub(super) fn cleanup_only_start_gate(args: &EngineArgs) -> Option<Arc<dyn ClusterStartControl>> {
     let device = |path| std::fs::metadata(path).map(|file| file.rdev()).ok();
     let has_no_input = device("/proc/self/fd/0").is_some_and(|input| Some(input) == device("/dev/null"));

@@ -152,7 +152,8 @@ pub(crate) fn build_node_config(flags: &StoreFlags, data_dir: &Path, names: Flag
     })
 }
 
-/// The SRV discovery settings, the cluster token, and whether the cluster already exists.
+/// Returns the DNS SRV discovery settings, the initial cluster token and whether the member joins an existing
+/// cluster; `None` without `--discovery-srv`.
 fn srv_discovery_settings(flags: &StoreFlags) -> Option<(SrvDiscovery, String, bool)> {
     let domain = flags.discovery_srv.clone().filter(|domain| !domain.is_empty())?;
     let discovery = SrvDiscovery {
@@ -284,7 +285,8 @@ fn socket_path<'a>(global: &'a GlobalFlags, flags: &'a EngineFlags) -> &'a str {
     typed.unwrap_or_else(|| flags.socket.strip_prefix("unix://").unwrap_or(&flags.socket))
 }
 
-/// The user of the unprivileged front-end process.
+/// Resolves `--front-user`, the user that the unprivileged API listener process runs as; `None` without
+/// `--privilege-split`.
 fn resolve_frontend_user(flags: &EngineFlags) -> anyhow::Result<Option<FrontProcessUser>> {
     if !flags.privilege_split {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! Adapters between the in-process engine and service discovery (the announcer and the service cache).
+//! Adapters between the in-process engine and service discovery (the registration task and the service cache).
 
 use std::sync::Arc;
 

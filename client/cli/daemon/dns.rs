@@ -20,7 +20,7 @@ const DEFAULT_DNS_ADDR: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Ad
 /// Maximum number of attempts to find a port that is free for both UDP and TCP.
 const MAX_BIND_ATTEMPTS: usize = 16;
 
-/// The networks of the in-process engine.
+/// Tells the DNS server which addresses belong to the in-process engine's container networks.
 #[derive(Debug)]
 struct EngineNetworks(EngineHandle);
 
@@ -34,7 +34,7 @@ impl ContainerNetworks for EngineNetworks {
     }
 }
 
-/// Makes the DNS server treat queries from the engine's containers like those from local programs.
+/// Gives the engine's containers the same access to the DNS server as programs on this host.
 pub(crate) fn allow_containers(server: &DnsServer, engine: &EngineHandle) {
     server.allow_networks(EngineNetworks(engine.clone()));
 }

@@ -20,7 +20,7 @@ use crate::exit;
 use crate::terminal::{print, print_diagnostic};
 use urls::MemberUrls;
 
-/// The default peer URLs of a single member across etcd releases.
+/// The default peer URLs of current (port 2380) and early (port 7001) etcd releases.
 const ETCD_DEFAULT_PEER_URLS: [&str; 2] = ["http://localhost:2380", "http://localhost:7001"];
 
 /// Runs the `etcd` command and returns its exit code.
@@ -165,7 +165,7 @@ fn discovery_fallback_config(
     }
 }
 
-/// Builds the settings, running all validation that does not need to bind a port.
+/// Builds a store member's settings from etcd's flags, with all validation that is possible without binding a port.
 fn member_settings(parsed: &ParsedFlags) -> Result<MemberSettings, FlagError> {
     let data_dir = data_dir(parsed);
     let mut flags: StoreFlags = parsed.to_clap_flags()?;
@@ -187,7 +187,7 @@ fn member_settings(parsed: &ParsedFlags) -> Result<MemberSettings, FlagError> {
     flags.advertise_client_urls = clients.advertise;
     flags.listen_client = clients.listen;
     flags.listen_peer = peers.listen.join(",");
-    // `--initial-cluster` was already parsed above, by etcd's rules.
+    // Clear `--initial-cluster`, so that it is not parsed again: it was already parsed above with etcd's rules.
     flags.initial_cluster = None;
     let node = config::build_node_config(&flags, &data_dir, FlagStyle::Etcd);
     let node = node.map_err(|error| config_error(format!("{error:#}")))?;
@@ -279,8 +279,8 @@ fn parse_initial_cluster(
             peers.advertise.join(",")
         )));
     }
-    // A new single-member cluster needs no member list or token. A joining member needs the list to know
-    // which peers to contact.
+    // Return `None` for a new single-member cluster, which needs no member list or token. A member joining an
+    // existing cluster needs the list to find its peers.
     if members.len() == 1 && !existing {
         return Ok(None);
     }

@@ -107,7 +107,7 @@ impl HostStore {
         ))
     }
 
-    /// The cluster's container registration settings; `None` on a standalone host.
+    /// Settings for registering this host's containers in the cluster's service discovery; `None` on a standalone host.
     pub(crate) fn registration_settings(&self) -> Option<ClusterRegistration> {
         self.cluster.registration_settings()
     }
@@ -123,7 +123,8 @@ impl HostStore {
         self.cluster.on_engine_shutdown(keeps_containers).await;
     }
 
-    /// Attaches the task that registers the engine's containers in the store under this host's address.
+    /// Sets the manager of the service registration task, which publishes containers in the store under this
+    /// host's address.
     pub(crate) fn set_announcer(&self, announcer: &Arc<AnnouncerManager>) {
         self.process_store.set_announcer(announcer);
     }
@@ -145,7 +146,7 @@ fn parse_host_labels(args: &[String]) -> anyhow::Result<BTreeMap<String, String>
     labels.collect()
 }
 
-/// Supplies host data to the store's web UI once the cluster is initialized.
+/// Supplies information about the cluster's hosts to the store's web UI, once the cluster is initialized.
 #[derive(Debug, Default)]
 struct ClusterWebUiPages(OnceLock<Weak<Cluster>>);
 

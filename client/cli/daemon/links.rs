@@ -13,13 +13,13 @@ use berth_sdk::EtcdClient;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// How long a connection waits for an available instance before it is closed.
+/// How long a connection through a container link waits for an instance of the linked service before it is closed.
 const INSTANCE_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a connection stays open after its instance is deregistered, if another instance is available.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Timeout for the initial service list; until it arrives, no services are known.
+/// How long link resolution waits for the first list of services from the store; until then, no services are known.
 const INITIAL_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Resolves an engine's container links to the services registered in the store.
@@ -27,13 +27,14 @@ const INITIAL_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct StoreLinkResolver {
     store: EtcdClient,
     services: SharedServiceCache,
-    /// Task that keeps the service cache in sync with the store. Started when the first link is used, unless
-    /// another component already updates the cache.
+    /// Task that keeps the cache of registered services in sync with the store. Started when a container link
+    /// is first resolved, unless another component already updates the cache.
     watcher: OnceLock<JoinSet<()>>,
 }
 
 impl StoreLinkResolver {
-    /// Uses the externally updated service cache if one is given, otherwise creates its own.
+    /// Creates a resolver for container links. `followed` is a service cache that the caller keeps up to
+    /// date; without it, the resolver maintains its own.
     pub(crate) fn new(store: EtcdClient, prefix: &str, followed: Option<SharedServiceCache>) -> Self {
         let follower = match &followed {
             Some(_) => OnceLock::from(JoinSet::new()),
@@ -46,12 +47,13 @@ impl StoreLinkResolver {
         }
     }
 
-    /// The service cache used to resolve links.
+    /// The cache of registered services that container links (`--link`) are resolved against.
     pub(crate) fn services(&self) -> &SharedServiceCache {
         &self.services
     }
 
-    /// Starts watching the store if needed. Must be called within a Tokio runtime.
+    /// Starts the task that syncs the service cache with the store, unless one is running. Must be called
+    /// within a Tokio runtime.
     fn ensure_store_watcher(&self) {
         self.watcher.get_or_init(|| {
             let mut follower = JoinSet::new();

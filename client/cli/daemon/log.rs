@@ -73,7 +73,7 @@ pub(crate) fn init_stderr_with_level(level: Level) {
 struct AnnotatedStderr(io::Stderr);
 
 impl Write for AnnotatedStderr {
-    /// Expects one complete log line per call.
+    /// Writes a log line to stderr, adding a troubleshooting hint if one applies. Expects one complete line per call.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
         let text = explained(text.trim_end_matches('\n').to_owned());

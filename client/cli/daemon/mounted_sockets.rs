@@ -14,7 +14,8 @@ use rustix::mount::{
     MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount_remount, move_mount, open_tree, unmount,
 };
 
-/// Remounts the current engine socket and cluster socket in running containers.
+/// Refreshes running containers' bind mounts of the local and cluster-wide Docker API sockets, which are
+/// stale after an engine restart.
 pub(crate) async fn remount(socket: PathBuf) {
     let sockets =
         [socket.clone(), socket.with_file_name(berth_wire::cluster::SOCKET)].map(|path| path.canonicalize().ok());
@@ -50,7 +51,8 @@ fn replace_socket_mount(pid: i64, mount: &MountPoint) -> io::Result<()> {
     let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
     unshare(CloneFlags::CLONE_FS)?;
     setns(namespace, CloneFlags::CLONE_NEWNS)?;
-    // Paths are resolved in the container from here on. Only a socket that was deleted on the host is replaced.
+    // This thread is now in the container's mount namespace. Replace the mount only if it is stale: a socket
+    // that has been deleted on the host.
     let mounted = fs::symlink_metadata(target)?;
     if !mounted.file_type().is_socket() || mounted.nlink() > 0 || mounted.dev() != present.dev() {
         return Ok(());

@@ -36,7 +36,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 const HTTPS_PROXY_HINT: &str =
     "give those addresses and their certificates to a berth proxy in front of the plain address";
 
-/// The in-process store, and the other host state that changes with cluster membership.
+/// Runs the store inside this process and reconfigures it when the host joins or leaves a cluster.
 #[derive(Debug)]
 pub(crate) struct InProcessStore {
     flags: StoreFlags,
@@ -46,10 +46,11 @@ pub(crate) struct InProcessStore {
     /// Set if this host should run a store member but its data directory is missing; see
     /// [`StoreControl::is_data_missing`].
     is_data_missing: AtomicBool,
-    /// The client addresses as first bound; reused after a role change so that clients keep working.
+    /// The store's client listen addresses from its first start; reused when it changes role (such as gateway
+    /// to member), so that clients keep working.
     addresses: StdMutex<Vec<SocketAddr>>,
     announcer: OnceLock<Arc<AnnouncerManager>>,
-    /// Path of the cluster socket, and the group that may use it.
+    /// Path of the Unix socket for the cluster-wide Docker API, and the Unix group that may use it.
     socket: (PathBuf, Option<String>),
     pages: Arc<dyn HostInfoHandler>,
     hosts_keys: watch::Sender<AcceptedHostKeys>,
@@ -76,15 +77,16 @@ impl InProcessStore {
         }
     }
 
-    /// Attaches the task that registers the engine's containers in the store under this host's address.
+    /// Sets the manager of the service registration task, which publishes containers in the store under this
+    /// host's address.
     pub(crate) fn set_announcer(&self, announcer: &Arc<AnnouncerManager>) {
         drop(self.announcer.set(Arc::clone(announcer)));
     }
 
     /// Starts the store at process startup.
     pub(crate) async fn start(&self, role: StoreRole) -> anyhow::Result<()> {
-        // Do not start a member that was removed from the cluster; the host switches to proxying when it next
-        // checks its store.
+        // Do not start a store member that was removed from the cluster. The host's next check of its store
+        // starts a proxy instead.
         let is_replaced = matches!(role, StoreRole::Member(_)) && self.was_removed();
         // Do not start a member whose data is missing: an empty store would acknowledge writes that never
         // reach the cluster.
@@ -98,7 +100,7 @@ impl InProcessStore {
             );
         }
         let config = self.config(role)?.filter(|_| !is_replaced && !is_missing);
-        // Record the client addresses, so that the proxy can listen on them if no store member starts.
+        // Remember the client listen addresses, so that a proxy can use them if this host runs no store member.
         let plain = config::build_node_config(&self.flags, &self.data_dir, FlagStyle::Berth)?.client_listen;
         let count = plain.len();
         *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) = plain;
@@ -265,7 +267,7 @@ fn to_cluster_error(error: anyhow::Error) -> ClusterError {
 
 impl StoreControl for InProcessStore {
     fn set_role(&self, to: StoreRole) -> ClusterFuture<'_, ()> {
-        // The store starts on the calling thread; `block_in_place` keeps other tasks running.
+        // Starting the store blocks this thread, so use `block_in_place` to keep other tasks running.
         let exchanged = tokio::task::block_in_place(|| Handle::current().block_on(self.switch_role(to)));
         Box::pin(std::future::ready(exchanged.map_err(to_cluster_error)))
     }

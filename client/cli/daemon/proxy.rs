@@ -23,7 +23,7 @@ const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:2379";
 /// The settings of `berth proxy`.
 pub(crate) fn config_from_args(global: &GlobalFlags, args: &ProxyArgs) -> anyhow::Result<ProxyConfig> {
     let settings = base_config(args, args.tls.settings()?, FlagStyle::Berth)?;
-    // Ignore the default endpoint if another flag specifies the members.
+    // Ignore the default value of `--endpoints` if another flag says where the store members are.
     let named = count_member_sources(&settings) > 0;
     let endpoints = if named && global.endpoints == DEFAULT_ENDPOINT {
         Vec::new()
@@ -70,7 +70,7 @@ fn base_config(args: &ProxyArgs, tls: ProxyTls, names: FlagStyle) -> anyhow::Res
     })
 }
 
-/// Counts the configured member sources: initial cluster, SRV records and discovery URL.
+/// Counts how many ways of finding the store members are configured: initial cluster, SRV records and discovery URL.
 fn count_member_sources(settings: &ProxyConfig) -> usize {
     let sources = [
         !settings.initial_cluster.is_empty(),
@@ -101,9 +101,9 @@ pub(crate) fn fallback_config(node: &NodeConfig) -> anyhow::Result<ProxyConfig> 
     })
 }
 
-/// Derives a proxy's TLS settings from a member's. Connections to members use the `--cert-file` settings, or
-/// the peer ones if those are unset. A proxy that listens only on http uses its certificate only for those
-/// connections.
+/// Derives a proxy's TLS settings from etcd's client and peer TLS flags. Upstream connections use the client
+/// flags, or the peer flags if those are unset. If the proxy listens only on http, its certificate is used
+/// only upstream.
 fn derive_proxy_tls(clients: &TlsSettings, peers: &TlsSettings, is_secure: bool) -> ProxyTls {
     let (upstream, [ca, cert, key]) = if clients.cert.is_none() && clients.trusted_ca.is_none() {
         (peers, ["--peer-trusted-ca-file", "--peer-cert-file", "--peer-key-file"])
@@ -125,7 +125,7 @@ fn derive_proxy_tls(clients: &TlsSettings, peers: &TlsSettings, is_secure: bool)
     }
 }
 
-/// Path of the gateway's state file in the data directory.
+/// Path of the file in which a store proxy persists its cluster state.
 pub(crate) fn state_file(data_dir: &Path) -> PathBuf {
     data_dir.join("proxy").join("cluster")
 }

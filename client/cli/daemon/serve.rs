@@ -330,8 +330,9 @@ impl RunningEngine {
         }
     }
 
-    /// Shuts down the engine. Containers that will stop are deregistered first, so that no traffic is sent to
-    /// them. Containers that keep running stay registered for the next engine to renew.
+    /// Shuts down the engine. If `stops` is set, containers are removed from service discovery, so that they
+    /// get no more traffic, and then stopped. Otherwise they keep running, and the next engine process renews
+    /// their registrations.
     async fn stop(self, stops: bool) -> anyhow::Result<()> {
         let (mode, keys_at_shutdown) = if stops {
             (ShutdownMode::StopAndTeardown, KeysAtShutdown::Delete)
@@ -379,8 +380,8 @@ impl ShutdownListener {
         }
     }
 
-    /// Awaits store or gateway startup, which may wait indefinitely for other members. A signal exits
-    /// immediately; startup is crash-safe at any point.
+    /// Awaits store or gateway startup, which may wait indefinitely for other members. Exits the process on a
+    /// shutdown signal, which is safe because startup tolerates a crash at any point.
     async fn exit_on_signal_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,

@@ -1,4 +1,4 @@
-//! The store's data directory and its siblings while a host joins and leaves clusters. Data is renamed, never deleted.
+//! Swaps the store's data directory when a host joins or leaves a cluster. Old directories are renamed, never deleted.
 //!
 //! | directory | holds |
 //! |---|---|
@@ -19,7 +19,7 @@ pub(super) struct StoreDirectories {
     current: PathBuf,
     saved: PathBuf,
     marker: PathBuf,
-    /// Data directories renamed to `store.left-N` that have not yet been reported to the user.
+    /// Old store data directories that were archived as `store.left-N` and have not yet been reported to the user.
     set_aside: Mutex<Vec<PathBuf>>,
 }
 
@@ -37,8 +37,8 @@ impl StoreDirectories {
         self.saved.exists() && self.marker.exists()
     }
 
-    /// Renames the host's standalone data to `store.before-join`, freeing the data directory for a new
-    /// member. If an interrupted join already did so, archives that attempt's member data instead.
+    /// Before joining a cluster, renames the standalone store's data directory to `store.before-join`. If an
+    /// interrupted join already did so, archives the data left by that attempt instead.
     pub(super) fn save_pre_join_data(&self) -> anyhow::Result<()> {
         if self.has_pre_join_data() {
             return self.archive_directory(&self.current);
@@ -48,8 +48,8 @@ impl StoreDirectories {
         rename(&self.current, &self.saved)
     }
 
-    /// Undoes [`Self::save_pre_join_data`] after the new member failed to start. The member never voted or served a client,
-    /// so its files are deleted.
+    /// Restores the data directory that [`Self::save_pre_join_data`] moved aside, after this host's new
+    /// cluster member failed to start. That member never voted or served a client, so its files are deleted.
     pub(super) fn undo_save(&self) -> anyhow::Result<()> {
         match fs::remove_dir_all(&self.current) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -66,10 +66,12 @@ impl StoreDirectories {
         self.archive_pre_join_data()
     }
 
-    /// Sets the saved pre-join data aside permanently; the host keeps its current data.
+    /// Archives the standalone data saved before this host joined a cluster, so that it is never restored;
+    /// the host keeps its current data.
     pub(super) fn archive_pre_join_data(&self) -> anyhow::Result<()> {
         self.archive_directory(&self.saved)?;
-        // Ignore errors: the `store.is-member` marker has no effect once `store.before-join` is gone.
+        // Ignore errors: the `store.is-member` marker file only matters while the pre-join data directory,
+        // which was just archived, exists.
         drop(fs::remove_file(&self.marker));
         Ok(())
     }

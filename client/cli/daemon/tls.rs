@@ -37,7 +37,7 @@ impl TlsProtocolFlags {
     }
 }
 
-/// Client or peer listener; their TLS flags differ only by prefix.
+/// Whether a listener serves clients or peers. Peer TLS flags have the same names with a `--peer-` prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ListenerKind {
     Clients,
@@ -61,7 +61,7 @@ impl ListenerKind {
 }
 
 impl ListenerTlsFlags {
-    /// Whether addresses without a scheme are https.
+    /// Whether a certificate is configured or auto-generated. If so, addresses without a scheme use https.
     pub(crate) fn has_certificate(&self) -> bool {
         self.cert.is_some() || self.auto
     }
@@ -211,7 +211,7 @@ pub(crate) fn store_client_tls(flags: &StoreTlsFlags) -> anyhow::Result<Option<C
 }
 
 impl EngineApiTlsFlags {
-    /// The explicitly given file, or the default file name in `--tlscertpath`.
+    /// The path of a TLS file: `named` if given, otherwise the file `default` in the `--tlscertpath` directory.
     fn resolve_file(&self, named: &Option<PathBuf>, default: &str) -> Option<PathBuf> {
         let in_directory = || Some(self.tlscertpath.as_ref()?.join(default));
         named.clone().or_else(in_directory)

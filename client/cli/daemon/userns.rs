@@ -14,7 +14,7 @@ use crate::args::EngineFlags;
 /// Berth never modifies the user database and reports an error instead.
 const DEFAULT_USER: &str = "dockremap";
 
-/// The subordinate ID files.
+/// The files that assign subordinate UID and GID ranges to users.
 const SUBUID: &str = "/etc/subuid";
 const SUBGID: &str = "/etc/subgid";
 
@@ -81,7 +81,7 @@ fn find_user(text: &str) -> anyhow::Result<UserOrGroup> {
         None => User::from_name(text),
     };
     let found = found.ok().flatten();
-    // A numeric ID can have a range without having a user entry.
+    // Accept a numeric UID without a passwd entry, since it can still have a range in `/etc/subuid`.
     if found.is_none() && id.is_none() {
         bail!(
             "there is no user {text:?}; create it and give it ranges in {SUBUID} and {SUBGID}, or use --userns-range"
@@ -109,7 +109,8 @@ fn find_group(text: &str) -> anyhow::Result<UserOrGroup> {
     })
 }
 
-/// Returns the range of the first owner that has one; otherwise the error refers to the last owner.
+/// Reads `/etc/subuid` or `/etc/subgid` and returns the ID range of the first of `owners` that has one. If
+/// none has, the error names the last.
 fn read_subid_range(path: &str, owners: &[&UserOrGroup]) -> anyhow::Result<IdRange> {
     let text = read_subid_file(Path::new(path))?;
     let mut missing = None;

@@ -202,7 +202,7 @@ impl DemoEnvironment {
         ready.map(drop)
     }
 
-    /// Spawns a server, but holds it back until its PID has been sent to the cleanup process (janitor).
+    /// Spawns the store or engine, delaying its `exec` until its PID has been sent to the cleanup process.
     /// Otherwise the server could outlive the cleanup and recreate its directory.
     fn spawn(&mut self, command: &Command, name: &str) -> anyhow::Result<ServerProcess> {
         let log = File::options().create(true).append(true).open(self.log_path(name))?;
@@ -225,7 +225,8 @@ impl DemoEnvironment {
         })
     }
 
-    /// Waits for the ready line in the log, from byte offset `from`, and returns the value of `field`.
+    /// Waits until the server logs that it is ready, searching from byte offset `from`. Returns the value of
+    /// `field` in that log line.
     async fn wait_until_ready(
         &self,
         server: &mut ServerProcess,
@@ -267,7 +268,7 @@ impl DemoEnvironment {
 
     /// Writes a line to the stdin of the cleanup process (janitor).
     fn send_to_janitor(&mut self, line: &str) -> anyhow::Result<()> {
-        // A line is far smaller than the pipe buffer, so this never blocks.
+        // This synchronous write never blocks, because a line is far smaller than the pipe buffer.
         let pipe = self.janitor.stdin.as_mut().context("the janitor is gone")?;
         pipe.write_all(format!("{line}\n").as_bytes())
             .context("the janitor is gone")

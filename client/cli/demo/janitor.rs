@@ -22,13 +22,13 @@ use super::environment::{POLL_INTERVAL, ResourceNames};
 use crate::daemon::config;
 use crate::terminal::print_diagnostic;
 
-/// The hidden subcommand that runs the janitor.
+/// The hidden subcommand that runs the janitor, a process that cleans up after the demo exits.
 pub(crate) const JANITOR_SUBCOMMAND: &str = "__janitor";
 
-/// Written to stdout once the demo directory exists.
+/// The line that the cleanup process prints to tell the demo that its temporary directory exists.
 pub(super) const READY_MESSAGE: &[u8] = b"ready\n";
 
-/// Timeout for the whole cleanup.
+/// Total timeout for cleaning up after the demo.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long to wait for the store and engine to exit after their stdin closes.
@@ -57,7 +57,7 @@ fn wait_and_clean_up(names: Option<OsString>) -> anyhow::Result<()> {
         .mode(0o700)
         .create(&names.directory)
         .with_context(|| names.directory.display().to_string())?;
-    // Ignore errors: writing the ready line fails only if the demo has already exited.
+    // Tell the demo that its directory exists. This fails only if the demo has already exited.
     let _ = std::io::stdout().write_all(READY_MESSAGE);
     let mut input = String::new();
     std::io::stdin().lock().read_to_string(&mut input)?;
@@ -71,7 +71,7 @@ fn wait_and_clean_up(names: Option<OsString>) -> anyhow::Result<()> {
     remove_dir_with_retries(&names.directory, deadline)
 }
 
-/// The most recently reported PID for each process name.
+/// Parses the `NAME PID` lines sent by the demo and returns the latest PID for each name.
 fn latest_pids(input: &str) -> Vec<i32> {
     let named: BTreeMap<&str, i32> = input
         .lines()
@@ -101,7 +101,8 @@ fn is_zombie(pid: i32) -> bool {
         .is_some_and(|(_, rest)| rest.trim_start().starts_with('Z'))
 }
 
-/// Restarts the engine, which adopts running containers, sees EOF on stdin, and tears everything down.
+/// Removes the containers and host resources that the demo's engine left behind, by rerunning it with an
+/// empty stdin: it adopts them and shuts down immediately.
 fn teardown(names: &ResourceNames, deadline: Instant) -> anyhow::Result<()> {
     let executable = config::current_executable_path()?;
     loop {

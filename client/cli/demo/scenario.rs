@@ -150,7 +150,7 @@ async fn change_container_state(demo: &DemoEnvironment, engine: &EngineClient, v
     Ok(())
 }
 
-/// Waits until the service key holds the running container's address, which must differ from `old`. Returns `ip:port`.
+/// Waits until the demo container is registered in the store with an address other than `old`. Returns `ip:port`.
 async fn wait_until_registered(
     demo: &DemoEnvironment,
     store: &EtcdClient,

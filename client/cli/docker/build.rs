@@ -40,13 +40,14 @@ const MAX_REMOTE_CONTEXT_BYTES: u64 = 64 << 30;
 /// Number of bytes read to distinguish an archive from a Dockerfile.
 const SNIFF_BYTES: u64 = 512;
 
-/// Offset of the tar magic, and the magic numbers of the compression formats.
+/// For detecting an archive as build context: the position of tar's `ustar` magic, and the magic numbers of
+/// gzip, bzip2, xz and zstd.
 const TAR_MAGIC_RANGE: std::ops::Range<usize> = 257..262;
 const COMPRESSION_MAGICS: [&[u8]; 4] = [b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd"];
 
 /// The source of the build context.
 enum ContextSource {
-    /// A directory minus its excluded paths, with an optional external Dockerfile.
+    /// A local directory without the `excluded` paths, plus the Dockerfile if it comes from outside that directory.
     Directory {
         path: PathBuf,
         excluded: Vec<Vec<u8>>,
@@ -54,7 +55,7 @@ enum ContextSource {
     },
     /// A Dockerfile with no context files.
     DockerfileOnly(String),
-    /// An archive: the bytes already read, and a reader for the rest.
+    /// A tar archive: the bytes already read to detect its format, and a reader for the rest.
     Archive(Vec<u8>, Box<dyn Read + Send>),
 }
 
@@ -63,7 +64,7 @@ enum ContextSource {
 pub(crate) struct InlineInputs {
     /// Inline Dockerfile contents, used instead of a file.
     pub(crate) dockerfile: Option<String>,
-    /// Secrets by their ids.
+    /// Values of build secrets, keyed by secret ID.
     pub(crate) secrets: BTreeMap<String, String>,
 }
 
@@ -117,7 +118,8 @@ pub(crate) async fn build_image(
         Err(error) => Err(error.into()),
     };
     let built = built.map_err(|failure| with_dockerfile_name(failure, &display_name));
-    // If the build failed, the engine has stopped reading, so its error takes precedence over packing errors.
+    // Prefer the build error to an error from archiving the context: after a failed build the engine stops
+    // reading the archive.
     match (built, packing.join()) {
         (Ok(id), Ok(Err(error))) if error.kind() != io::ErrorKind::BrokenPipe => Err(Failure::new(
             FAILED,
@@ -127,7 +129,8 @@ pub(crate) async fn build_image(
     }
 }
 
-/// Replaces the internal Dockerfile name in an error with the user-facing one.
+/// Rewrites a build error to show the user's Dockerfile name instead of the placeholder name used in the
+/// context archive.
 fn with_dockerfile_name(failure: Failure, dockerfile: &str) -> Failure {
     let error = failure.error.map(|error| {
         let text = format!("{error:#}");
@@ -336,7 +339,7 @@ fn build_options(
     })
 }
 
-/// Merges inline secrets with those from `--secret` flags, keyed by ID.
+/// Adds the build secrets from `--secret` flags to `secrets`, a map from ID to value.
 fn collect_secrets(
     flags: &[String],
     mut secrets: BTreeMap<String, String>,

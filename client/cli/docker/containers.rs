@@ -21,7 +21,7 @@ use crate::terminal::{print, print_diagnostic, print_line};
 const PLAIN_PORT: u16 = 2375;
 const TLS_PORT: u16 = 2376;
 
-/// Default address of the cluster socket; `--socket` can change its location.
+/// Default socket of the cluster-wide Docker API; `--socket` can change its location.
 const DEFAULT_CLUSTER_SOCKET: &str = "unix:///run/berth/cluster.sock";
 
 /// The client of the engine named on the command line.
@@ -81,7 +81,7 @@ pub(crate) fn column_width_mode(full: bool) -> ColumnWidth {
     if full { ColumnWidth::Full } else { ColumnWidth::Short }
 }
 
-/// The time in Unix seconds.
+/// The current time in Unix seconds.
 pub(crate) fn now_unix_seconds() -> i64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since.map_or(0, |since| i64::try_from(since.as_secs()).unwrap_or(i64::MAX))

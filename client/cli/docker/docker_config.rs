@@ -246,7 +246,7 @@ fn run_helper(program: &str, action: &str, input: &str) -> anyhow::Result<Option
         .spawn()
         .with_context(|| format!("{program}, which docker's config.json names, cannot be run"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // Ignore write errors: a helper that closes stdin early explains why in its output.
+        // Ignore write errors: if the credential helper closes stdin early, its output explains why.
         let _ = stdin.write_all(input.as_bytes());
     }
     let output = child.wait_with_output()?;

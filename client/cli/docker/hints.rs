@@ -46,8 +46,8 @@ fn connection_error_hint(error: &SdkError) -> Option<String> {
     })
 }
 
-/// Describes who may use a socket. If it cannot be stat'ed (in an inaccessible directory, say), assumes the
-/// docker group.
+/// Describes which users may access a Unix socket, for an error hint. Assumes the `docker` group if `stat`
+/// fails, as in an inaccessible directory.
 fn allowed_users(socket: &Path) -> String {
     let group = match std::fs::metadata(socket) {
         Ok(metadata) if metadata.gid() == 0 => return "only root".to_owned(),

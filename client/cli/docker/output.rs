@@ -193,7 +193,7 @@ fn single_line(text: &str, width: ColumnWidth, max_chars: usize) -> String {
 
 /// Formats registry search results as a table.
 pub(crate) fn format_search_results(rows: &[SearchResult], width: ColumnWidth) -> String {
-    /// Length of a truncated description.
+    /// Length to which image descriptions are truncated in search results.
     const MAX_DESCRIPTION_CHARS: usize = 45;
     let mut table = new_table(&["NAME", "DESCRIPTION", "STARS", "OFFICIAL"]);
     for row in rows {
@@ -209,7 +209,7 @@ pub(crate) fn format_search_results(rows: &[SearchResult], width: ColumnWidth) -
 
 /// Formats an image's build history; `now` is in Unix seconds.
 pub(crate) fn history_table(steps: &[ImageHistoryItem], width: ColumnWidth, now: i64) -> String {
-    /// Length of a truncated instruction.
+    /// Length to which Dockerfile instructions are truncated in the image history table.
     const MAX_INSTRUCTION_CHARS: usize = 45;
     let mut table = new_table(&["IMAGE", "CREATED", "CREATED BY", "SIZE", "COMMENT"]);
     for step in steps {
@@ -309,7 +309,7 @@ pub(crate) fn format_id(id: &str, width: ColumnWidth) -> String {
     }
 }
 
-/// An untagged image is shown by its ID.
+/// Formats an image reference for display; a `sha256:` reference is formatted as an image ID.
 fn format_image_name(name: &str, width: ColumnWidth) -> String {
     if name.starts_with("sha256:") {
         format_id(name, width)

@@ -20,7 +20,7 @@ pub(crate) async fn version(global: &GlobalFlags, store: &EtcdClient, args: Info
     let (engine, store) = tokio::join!(client.version(), store.version());
     let code = if engine.is_err() && store.is_err() { FAILED } else { 0 };
     if let Some(template) = &args.template {
-        // Templates use docker's field names.
+        // Use the field names of `docker version`, so that existing `--format` templates work.
         let document = json!({ "Client": { "Version": VERSION }, "Server": engine.ok(), "Store": store.ok() });
         print(&OutputTemplate::new(template)?.render_object(&document)?)?;
         return Ok(code);

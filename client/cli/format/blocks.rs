@@ -1,10 +1,10 @@
 //! Checks that template blocks are balanced, which the template library does not do.
 
-/// An open template block.
+/// A Go template block, such as `{{if}}` or `{{range}}`, whose `{{end}}` has not been seen yet.
 struct Block<'a> {
     keyword: &'a str,
     line: usize,
-    /// The block's final `{{else}}` has been seen.
+    /// Whether this template block already has a plain `{{else}}`, which must be its last branch.
     has_else: bool,
 }
 
@@ -67,7 +67,8 @@ fn split_keyword(text: &str) -> (&str, &str) {
     text.split_at(text.find(|character| !is_part(character)).unwrap_or(text.len()))
 }
 
-/// Splits into an action's contents and the text after its `}}`; `None` if it is unterminated.
+/// Splits the text after a Go template's `{{` at the closing `}}`, returning the parts before and after it;
+/// `None` if it is unterminated.
 fn split_action(text: &str) -> Option<(&str, &str)> {
     let trimmed = text
         .strip_prefix('-')

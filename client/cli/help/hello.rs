@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
 
-/// The port inside the container.
+/// The port that the built-in image's HTTP server listens on.
 const PORT: u16 = 80;
 
 /// Read and write timeout; idle clients are disconnected.

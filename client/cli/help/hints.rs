@@ -43,7 +43,8 @@ fn subcommand_path(error: &Error) -> Vec<String> {
     path
 }
 
-/// Gives the error a plain usage line; clap's also lists flags set through environment variables.
+/// Replaces the usage line in a clap error with the generic one, because clap's version also lists flags set
+/// through environment variables.
 pub(crate) fn with_short_usage(mut error: Error) -> Error {
     if error.get(ContextKind::Usage).is_some() {
         let mut root = Cli::command();

@@ -16,10 +16,10 @@ use crate::terminal;
 /// The hidden subcommand that generates the packaging files.
 pub(crate) const MANUAL_SUBCOMMAND: &str = "__manual";
 
-/// Line width of comments in the environment file.
+/// Line width of comments in the generated `/etc/default/berth`.
 const ENV_FILE_LINE_WIDTH: usize = 90;
 
-/// Variables that differ per service and are set in the systemd units instead.
+/// Variables omitted from the shared environment file, because each systemd unit sets its own value.
 const PER_SERVICE_VARIABLES: [&str; 2] = ["BERTH_CONFIG", "BERTH_DATA_DIR"];
 
 const ENV_FILE_HEADER: &str = "\
@@ -55,7 +55,8 @@ fn write_packaging_files(root: &Path) -> anyhow::Result<()> {
     ] {
         let mut script = complete::completion_script(shell);
         if shell == Shell::Zsh {
-            // For zsh the file must be the completion function itself, not a script that registers one.
+            // Use clap's plain output for zsh, where an installed completion file must be the function
+            // itself, not a script that registers one.
             script.clear();
             clap_complete::generate(shell, &mut Cli::command(), "berth", &mut script);
         }
@@ -64,7 +65,7 @@ fn write_packaging_files(root: &Path) -> anyhow::Result<()> {
     Ok(fs::write(ensure_dir("etc/default")?.join("berth"), render_env_file())?)
 }
 
-/// The environment file: every server variable with its help text and default.
+/// Generates the environment file for the systemd units, listing every server variable with its help text and default.
 fn render_env_file() -> String {
     let mut text = ENV_FILE_HEADER.to_owned();
     let mut seen: HashSet<String> = PER_SERVICE_VARIABLES.map(str::to_owned).into();

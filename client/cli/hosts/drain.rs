@@ -39,8 +39,8 @@ pub(super) async fn drain(global: &GlobalFlags, args: &DrainArgs) -> Outcome {
     }
     let followed = follow_drain(&engine, &name, before).await?;
     let mut rows = engine.placements(None).await?;
-    // Detect failed moves from the placement records: right after an aborted move, the host's own list of
-    // running containers is stale.
+    // Find containers that failed to move in the scheduler's placement records, because the host's own list
+    // of running containers is stale right after an aborted move.
     let has_failed = |row: &PlacementRow| {
         if row.host == name {
             row.stays.starts_with("no host fits") || !row.waits.is_empty() && row.stays.is_empty()
@@ -109,7 +109,8 @@ async fn follow_drain(engine: &EngineClient, name: &str, mut all: Vec<PlacementR
                         volumes_left_behind_note(row)
                     ))?;
                 }
-                // The container's move failed and is being retried; stop tracking it, and let the caller report it.
+                // Moving this container to another host failed and is being retried. Stop waiting for it; the
+                // caller reports the failure.
                 None if row.waits.contains(" tries again: ") => {}
                 None => {
                     progress.report(row);

@@ -55,7 +55,7 @@ impl Machines {
         found.with_context(|| format!("machine {name:?} does not exist: berth machine ls lists them"))
     }
 
-    /// Finds a machine, rejecting local and virtual machines that belong to another host.
+    /// Finds a machine by name. Fails if it uses the `local` or `qemu` driver and runs on another host.
     fn find_manageable(&self, name: &str) -> anyhow::Result<&Machine> {
         let machine = self.find(name)?;
         if machine

@@ -21,7 +21,7 @@ use berth_discovery::follow::{Debounce, DirectoryWatcher, KeyValueMap, StoreBack
 use key_based::KeyBasedCandidate;
 use module_based::LeaderApiCandidate;
 
-/// Print each new leader immediately.
+/// Disables debouncing, so that each new leader is printed immediately.
 const NO_DEBOUNCE: Debounce = Debounce {
     quiet: Duration::ZERO,
     max_delay: Duration::ZERO,
@@ -47,7 +47,8 @@ pub(crate) async fn run(session: &StoreSession, args: ElectArgs) -> Outcome {
         has_module = async { supports_module_api(client, &path, &mut StoreBackoff::with_logger(print_diagnostic)).await } => has_module,
         received = signals.next() => return Ok(received.map(|_| 0)?),
     };
-    // The key or queue directory to watch for leader changes; its first value is the leader's name.
+    // Watch the directory of queued candidates, or the election key if the store has no leader API. In both
+    // cases the first value is the leader's name.
     let observed = if has_module {
         module_based::queue_directory(&args.key)
     } else {
@@ -132,8 +133,8 @@ struct LeaderPrinter {
 }
 
 impl LeaderPrinter {
-    /// Prints each new leader. This candidate's own name is printed only after it wins, because a lagging
-    /// store member may still show it as leader from an earlier election.
+    /// Watches the election and prints each new leader except `own`, this candidate. A lagging store member
+    /// may still show it as leader from an earlier term, so it is printed only when it wins.
     async fn observe(&mut self, own: Option<&str>) -> Result<Infallible, Failure> {
         loop {
             let change = self.follower.next().await;
@@ -157,7 +158,8 @@ impl LeaderPrinter {
     }
 }
 
-/// The value at the front of the queue, whose keys sort in queue order.
+/// The leader's name: the value of the first key, since candidates' keys sort in the order that they joined
+/// the election.
 fn current_leader_name(files: &KeyValueMap) -> Option<&str> {
     files.values().next().map(String::as_str)
 }

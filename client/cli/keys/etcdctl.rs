@@ -39,7 +39,7 @@ const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 pub(crate) fn run(args: &[OsString]) -> u8 {
     execute(args).unwrap_or_else(|Failure { code, error }| {
         if let Some(error) = error {
-            // etcdctl prints its errors without a program name prefix.
+            // Print the error without a program name prefix, as etcdctl does.
             eprint_line(&format!("{error:#}"));
         }
         code
@@ -197,7 +197,7 @@ impl Invocation {
         if self.spec.name == "member" {
             return self.run_member_command(session, sync).await;
         }
-        // `cluster-health` fetches the member list itself, as part of the check.
+        // Skip the endpoint sync for `cluster-health`, which fetches the member list itself.
         if sync && self.spec.name != "cluster-health" {
             session.sync_endpoints().await?;
         }

@@ -153,7 +153,7 @@ fn format_listing(node: &Node, slash: bool) -> String {
     text
 }
 
-/// Whether a name given to `rm` is a key.
+/// Whether an argument of `berth rm` names a store key (leading slash) rather than a container.
 pub(crate) fn is_key(name: &str) -> bool {
     name.starts_with('/')
 }
@@ -182,7 +182,7 @@ pub(crate) async fn rmdir(session: &StoreSession, key: &str) -> Outcome {
 
 async fn send_delete(session: &StoreSession, call: &KeysCall) -> Result<(), Failure> {
     let response = session.send_with_brief_errors(call).await?;
-    // A directory has no value to print.
+    // In the `simple` output format, print nothing for a deleted directory, since it has no value.
     if !response.event.node.dir || !session.is_simple_format() {
         session.print_response(&response)?;
     }

@@ -29,10 +29,10 @@ trait LockQueue {
     /// Waits until this process holds the lock. If the future is dropped, call [`LockQueue::release`].
     async fn acquire(&self) -> Result<HeldLock, Failure>;
 
-    /// Renews the queue entry's TTL.
+    /// Renews the TTL of this process's entry in the lock's wait queue.
     async fn renew(&self, client: &EtcdClient) -> RenewalResult;
 
-    /// Removes the queue entry, if any. On error, it remains until its TTL expires.
+    /// Releases the lock or stops waiting for it. On error, this process stays in the wait queue until its TTL expires.
     async fn release(&self) -> Result<(), String>;
 }
 
@@ -66,12 +66,12 @@ pub(crate) async fn run(session: &StoreSession, args: LockArgs) -> Outcome {
     }
 }
 
-/// A unique name for this process's queue entry. The queue treats equal names as the same owner.
+/// Generates a unique name for this process in the lock's wait queue, which treats equal names as the same owner.
 fn unique_owner_name() -> std::io::Result<String> {
     let random = RandomState::new().hash_one(Instant::now());
     let host = nix::unistd::gethostname()?;
     let process = std::process::id();
-    // Host name and PID let operators see who is in the queue.
+    // Include the host name and PID, so that operators can see who holds or waits for the lock.
     Ok(format!("{}:{process}:{random:016x}", host.to_string_lossy()))
 }
 
@@ -81,14 +81,15 @@ async fn run_with_lock(queue: &impl LockQueue, client: &EtcdClient, args: &LockA
         lock = queue.acquire() => lock?,
         received = signals.next() => {
             let code = received?.exit_code();
-            // Release even though we were still waiting: the store may have granted the lock just before the signal.
+            // Release the lock even though `acquire` has not returned: the store may have granted it just
+            // before the signal.
             release(queue, signals, Duration::from_secs(args.ttl)).await;
             return Ok(code);
         }
     };
     let last = Cell::new(lock.lease);
     let held = hold_lock(queue, client, args, &lock, &last, signals).await;
-    // Skip the release if the lease has run out: the store was unreachable, so trying could take long.
+    // Do not release the lock if its lease has expired: the store was unreachable, so the request could hang.
     let left = last.get().kill_deadline().remaining();
     if !left.is_zero() {
         release(queue, signals, left).await;
@@ -96,7 +97,8 @@ async fn run_with_lock(queue: &impl LockQueue, client: &EtcdClient, args: &LockA
     held
 }
 
-/// Holds the lock while the command runs, or until a signal. Records each renewal in `last`.
+/// Keeps renewing the lock until the child command exits or, without a command, until a signal arrives.
+/// Stores the latest lease in `last`.
 async fn hold_lock(
     queue: &impl LockQueue,
     client: &EtcdClient,
@@ -132,8 +134,8 @@ async fn hold_lock(
             }
             received = signals.next() => child.forward_signal(received?),
             reason = &mut keep_alive, if loss.is_none() => {
-                // Notify the command's supervisor process only if the lock is gone from the store; it detects
-                // lease expiry itself.
+                // Tell the command's supervisor process if the lock was deleted from the store. A renewal
+                // timeout needs no message, since the supervisor tracks the lease deadline itself.
                 if reason == LeaseLoss::Gone {
                     child.notify_lease_lost();
                 }
@@ -143,7 +145,7 @@ async fn hold_lock(
     }
 }
 
-/// Releases the lock or queue entry now instead of letting its TTL expire.
+/// Releases the lock, or stops waiting for it, instead of letting its TTL expire. Gives up after `limit`.
 async fn release(queue: &impl LockQueue, signals: &mut Signals, limit: Duration) {
     signals.discard_pending();
     let left = tokio::select! {

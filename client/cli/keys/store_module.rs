@@ -13,31 +13,32 @@ use crate::terminal::print_diagnostic;
 use berth_discovery::error_codes::{FIRST_RAFT_ERROR, KEY_NOT_FOUND};
 use berth_discovery::follow::StoreBackoff;
 
-/// Timeout of an acquire request, which blocks until the lock is granted. The request is then resent for the
-/// same queue entry.
+/// Timeout of the long poll that waits for a lock. After a timeout the request is resent, and the client
+/// keeps its position in the queue.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// A failed lock request is retried on another member immediately; only a second failure within this window
-/// triggers a backoff.
+/// Two lock request failures within this interval trigger a backoff. A single failure is retried immediately
+/// on another member.
 const BACKOFF_WINDOW: Duration = Duration::from_secs(1);
 
 /// Status shown to the user while the store is unreachable.
 pub(crate) const STORE_UNREACHABLE_STATUS: &str = "waiting";
 
-/// A module's response when the acquire timeout expires, which also removes the queue entry.
+/// Response text of the lock and leader APIs when waiting times out; the store has then removed the client
+/// from the queue.
 const ACQUIRE_TIMED_OUT_MESSAGE: &str = "the lock was not free in time";
 
-/// The result of a lock or leader module request.
+/// The result of a request to `/mod/v2/lock` or `/mod/v2/leader`.
 pub(crate) enum LockApiReply {
     Done(String),
-    /// The queue entry does not exist or has expired.
+    /// This client's entry in the lock or election queue does not exist or has expired.
     Gone,
     /// The store is unavailable, with the reason.
     Unavailable(String),
     Rejected(Failure),
 }
 
-/// Sends a request to the lock or leader module.
+/// Sends a request to the store's `/mod/v2/lock` or `/mod/v2/leader` API.
 pub(crate) async fn send_lock_api_request(client: &EtcdClient, method: Method, path: &str) -> LockApiReply {
     match client.request(method, path).await {
         Ok(response) => parse_reply(&response),
@@ -62,8 +63,9 @@ pub(crate) async fn acquire(
             LockApiReply::Done(index) => {
                 retry.reset();
                 let lease = Lease::new(ttl, sent);
-                // The server started the lock's TTL at an unknown time during the blocking request. If the
-                // request took long, repeat it: it then returns immediately and restarts the TTL.
+                // The lock's TTL started at an unknown point during the long poll, so after a long wait it
+                // may be nearly over. In that case repeat the request, which returns immediately and restarts
+                // the TTL.
                 if lease.is_fresh() {
                     return Ok((index, lease));
                 }
@@ -74,8 +76,8 @@ pub(crate) async fn acquire(
                 let last = last_failure.replace(now);
                 if last.is_some_and(|last| now < last + BACKOFF_WINDOW) {
                     retry.wait_with_reason(STORE_UNREACHABLE_STATUS, &reason).await;
-                    // Send a quick GET so that the store's recovery is reported promptly; the lock request
-                    // itself may block much longer.
+                    // Probe with a GET, so that the user learns promptly when the store is reachable again;
+                    // the lock request itself may block much longer.
                     supports_module_api(client, request, &mut retry).await;
                 }
             }
@@ -84,7 +86,7 @@ pub(crate) async fn acquire(
     }
 }
 
-/// Whether the store serves the module at `path`. Retries until the store is reachable.
+/// Whether the store supports the `/mod/v2` lock or leader API at `path`. Retries until the store is reachable.
 pub(crate) async fn supports_module_api(client: &EtcdClient, path: &str, retry: &mut StoreBackoff) -> bool {
     loop {
         let reply = match client.request(Method::GET, path).await {
@@ -97,8 +99,8 @@ pub(crate) async fn supports_module_api(client: &EtcdClient, path: &str, retry: 
         };
         match reply {
             LockApiReply::Unavailable(reason) => retry.wait_with_reason(STORE_UNREACHABLE_STATUS, &reason).await,
-            // A permission error still counts as the lock or leader API being present: a user who may not
-            // read may still be allowed to acquire.
+            // Even a permission error shows that the lock or leader API exists. Do not fail on it: a user
+            // without read access may still be allowed to acquire the lock.
             LockApiReply::Done(_) | LockApiReply::Gone | LockApiReply::Rejected(_) => {
                 retry.reset();
                 return true;
@@ -122,7 +124,7 @@ fn parse_reply(response: &Answer) -> LockApiReply {
     if response.status.is_success() {
         return LockApiReply::Done(text);
     }
-    // The store's error text starts with the error code.
+    // Extract the etcd error code from a body of the form `CODE: message`.
     let number = text.split_once(':').and_then(|(number, _)| number.parse().ok());
     match number {
         Some(KEY_NOT_FOUND) => LockApiReply::Gone,
@@ -150,7 +152,8 @@ fn format_error_body(text: String) -> String {
 }
 
 impl LockApiReply {
-    /// Interprets the reply to a release request. An error means that the queue entry remains.
+    /// Converts the reply to a lock release or leader resignation into a `Result`. On error, this client's
+    /// key remains in the store.
     pub(crate) fn into_release_result(self) -> Result<(), String> {
         match self {
             Self::Done(_) | Self::Gone => Ok(()),

@@ -28,7 +28,7 @@ use berth_discovery::error_codes::{KEY_EXISTS, KEY_NOT_FOUND};
 /// Maximum input line length. A longer line is skipped and reported as invalid.
 const MAX_LINE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Maximum number of in-flight writes. At the limit, the next line waits.
+/// Maximum number of concurrent store writes during an import. At the limit, reading the input pauses.
 const MAX_CONCURRENT_WRITES: usize = 32;
 
 /// Number of keys written individually, as they are read, before an import switches to batches.
@@ -40,7 +40,7 @@ const MAX_REPORTED_ERRORS: usize = 1000;
 /// Hint shown when the input format is not recognized.
 const INPUT_FORMAT_HINT: &str = "`berth import --keys` reads what `berth export` writes, and responses from /v2/keys";
 
-/// Placeholder line number for keys from input that is not line-based.
+/// Placeholder line number for keys imported from a whole JSON document rather than JSON Lines.
 const NO_LINE_NUMBER: u64 = 0;
 
 /// One line of an export: a key or a directory.
@@ -70,20 +70,21 @@ impl ExportLine {
             key: node.key.clone(),
             value: if node.dir { None } else { node.value.clone() },
             dir: node.dir,
-            // Round an expiring key's TTL up to one second; omitting it would make the key permanent.
+            // Export a TTL of at least one second for a key that is about to expire; without a TTL it would
+            // be imported as permanent.
             ttl: node.ttl.map(|ttl| u64::try_from(ttl).unwrap_or(1).max(1)),
             created_index: node.created_index,
             modified_index: node.modified_index,
         }
     }
 
-    /// Parses a line and prepends `prefix` to its key.
+    /// Parses one JSON line of an export file and prepends `prefix` to its key.
     fn parse(text: &str, prefix: &str) -> Result<Self, String> {
         let line: Self = serde_json::from_str(text).map_err(|error| describe_json_error(&error))?;
         line.validate_with_prefix(prefix)
     }
 
-    /// Validates the line and prepends `prefix` to its key.
+    /// Validates this exported entry and prepends `prefix` to its key.
     fn validate_with_prefix(mut self, prefix: &str) -> Result<Self, String> {
         if !self.key.starts_with('/') || self.key.trim_matches('/').is_empty() {
             return Err(format!("key {:?} is not below /", self.key));
@@ -119,7 +120,7 @@ fn describe_json_error(error: &serde_json::Error) -> String {
 }
 
 fn progress_spinner(unit: &str) -> ProgressBar {
-    // indicatif draws on standard error, and only when that is a terminal.
+    // No terminal check is needed: indicatif draws on stderr, and only when that is a terminal.
     let bar = ProgressBar::new_spinner();
     if let Ok(style) = ProgressStyle::with_template(&format!("{{spinner}} {{pos}} {unit} {{elapsed}} {{msg}}")) {
         bar.set_style(style);
@@ -200,7 +201,8 @@ impl KeyExporter<'_> {
         Ok(self.session.client().send(&call).await?.event.node)
     }
 
-    /// Writes the nodes of one listing and returns its subdirectories in reverse order.
+    /// Exports the entries of one directory. Returns its subdirectories in reverse order, ready to be pushed
+    /// onto a stack.
     fn write_listing(&mut self, nodes: Vec<Node>) -> Result<Vec<String>, Failure> {
         let mut directories = Vec::new();
         for node in nodes {
@@ -264,7 +266,7 @@ pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> O
     Ok(if import.summary.failed > 0 { FAILED } else { 0 })
 }
 
-/// Counts of written, skipped and failed lines.
+/// How many keys and directories an import wrote, skipped or failed to write.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct ImportSummary {
     keys: u64,
@@ -274,7 +276,7 @@ struct ImportSummary {
 }
 
 impl ImportSummary {
-    /// Whether every line failed, which suggests the wrong input format.
+    /// Whether every line of the import file failed, which suggests that it has the wrong format.
     fn all_failed(&self) -> bool {
         self.failed > 0 && self.keys + self.directories + self.skipped == 0
     }
@@ -304,7 +306,7 @@ struct KeyImporter<'a> {
     /// Imported keys collected for the next transaction.
     batch: Batch,
     singles_left: usize,
-    /// Keys in `writes` or `batch`, tracked so that writes to the same key stay in order.
+    /// Imported keys that are batched or being written, tracked so that writes to the same key stay in order.
     pending_keys: HashSet<String>,
     summary: ImportSummary,
 }
@@ -320,7 +322,7 @@ impl KeyImporter<'_> {
             self.bar.set_position(number);
             let line = match text {
                 Ok(text) if text.trim().is_empty() => continue,
-                // Windows editors may add a byte order mark.
+                // Strip a byte order mark, which Windows editors may add.
                 Ok(text) => ExportLine::parse(text.trim_start_matches('\u{feff}'), prefix),
                 Err(reason) => Err(reason.to_owned()),
             };
@@ -332,7 +334,8 @@ impl KeyImporter<'_> {
         self.flush().await
     }
 
-    /// Imports JSON that is not line-based. Writes nothing unless the whole input parses.
+    /// Imports keys from a whole JSON document, such as a saved v2 API response. Writes nothing unless all of
+    /// the input parses.
     async fn import_document(&mut self, input: impl BufRead, prefix: &str) -> Result<(), Failure> {
         let mut text = Vec::new();
         input.take(documents::MAX_DOCUMENT_BYTES + 1).read_to_end(&mut text)?;
@@ -367,7 +370,8 @@ impl KeyImporter<'_> {
 
     async fn import_entry(&mut self, number: u64, line: ExportLine) -> Result<(), Failure> {
         if line.dir {
-            // The directory must exist, with its TTL, before its children are written.
+            // Flush pending writes and create the directory synchronously, so that it exists with its TTL
+            // before its children are written.
             self.flush().await?;
             let written = write_directory(self.session, &line, self.skip_existing).await;
             if matches!(written, LineImportResult::Written) {
@@ -387,7 +391,7 @@ impl KeyImporter<'_> {
         Ok(())
     }
 
-    /// Starts writing the current batch.
+    /// Sends the current batch of imported keys to the store in a background task.
     async fn send_batch(&mut self) -> Result<(), Failure> {
         if !self.batch.is_empty() {
             self.wait_for_writes(MAX_CONCURRENT_WRITES - 1).await?;
@@ -397,7 +401,7 @@ impl KeyImporter<'_> {
         Ok(())
     }
 
-    /// Waits until all lines so far are written.
+    /// Waits until all imported keys read so far have been written to the store.
     async fn flush(&mut self) -> Result<(), Failure> {
         self.send_batch().await?;
         self.wait_for_writes(0).await
@@ -493,7 +497,8 @@ async fn write_directory(session: &StoreSession, line: &ExportLine, skip_existin
         Ok(_) => {}
         Err(failures) => return classify_write_failure(failures),
     }
-    // The directory exists. Update it even if the line has no TTL, to clear an existing one.
+    // The directory already exists. Update it even if the imported entry has no TTL, so that any current TTL
+    // is cleared.
     if skip_existing {
         return LineImportResult::Skipped;
     }

@@ -22,7 +22,8 @@ use berth_discovery::follow::{Debounce, DirectoryWatcher};
 use berth_discovery::services::check_quorum;
 use departures::{LostInstance, LostInstanceTracker};
 
-/// Debounce, so that related changes, such as the loss of a host's instances, form one notification.
+/// Debounce settings that combine related changes, such as all service instances lost with one host, into one
+/// notification.
 const DEBOUNCE: Debounce = Debounce {
     quiet: Duration::from_secs(1),
     max_delay: Duration::from_secs(3),
@@ -31,7 +32,8 @@ const DEBOUNCE: Debounce = Debounce {
 /// Maximum number of events listed in one notification; for any more, only a count is sent.
 const MAX_EVENTS_PER_NOTIFICATION: usize = 100;
 
-/// Maximum number of payloads queued for an unresponsive receiver. Later events accumulate in the next payload.
+/// Maximum number of notifications queued for an unresponsive webhook or command. Later events accumulate in
+/// the next notification.
 const MAX_QUEUED_BATCHES: usize = 16;
 
 /// Time allowed at shutdown to deliver pending notifications. A second signal exits immediately.
@@ -43,7 +45,7 @@ const QUORUM_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of one quorum probe.
 const QUORUM_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Quorum counts as lost after this long without a successful probe. A leader election takes less.
+/// How long quorum probes must fail before quorum is reported as lost. Longer than a normal leader election.
 const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One timestamped event in a notification.
@@ -66,10 +68,10 @@ enum NotificationEvent {
 struct NotifyPayload<'a> {
     text: String,
     notices: Vec<TimestampedEvent<'a>>,
-    /// Number of further events omitted from this payload.
+    /// Number of events omitted because this notification already lists the maximum.
     #[serde(skip_serializing_if = "is_zero")]
     more: usize,
-    /// Number of earlier notices that could not be delivered.
+    /// Number of earlier notifications that could not be delivered.
     #[serde(skip_serializing_if = "is_zero")]
     lost: usize,
 }
@@ -79,7 +81,7 @@ fn is_zero(count: &usize) -> bool {
     *count == 0
 }
 
-/// The events for one notification.
+/// A batch of events that are sent together in one notification.
 #[derive(Debug, Default)]
 struct NotificationBatch {
     events: Vec<NotificationEvent>,
@@ -116,7 +118,7 @@ pub(crate) async fn run(session: &StoreSession, args: NotifyArgs) -> Outcome {
     }
     let last = async {
         if !batch.events.is_empty() {
-            // Sending fails only if the delivery task has exited, which is handled below.
+            // Ignore a send error: it means that the notification delivery task has exited, which is handled below.
             drop(sender.send(batch).await);
         }
         drop(sender);
@@ -146,7 +148,8 @@ impl NotificationBatch {
         self.events.len() + self.more
     }
 
-    /// Builds the JSON payload. `lost` is the number of earlier notices that this receiver missed.
+    /// Builds the notification's JSON payload. `lost` is the number of earlier events that could not be
+    /// delivered to this webhook or command.
     fn to_json_payload(&self, lost: usize) -> String {
         let now = OffsetDateTime::now_utc();
         let now = now.replace_nanosecond(0).unwrap_or(now);

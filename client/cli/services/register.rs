@@ -34,7 +34,7 @@ const FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(session: &StoreSession, args: RegisterArgs) -> Outcome {
     let services = load_services(&args).map_err(Failure::usage)?;
-    // When wrapping a command, log only warnings and errors alongside its output.
+    // When running a child command, log only warnings and errors, to avoid cluttering its output.
     log::init_stderr_with_level(if args.command.is_empty() {
         log::Level::Info
     } else {
@@ -69,7 +69,7 @@ pub(crate) async fn run(session: &StoreSession, args: RegisterArgs) -> Outcome {
                 let received = received?;
                 let is_terminating = matches!(received.signal, Signal::SIGINT | Signal::SIGTERM | Signal::SIGQUIT);
                 if let Some(keys) = keys.take_if(|_| is_terminating) {
-                    // A second signal stops waiting for deregistration.
+                    // Deregister the services before forwarding the signal, unless a second signal interrupts the wait.
                     tokio::select! {
                         () = keys.deregister() => {}
                         _ = signals.next() => {}
@@ -78,7 +78,7 @@ pub(crate) async fn run(session: &StoreSession, args: RegisterArgs) -> Outcome {
                 child.forward_signal(received);
             }
             failure = watch_health_and_file(&mut registry, args.file.as_deref()), if keys.is_some() => {
-                // Only report the error: the wrapped command keeps running and stays registered.
+                // Report the error without exiting, so that the child command keeps running and stays registered.
                 if let Err(Failure { error: Some(error), .. }) = failure {
                     print_diagnostic(&format!("{error:#}"));
                 }
@@ -102,7 +102,7 @@ async fn watch_health_and_file(registry: &mut LocalRegistry, file: Option<&Path>
         return Ok(0);
     };
     let mut sighup = signal(SignalKind::hangup())?;
-    // Force a reload on the first poll, because the file may have changed since startup.
+    // `None` forces a reload on the first poll, because the services file may have changed since startup.
     let mut last_stamp = None;
     loop {
         tokio::select! {
@@ -159,7 +159,7 @@ impl AnnouncerHandle {
     /// Stops the registration task and deletes the services' keys from the store.
     async fn deregister(self) {
         let Self { announcer, stop } = self;
-        // Sending fails only if the registration task has already exited, leaving no keys to delete.
+        // Ignore a send error: it means that the registration task has already exited, leaving no keys to delete.
         let _ = stop.send(KeysAtShutdown::Delete);
         if timeout(DEREGISTER_TIMEOUT, announcer).await.is_err() {
             print_diagnostic("the store does not respond, the keys are left to expire");

@@ -37,7 +37,7 @@ use jobs::{RenderJob, collect_render_jobs};
 use reader::StoreReader;
 use source::ParsedTemplate;
 
-/// Timeout of a check or reload command.
+/// Timeout of the user's commands that validate a rendered file or reload its application.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a template could not be rendered.
@@ -48,10 +48,10 @@ enum RenderError {
     StoreUnavailable(SdkError),
 }
 
-/// A template job and its last result.
+/// A template to render, with the failures remembered from earlier attempts.
 struct JobState {
     job: RenderJob,
-    /// The last output rejected by the check command.
+    /// The last rendered text that the user's validation command rejected.
     rejected_output: Option<String>,
     /// The last error reported, to suppress repeats.
     last_error: Option<String>,
@@ -150,7 +150,8 @@ impl TemplateRunner {
         Ok(())
     }
 
-    /// Re-renders all files and returns the keys read, with their indexes. Fails only if the store is unreachable.
+    /// Re-renders all templates. Returns the store keys that they read, each with the store index of the
+    /// read. Fails only if the store is unreachable.
     async fn render_all(&mut self, by_change: bool) -> Result<BTreeMap<String, u64>, SdkError> {
         let mut all = BTreeMap::new();
         for at in 0..self.job_states.len() {
@@ -198,7 +199,7 @@ impl TemplateRunner {
         (text, std::mem::take(&mut read_state.read_indexes))
     }
 
-    /// Replaces the target file if the output differs and passes the check command.
+    /// Replaces `target` with the rendered `text`, if it has changed and passes the user's validation command.
     async fn update_target_file(&mut self, at: usize, target: &Path, text: &str) -> Result<(), String> {
         let RenderJob {
             ownership,
@@ -223,7 +224,7 @@ impl TemplateRunner {
         print_diagnostic(&format!("{path} is written"));
         if let Some(reload) = reload {
             let line = commands::expand_placeholders(&reload, target, target)?;
-            // Run an identical reload command only once for all files.
+            // If several output files share a reload command, run it only once.
             if !self.reloads.contains(&line) {
                 self.reloads.push(line);
             }
@@ -263,7 +264,7 @@ fn load_template(job: &RenderJob, reader: &Arc<StoreReader>, directory: &str) ->
     if text.trim().is_empty() {
         return Err(format!("{}: it is empty", file.display()));
     }
-    // Many Unix programs reject config files with CRLF line endings.
+    // Convert CRLF to LF, because many Unix programs reject config files with CRLF line endings.
     let text = text.replace("\r\n", "\n");
     let mut functions = FuncMap::new();
     values::register_functions(&mut functions);
@@ -272,7 +273,8 @@ fn load_template(job: &RenderJob, reader: &Arc<StoreReader>, directory: &str) ->
     ParsedTemplate::parse(file, &text, functions)
 }
 
-/// Adds a missing final newline, which some programs require. Single-line values are left unchanged.
+/// Adds a missing final newline to rendered output, since some programs require one. Single-line output is
+/// left unchanged.
 fn with_final_newline(mut text: String) -> String {
     if text.contains('\n') && !text.ends_with('\n') {
         text.push('\n');

@@ -23,7 +23,7 @@ use berth_discovery::announce::{
 use berth_discovery::reachability::{Reachability, bridge_reachability};
 use explain::{DiscoveryEvidence, explain};
 
-/// Timeout of the quorum read.
+/// Timeout of the read that checks whether the store has a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `berth why`. Exits with 0 if anything is discoverable under the name, otherwise 1.
@@ -60,8 +60,8 @@ async fn has_quorum(store: &EtcdClient, prefix: &str) -> bool {
     matches!(read, Ok(Ok(_) | Err(SdkError::Store { status: ..500, .. })))
 }
 
-/// Collects the registrations and container state needed to explain a name, from the store and, if reachable,
-/// the engine.
+/// Gathers the data for `berth why NAME`: service registrations from the store, and container state from the
+/// engine if it is reachable.
 async fn collect_evidence(
     global: &GlobalFlags,
     store: &EtcdClient,
@@ -72,7 +72,8 @@ async fn collect_evidence(
         engine::find_container(global, &args.service, placed.is_some()),
         engine::unresponsive_hosts(global)
     );
-    // Also match by ID: the cluster socket resolves additional container names, such as `NAME.HOST`.
+    // Also match service instances by container ID, because the user may have given a name that only the
+    // cluster API resolves, such as `NAME.HOST`.
     let is_found = |instance: &InstanceDocument| matches!(&container, engine::ContainerLookup::Found(found) if found.id == instance.id);
     let prefix = services_directory(&args.prefix);
     let all = list_leaf_nodes(store, &format!("{prefix}/{INSTANCES_SUBDIR}")).await?;
@@ -109,8 +110,8 @@ async fn collect_evidence(
     })
 }
 
-/// For each instance's container IP address, whether connecting to it from this host would reach that
-/// instance. Keyed by instance ID and address; queries the kernel once per network.
+/// Checks whether each service instance can be reached from this host at its container IP address. The result
+/// is keyed by instance ID and address. Queries the kernel once per network.
 fn check_instance_reachability(instances: &[InstanceDocument]) -> BTreeMap<(String, String), Reachability> {
     let mut networks: BTreeMap<&str, Vec<(&str, &str, Ipv4Addr)>> = BTreeMap::new();
     for instance in instances {

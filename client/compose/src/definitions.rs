@@ -10,7 +10,7 @@ pub(crate) const DEFAULT_NETWORK: &str = "default";
 pub struct Network {
     /// The network is managed outside the project, which never creates or removes it.
     pub external: bool,
-    /// The create request, with the network's name in the engine.
+    /// The Engine API request that creates the network, under its full name rather than its key in the Compose file.
     pub create: NetworkCreate,
 }
 
@@ -19,7 +19,7 @@ pub struct Network {
 pub struct Volume {
     /// The volume is managed outside the project, which never creates or removes it.
     pub external: bool,
-    /// The create request, with the volume's name in the engine.
+    /// The Engine API request that creates the volume, under its full name rather than its key in the Compose file.
     pub create: VolumeCreate,
 }
 

@@ -67,7 +67,7 @@ fn yaml_quote_if_needed(text: &str) -> String {
     if is_safe_unquoted(text) {
         text.to_owned()
     } else {
-        // A JSON string is also a valid YAML string.
+        // Use JSON quoting, which is also valid YAML.
         Json::String(text.to_owned()).to_string()
     }
 }
@@ -90,7 +90,7 @@ fn write_yaml(value: &Json, depth: usize, out: &mut String) {
                     continue;
                 }
                 write_yaml(value, depth + 1, &mut item);
-                // The mapping's first entry shares a line with the dash.
+                // For a mapping inside a YAML list, put its first entry on the same line as the `-`.
                 out.push_str(&format!("{indent}- {}", item.trim_start()));
             }
         }

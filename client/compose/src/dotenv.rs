@@ -156,7 +156,7 @@ impl DotenvParser<'_> {
             let message = format!("the variable {missing} is not set: defaulting to an empty string");
             self.warnings.add(&location, &message);
         };
-        // Tolerate a stray `$`, which is common in passwords.
+        // On an interpolation syntax error, keep the value as is: an unescaped `$` is common in passwords.
         match substitute(text, &lookup, &missing) {
             Ok(value) => Ok(value),
             Err(InterpolationError::Required(message)) => Err(location.error(format!("{name}: {message}"))),

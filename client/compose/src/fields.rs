@@ -9,7 +9,7 @@ use crate::error::{ComposeError, Result, SourceLocation};
 use crate::interpolate::Warnings;
 use crate::tree::{Map, Node, Value};
 
-/// The unread entries of a YAML mapping.
+/// The entries of a YAML mapping that have not been parsed yet.
 pub(crate) struct Fields<'a> {
     /// The mapping's path in its file, such as `services.web`.
     pub(crate) path: String,
@@ -63,7 +63,7 @@ impl<'a> Fields<'a> {
         self.map.remove(key).filter(|node| node.value != Value::Null)
     }
 
-    /// Takes the nested mapping under a key.
+    /// Removes `key` and returns its value as a nested mapping.
     pub(crate) fn take_mapping(&mut self, key: &str) -> Result<Option<Fields<'a>>> {
         let Some(node) = self.take(key) else {
             return Ok(None);
@@ -72,7 +72,7 @@ impl<'a> Fields<'a> {
         Fields::new(node, path, self.warnings).map(Some)
     }
 
-    /// Wraps a mapping that is an item of a nested list.
+    /// Creates a `Fields` reader for a nested YAML mapping, such as a list item, that shares this reader's warnings.
     pub(crate) fn nested(&self, node: Node, path: &str) -> Result<Fields<'a>> {
         Fields::new(node, path, self.warnings)
     }
@@ -82,14 +82,15 @@ impl<'a> Fields<'a> {
         self.map.get(key).map_or(&self.location, |node| &node.location).clone()
     }
 
-    /// Rewrites a value in place before it is read.
+    /// Applies `change` to the value of `key`, if present, without removing it.
     pub(crate) fn transform(&mut self, key: &str, change: impl Fn(&mut Node)) {
         if let Some(node) = self.map.get_mut(key) {
             change(node);
         }
     }
 
-    /// Takes a mapping of names to mappings. A name without a value gets an empty mapping.
+    /// Removes `key` and parses its value as named mappings, as in `networks`. A name without a value gets an
+    /// empty mapping.
     pub(crate) fn take_named_mappings(&mut self, key: &str) -> Result<Vec<(String, Fields<'a>)>> {
         let Some(fields) = self.take_mapping(key)? else {
             return Ok(Vec::new());
@@ -113,7 +114,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Takes a string and parses it, reporting a parse error with its location.
+    /// Removes `key` and converts its string value with `parse`. An error includes the source location.
     pub(crate) fn take_parsed<T>(
         &mut self,
         key: &str,
@@ -141,7 +142,8 @@ impl<'a> Fields<'a> {
         self.take_parsed(key, |text| text.trim().parse().map_err(|_| "expected an integer"))
     }
 
-    /// Takes a file mode: octal if quoted or with a leading zero (`0440`), otherwise decimal.
+    /// Removes `key` and parses its value as a file mode: octal if quoted or with a leading zero (`0440`),
+    /// otherwise decimal.
     pub(crate) fn take_file_mode(&mut self, key: &str) -> Result<Option<u32>> {
         let is_plain = |node: &Node| matches!(node.value, Value::Text { plain: true, .. });
         let plain = self.map.get(key).is_some_and(is_plain);
@@ -170,7 +172,8 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Takes a duration in microseconds, the kernel scheduler's unit. A bare number means microseconds.
+    /// Removes `key` and parses its value as a duration in microseconds, the kernel scheduler's unit. A bare
+    /// number means microseconds.
     pub(crate) fn take_duration_micros(&mut self, key: &str) -> Result<Option<i64>> {
         self.take_parsed(key, |text| {
             let time = text
@@ -181,7 +184,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// Takes a list of strings. A single string counts as a one-item list.
+    /// Removes `key` and parses its value as a list of strings. A single string counts as a one-item list.
     pub(crate) fn take_strings(&mut self, key: &str) -> Result<Vec<String>> {
         self.take_located_strings(key)?
             .into_iter()
@@ -189,7 +192,7 @@ impl<'a> Fields<'a> {
             .collect()
     }
 
-    /// Takes a list of strings with their source locations.
+    /// Removes `key` and parses its value as a list of strings, each with its source location.
     pub(crate) fn take_located_strings(&mut self, key: &str) -> Result<Vec<(String, SourceLocation)>> {
         let Some(node) = self.take(key) else {
             return Ok(Vec::new());
@@ -220,7 +223,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Takes a string map, with `None` for missing values.
+    /// Removes `key` and parses its value as a string map; entries without a value become `None`.
     pub(crate) fn take_nullable_string_map(&mut self, key: &str) -> Result<BTreeMap<String, Option<String>>> {
         let Some(fields) = self.take_mapping(key)? else {
             return Ok(BTreeMap::new());
@@ -235,7 +238,7 @@ impl<'a> Fields<'a> {
         fields.map.into_iter().map(pair).collect()
     }
 
-    /// Takes a string map, with empty strings for missing values.
+    /// Removes `key` and parses its value as a string map; entries without a value get an empty string.
     pub(crate) fn take_string_map(&mut self, key: &str) -> Result<BTreeMap<String, String>> {
         let pairs = self.take_nullable_string_map(key)?;
         Ok(pairs

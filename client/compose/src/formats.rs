@@ -54,7 +54,7 @@ pub(crate) fn to_spec_format(root: Node) -> Result<SpecFile> {
             && below.into_iter().any(|(_, node)| is_service("", node))
     };
     let services = if top.contains_key("services") {
-        // Catch an under-indented service, which would otherwise be ignored.
+        // Reject a service defined at the top level instead of under `services`; it would otherwise be ignored.
         if let Some((name, node)) = top.iter().find(|(name, node)| is_service(name, node)) {
             return Err(node.error(format!(
                 "{name}: it looks like a service, which must be indented under services:"

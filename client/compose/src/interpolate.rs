@@ -111,8 +111,8 @@ fn name_length(text: &str) -> usize {
     text.find(|letter| !is_more(letter)).unwrap_or(text.len())
 }
 
-/// Finds the `}` that closes a `${` preceding `text`. Skips nested brace pairs; if braces are unbalanced,
-/// counts only `${` as opening.
+/// Given the text after a `${`, finds the matching `}`. Skips nested `{…}` pairs or, if the braces are
+/// unbalanced, only nested `${…}`.
 fn find_closing_brace(text: &str) -> Option<usize> {
     let balanced = |opens: &dyn Fn(usize) -> bool| {
         let mut open = 0_usize;
@@ -152,7 +152,8 @@ impl Interpolator<'_> {
             } else {
                 let length = name_length(rest);
                 if length == 0 {
-                    // A literal `$`, as in a regex anchor, a price or a shell substitution.
+                    // No variable name follows, so keep the `$`: it may be a regex anchor, a price or a shell
+                    // substitution.
                     out.push('$');
                     continue;
                 }

@@ -204,7 +204,8 @@ impl<'a> Loader<'a> {
         )))
     }
 
-    /// An unreadable file counts as existing, so that its error is reported instead of another file being used.
+    /// Whether `path` exists. An unreadable file counts as existing, so that the read error is reported
+    /// instead of silently using another file.
     fn exists(&self, path: &Path) -> bool {
         let absent = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
         !matches!(self.environment.read(path), Err(error) if absent.contains(&error.kind()))
@@ -262,7 +263,7 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Merges files in order. `include_stack` lists the files whose `include` is being resolved.
+    /// Merges parsed Compose files in order. `include_stack` is the chain of `include` files being loaded.
     fn merge_files(
         &mut self,
         trees: Vec<Node>,
@@ -288,7 +289,7 @@ impl<'a> Loader<'a> {
         Ok(all)
     }
 
-    /// Interpolates and normalizes one file.
+    /// Substitutes variables in one Compose file and converts its short and legacy syntax to the canonical form.
     fn normalize_file(&mut self, mut tree: Node, base: &Path, file_vars: &FileVariables) -> Result<Map> {
         let lookup = |name: &str| file_vars.get(self.environment, name);
         interpolate::interpolate_tree(&mut tree, "", &lookup, self.warnings)?;
@@ -349,7 +350,8 @@ impl<'a> Loader<'a> {
             }
             names.extend(crate::mounts::volume_names(service));
         }
-        // Volumes of legacy services need no declaration and get no project prefix.
+        // Implicitly declare the volumes used by legacy-format services, without the project name prefix:
+        // that format has no top-level `volumes`.
         if let Some((_, location)) = names.first().cloned() {
             let volumes = top.entry("volumes".to_owned());
             let volumes = volumes.or_insert_with(|| Node::map(&location, Map::new()));

@@ -5,7 +5,7 @@ use crate::tree::{Map, MergeMode, Node, Value};
 /// Keys whose lists are replaced rather than appended to.
 const REPLACED_LIST_KEYS: [&str; 3] = ["command", "entrypoint", "test"];
 
-/// Keys whose entries may be null, where null overrides an earlier value.
+/// Compose mappings in which a null entry is meaningful and overrides the value from an earlier file.
 const NULLABLE_ENTRY_KEYS: [&str; 3] = ["environment", "args", "labels"];
 
 /// Merges `overlay` into `base`, the value of `key`.
@@ -64,7 +64,8 @@ fn drivers_differ(base: &Map, overlay: &Map) -> bool {
     driver(overlay).is_some_and(|overlay| driver(base) != Some(overlay))
 }
 
-/// The container path of a mount-like list item, which must be unique in the merged list.
+/// The container path of a `volumes`, `devices`, `configs` or `secrets` entry, which identifies the entry
+/// when lists are merged.
 fn mount_target(item: &Node, key: &str) -> Option<String> {
     if !["volumes", "devices", "configs", "secrets"].contains(&key) {
         return None;

@@ -16,7 +16,7 @@ use crate::tree::{Map, Node, Value};
 /// Mount propagation modes.
 const MOUNT_PROPAGATION_MODES: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
 
-/// A file to copy into a container before it starts.
+/// A config or secret file to copy into a container before it starts.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct FileUpload {
     /// The path in the container.
@@ -79,7 +79,7 @@ impl Mounts {
         Ok(())
     }
 
-    /// Resolves a project volume to its name in the engine.
+    /// Maps a volume's name in the Compose file to its full Docker name, and records that the service uses it.
     fn resolve_volume(
         &mut self,
         name: &str,

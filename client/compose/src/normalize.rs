@@ -10,7 +10,7 @@ use crate::tree::{Map, Node, Value};
 /// Keys that accept a list of `NAME=VALUE` strings.
 const NAME_VALUE_KEYS: [&str; 5] = ["environment", "labels", "annotations", "sysctls", "storage_opt"];
 
-/// Keys that accept a single string instead of a list.
+/// Compose service keys that accept a single string instead of a list.
 const STRING_OR_LIST_KEYS: [&str; 7] = [
     "dns",
     "dns_opt",
@@ -21,7 +21,7 @@ const STRING_OR_LIST_KEYS: [&str; 7] = [
     "env_file",
 ];
 
-/// Normalizes a service's entries.
+/// Converts the short and legacy syntax in a service definition to the canonical form.
 pub(crate) fn normalize_service(service: &mut Map, base: &PathResolver) {
     convert_legacy_keys(service);
     for key in NAME_VALUE_KEYS {

@@ -5,7 +5,7 @@ use crate::fields::parse_bool;
 use crate::interpolate::Warnings;
 use crate::tree::{Node, Value};
 
-/// Keys whose values are string maps.
+/// Compose keys whose values are string-to-string maps, in which unquoted numbers and booleans are reformatted.
 const STRING_MAP_KEYS: [&str; 8] = [
     "environment",
     "labels",

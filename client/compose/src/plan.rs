@@ -1,4 +1,4 @@
-//! Plans: individual Engine API calls and the dependencies between them.
+//! Represents a Compose operation as a plan: a list of Engine API calls and the dependencies between them.
 
 mod container;
 mod engine_state;
@@ -26,16 +26,16 @@ pub struct Plan {
     pub warnings: Vec<String>,
 }
 
-/// One Engine API call in a plan.
+/// One step of a Compose operation: an Engine API call and the steps that it depends on.
 #[derive(Debug, Clone)]
 pub struct Step {
     /// The resource that this step affects, as shown in progress output, such as `Container shop-web-1`.
     pub subject: String,
-    /// The API call to make.
+    /// The Engine API call that this step performs.
     pub call: EngineCall,
     /// Indexes of the steps that must complete first.
     pub after: Vec<usize>,
-    /// If set, a failure is reported but does not abort the plan.
+    /// Whether the remaining steps continue if this one fails. The failure is still reported.
     pub optional: bool,
 }
 
@@ -57,7 +57,7 @@ pub enum EngineCall {
     Upload {
         /// The container name.
         container: String,
-        /// The file to copy.
+        /// The config or secret file to copy into the container.
         file: Box<FileUpload>,
     },
     /// Starts a container.
@@ -70,16 +70,16 @@ pub enum EngineCall {
     Kill(String),
     /// Renames a container.
     Rename {
-        /// The current name or ID.
+        /// The container's name or ID before the rename.
         from: String,
-        /// The new name.
+        /// The container's new name.
         to: String,
     },
     /// Removes a stopped container.
     Remove {
         /// The container's name or ID.
         container: String,
-        /// Also remove its anonymous volumes.
+        /// Whether to also remove the container's anonymous volumes.
         volumes: bool,
     },
     /// Waits until a container is healthy. Fails if it has no health check.
@@ -97,7 +97,7 @@ pub enum EngineCall {
 }
 
 impl EngineCall {
-    /// The status labels shown while the call runs and after it completes.
+    /// The progress labels shown during and after this Engine API call, such as `Creating` and `Created`.
     #[must_use]
     pub fn status_labels(&self) -> (&'static str, &'static str) {
         match self {

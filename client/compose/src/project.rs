@@ -34,7 +34,7 @@ pub struct Project {
     pub warnings: Vec<String>,
     /// Separator in generated container and image names.
     pub(crate) separator: char,
-    /// The merged top-level mapping of all files.
+    /// The top-level YAML mapping after merging all Compose files.
     pub(crate) top: Map,
 }
 
@@ -43,7 +43,7 @@ fn service_nodes(services: Option<Node>, top: &Map) -> Result<Map> {
     let Some(node) = services else {
         return match top.get("services") {
             Some(node) => Err(node.error("services: the section is empty")),
-            // A file may define only networks and volumes.
+            // A missing `services` section is valid: a file may define just networks and volumes.
             None => Ok(Map::new()),
         };
     };
@@ -205,7 +205,7 @@ impl Project {
     }
 }
 
-/// Splits services by profile into the enabled ones and the names of the rest.
+/// Applies the active Compose profiles. Returns the enabled services and the names of the disabled ones.
 fn split_profiles(nodes: Map, profiles: &[String], named: &[String]) -> (Map, BTreeSet<String>) {
     let mut profiles: BTreeSet<String> = profiles.iter().cloned().collect();
     let of = |node: &Node| -> Vec<String> {

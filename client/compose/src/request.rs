@@ -10,7 +10,7 @@ use crate::service::{ContainerRef, Service};
 /// Docker's default network, where containers can find each other only through links.
 const DEFAULT_BRIDGE_NETWORK: &str = "bridge";
 
-/// Returns a service's current or planned container names.
+/// A callback that maps a service name to the names of its existing or planned containers.
 pub(crate) type ContainerNameLookup<'a> = &'a dyn Fn(&str) -> Vec<String>;
 
 impl Project {
@@ -119,8 +119,8 @@ impl Project {
         settings
     }
 
-    /// Links on the default bridge network. Legacy applications also expect variables such as `DB_1_PORT` and
-    /// `PROJECT_DB_1_PORT`.
+    /// Builds a service's links for the default bridge network, with extra aliases so that legacy
+    /// applications get variables such as `DB_1_PORT` and `PROJECT_DB_1_PORT`.
     fn legacy_links(&self, service: &Service, names_of: ContainerNameLookup<'_>) -> Vec<String> {
         let mut links = Vec::new();
         for (other, alias) in &service.shares.links {
@@ -143,7 +143,8 @@ impl Project {
 
     /// The service's config hash. Containers are recreated when it changes.
     pub(crate) fn config_hash(&self, service: &Service) -> String {
-        // Scaling another service must not change this service's hash.
+        // Hash only the first container name of each referenced service, so that scaling it does not change
+        // this service's hash.
         let first = |name: &str| self.planned_container_names(name).into_iter().take(1).collect();
         let request = self.base_request(service, &first);
         let document = serde_json::json!([request, service.uploads, service.platform]);

@@ -45,7 +45,7 @@ pub struct Service {
     pub attach: bool,
     /// The services that must reach a condition before this one starts.
     pub depends_on: BTreeMap<String, Dependency>,
-    /// Files to copy into the service's containers.
+    /// Config and secret files to copy into the service's containers.
     pub uploads: Vec<FileUpload>,
     /// The project volumes that the service uses.
     pub(crate) volumes: Vec<String>,
@@ -159,7 +159,7 @@ impl Service {
 
 fn parse_pull_policy(text: &str) -> std::result::Result<PullPolicy, &'static str> {
     match text {
-        // docker-compose treats `refresh` without a duration as `missing`.
+        // Treat `pull_policy: refresh` like `missing`, as docker-compose does when no interval is given.
         "" | "missing" | "if_not_present" | "refresh" => Ok(PullPolicy::Missing),
         "always" => Ok(PullPolicy::Always),
         "never" => Ok(PullPolicy::Never),

@@ -114,7 +114,7 @@ pub(crate) fn parse_volumes(top: &mut Fields<'_>, project: &str) -> Result<BTree
     Ok(all)
 }
 
-/// Labels as a mapping or a list of `NAME=VALUE`.
+/// Parses `labels`, given as a mapping or as a list of `NAME=VALUE`.
 fn parse_labels(fields: &mut Fields<'_>) -> Result<BTreeMap<String, String>> {
     fields.transform("labels", crate::normalize::name_value_list_to_mapping);
     fields.take_string_map("labels")
@@ -142,7 +142,7 @@ pub(crate) fn parse_configs_or_secrets(
         let variable = fields.take_string("environment")?;
         fields.warn_unknown_keys();
         let content = match (file, text, variable) {
-            // Defer the error until a service uses this config or secret.
+            // External configs and secrets are unsupported, but report that only if a service uses one.
             _ if external => {
                 ConfigOrSecretSource::Missing("not supported: Swarm secrets and configs (external)".to_owned())
             }

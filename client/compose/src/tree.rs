@@ -10,9 +10,9 @@ pub(crate) enum MergeMode {
     /// Merge with the value from earlier files, using Compose's merge rules for that key.
     #[default]
     Merge,
-    /// `!override`: replace the earlier value.
+    /// The `!override` tag: replace the value from earlier Compose files instead of merging with it.
     Replace,
-    /// `!reset`: remove the earlier value.
+    /// The `!reset` tag: remove the value set by earlier Compose files.
     Reset,
 }
 

@@ -30,7 +30,7 @@ const MERGE_KEY: &str = "<<";
 /// The `!!str` tag, which forces a scalar to be a string.
 const STRING_TAG: &str = "tag:yaml.org,2002:str";
 
-/// An anchored node, with its node count and depth.
+/// A YAML node marked with an `&anchor`, with the node count and nesting depth of its subtree.
 #[derive(Debug, Clone)]
 struct AnchoredNode {
     node: Node,
@@ -117,7 +117,8 @@ fn detect_common_mistake(line: &str) -> Option<&'static str> {
     }
 }
 
-/// The line and message for a parse error, preferring a common mistake found nearby.
+/// Returns the line number and message to report for a parse error. If a common YAML mistake is on or next to
+/// that line, reports it instead of the parser's message.
 fn explain_parse_error(text: &str, line: usize, info: &str) -> (usize, String) {
     let mut near = text.lines().enumerate().skip(line.saturating_sub(2)).take(3);
     let found = near.find_map(|(at, line)| Some((at + 1, detect_common_mistake(line)?.to_owned())));
@@ -180,7 +181,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Expands an alias.
+    /// Expands a YAML alias (`*name`) into a copy of its anchored node.
     fn expand_alias(&mut self, anchor: &str, location: SourceLocation) -> Result<()> {
         if self.open.iter().any(|open| open.anchor.as_deref() == Some(anchor)) {
             return Err(location.error("the alias refers to a node that contains it"));
@@ -234,7 +235,7 @@ impl Builder<'_> {
         self.add(open.node, open.anchor, nodes, open.depth + 1)
     }
 
-    /// Adds a completed node to its parent collection, or as a document.
+    /// Adds a fully parsed YAML node to its parent list or mapping, or as a new document if it has no parent.
     fn add(&mut self, mut node: Node, anchor: Option<String>, nodes: usize, depth: usize) -> Result<()> {
         if self.nodes > MAX_NODES {
             return Err(too_many_nodes_error(&node.location));

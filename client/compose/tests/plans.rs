@@ -59,7 +59,7 @@ impl FakeEngine {
         found.unwrap_or_else(|| panic!("no such container: {reference}"))
     }
 
-    /// Whether another container runs as the same replica.
+    /// Whether another running container has the same Compose service and replica number as this one.
     fn has_running_duplicate_replica(&mut self, reference: &str) -> bool {
         let one = self.container(reference).clone();
         let mut running = self
@@ -147,7 +147,8 @@ fn format_steps(plan: &Plan) -> String {
     plan.steps.iter().map(line).collect::<Vec<_>>().join(", ")
 }
 
-/// The steps that `up` plans for this file and options while the `shop` project is running.
+/// Starts the sample project `SHOP`, then returns the steps that `compose up` plans for the changed Compose
+/// file `text`.
 fn up_steps_after_change(text: &'static str, options: &UpOptions) -> String {
     let shop = load_project(SHOP_COMPOSE_FILE);
     let mut engine = FakeEngine::with_images(&shop);
@@ -324,7 +325,7 @@ fn up_recovers_from_interruption_at_any_step() {
         assert_eq!(plan.steps.len(), 15);
         plan.steps.truncate(done);
         engine.execute(&plan);
-        // The engine lists the newest containers first.
+        // Reverse the list to mimic a real engine, which lists the newest containers first.
         engine.resources.containers.reverse();
         if starts {
             engine.execute(&Plan::for_existing_containers(

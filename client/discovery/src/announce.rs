@@ -81,39 +81,41 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// Maximum retry delay while the store is unreachable, further capped by the refresh interval.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// Maximum request timeout, so that a hung member cannot make all keys expire.
+/// Maximum timeout for a store request, so that a hung store member cannot block renewals until the service
+/// keys expire.
 pub const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Minimum timeout for a store request. The timeout is normally the key refresh interval, so that a timed-out
 /// refresh does not delay the next one.
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the final key update may delay engine shutdown. Remaining keys expire by TTL.
+/// How long engine shutdown waits for the last update of its service keys. Keys left behind expire by TTL.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Maximum attempts per reconciliation. Each conflict refreshes the cache; if other writers keep winning, the
-/// announcer backs off.
+/// Maximum consecutive attempts to sync the service keys. Each write conflict refreshes the key cache for the
+/// next attempt; if all attempts conflict, syncing backs off.
 const MAX_ATTEMPTS: usize = 8;
 
-/// What to do with the keys when the engine shuts down.
+/// What to do with the containers' service keys when the engine shuts down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeysAtShutdown {
-    /// Delete the keys, because the containers stop too.
+    /// Delete the service keys at engine shutdown, because the containers stop too.
     Delete,
-    /// The containers keep running: renew each key's full TTL, to last until the engine restarts.
+    /// Keep the service keys, because the containers keep running. Their TTLs are reset so that they last
+    /// until the engine restarts.
     Keep,
 }
 
 /// Callback for the result of syncing a container list to the store.
 pub trait SyncObserver: std::fmt::Debug + Send + Sync {
-    /// The store now matches this container list exactly.
+    /// Called when the service registrations in the store match `containers` exactly.
     fn on_synced(&self, containers: Registrations);
 
-    /// The store is unreachable, so this list cannot be synced for now.
+    /// Called when `containers` cannot be registered for now because the store is unreachable.
     fn on_sync_failed(&self, containers: Registrations);
 }
 
-/// How keys are written to the store.
+/// Whether service keys are written to the store in transactions or one at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WriteMode {
     /// The store has not been probed for transaction support yet.
@@ -141,23 +143,25 @@ pub struct Announcer {
     known: KnownKeys,
     key_cache: DesiredKeyCache,
     write_mode: WriteMode,
-    /// When all keys were last renewed; `None` forces a renewal now.
+    /// When the TTLs of this engine's service keys were last renewed; `None` forces a renewal now.
     renewed: Option<Instant>,
     /// A watch on the services directory, to see other writers' changes.
     events: Option<ResumableWatch>,
     lists: ChangeLogCache,
-    /// Directories are re-listed from the store in batches, round-robin: the last directory listed, and
-    /// whether the next batch is due.
+    /// State of the periodic resync, which re-lists store directories in batches: the last directory listed,
+    /// and whether the next batch is due.
     resync_cursor: String,
     is_resync_due: bool,
-    /// The state file still lists writes as unconfirmed that the store has since acknowledged.
+    /// Whether the state file needs saving, because the store has acknowledged writes that the file still
+    /// lists as unconfirmed.
     is_unsaved: bool,
     /// Store directories that lost a key and should be deleted if they are now empty.
     emptied: BTreeSet<String>,
     /// Keys that the store rejected, so that each is logged only once.
     refused: BTreeSet<String>,
     warnings: SettingsWarnings,
-    /// Notified after each sync. Stopping a container waits for this.
+    /// Notified after each sync of the service keys to the store, so that stopping a container can wait for
+    /// its deregistration.
     confirmation: Option<Box<dyn SyncObserver>>,
     /// Prevents registering containers that have moved to another host; `None` outside a cluster.
     fencing: Option<Fencing>,
@@ -215,7 +219,8 @@ impl Announcer {
         }
     }
 
-    /// Sets the engine's bridge network and the external URL of its API, both of which are published.
+    /// Sets the ID of the network namespace that holds the engine's bridges, and the external URL of the
+    /// engine's API. Both are published in service instance metadata.
     pub fn with_engine(mut self, network: &str, url: String) -> Self {
         network.clone_into(&mut self.network);
         self.engine = url;
@@ -228,20 +233,21 @@ impl Announcer {
         self
     }
 
-    /// Sets the observer that is notified after each sync.
+    /// Sets the observer that is notified after each sync of the service keys to the store.
     pub fn with_observer(mut self, confirmation: impl SyncObserver + 'static) -> Self {
         self.confirmation = Some(Box::new(confirmation));
         self
     }
 
-    /// Enables fencing for a cluster host. The store client must hold the cluster's host key.
+    /// Enables fencing, which stops this cluster host from registering containers that have moved to another
+    /// host. The store client must authenticate with the cluster's host key.
     pub fn with_fencing(mut self, fencing: Option<Fencing>) -> Self {
         self.fencing = fencing;
         self
     }
 
-    /// Keeps the registration keys in sync with the `running` containers until `stop` says whether to delete
-    /// or keep the keys. Dropping the sender of `stop` deletes them.
+    /// Keeps the service keys in the store in sync with the `running` containers until `stop` fires. Its
+    /// value says whether to delete or keep the keys; dropping its sender deletes them.
     pub async fn run(
         mut self,
         mut running: watch::Receiver<Registrations>,
@@ -293,7 +299,8 @@ impl Announcer {
                 shutdown_action = &mut stop => break shutdown_action,
                 changed = running.changed() => {
                     if changed.is_err() {
-                        // The engine has exited; the stop signal will follow.
+                        // The engine has exited and closed the channel. Wait for the shutdown signal, which
+                        // says whether to keep the keys.
                         break (&mut stop).await;
                     }
                 }
@@ -312,7 +319,7 @@ impl Announcer {
         self.sync_at_shutdown(last, v3).await;
     }
 
-    /// Final sync: keeps only these containers' keys, in both the v2 and v3 keyspaces.
+    /// At shutdown, removes this engine's v2 and v3 service keys, except those of the containers in `last`.
     async fn sync_at_shutdown(&mut self, last: Registrations, v3: V3Writer) {
         v3.update(self, Arc::clone(&last));
         let (result, _) = tokio::join!(
@@ -336,7 +343,8 @@ impl Announcer {
         }
     }
 
-    /// The final reconciliation and cleanup at shutdown.
+    /// Syncs the service keys one last time at shutdown, revokes the lease if no keys remain, and removes
+    /// empty directories.
     async fn final_reconcile(&mut self, containers: &[Arc<Registration>]) -> Result<(), StoreUnavailable> {
         self.reconcile(containers).await?;
         self.save_confirmed_writes();
@@ -383,8 +391,8 @@ impl Announcer {
         self.key_cache.keys_to_sync()
     }
 
-    /// Deletes stale keys, writes missing ones and renews all when due. Returns false if every attempt lost a
-    /// race with another writer.
+    /// Deletes stale service keys, writes missing ones, and renews their TTLs when due. Returns false if
+    /// every attempt lost a race with another writer.
     async fn reconcile(&mut self, containers: &[Arc<Registration>]) -> Result<bool, StoreUnavailable> {
         if containers.is_empty() && self.known.ours.is_empty() && self.write_mode == WriteMode::Unknown {
             // An engine without containers does not need to contact the store.
@@ -413,15 +421,16 @@ impl Announcer {
         Ok(false)
     }
 
-    /// Diffs desired against known keys once and applies the writes. Returns true if there was nothing to write.
+    /// Compares the desired keys with the cached store contents and writes the differences, in one pass.
+    /// Returns true if there was nothing to write.
     async fn apply_diff(&mut self, desired: &DesiredKeys) -> Result<bool, StoreUnavailable> {
-        // Only a full diff needs to re-read keys with unacknowledged writes: such keys result from a failure,
-        // and a failure always triggers a full diff.
+        // Re-read keys with unacknowledged writes only during a full sync. That suffices, because such writes
+        // result from failures, and every failure triggers a full sync.
         let mut unsure = match desired.scope {
             None => self.known.unconfirmed_directories(),
             Some(_) => BTreeSet::new(),
         };
-        // Before releasing a primary key, list its directory to find a secondary to promote.
+        // Before giving up a service's primary key, list its directory to find another instance that can take it over.
         unsure.extend(
             released_primary_keys(desired, &self.known)
                 .into_iter()
@@ -442,13 +451,14 @@ impl Announcer {
         Ok(false)
     }
 
-    /// Probes the store for transaction support, lists the existing keys and starts the watch.
+    /// Checks whether the store supports transactions, then lists the existing service keys and starts watching them.
     async fn detect_write_mode(&mut self) -> Result<(), StoreUnavailable> {
         self.known.refused.clear();
         self.known.leases = self.acquire_lease().await?;
         self.lists.clear();
         let index = self.resync_directory(&self.prefix.clone()).await?;
-        // The index is 0 if we lack permission to read the directory.
+        // Watch from just after the listing's store index. An index of 0 means that reading the directory was
+        // denied, so no start index is known.
         let next = (index > 0).then_some(index + 1);
         self.events = Some(ResumableWatch::new(&self.store, &self.prefix, true, next).streaming(RELIST_INTERVAL));
         if self.known.leases {
@@ -461,7 +471,7 @@ impl Announcer {
         Ok(())
     }
 
-    /// Resets the TTL of all keys.
+    /// Resets the TTL of all service keys that this engine has written.
     async fn renew(&mut self) -> Result<(), StoreUnavailable> {
         self.key_cache.mark_all_dirty();
         self.known.refused.clear();
@@ -491,10 +501,11 @@ impl Announcer {
         }
     }
 
-    /// Logs a successful write and updates the bookkeeping.
+    /// Logs a successful write of a service key. After a delete, marks its directory for removal if empty.
     fn record_write(&mut self, write: &KeyWrite) {
         let KeyWrite { key, to, container, .. } = write;
-        // Do not log renewals, or instance documents, which repeat the same information.
+        // Do not log TTL renewals or writes to hidden (`_`) metadata keys, which would only repeat the
+        // registration's log line.
         let should_log = write.from != write.to && !key.contains("/_");
         match (to, container) {
             (Some(_), _) if !should_log => {}

@@ -80,27 +80,29 @@ impl ServiceNameResolver for ContainerResolver {
 }
 
 impl DnsListeners {
-    /// Takes the services' DNS zone and the bound UDP and TCP sockets. Without a zone, service names are disabled.
+    /// Creates the listeners from bound UDP and TCP sockets. `zone` is the DNS zone for service names; `None`
+    /// disables them.
     #[must_use]
     pub fn new(zone: Option<Zone>, ports: Vec<(UdpSocket, TcpListener)>) -> Self {
         let zone = zone.map(Arc::new);
         Self { zone, ports }
     }
 
-    /// The listen addresses.
+    /// The addresses that the DNS server listens on.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let ports = self.ports.iter();
         ports.filter_map(|(datagrams, _)| datagrams.local_addr().ok()).collect()
     }
 
-    /// Whether there are no listeners.
+    /// Whether no DNS ports are bound.
     pub fn is_empty(&self) -> bool {
         self.ports.is_empty()
     }
 
-    /// Starts serving the registrations under `prefix` (none without a store). Requires a Tokio runtime. With
-    /// `for_containers`, they are loaded immediately instead of on the first query.
+    /// Starts answering DNS queries for the services registered under `prefix` in `store`, if there is one.
+    /// With `for_containers`, loads the services immediately instead of on the first query. Requires a Tokio
+    /// runtime.
     pub fn serve(self, store: Option<EtcdClient>, prefix: &str, for_containers: bool) -> anyhow::Result<DnsServer> {
         let services = SharedServiceCache::new(&services_directory(prefix));
         let mut server = DnsServer {
@@ -169,7 +171,7 @@ impl DnsServer {
         self.names.as_ref().map(|names| names.services.clone())
     }
 
-    /// Treats queries to the DNS ports from containers in these networks like queries from local processes.
+    /// Gives containers in `networks` the same access to this DNS server as local processes.
     pub fn allow_networks(&self, networks: impl ContainerNetworks + 'static) {
         // Set only once, since a process has a single engine.
         let _ = self.containers.set(Box::new(networks));

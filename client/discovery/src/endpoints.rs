@@ -8,14 +8,15 @@ use serde::Deserialize;
 use crate::announce::parse_endpoint_key;
 use crate::reachability::{Reachability, bridge_reachability, is_local_or_bridge_address};
 
-/// Subdirectory of the services directory that holds instance documents.
+/// Subdirectory of the services directory that holds each service instance's JSON metadata.
 pub const INSTANCES_DIR: &str = "_instances";
 
-/// Maximum length of a string read from an instance document, in characters. Engines never write longer ones.
+/// Maximum length of a string read from a service instance's JSON metadata, in characters. Berth never writes
+/// longer ones.
 const MAX_TEXT_CHARS: usize = 16 << 10;
 
 /// One usable port of a service instance. Endpoints sort by their fields, not by store key, so the order is
-/// stable when an instance moves to the service's primary key.
+/// stable when an instance's store key changes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServiceEndpoint {
     /// The port the instance listens on.
@@ -28,7 +29,7 @@ pub struct ServiceEndpoint {
     pub id: String,
 }
 
-/// Metadata from an instance document. All strings are untrusted user input.
+/// A service instance's metadata, parsed from JSON in the store. All strings are untrusted user input.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Instance {
@@ -40,7 +41,7 @@ pub struct Instance {
     pub host: String,
     /// ID of the network namespace whose bridge has the instance's addresses; empty if they are valid on all hosts.
     pub network: String,
-    /// The instance's tags.
+    /// The service instance's user-defined tags.
     pub tags: Vec<String>,
     /// The instance's ports.
     pub ports: Vec<InstancePort>,
@@ -50,7 +51,7 @@ pub struct Instance {
     pub reason: String,
 }
 
-/// One port of an instance.
+/// One port of a service instance, as listed in its JSON metadata.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct InstancePort {
@@ -75,7 +76,7 @@ impl ServiceEndpoint {
         })
     }
 
-    /// Whether both have the same port, protocol and address, ignoring the instance ID.
+    /// Whether two endpoints have the same port, protocol and address, ignoring the instance ID.
     pub fn is_same_endpoint(&self, other: &Self) -> bool {
         (self.port, &self.protocol, &self.address) == (other.port, &other.protocol, &other.address)
     }
@@ -88,7 +89,7 @@ impl ServiceEndpoint {
     }
 }
 
-/// Parses the instance documents among these keys.
+/// Parses the service instance metadata among `entries`: the values of the keys under `_instances`.
 pub fn parse_instance_documents<'a>(
     directory: &str,
     entries: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -122,7 +123,7 @@ pub fn endpoints_by_service<'a>(
     services
 }
 
-/// Maps endpoints to the instances that own them, based on instance documents.
+/// An index for finding the service instance that an endpoint belongs to, by ID or address.
 #[derive(Debug, Default)]
 pub struct EndpointOwners<'a> {
     by_address: BTreeMap<&'a str, Vec<&'a Instance>>,
@@ -130,7 +131,7 @@ pub struct EndpointOwners<'a> {
 }
 
 impl<'a> EndpointOwners<'a> {
-    /// Indexes these instance documents.
+    /// Indexes service instances by ID and by address.
     pub fn new(documents: &'a [Instance]) -> Self {
         let mut owners = Self::default();
         for instance in documents.iter().filter(|instance| !instance.id.is_empty()) {
@@ -143,7 +144,7 @@ impl<'a> EndpointOwners<'a> {
         owners
     }
 
-    /// The instance with the endpoint's ID.
+    /// The service instance that an endpoint belongs to, looked up by its instance ID.
     pub fn owner_of(&self, endpoint: &ServiceEndpoint) -> Option<&'a Instance> {
         self.by_id.get(endpoint.id.as_str()).copied()
     }
@@ -174,9 +175,9 @@ impl<'a> EndpointOwners<'a> {
         instance.is_some_and(|instance| instance.reachability(&endpoint.address) == Reachability::Shadowed)
     }
 
-    /// Whether more instance documents must be read to tell if an endpoint is another host's bridge address
-    /// that collides with a local subnet. Documents are stored by service name, so a lookup by container name
-    /// finds none.
+    /// Whether an endpoint's address is in a local subnet but its instance metadata is not loaded. The
+    /// metadata is needed to tell if the address really belongs to another host's bridge. It is stored by
+    /// service name, so a lookup by container name does not load it.
     pub fn needs_instance_metadata(&self, endpoints: &[ServiceEndpoint]) -> bool {
         let mut unknown = endpoints.iter().filter(|endpoint| self.owner_of(endpoint).is_none());
         unknown.any(|endpoint| {
@@ -187,7 +188,7 @@ impl<'a> EndpointOwners<'a> {
 }
 
 impl Instance {
-    /// Parses an instance document. An invalid one yields default values.
+    /// Parses a service instance's JSON metadata. Invalid JSON yields default values.
     pub fn new(document: &str) -> Self {
         let mut instance: Self = serde_json::from_str(document).unwrap_or_default();
         let texts = [
@@ -287,7 +288,7 @@ mod tests {
         let endpoints = &endpoints_by_service("/s", entries, &owners)["web"];
         let ids: Vec<&str> = endpoints.iter().map(|endpoint| endpoint.id.as_str()).collect();
         assert_eq!(ids, ["aa", "bb"]);
-        // No endpoint collides with a local address, because this host does not have their address.
+        // Neither endpoint is shadowed by a local network, because their shared address is not in use on the test host.
         assert!(!endpoints.iter().any(|endpoint| owners.is_shadowed(endpoint)));
         let far = r#"{"id":"aa","ports":[{"address":"127.0.0.1:80","bridge":true}],"network":"far:1"}"#;
         let far = [Instance::new(far)];

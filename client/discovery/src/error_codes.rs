@@ -1,4 +1,4 @@
-//! The etcd v2 keys API error codes that commands handle.
+//! The etcd v2 error codes that service discovery code checks for.
 
 /// The key does not exist.
 pub const KEY_NOT_FOUND: u16 = 100;

@@ -26,8 +26,8 @@ pub use watches::Watches;
 /// Relist after this long without a change, because a member that dies silently does not close its watches.
 pub const RELIST_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long a daemon keeps an idle store connection for reuse: longer than the renewal interval, and well
-/// below the member's one-minute idle timeout.
+/// How long a daemon keeps an idle store connection for reuse: longer than the TTL renewal interval, and well
+/// below the server's one-minute idle timeout.
 pub const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Initial retry delay while the store is unreachable; doubles up to [`MAX_BACKOFF`].
@@ -42,9 +42,9 @@ pub type KeyValueMap = BTreeMap<String, String>;
 /// Debounce settings for coalescing a burst of changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Debounce {
-    /// Required quiet period after the last change.
+    /// How long no further change must arrive before the changes are reported.
     pub quiet: Duration,
-    /// Maximum total time to wait for a quiet period.
+    /// Maximum debounce delay, which applies if changes keep arriving.
     pub max_delay: Duration,
 }
 
@@ -62,12 +62,12 @@ pub fn time_until_aligned_tick(period: Duration) -> Duration {
 #[derive(Debug, Default)]
 pub struct StoreBackoff {
     delay: Option<Duration>,
-    /// Logging callback; `None` if outages are logged elsewhere.
+    /// Callback that logs store outages; `None` if they are logged elsewhere.
     log: Option<fn(&str)>,
 }
 
 impl StoreBackoff {
-    /// Creates a backoff that logs through this callback.
+    /// Creates a retry backoff that reports store outages and recoveries to `log`.
     #[must_use]
     pub fn with_logger(log: fn(&str)) -> Self {
         Self {
@@ -81,7 +81,7 @@ impl StoreBackoff {
         self.wait_with_reason(impact, &error.chain()).await;
     }
 
-    /// Like `wait`, with the reason given as a string.
+    /// Sleeps before the next retry like `wait`, but takes the cause of the failure as a string instead of an error.
     pub async fn wait_with_reason(&mut self, impact: &str, reason: &str) {
         let delay = self.delay.unwrap_or_else(|| {
             self.log(&format!("{impact} until the store is back: {reason}"));
@@ -126,7 +126,7 @@ pub struct DirectoryWatcher {
     backoff: StoreBackoff,
 }
 
-/// The current contents, and the keys that expired since the previous listing.
+/// A snapshot of the watched directories, with the keys that expired since the previous snapshot.
 #[derive(Debug)]
 pub struct DirectorySnapshot {
     /// The current keys and values.
@@ -196,7 +196,8 @@ impl DirectoryWatcher {
         }
     }
 
-    /// Makes the next call relist immediately, for a caller that could not apply the last result.
+    /// Makes the following call to `next` list the directories again without waiting for a change. For
+    /// callers that failed to apply the last result.
     pub fn force_relist(&mut self) {
         self.needs_relist = true;
     }

@@ -3,14 +3,14 @@
 /// A key layout for registrations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RegistryLayout {
-    /// `PREFIX/NAME/PORT-PROTOCOL` with `ip:port`.
+    /// One key per port, `PREFIX/NAME/PORT-PROTOCOL`, with the value `ip:port`.
     Plain,
-    /// Addresses with names, tags and attributes, as JSON documents under `PREFIX/_json`.
+    /// One JSON value per port under `PREFIX/_json`, with its address, name, tags and attributes.
     Json,
     /// SkyDNS and CoreDNS records for the domain skydns.local.
     Skydns,
     /// Registrator-compatible keys.
     Registrator,
-    /// Backends and frontends of traefik 1, services and routers of traefik 2 and 3.
+    /// Keys for Traefik: backends and frontends for version 1, services and routers for versions 2 and 3.
     Traefik,
 }

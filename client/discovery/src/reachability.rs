@@ -10,18 +10,19 @@ use berth_netlink::route_lookup::{RouteKind, routes_to};
 /// The boot ID: changes on every boot and is shared by all processes on the same kernel.
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The network namespace of this process.
+/// The `/proc` link to this process's network namespace.
 const NETNS_PATH: &str = "/proc/self/ns/net";
 
-/// Whether an instance's address reaches that instance from this host.
+/// Whether this host can connect to a service instance at its registered address.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reachability {
-    /// The address reaches the registered instance.
+    /// Connections from this host to the address reach the intended service instance.
     #[default]
     Reachable,
     /// There is no specific route to the address.
     NoRoute,
-    /// The address belongs to a local network and would reach the wrong destination.
+    /// The address also lies in one of this host's own networks, so connections to it would reach the wrong
+    /// destination.
     Shadowed,
 }
 
@@ -37,7 +38,8 @@ pub fn own_network_namespace_id() -> &'static str {
     })
 }
 
-/// The reachability of each of these bridge addresses in network namespace `network`, in input order.
+/// Checks whether this host can reach each of `addresses`, which are on a bridge in the network namespace
+/// `network`. Results are in input order.
 pub fn bridge_reachability(network: &str, addresses: &[Ipv4Addr]) -> Vec<Reachability> {
     let own = own_network_namespace_id();
     if network.is_empty() || own.is_empty() || network == own || addresses.is_empty() {
@@ -65,7 +67,8 @@ fn classify_route(route: RouteKind, network: &str, own: &str) -> Reachability {
     match route {
         RouteKind::Explicit => Reachability::Reachable,
         RouteKind::Default => Reachability::NoRoute,
-        // This process runs in a container on the same bridge as the target.
+        // A directly connected route on the same kernel means that this process runs in a container on the
+        // target's bridge.
         RouteKind::OnLink if kernel(network) == kernel(own) => Reachability::Reachable,
         RouteKind::Local | RouteKind::Bridge | RouteKind::OnLink => Reachability::Shadowed,
     }

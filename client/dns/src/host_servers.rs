@@ -65,7 +65,7 @@ pub struct HostNameServers {
 }
 
 impl HostNameServers {
-    /// Uses the same servers as other programs on the host.
+    /// Uses the same name servers as other programs on this host, including a systemd-resolved stub.
     #[must_use]
     pub fn system() -> Self {
         Self {
@@ -146,7 +146,7 @@ mod tests {
         );
         let change = |text: &str| replace_name_servers(text, engine, host);
         assert_eq!(change(engine).as_deref(), Some(host));
-        // The host had a different search domain when the container started.
+        // The name server is replaced even if the container's search domain differs from the host's current one.
         assert_eq!(
             change("nameserver 10.0.0.254\nsearch home\n").as_deref(),
             Some("nameserver 10.0.0.1\nsearch home\n")

@@ -13,7 +13,7 @@ pub enum ServiceAnswer {
     Message(Vec<u8>),
     /// The name is not a service name.
     Unknown,
-    /// A lookup is needed first: await this future, then repeat the query.
+    /// The query cannot be resolved yet: await this future, which looks up the missing data, then repeat the query.
     Later(Pin<Box<dyn Future<Output = ()> + Send>>),
 }
 

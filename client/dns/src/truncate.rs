@@ -47,7 +47,8 @@ pub fn encode_within_limit(mut message: Message, max_size: usize, is_tcp: bool) 
 /// Encodes the message only if it fits completely.
 fn encode_if_fits(message: &Message, max_size: usize) -> Option<Vec<u8>> {
     let bytes = message.to_vec().ok()?;
-    // The encoder itself truncates a message that exceeds the DNS maximum.
+    // Check whether the encoder set the TC bit, which it does instead of failing when a message exceeds the
+    // DNS maximum size.
     let is_truncated = !message.metadata.truncation && is_truncated(&bytes);
     (bytes.len() <= max_size && !is_truncated).then_some(bytes)
 }
@@ -100,7 +101,7 @@ mod tests {
             assert_eq!(found, wanted, "{count} in {max_size}");
         }
         assert_eq!(encode_within_limit(response_with_records(3, false), 20, false), None);
-        // Over TCP, with more records than fit in one message.
+        // Over TCP, records beyond the maximum message size are dropped without setting the truncation bit.
         let bytes = encode_within_limit(response_with_records(6000, true), usize::MAX, true).expect("an answer");
         let found = Message::from_vec(&bytes).expect("a message");
         assert!(!found.metadata.truncation && (2000..6000).contains(&found.answers.len()));

@@ -68,7 +68,8 @@ impl PacketInfo {
     /// Creates packet info for sending from `address`.
     #[must_use]
     pub fn new(address: IpAddr) -> Self {
-        // Let the kernel choose the interface, since routing may be asymmetric.
+        // Leave the interface index at 0 so that the kernel picks it: the response may need a different
+        // interface than the query arrived on.
         match address {
             IpAddr::V4(address) => Self::V4(libc::in_pktinfo {
                 ipi_ifindex: 0,
@@ -126,7 +127,7 @@ const RECV_BUFFER_BYTES: usize = 8 << 20;
 /// If `setsockopt` fails.
 pub fn enlarge_recv_buffer(socket: &impl AsFd) -> io::Result<()> {
     setsockopt(socket, sockopt::RxqOvfl, &1)?;
-    // Only root can exceed `net.core.rmem_max`.
+    // Try `SO_RCVBUFFORCE`, which can exceed `net.core.rmem_max` but needs root, then fall back to `SO_RCVBUF`.
     if setsockopt(socket, sockopt::RcvBufForce, &RECV_BUFFER_BYTES).is_err() {
         setsockopt(socket, sockopt::RcvBuf, &RECV_BUFFER_BYTES)?;
     }
@@ -261,7 +262,7 @@ mod tests {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
         let at = socket.local_addr().expect("an address");
         let port = UdpResponder::new(socket).expect("a port");
-        // Shrink the buffer to a few datagrams.
+        // Shrink the socket's receive buffer so that it overflows after a few datagrams.
         setsockopt(&port.socket, sockopt::RcvBuf, &4096).expect("a smaller buffer");
         let client = std::net::UdpSocket::bind("127.0.0.1:0").expect("a client");
         let send = |count: usize| {
@@ -276,7 +277,7 @@ mod tests {
             datagram.expect("a question");
             received += 1;
         }
-        // The drop count arrives with the next datagram.
+        // Send one more datagram, because the kernel reports the drop count only with the next one.
         send(1);
         let (_, _, dropped) = port.receive(&mut buffer).await.expect("a question");
         assert!(received > 0 && dropped > 0, "{received} {dropped}");

@@ -22,7 +22,7 @@ macro_rules! errors {
         }
 
         impl Error {
-            /// All error variants.
+            /// Every etcd v3 error defined in this enum.
             pub const ALL: &[Error] = &[$(Error::$name),*];
 
             /// The error's gRPC status code.

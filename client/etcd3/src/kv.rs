@@ -27,7 +27,7 @@ messages! {
         10 min_mod_revision: int64, 11 max_mod_revision: int64, 12 min_create_revision: int64, 13 max_create_revision: int64,
     }
 
-    /// The keys that were read.
+    /// The response to a range request: the matching key-value pairs.
     RangeResponse { 1 header: (one ResponseHeader), 2 kvs: (many KeyValue), 3 more: bool, 4 count: int64, }
 
     /// Writes a key.

@@ -29,6 +29,6 @@ messages! {
     /// Used for all requests without fields.
     Empty {}
 
-    /// Used for all responses that contain only a header.
+    /// The message type of all etcd v3 responses that contain only a header.
     Done { 1 header: (one ResponseHeader), }
 }

@@ -48,7 +48,7 @@ pub enum Code {
     DeadlineExceeded = 4,
     /// The requested object does not exist.
     NotFound = 5,
-    /// A limit was exceeded.
+    /// gRPC `RESOURCE_EXHAUSTED`: a size or resource limit was exceeded.
     ResourceExhausted = 8,
     /// The system is not in the state that the call requires.
     FailedPrecondition = 9,
@@ -162,7 +162,7 @@ pub fn append_framed_message(message: &impl Message, out: &mut Vec<u8>) {
     let _ = message.encode(out);
 }
 
-/// Like `append`, but lets the caller encode additional trailing fields.
+/// Appends a length-prefixed message like `append`, and calls `more` to encode extra protobuf fields at its end.
 pub fn append_with_extra_fields(message: &impl Message, out: &mut Vec<u8>, more: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     append_framed_message(message, out);
@@ -199,7 +199,7 @@ where
     B: Body<Data = Bytes> + Unpin,
     B::Error: fmt::Display,
 {
-    /// Creates a reader for a body.
+    /// Creates a reader for the gRPC messages in an HTTP body.
     pub fn new(body: B) -> Self {
         Self {
             body,
@@ -298,7 +298,8 @@ where
         }
         self.buffer.advance(PREFIX_LEN);
         if self.buffer.len() == length {
-            // Take the whole buffer: an empty remainder would keep the allocation alive while the stream is open.
+            // Take the whole buffer instead of splitting it, because the empty remainder would keep its
+            // memory allocated for as long as the stream is open.
             return Ok(Some(std::mem::take(&mut self.buffer).freeze()));
         }
         Ok(Some(self.buffer.split_to(length).freeze()))

@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-/// `google.rpc.Status`.
+/// The `google.rpc.Status` protobuf message: a gRPC error with optional details.
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcStatus {
     /// A [`crate::Code`] value or any other gRPC status code.
@@ -16,13 +16,13 @@ pub struct RpcStatus {
     pub details: Vec<Any>,
 }
 
-/// `google.protobuf.Any`.
+/// A protobuf message of arbitrary type, with its type URL (`google.protobuf.Any`).
 #[derive(Clone, PartialEq, Message)]
 pub struct Any {
-    /// Identifies the message type.
+    /// A URL that identifies the protobuf type of the wrapped message.
     #[prost(string, tag = "1")]
     pub type_url: String,
-    /// The encoded message.
+    /// The protobuf-encoded message that this `Any` wraps.
     #[prost(bytes = "vec", tag = "2")]
     pub value: Vec<u8>,
 }

@@ -30,9 +30,9 @@ pub enum RouteKind {
     Local,
     /// The address is on one of this host's bridges.
     Bridge,
-    /// The address is on another directly connected network.
+    /// The address is on a directly connected network that is not one of this host's bridges.
     OnLink,
-    /// An explicitly configured route matches.
+    /// The address matches an explicitly configured route, rather than the default route or a connected subnet.
     Explicit,
     /// Only the default route matches, or there is no route.
     Default,
@@ -58,7 +58,7 @@ pub fn routes_to(addresses: &[Ipv4Addr]) -> std::io::Result<Vec<RouteKind>> {
                 let on_bridge = route == RouteKind::OnLink && is_bridge(&mut socket, interface)?;
                 Ok(if on_bridge { RouteKind::Bridge } else { route })
             }
-            // No route, or an unreachable, prohibit or blackhole route.
+            // Treat a missing route, or one of type `unreachable`, `prohibit` or `blackhole`, like the default route.
             Err(error) if is_unroutable(&error) => Ok(RouteKind::Default),
             Err(error) => Err(error),
         }

@@ -263,7 +263,7 @@ impl InterfaceMonitor {
         Ok(Self(socket))
     }
 
-    /// Whether anything changed since the last call.
+    /// Whether the kernel has reported any network change since the last call.
     pub fn has_changes(&mut self) -> bool {
         self.take_notifications().is_none_or(|changes| !changes.is_empty())
     }

@@ -33,9 +33,9 @@ pub(crate) struct Client {
 #[derive(Debug)]
 pub(crate) struct Clients {
     started: Instant,
-    /// Sessions by client, each with the activity timestamp under which it is filed in the LRU index `order`.
+    /// Each UDP client's session, with the timestamp of its entry in the LRU index `order`.
     sessions: BTreeMap<UdpPeer, (u64, Client)>,
-    /// LRU order by last activity, updated lazily on eviction.
+    /// UDP clients sorted by last activity, for LRU eviction. The timestamps are refreshed only during eviction.
     order: BTreeSet<(u64, UdpPeer)>,
 }
 
@@ -73,7 +73,7 @@ impl Clients {
     pub(crate) fn upstream_socket(&mut self, peer: UdpPeer) -> Option<Arc<UdpSocket>> {
         let (_, client) = self.sessions.get(&peer)?;
         if client.response_task.is_finished() {
-            // The response task has exited, so the session is unusable.
+            // Drop the session, because the task that relays responses to this client has exited.
             self.remove(peer);
             return None;
         }
@@ -87,7 +87,8 @@ impl Clients {
         self.sessions.insert(peer, (at, client));
     }
 
-    /// Removes a client whose response task has exited, unless it has started a new session.
+    /// Removes a UDP client's session if the task that relays its responses has exited. A newer session of
+    /// the same client is kept.
     pub(crate) fn remove_if_finished(&mut self, peer: UdpPeer) {
         let is_finished = |(_, client): &(u64, Client)| client.response_task.is_finished();
         if self.sessions.get(&peer).is_some_and(is_finished) {
@@ -95,13 +96,14 @@ impl Clients {
         }
     }
 
-    /// Evicts the least recently active client and returns its slot.
+    /// Evicts the least recently active UDP client and returns its relay permit for reuse.
     pub(crate) fn evict_oldest(&mut self) -> Option<RelaySlot> {
         loop {
             let (indexed_at, oldest) = *self.order.first()?;
             let client = self.remove(oldest)?;
             if client.last_activity.timestamp_micros() > indexed_at {
-                // The client has been active since it was indexed, so reinsert it with the new time.
+                // This LRU entry is outdated: the client has been active since. Reinsert it with its new
+                // timestamp instead of evicting it.
                 self.insert(oldest, client);
                 continue;
             }

@@ -8,21 +8,21 @@ use std::time::{Duration, Instant};
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The open file limit divided by this is the number of TCP slots (two descriptors each) and of UDP slots
-/// (one each). That leaves a quarter for everything else.
+/// Dividing the open file limit by this gives the maximum number of TCP clients (two descriptors each) and of
+/// UDP clients (one each). That leaves a quarter of the descriptors for everything else.
 const FILE_LIMIT_DIVISOR: usize = 4;
 
-/// Minimum interval between warnings that all slots are in use.
+/// Minimum interval between warnings that the relay has reached its limit of concurrent clients.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A permit to relay one client, released on drop.
 pub(crate) type RelaySlot = OwnedSemaphorePermit;
 
-/// One port's handle to the TCP or UDP client slots, which all ports share.
+/// One port's handle to the semaphore that limits concurrent TCP or UDP clients across all ports.
 #[derive(Debug, Clone)]
 pub struct SlotPool {
     shared: Arc<SharedSlots>,
-    /// Number of times a client of this port found no free slot.
+    /// Number of times a client of this port arrived while the relay was at its client limit.
     exhausted_count: Arc<AtomicU64>,
     /// Datagrams to this port that were dropped.
     dropped: Arc<AtomicU64>,
@@ -34,17 +34,17 @@ struct SharedSlots {
     limit: usize,
     exhausted_count: AtomicU64,
     dropped: AtomicU64,
-    /// Log text that describes what happens to clients when no slot is free.
+    /// Log text that describes what happens to clients when the relay is at its client limit.
     overflow_message: &'static str,
     last_warning: Mutex<Option<Instant>>,
 }
 
-/// The process-wide TCP and UDP slot pools.
+/// The process-wide limits on concurrently relayed TCP connections and UDP clients.
 #[derive(Debug, Clone)]
 pub struct RelaySlots {
-    /// Slots for TCP connections.
+    /// Limits the number of concurrently relayed TCP connections.
     pub tcp: SlotPool,
-    /// Slots for UDP clients.
+    /// Limits the number of concurrently relayed UDP clients.
     pub udp: SlotPool,
 }
 
@@ -65,7 +65,7 @@ impl SlotPool {
         }
     }
 
-    /// Creates a separate pool with at most `limit` slots.
+    /// Creates an independent pool that admits at most `limit` concurrent clients, capped at this pool's limit.
     #[must_use]
     pub fn with_limit(&self, limit: usize) -> Self {
         Self::new(limit.min(self.shared.limit), self.shared.overflow_message)
@@ -81,7 +81,7 @@ impl SlotPool {
         }
     }
 
-    /// Acquires a slot if one is free. Otherwise counts the miss and logs a rate-limited warning.
+    /// Takes a permit to relay one client. If none is free, counts the failure and logs a rate-limited warning.
     #[must_use]
     pub fn try_acquire(&self) -> Option<RelaySlot> {
         let slot = Arc::clone(&self.shared.free).try_acquire_owned().ok();
@@ -92,7 +92,7 @@ impl SlotPool {
         slot
     }
 
-    /// Waits for a free slot.
+    /// Waits for a permit to relay one client.
     pub async fn acquire(&self) -> Option<RelaySlot> {
         match self.try_acquire() {
             Some(slot) => Some(slot),
@@ -100,13 +100,13 @@ impl SlotPool {
         }
     }
 
-    /// Number of times a client of this port found no free slot.
+    /// Number of times a client of this port arrived while the relay was at its client limit.
     #[must_use]
     pub fn exhausted_count(&self) -> u64 {
         self.exhausted_count.load(Ordering::Relaxed)
     }
 
-    /// Number of times a client of any port found no free slot.
+    /// Number of times a client of any port arrived while the relay was at its client limit.
     #[must_use]
     pub fn total_exhausted_count(&self) -> u64 {
         self.shared.exhausted_count.load(Ordering::Relaxed)
@@ -132,7 +132,7 @@ impl SlotPool {
         self.shared.dropped.load(Ordering::Relaxed)
     }
 
-    /// Number of slots in use across all ports.
+    /// Number of clients currently being relayed, across all ports.
     #[must_use]
     pub fn in_use(&self) -> usize {
         self.shared.limit - self.shared.free.available_permits()
@@ -156,7 +156,7 @@ impl SharedSlots {
 }
 
 impl RelaySlots {
-    /// Creates pools sized for this open file limit.
+    /// Derives the TCP and UDP client limits from `files`, the process's open file limit.
     #[must_use]
     pub fn new(files: usize) -> Self {
         // Cap an unlimited file limit at the semaphore's maximum.

@@ -26,8 +26,8 @@ const KEEPALIVE_IDLE_SECS: u32 = 60;
 const KEEPALIVE_PROBES: u32 = 4;
 const KEEPALIVE_INTERVAL_SECS: u32 = 15;
 
-/// Accepts connections until `stopped` completes; without a free slot they wait in the backlog. Returns the
-/// tasks of the open connections, which are aborted when the set is dropped.
+/// Accepts connections until `stopped` completes; at the connection limit, new ones wait in the listen
+/// backlog. Returns the tasks of the open connections, which are aborted when the `JoinSet` is dropped.
 pub async fn accept_streams<A: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,
     slots: &SlotPool,

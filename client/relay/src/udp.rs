@@ -28,7 +28,8 @@ pub trait DatagramService: Send + Sync + 'static {
     /// Opens an upstream socket for a new client; `None` if no backend is available.
     fn connect(&self) -> impl Future<Output = Option<(UdpSocket, Self::SessionState)>> + Send;
 
-    /// Completes when the session must be closed, so that the client gets a new backend.
+    /// Completes when a UDP session's backend has been removed. The session is then closed, so that the
+    /// client gets a new backend.
     fn backend_removed(&self, _lease: &Self::SessionState) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }
@@ -110,7 +111,7 @@ pub async fn relay_datagrams<S: DatagramService>(
             Err(error) => tracing::debug!(?peer, %error, "a datagram was lost"),
         }
     }
-    // Wait for the response tasks, which keep the port's socket open.
+    // Abort the tasks that relay responses and wait for them to exit, because they hold the listening socket open.
     response_tasks.shutdown().await;
 }
 
@@ -280,7 +281,8 @@ mod tests {
             second,
             "the evicted client gets a new session"
         );
-        // All slots are taken, and a second port has no client of its own to evict, so its datagram is dropped.
+        // At the shared client limit, a datagram to a second port is dropped, because that port has no client
+        // of its own to evict.
         let other = TestRelay::new(slots.clone()).await;
         other.client().await.send(b"lost").await.expect("sent");
         while slots.total_exhausted_count() < 3 {

@@ -43,7 +43,7 @@ pub enum SdkError {
     Broken {
         /// The server address.
         endpoint: Endpoint,
-        /// The underlying error.
+        /// The I/O or HTTP error that broke the connection.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// All endpoints failed. Holds one error message per endpoint.
@@ -56,7 +56,7 @@ pub enum SdkError {
         status: u16,
         /// The etcd error code.
         code: u16,
-        /// The error message.
+        /// The error message returned by the store.
         message: String,
         /// The `cause` field of the etcd error, usually the affected key.
         cause: String,
@@ -86,15 +86,15 @@ pub enum SdkError {
     TooLong {
         /// The server address.
         endpoint: Endpoint,
-        /// The size limit in bytes.
+        /// The maximum allowed response size, in bytes.
         limit: usize,
     },
     /// A value cannot be encoded in a request.
     #[error("{what} cannot be sent in a request: {text:?}")]
     Unsendable {
-        /// Describes the value that cannot be sent, for the error message.
+        /// What kind of value could not be sent in the request; used in the error message.
         what: &'static str,
-        /// The offending value or the encoding error.
+        /// The value that could not be sent in the request, or the error from encoding it.
         text: String,
     },
     /// The request body could not be read from its source.

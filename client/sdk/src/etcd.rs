@@ -86,7 +86,7 @@ pub struct DeleteOptions {
     pub dir: bool,
     /// Delete a directory and its contents.
     pub recursive: bool,
-    /// Delete only if the current value matches.
+    /// Delete the key only if it currently has this value.
     pub prev_value: Option<String>,
     /// Delete only if the current `modifiedIndex` matches.
     pub prev_index: Option<u64>,
@@ -104,7 +104,7 @@ pub struct WatchOptions {
 /// A v2 keys API response.
 #[derive(Debug, Clone, PartialEq)]
 pub struct KeyAnswer {
-    /// The action and the affected node.
+    /// The etcd v2 response body: the action performed and the affected node.
     pub event: Event,
     /// The store's index (`X-Etcd-Index`).
     pub index: u64,
@@ -202,7 +202,7 @@ impl EtcdClient {
     #[must_use]
     pub fn with_user(mut self, name: &str, password: &str) -> Self {
         let credentials = format!("Basic {}", BASE64_STANDARD.encode(format!("{name}:{password}")));
-        // Base64 is always a valid header value.
+        // This conversion cannot fail, because base64 text is always a valid HTTP header value.
         self.authorization = HeaderValue::from_str(&credentials).ok();
         self
     }
@@ -524,7 +524,7 @@ impl Query {
         self.text.extend(utf8_percent_encode(value, FORM_ENCODE_SET));
     }
 
-    /// Adds the flag only if true, since the APIs default to false.
+    /// Adds `name=true` to the query if `value` is true. False is the server's default, so it is omitted.
     pub(crate) fn add_flag(&mut self, name: &str, value: bool) {
         if value {
             self.add_param(name, "true");

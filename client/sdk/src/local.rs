@@ -12,7 +12,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::streams::ArchiveStream;
 
-/// An archive that is being packed.
+/// A tar archive of local files that is being created in the background.
 #[derive(Debug)]
 pub struct Packing {
     reader: UnixStream,
@@ -79,7 +79,8 @@ impl Unpack {
         };
         let sent = sent.await;
         drop(writer);
-        // A failed extraction also makes the write fail, so report the extraction error first.
+        // Report an extraction error first: it also breaks the pipe that feeds the extractor, so the write
+        // error is only a symptom.
         unpacked.await.map_err(io::Error::other)??;
         sent
     }

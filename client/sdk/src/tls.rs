@@ -119,7 +119,7 @@ pub enum TlsProblem {
     OtherName {
         /// The hostname that the client connected to.
         host: String,
-        /// The names in the certificate.
+        /// The names that the server's certificate is valid for.
         names: String,
     },
     /// The certificate's key usage does not allow server authentication.

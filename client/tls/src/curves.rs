@@ -30,7 +30,7 @@ static P384_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P384, alg_id::ECDSA_SH
 static P256_SHA512: Ecdsa = ecdsa_algorithm(alg_id::ECDSA_P256, alg_id::ECDSA_SHA512, sha512, verify_p256);
 
 type HashFn = fn(&[u8]) -> Vec<u8>;
-/// Verifies a signature, given the public key, digest and signature.
+/// A function that verifies an ECDSA signature. Its arguments are the public key, the digest and the signature.
 type VerifySignatureFn = fn(&[u8], &[u8], &[u8]) -> Option<()>;
 
 /// An ECDSA algorithm: a curve combined with a hash function.
@@ -90,7 +90,8 @@ fn sha512(message: &[u8]) -> Vec<u8> {
 }
 
 fn verify_p521(key: &[u8], hash: &[u8], signature: &[u8]) -> Option<()> {
-    /// P-521 field size in bytes. Digests are padded to it because the library rejects any shorter than half of it.
+    /// Size of a P-521 field element in bytes. Digests are zero-padded to this size, because the `p521` crate
+    /// rejects those shorter than half a field element.
     const P521_FIELD_BYTES: usize = 66;
     let mut padded = [0; P521_FIELD_BYTES];
     padded[P521_FIELD_BYTES.checked_sub(hash.len())?..].copy_from_slice(hash);

@@ -27,7 +27,7 @@ pub enum FileError {
     TooLong {
         /// The path of the oversized file.
         path: PathBuf,
-        /// The size limit in bytes.
+        /// The maximum allowed file size, in bytes.
         limit: u64,
     },
     /// The file does not contain the expected PEM item.

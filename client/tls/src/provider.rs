@@ -41,7 +41,7 @@ pub fn provider() -> CryptoProvider {
     }
 }
 
-/// Reads private keys.
+/// Loads private keys for rustls: all types that `ring` supports, plus P-521.
 #[derive(Debug)]
 struct PrivateKeyLoader;
 

@@ -15,7 +15,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileStamp(Option<(u64, u64, i64, i64)>);
 
-/// The current change-detection stamps of these files.
+/// Reads each file's inode, size and modification time, for detecting changes.
 #[must_use]
 pub fn read_file_stamps(files: &[PathBuf]) -> Vec<FileStamp> {
     let stamp = |path: &PathBuf| {
@@ -79,7 +79,7 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         self.value.load_full()
     }
 
-    /// Replaces the value, regardless of the files' contents.
+    /// Overrides the loaded value without reading its source files.
     pub fn set(&self, value: T) {
         self.value.store(Arc::new(value));
     }

@@ -125,7 +125,8 @@ impl TrustedCas {
         let Err(other) = chain::verify_chain(self.trust_config(), end_entity, intermediates, purpose, now) else {
             return Ok(());
         };
-        // The fallback also sees expired and not-yet-valid CAs, so it can give a better error than "unknown issuer".
+        // Prefer the Go-compatible validator's "expired" or "not yet valid" error to webpki's "unknown
+        // issuer". Only that validator sees CAs outside their validity period.
         let is_validity_error = matches!(
             other,
             Error::InvalidCertificate(CertificateError::Expired | CertificateError::NotValidYet)
@@ -280,7 +281,8 @@ impl ServerCertVerifier for CaServerVerifier {
                 .verify_server_cert(end_entity, intermediates, name, ocsp, now)
                 .map(drop)
         });
-        // On a hostname mismatch, skip the fallback and return webpki's more detailed error.
+        // On a hostname mismatch, return webpki's detailed error instead of falling back to Go-compatible
+        // chain validation.
         let primary = match primary {
             Err(reason) if !matches_host(end_entity, &name.to_str()) => return Err(reason),
             primary => primary,

@@ -4,7 +4,7 @@ use time::OffsetDateTime;
 
 use crate::duration::nanoseconds;
 
-/// The zero time, which Docker uses to mean "never".
+/// Go's zero timestamp, which Docker uses to mean "never".
 pub const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// Nanoseconds in one second.

@@ -18,8 +18,7 @@ pub const SOCKET: &str = "cluster.sock";
 /// The header with which a cluster host authenticates to the store.
 pub const HOSTS_KEY: &str = "berth-hosts-key";
 
-/// How the message in a [`PlacementRow`] begins that lists the anonymous volumes left on the old host when a
-/// container moved.
+/// Prefix of the [`PlacementRow`] message that lists the anonymous volumes a moved container left on its old host.
 pub const LEFT_DATA: &str = "the data of its anonymous volume";
 
 /// Format version of the cluster records.
@@ -29,7 +28,7 @@ pub const FORMAT: u32 = 1;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostDocument {
-    /// The record's format version.
+    /// The format version of this host record.
     pub format: u32,
     /// The host's ID, a random hexadecimal string.
     pub id: String,
@@ -91,7 +90,7 @@ pub struct SettingsChange {
     pub labels: BTreeMap<String, Option<String>>,
 }
 
-/// `strategy`: how the scheduler chooses among eligible hosts.
+/// How the scheduler chooses among eligible hosts. Stored in the cluster's `strategy` key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Strategy {
@@ -103,7 +102,7 @@ pub enum Strategy {
 }
 
 impl Strategy {
-    /// The strategy's name.
+    /// The scheduling strategy's name: `spread` or `binpack`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -156,7 +155,7 @@ pub struct PlacementRow {
     pub reasons: Vec<String>,
     /// What happens to the container if its host is lost.
     pub fail_over: String,
-    /// What the container is waiting for; empty if nothing.
+    /// A description of what the container's placement is waiting for; empty if it is not waiting.
     pub waits: String,
     /// Why the container is still on its host although a move to another host was requested; empty if none
     /// was requested.
@@ -169,11 +168,11 @@ pub struct PlacementRow {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MoveRow {
-    /// The ID of one of the containers to move.
+    /// The ID of one container in the group that moves to another host.
     pub id: String,
-    /// The names of all containers that move together.
+    /// The names of all containers that move to the new host as a group.
     pub names: Vec<String>,
-    /// The name of the source host.
+    /// The name of the host that the containers move from.
     pub from: String,
     /// The name of the destination host.
     pub to: String,
@@ -184,13 +183,13 @@ pub struct MoveRow {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostStatus {
-    /// All containers, as the engine lists them.
+    /// All containers on the host, in the format of Docker's container list.
     pub containers: Vec<ContainerSummary>,
     /// The one-minute load average.
     pub load: f64,
     /// Available memory in bytes.
     pub memory_free: u64,
-    /// When this record was written, in Unix seconds.
+    /// When this host status was written, in Unix seconds.
     pub time: i64,
     /// The host's images, volumes and networks.
     pub inventory: Inventory,
@@ -268,7 +267,7 @@ pub enum MachineDriver {
     },
     /// A machine that runs in Linux namespaces on another host.
     Local {
-        /// The ID of the host that runs the machine.
+        /// The ID of the cluster host on which this `local`-driver machine runs.
         owner: String,
         /// The directory with the machine's files, on the host that runs the machine.
         folder: String,
@@ -291,7 +290,8 @@ pub enum MachineDriver {
 }
 
 impl MachineDriver {
-    /// The ID of the host that runs the machine and the machine's directory there; `None` for a standalone machine.
+    /// The ID of the host that this machine runs on, and the machine's directory on that host; `None` for an
+    /// existing machine accessed over SSH.
     #[must_use]
     pub fn home(&self) -> Option<(&str, &str)> {
         match self {

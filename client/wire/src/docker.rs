@@ -21,7 +21,8 @@ macro_rules! document {
 
         impl<'de> serde::Deserialize<'de> for $name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                // `Option` fields generate far less code than `deserialize_with`, which declares two types per field.
+                // Accept `null` by deserializing into a copy of the struct with `Option` fields. This
+                // generates far less code than `deserialize_with`, which declares two types per field.
                 #[derive(Default, serde::Deserialize)]
                 #[serde(rename_all = "PascalCase", default)]
                 struct $name {
@@ -130,7 +131,7 @@ where
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Words(
-    /// The arguments. A single string becomes one argument.
+    /// The argument list. A plain JSON string is read as a single argument.
     pub Vec<String>,
 );
 

@@ -33,7 +33,7 @@ pub fn nanoseconds(text: &str) -> Option<i64> {
             return None;
         }
         let scale = 10_i128.pow(u32::try_from(fraction.len()).ok()?);
-        // Prepend a zero so that an empty string parses as 0.
+        // Prepend a zero so that a missing integer or fractional part, as in `.5s` or `1s`, parses as 0.
         let digits = |text: &str| format!("0{text}").parse::<i128>().ok();
         sum += digits(whole)? * unit_nanos + digits(fraction)? * unit_nanos / scale;
         rest = after.strip_prefix(unit)?;

@@ -12,7 +12,7 @@ const DISK_FULL_MESSAGES: [&str; 3] = ["o space left on device", "not enough dis
 
 /// Installs the hook that [`explained`] calls for disk-full errors.
 pub fn explain_full_disks(hook: fn() -> Option<String>) {
-    // The first hook installed wins.
+    // Ignore the error: if a hook is already installed, keep that one.
     let _ = DISK_FULL_HOOK.set(hook);
 }
 

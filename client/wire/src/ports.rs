@@ -47,7 +47,7 @@ impl Ports {
         let container = parse_port_range(container)?;
         let host: Vec<String> = match host {
             "" => container.clone().map(|_| String::new()).collect(),
-            // A single container port is published on any free host port in the range.
+            // For a single container port, keep a host port range as is: the engine picks any free port in it.
             host if container.clone().count() == 1 => {
                 parse_port_range(host)?;
                 vec![host.to_owned()]

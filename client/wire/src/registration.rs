@@ -6,8 +6,9 @@ use std::sync::Arc;
 /// All registered containers, sorted by ID. Unchanged entries share their `Arc` with the previous list.
 pub type Registrations = Arc<Vec<Arc<Registration>>>;
 
-/// A running or restarting container with ports, whether or not it is discoverable. The whole list is
-/// published on every change. A restarting container stays in the list for a short time.
+/// Service discovery data for a running or restarting container with ports, whether or not lookups return it.
+/// The engine publishes the full list of these on every change; a restarting container stays listed for a
+/// short time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Registration {
     /// The full container ID.

@@ -56,7 +56,7 @@ pub struct SetWrite {
     /// A key with a TTL that acts as this key's lease. Mutually exclusive with `ttl`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<String>,
-    /// Keep the current value and do not notify watchers.
+    /// Refresh only the key's TTL: keep its value and do not notify watchers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refresh: bool,
     /// Create a directory, which has no value.
@@ -97,7 +97,7 @@ pub struct DeleteWrite {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TransactionAnswer {
-    /// The index of the last write.
+    /// The store index of the transaction's last write.
     pub index: u64,
     /// One event per write, each with its own index.
     pub events: Vec<Event>,

@@ -72,8 +72,8 @@ impl SessionCaller {
     }
 }
 
-/// Adds gRPC metadata. Non-ASCII text is sent unencoded because older clients cannot decode it; values are
-/// percent-encoded only if one is illegal in a header.
+/// Adds gRPC metadata. The values are percent-encoded only if one of them is illegal in an HTTP header; other
+/// non-ASCII text is sent as is, because older clients cannot decode it.
 pub(crate) fn add_metadata(headers: &mut HeaderMap, name: &'static str, values: &[String]) {
     let plain: Result<Vec<HeaderValue>, _> = values
         .iter()

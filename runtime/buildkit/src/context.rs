@@ -100,8 +100,8 @@ pub(crate) struct IncomingArchive {
 pub(crate) type ArchiveSender = mpsc::Sender<io::Result<Bytes>>;
 
 impl IncomingArchive {
-    /// Creates the archive's chunk sender and its reader. `permit` limits concurrent build context transfers
-    /// and is released when the reader is dropped.
+    /// Creates a channel for streaming a build context archive, and returns its sender and reader. `permit`
+    /// limits concurrent transfers and is released when the reader is dropped.
     pub(crate) fn new(permit: OwnedSemaphorePermit) -> (ArchiveSender, Self) {
         let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
         let incoming = Self {
@@ -132,12 +132,12 @@ async fn forward_error(sender: ArchiveSender, result: Result<(), Status>) -> Res
     result
 }
 
-/// Files from one client directory, and their location in the archive.
+/// The files to fetch from one of the client's directories, and where they go in the build context archive.
 #[derive(Debug)]
 pub(crate) struct ContextDirectory {
     pub(crate) caller: SessionCaller,
     pub(crate) selection: FileSelection,
-    /// The destination directory in the archive; empty for the root.
+    /// The path of this directory within the build context archive; empty for the root.
     pub(crate) prefix: String,
 }
 

@@ -25,15 +25,16 @@ const DEFAULT_DOCKERFILE: &str = "Dockerfile";
 #[derive(Debug, Default)]
 pub(crate) struct BuildSpec {
     pub(crate) request: BuildRequest,
-    /// Upload name, if the client sends the build context as an archive.
+    /// The name under which to fetch the build context, if the client uploads it as an archive.
     pub(crate) upload: Option<String>,
-    /// Client directories of additional named contexts, keyed by their index.
+    /// The client-side directory of each additional build context (`--build-context`), keyed by the context's index.
     pub(crate) context_dirs: BTreeMap<String, String>,
     /// Session ID by directory name, for directories served by a session other than the build's own.
     pub(crate) sessions: BTreeMap<String, String>,
 }
 
-/// Prefix of the option that names the session serving a directory shared by several builds.
+/// Prefix of the frontend option that says which client session serves a local directory. Used when several
+/// builds share the directory.
 const LOCAL_SESSION_PREFIX: &str = "local-sessionid:";
 
 fn unsupported_feature_error(feature: &str) -> Status {
@@ -98,7 +99,7 @@ pub(crate) fn parse_options(
                 let upload = upload.ok_or_else(|| unsupported_feature_error("a remote build context"))?;
                 spec.upload = Some(upload.to_owned());
             }
-            // Safe to ignore: cache imports only save time, and the other options are metadata.
+            // Ignore these frontend options: cache imports only speed up a build, and the others are metadata.
             "cache-from" | "cache-imports" | "dockerfilekey" | "contextkey" | "frontend.caps" => {}
             name if ["vcs:", "sharedkey:", "input-metadata:"]
                 .iter()
@@ -114,7 +115,8 @@ pub(crate) fn parse_options(
     Ok(spec)
 }
 
-/// Parses a named context and strips the platform from its name. Returns `None` if it is for another platform.
+/// Parses an additional build context (`--build-context`) and strips any `::PLATFORM` suffix from its name.
+/// Returns `None` if it is for another platform.
 fn parse_named_context(
     name: &str,
     value: &str,

@@ -38,7 +38,8 @@ const GET_SECRET_URL: &str = "http://client/moby.buildkit.secrets.v1.Secrets/Get
 /// Build events buffered for a slow client. The build blocks when the buffer is full.
 const EVENT_QUEUE_CAPACITY: usize = 64;
 
-/// Maximum number of files requested by path. Above that, the whole context is requested.
+/// Maximum number of paths to request individually from the client. A build that needs more requests the
+/// whole build context.
 const MAX_REQUESTED_PATHS: usize = 256;
 
 /// How long an RPC waits for the `Solve` call that starts its build. Clients send both concurrently.
@@ -110,7 +111,8 @@ impl SolveOptions {
         })
     }
 
-    /// Lists the existing images before a file export, so that only a newly built image is removed afterwards.
+    /// If the build exports files instead of an image, lists the images that already exist, so that cleanup
+    /// removes the build's image only if it is new.
     pub(crate) async fn list_preexisting_images(&self, shared: &BuildServerState) -> Result<BTreeSet<String>, Status> {
         if self.files.is_none() {
             return Ok(BTreeSet::new());
@@ -412,7 +414,8 @@ async fn fetch_secrets(
                 }
                 found.insert(id, response.data);
             }
-            // The Dockerfile decides whether a missing secret is an error.
+            // Skip a secret that the client does not have. The build fails later only if the Dockerfile marks
+            // it as required.
             Err(status) if status.has_code(Code::NotFound) || status.has_code(Code::Unimplemented) => {}
             Err(status) => return Err(status),
         }

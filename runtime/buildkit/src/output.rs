@@ -98,7 +98,8 @@ async fn send_archive(
         stream.send(&BytesChunk { data }).await?;
         step.report_transfer("sending tarball", count, false).await;
     }
-    // Check for errors first: the client treats the end of the stream as a complete archive.
+    // Check for errors from writing the archive before closing the stream, because the client takes a closed
+    // stream to mean that the archive is complete.
     join_writer(writing).await?;
     stream.close_send();
     while stream.receive::<BytesChunk>().await?.is_some() {}
@@ -113,8 +114,8 @@ enum ArchiveItem {
     Data(Bytes),
 }
 
-/// Sends all file metadata first, then the contents that the client requests. The archive is read twice
-/// instead of buffered.
+/// Exports an image's files to a client directory: first all metadata, then the contents that the client
+/// requests. The image's tar archive is read twice to avoid buffering it.
 async fn send_directory(
     engine: &EngineHandle,
     id: &str,

@@ -15,8 +15,8 @@ use crate::proto::control::{StatusResponse, Vertex, VertexLog, VertexStatus, Ver
 /// Updates buffered for a slow client. The build blocks when the buffer is full.
 const UPDATE_QUEUE_CAPACITY: usize = 256;
 
-/// How long a build with a full buffer waits for the client's `Status` call, which normally arrives as the
-/// build starts. After that, updates are dropped.
+/// How long a build whose progress buffer is full waits for the client's `Status` RPC, which normally arrives
+/// as the build starts. After that, progress updates are dropped.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Minimum interval between byte count updates.
@@ -38,7 +38,8 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// `name` goes into the step digests, so that clients can distinguish the steps of different builds.
+    /// Creates a build's progress stream. `name` is hashed into each step's digest, so that clients can
+    /// distinguish the steps of different builds.
     pub(crate) fn new(name: &str) -> Self {
         let (sender, reader) = mpsc::channel(UPDATE_QUEUE_CAPACITY);
         Self {
@@ -50,7 +51,7 @@ impl Progress {
         }
     }
 
-    /// Takes the update receiver. Later calls return `None`.
+    /// Takes the receiver for the build's progress updates. Later calls return `None`.
     pub(crate) fn subscribe(&self) -> Option<mpsc::Receiver<StatusResponse>> {
         self.reader.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -108,7 +109,7 @@ impl Progress {
 pub(crate) struct Step<'a> {
     progress: &'a Progress,
     vertex: Vertex,
-    /// When a byte count was last reported.
+    /// When this build step's transfer progress was last sent to the client.
     last_reported: Option<Instant>,
     /// ID and start time of each subtask.
     subtasks: Vec<(String, Timestamp)>,
@@ -179,7 +180,7 @@ impl Step<'_> {
         self.progress.send(update).await;
     }
 
-    /// Reports a byte count, rate-limited.
+    /// Reports how many bytes this build step has transferred. All updates but the last are rate-limited.
     pub(crate) async fn report_transfer(&mut self, id: &str, count: u64, is_done: bool) {
         if is_done
             || self

@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use prost::Message;
 
-/// `google.protobuf.Timestamp`.
+/// The standard protobuf timestamp, `google.protobuf.Timestamp`.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Timestamp {
     #[prost(int64, tag = "1")]

@@ -128,7 +128,7 @@ fn check_supported(definition: Option<&Definition>, frontend: &str) -> Result<()
     }
 }
 
-/// Resolves inputs produced by other builds to image IDs.
+/// Maps each named input of a build, which is the LLB result of another build, to its image ID.
 fn input_images(inputs: &BTreeMap<String, Definition>) -> Result<BTreeMap<String, String>, Status> {
     let images = inputs.iter().map(|(name, definition)| {
         let image = definition.image().ok_or_else(|| {
@@ -305,7 +305,7 @@ impl Connection {
             .map_err(failure_to_grpc_status)?;
         let (sender, records) = mpsc::channel(1);
         if !steps.is_empty() || size > 0 {
-            // Cannot fail: the channel has capacity for one record.
+            // Sending cannot fail, because the new channel has capacity for this one record.
             let _ = sender.try_send(UsageRecord {
                 id: CACHE_RECORD_ID.to_owned(),
                 size: i64::try_from(size).unwrap_or(i64::MAX),
@@ -337,7 +337,8 @@ impl Connection {
         let request = request?;
         let job = self.get_or_create_job(build)?;
         if let Err(error) = check_supported(request.definition.as_ref(), &request.frontend) {
-            // The build cannot succeed, so also fail the `Solve` call that started it.
+            // The request is unsupported, so also fail the client's outer `Solve` RPC, which is waiting for
+            // this build's result.
             job.set_result(Err(error.clone()));
             return Err(error);
         }

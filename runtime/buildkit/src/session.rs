@@ -25,8 +25,9 @@ const SESSION_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// HTTP/2 flow control window per stream, sized for build context transfers.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
-/// HTTP/2 connection window. The HTTP/2 library aborts a connection with too many small frames buffered,
-/// relative to this size. Clients send one message per file, so the stream window must throttle them first.
+/// Size of the HTTP/2 connection window. The HTTP/2 library aborts a connection that buffers too many small
+/// frames relative to this size. Clients send one small message per file, so this must be large enough for
+/// the stream window to throttle them first.
 const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 
 /// All open sessions.

@@ -12,7 +12,7 @@ use crate::BuildServerState;
 use crate::proto::session::BytesChunk;
 use berth_grpc::MessageReader;
 
-/// Buffer size in each direction.
+/// Buffer size for each direction of a tunnelled BuildKit session, in bytes.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Runs the tunnelled session `id` until either side closes it.

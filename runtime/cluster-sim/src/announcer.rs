@@ -1,4 +1,5 @@
-//! A simulated host's announcer: registers the cluster containers running on that host, under its own lease.
+//! Simulates a host's service registration: writes a key for each cluster container running on the host,
+//! under a dedicated lease.
 
 use berth_scheduler::{Placement, is_superseded, keys, placement_precondition};
 use berth_wire::transaction::{Condition, SetWrite, Transaction, Write};
@@ -12,7 +13,7 @@ use crate::world::{DaemonEvent, World};
 const LEASE_TTL_SECS: u64 = 30;
 /// Interval between renewals of the lease for service registrations.
 const RENEWAL_INTERVAL_MS: u64 = 10_000;
-/// Delay after a rejected write, in milliseconds.
+/// Delay before retrying a registration write that the store rejected, in milliseconds.
 const RETRY_INTERVAL: u64 = 500;
 
 #[derive(Debug, Default)]

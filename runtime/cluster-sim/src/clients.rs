@@ -13,7 +13,7 @@ use crate::network::RequestOrigin;
 use crate::process::unconditional_txn;
 use crate::world::{Event, GIB, World, host_index};
 
-/// Milliseconds after which a client withdraws its request.
+/// Milliseconds after which a simulated client times out and cancels its request.
 const CLIENT_TIMEOUT: u64 = 5_000;
 
 /// The container that a client requested, and its currently expected state.
@@ -28,11 +28,13 @@ pub(crate) struct ExpectedContainer {
     pub(crate) has_anti_affinity: bool,
     /// Whether the request to create the container has been written to the store.
     pub(crate) is_accepted: bool,
-    /// The container was reported as running, and nothing that could stop it has happened since.
+    /// Whether the container must be running: it was reported as running, and nothing that could stop it has
+    /// happened since.
     pub(crate) must_run: bool,
     /// A client has stopped the container.
     pub(crate) is_stopped: bool,
-    /// A client removed the container, or it may have been lost with its host or in a backup restore.
+    /// Whether the container is allowed to be missing: a client removed it, or it may have been lost with its
+    /// host or in a backup restore.
     pub(crate) may_be_gone: bool,
     origin_host: usize,
     since: u64,
@@ -93,8 +95,7 @@ impl World {
         }
     }
 
-    /// Creates a container through a host whose cached cluster state does not yet show that another container
-    /// has just moved, to provoke a race.
+    /// Provokes a race: requests a new container on a host that has not yet seen that another container has just moved.
     pub(crate) fn race_create_with_move(&mut self, host: usize) {
         if self.is_up(host) {
             let state = Rc::clone(&self.daemon_mut(host).state);
@@ -295,8 +296,8 @@ impl World {
     }
 }
 
-/// Makes the requested container share a host-local resource (`tie`), and pins it to the host of a container
-/// that uses the resource according to `state`. If there is none, prefers the host that received the request.
+/// Makes the requested container depend on the host-local resource `tie`, and pins it to the host where
+/// another container already uses that resource. If none does, prefers the host that received the request.
 fn add_colocation_constraint(request: &mut Request, state: &State, tie: LocalResource) {
     let users = state.containers.iter().filter(|(id, container)| {
         let is_named = matches!(&tie, LocalResource::Container(named) if named == *id);

@@ -36,8 +36,8 @@ impl World {
         let mut steps = agent.reconcile(&state, &machine.local);
         let registered = self.keyspace.registered_by.get(agent.host);
         steps.retain(|(id, step)| {
-            // A host confirms that it has removed an evicted container only after the container's service
-            // registration is gone.
+            // Hold back steps that confirm a container's eviction or release it to another host until its
+            // service registration is gone.
             let is_confirmation = matches!(step, ReconcileStep::Write(_)) && state.eviction(agent.host, id).is_some();
             let is_early = (is_confirmation || matches!(step, ReconcileStep::Release(_)))
                 && registered.is_some_and(|ids| ids.contains(id));
@@ -245,7 +245,8 @@ impl World {
         }
     }
 
-    /// Starts the containers pinned to this host, which need no confirmation from the cluster.
+    /// Starts the waiting containers that are pinned to this host. They cannot have moved, so there is no
+    /// need to check with the cluster first.
     pub(crate) fn start_pinned(&mut self, host: usize) {
         let machine = &mut self.hosts[host];
         if machine.waiting.is_empty() {

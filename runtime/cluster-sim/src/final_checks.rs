@@ -7,7 +7,8 @@ use crate::invariants::{CheckResult, check_invariant, colocation_group, is_pinne
 use crate::world::{World, host_index};
 
 impl World {
-    /// The scheduler must decide the same on a state built from watch events as on one built from a full read.
+    /// Checks that the scheduler makes the same decisions whether its cluster state was built from watch
+    /// events or from a full read.
     pub(crate) fn check_scheduler_determinism(&mut self) {
         let followed = &self.keyspace.head;
         let Some(role) = &followed.scheduler else {
@@ -42,9 +43,9 @@ impl World {
         let group = colocation_group(state, id);
         let mut hosts = group.iter().filter_map(|(_, entry)| entry.host());
         let reports = group.iter().filter_map(|(_, entry)| entry.report.as_ref());
-        // Skip the check if the container involves a dead host whose lease has not expired yet: a restored
-        // backup may contain the one-minute lease from its graceful shutdown. Moving the container off that
-        // host waits too, since it might still be running there.
+        // Skip containers tied to a dead host whose lease has not expired yet. They cannot fail over until it
+        // does, since they might still be running there. This happens when a restored backup contains the
+        // one-minute lease from that host's graceful shutdown.
         if hosts
             .clone()
             .chain(reports.map(|report| report.placement.host.as_str()))
@@ -73,7 +74,7 @@ impl World {
         self.check_instance(id, container, host, is_split)
     }
 
-    /// Checks a container whose host is not lost.
+    /// Checks the final state of a container on a host that has not been permanently lost.
     fn check_instance(&self, id: &str, container: &Container, host: &str, is_split: bool) -> CheckResult {
         let (state, machine) = (&self.keyspace.head, &self.hosts[host_index(host)]);
         let describe = |label: &str| format!("{id} on {host} {label}");

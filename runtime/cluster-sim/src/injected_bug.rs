@@ -20,9 +20,10 @@ pub enum InjectedBug {
     OwnLease,
     /// Injected bug: the scheduler moves a container without checking the leases of the source and target hosts.
     Leases,
-    /// Injected bug: the scheduler's transactions omit the check on a lost host's service registrations.
+    /// Injected bug: the scheduler moves containers off a lost host without a transaction condition on that
+    /// host's service registrations.
     Registrations,
-    /// Injected bug: all transactions omit the check that a container's status report is unchanged.
+    /// Injected bug: transactions do not check that the container's reported status is unchanged since it was read.
     Report,
     /// Injected bug: a host's agent writes without checking the eviction record, which tells a host to remove
     /// its instance of a container.
@@ -30,10 +31,10 @@ pub enum InjectedBug {
     /// Injected bug: the scheduler writes without checking that a host's operator settings (availability and
     /// labels) are unchanged.
     Settings,
-    /// Injected bug: the keeper (container shim) does not kill containers when their fencing deadline passes.
+    /// Injected bug: the container shim does not kill containers when their host fails to renew its lease in time.
     Keeper,
-    /// Injected bug: a host that lost and reacquired its lease trusts its cached cluster state from before
-    /// the reacquisition.
+    /// Injected bug: after losing and reacquiring its lease, a host still trusts its outdated copy of the
+    /// cluster state.
     LeaseClock,
 }
 

@@ -21,7 +21,7 @@ const MAX_TXN_OPS: usize = 100;
 pub struct Violation {
     /// The invariant's number, from 1 to 9.
     pub invariant: u8,
-    /// The simulator's time, in milliseconds.
+    /// The simulated time at which the invariant was violated, in milliseconds.
     pub time: u64,
     /// Description of the violation.
     pub description: String,
@@ -97,8 +97,8 @@ impl World {
         }
     }
 
-    /// Whether a backup was restored. After that, two hosts may have the same container, and hosts reclaim
-    /// theirs regardless of newer placements.
+    /// Whether the store was restored from a backup. After a restore, two hosts may have the same container,
+    /// and a host reclaims its containers even if they have since been assigned elsewhere.
     pub(crate) fn is_restored(&self) -> bool {
         self.keyspace.epoch > 0
     }

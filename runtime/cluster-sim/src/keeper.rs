@@ -41,7 +41,8 @@ impl World {
             .kill_deadline(&process.state, agent, id, instance.generation)
     }
 
-    /// Starts a container's process, unless its fencing deadline has passed.
+    /// Starts a simulated container, unless it must run on at most one host and this host has not renewed its
+    /// lease in time.
     pub(crate) fn launch_container_process(&mut self, host: usize, id: &str) -> bool {
         if self.is_at_most_once(id) {
             let deadline = self.fencing_deadline(host, id);

@@ -25,10 +25,10 @@ pub(crate) struct Keyspace {
     pub(crate) position: usize,
     /// How many backups were restored.
     pub(crate) epoch: u64,
-    /// The current service registrations: by container ID and host, the generation number of the container's
-    /// assignment to that host.
+    /// The current service registrations. Maps container ID, then host, to the placement generation under
+    /// which that host registered the container.
     pub(crate) registered: BTreeMap<String, BTreeMap<String, u64>>,
-    /// The containers that each host has registered.
+    /// The IDs of the containers that each host has registered for service discovery.
     pub(crate) registered_by: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn transaction_command(transaction: &Transaction) -> Kind {
     })
 }
 
-/// The command that renews a lease if it has this value.
+/// Builds the store command that resets the TTL of the key `lease`, provided that it still holds `value`.
 pub(crate) fn lease_renewal_command(lease: &str, value: &String, seconds: u64) -> Kind {
     let put = Put {
         ttl: Some(seconds),
@@ -144,13 +144,13 @@ impl Keyspace {
         }
     }
 
-    /// The state at `position`, or `None` if it is no longer in the history.
+    /// The cluster state at `position` in the store's history; `None` if that snapshot has been discarded.
     pub(crate) fn state_at(&self, position: usize) -> Option<&Rc<State>> {
         let back = self.position.checked_sub(position)?;
         self.versions.get(self.versions.len().checked_sub(back + 1)?)
     }
 
-    /// Builds the state from a recursive read of the cluster directory.
+    /// Builds the cluster state from a recursive read of the cluster's store directory.
     pub(crate) fn read_full_state(&self) -> State {
         let mut state = State::default();
         if let Ok(directory) = self.store.view().get(&parse_key(DIRECTORY), true) {
@@ -159,8 +159,8 @@ impl Keyspace {
         state
     }
 
-    /// Restores a backup, including its indexes. Only the version counter keeps increasing, as on a host that
-    /// reloads the state.
+    /// Restores the store from a backup, rolling back its indexes too. Only the cluster state's `version`
+    /// keeps increasing, as it does when a real host reloads the state.
     pub(crate) fn restore(&mut self, backup: Self) {
         let mut state = State::clone(&backup.head);
         state.version = self.head.version + 1;

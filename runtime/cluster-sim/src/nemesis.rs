@@ -15,17 +15,17 @@ pub(crate) struct Scenario {
     pub(crate) is_large: bool,
     /// The simulated time at which fault injection stops, in milliseconds.
     pub(crate) faults_end_at: u64,
-    /// The only fault is loss of quorum, so no container may move or stop.
+    /// Whether quorum loss is the only injected fault, in which case no container may move or stop.
     pub(crate) quorum_loss_only: bool,
     pub(crate) has_backups: bool,
     pub(crate) has_operator: bool,
     /// Percentage of messages that are dropped; the same rate applies to duplication and delay.
     pub(crate) message_fault_percent: u32,
-    /// Percentage of engine steps that fail.
+    /// Percentage of simulated container operations, such as create or start, that fail.
     pub(crate) step_failure_percent: u32,
     /// Percentage of watch reads that deliver only some of the pending events, leaving the host's cached state behind.
     pub(crate) partial_read_percent: u32,
-    /// Percentage of client actions that immediately follow the previous one.
+    /// Percentage of simulated client actions that are issued right after the previous action.
     pub(crate) rapid_action_percent: u32,
     /// Percentage of container moves that trigger a fault on the source or target host.
     move_fault_percent: u32,
@@ -35,7 +35,7 @@ pub(crate) struct Scenario {
     /// Number of containers in a group that must share a host, chosen so that moving the group takes several
     /// transactions.
     pub(crate) large_group_size: usize,
-    /// Number of client actions per round, and of hosts affected by one fault.
+    /// Burst size: how many client actions are issued at a time, and how many hosts one fault affects.
     pub(crate) burst: usize,
 }
 
@@ -146,7 +146,7 @@ impl World {
         if self.now >= self.scenario.faults_end_at || self.hosts[host].process.is_none() {
             return;
         }
-        // Most faults last about as long as the lease TTL, or much longer.
+        // Pick the fault's duration, favoring values close to the host lease's TTL or well above it.
         let range = [1..3_000, 6_000..10_500, 6_000..10_500, 9_000..25_000][self.rng.usize(..4)].clone();
         let span = self.fault_duration(range);
         let (end, machine) = (self.now + span, &mut self.hosts[host]);
@@ -185,7 +185,8 @@ impl World {
         self.schedule_event(span, Event::Boot(host));
     }
 
-    /// After a restore, a host may hold the only record of a container, so that container may be lost with it.
+    /// If a backup was restored, allows this host's containers to be lost along with the host, which may hold
+    /// the only record of them.
     fn allow_container_loss(&mut self, host: usize) {
         for id in self.hosts[host].local.instances.keys() {
             if let Some(expectation) = self.expectations.get_mut(id).filter(|_| self.keyspace.epoch > 0) {

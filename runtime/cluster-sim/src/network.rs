@@ -10,7 +10,7 @@ use berth_wire::transaction::{Transaction, Write};
 use crate::keyspace::{SERVICES_PREFIX, lease_renewal_command, transaction_command};
 use crate::world::{DaemonEvent, Event, World, host_index};
 
-/// Milliseconds after which a sender gives up waiting.
+/// Timeout for a simulated store request, in milliseconds.
 const TIMEOUT: u64 = 2_000;
 
 /// The daemon component that sent a request.
@@ -25,7 +25,7 @@ pub(crate) enum RequestOrigin {
     AnnouncerRenewal,
     AnnouncerLease,
     Announcer,
-    /// Any other sender; the response to its request is ignored.
+    /// The simulated request comes from any other component, which ignores the response.
     Other,
 }
 

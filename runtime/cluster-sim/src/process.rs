@@ -13,13 +13,13 @@ use crate::keyspace::transaction_command;
 use crate::network::{RequestOrigin, StoreRequestBody, StoreResponse};
 use crate::world::{DaemonEvent, World};
 
-/// TTL of a host's lease: normally, and when it is marked [`AWAY`] because the daemon has exited while its
-/// containers keep running.
+/// The normal TTL of a host's lease, followed by the TTL used while the host is [`AWAY`] (its daemon has
+/// exited, but its containers keep running).
 pub(crate) const LEASE_TTL_SECS: u64 = 9;
 const AWAY_LEASE_TTL_SECS: u64 = 60;
 /// Interval between lease renewals.
 const RENEWAL_INTERVAL_MS: u64 = 3_000;
-/// Milliseconds to wait after a rejected write, unless the state changes first.
+/// Milliseconds before retrying a rejected store write, unless the cluster state changes first.
 pub(crate) const RETRY_INTERVAL: u64 = 100;
 
 #[derive(Debug)]
@@ -27,8 +27,8 @@ pub(crate) struct DaemonProcess {
     pub(crate) number: u64,
     pub(crate) lease: String,
     pub(crate) state: Rc<State>,
-    /// How far the daemon's watch has read: the position in the store's history, and the number of backup
-    /// restores at that point. `None` before the first read.
+    /// The daemon's watch position, as (offset in the store's history, number of backup restores at that
+    /// point). `None` before the first read.
     watch_position: Option<(usize, u64)>,
     is_notified: bool,
     /// The simulated times at which a run of the daemon's control loops is already scheduled.
@@ -227,8 +227,8 @@ impl World {
         Write::set(keys::document_key("status", &machine.document.id), text)
     }
 
-    /// Publishes the host's images if the stored status differs: a delayed write or a restore may have left
-    /// an older one.
+    /// Rewrites the host's status if its image list in the store is out of date, as after a delayed write or
+    /// a backup restore.
     fn publish_host_status(&mut self, host: usize) {
         let machine = &self.hosts[host];
         let process = machine.process.as_ref().expect("a process");

@@ -8,7 +8,8 @@ use crate::world::{Event, World};
 
 /// Time after the last fault within which the cluster must converge.
 const CONVERGENCE_TIMEOUT_MS: u64 = 20_000;
-/// Period after convergence in which no write is allowed. It is longer than a failed host's retry delay.
+/// How long the cluster must make no store writes after converging. Longer than the delay before a failed
+/// host is retried.
 const QUIET_PERIOD_MS: u64 = 7_000;
 
 /// Options of a simulation run.

@@ -28,14 +28,15 @@ pub(crate) struct Host {
     /// Bytes of memory reserved by local (non-cluster) containers.
     pub(crate) local_reserved_memory: u64,
     pub(crate) process: Option<DaemonProcess>,
-    /// The host's container records and images. The daemon clears recorded failures at startup.
+    /// The host's local state: its container records, images and recorded failures. The failures are cleared
+    /// when the daemon starts.
     pub(crate) local: LocalState,
     /// IDs of the containers running on this host.
     pub(crate) running: BTreeSet<String>,
-    /// Containers waiting for the cluster's confirmation to restart after a reboot.
+    /// Containers that, after a reboot, wait to restart until the cluster confirms that they still belong to this host.
     pub(crate) waiting: BTreeSet<String>,
-    /// When each container that must never run on two hosts is killed unless the host renews its lease, on
-    /// the host's own clock.
+    /// Kill deadlines of the containers that must never run on two hosts, on this host's own clock. Renewing
+    /// the host's lease extends them.
     pub(crate) deadlines: BTreeMap<String, Duration>,
     /// The previous daemon's last cluster state, used to find the containers pinned to this host.
     pub(crate) last_state: Rc<State>,
@@ -54,7 +55,7 @@ pub(crate) struct Host {
 #[derive(Debug)]
 pub(crate) enum DaemonEvent {
     Renew,
-    /// The daemon notices immediately that its lease is gone and reacquires it.
+    /// Makes the daemon notice at once that its host lease is gone, and reacquire it.
     ReacquireLease,
     RenewAnnouncer,
     AdvanceWatch,
@@ -70,12 +71,12 @@ pub(crate) enum Event {
     Wake(usize, u64, DaemonEvent),
     Arrive(Rc<StoreRequest>, bool),
     Boot(usize),
-    /// The keeper (container shim) on this host kills any container whose fencing deadline has passed.
+    /// Timer event on which the given host's container shim kills containers whose lease-based deadline has passed.
     Deadline(usize),
     Load,
     Poll(String),
     Fault,
-    /// Takes a backup, or restores the last one.
+    /// Event that takes a backup of the simulated store, or restores the last one.
     Backup,
     HostFault(usize),
 }
@@ -93,7 +94,7 @@ pub(crate) struct World {
     pub(crate) hosts: Vec<Host>,
     /// The state that clients expect each container to be in, by container ID.
     pub(crate) expectations: BTreeMap<String, ExpectedContainer>,
-    /// The cluster has converged, so any write is a violation.
+    /// Set once the cluster should have converged. From then on, any store write violates an invariant.
     pub(crate) is_quiet: bool,
     pub(crate) violation: Option<Violation>,
     pub(crate) counts: BTreeMap<&'static str, u64>,
@@ -160,7 +161,7 @@ impl World {
         self.queue.insert(key, event);
     }
 
-    /// Schedules a wakeup for the host's current daemon. It is dropped if the daemon restarts.
+    /// Schedules an event for the host's running daemon. The event is discarded if the daemon restarts first.
     pub(crate) fn schedule_daemon_event(&mut self, host: usize, delay: u64, wake: DaemonEvent) {
         if let Some(process) = &self.hosts[host].process {
             self.schedule_event(delay, Event::Wake(host, process.number, wake));

@@ -1,5 +1,5 @@
-//! Manages this host's cluster containers. [`berth_scheduler::Agent`] decides the steps; this loop observes
-//! the engine and executes them, one at a time per container.
+//! The agent loop, which reconciles this host's containers with the cluster state. It observes the local
+//! engine and executes the steps that [`berth_scheduler::Agent`] chooses, one at a time per container.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::Ordering;
@@ -58,11 +58,11 @@ pub(crate) struct AgentState {
     pub(crate) fencing: Fencing,
     interrupted: start_gate::InterruptedContainers,
     pub(crate) events: EngineEvents,
-    /// Short IDs of the containers registered in the store; `None` until known.
+    /// Short IDs of this host's containers that are registered for service discovery; `None` until known.
     pub(crate) registered: watch::Sender<Option<BTreeSet<String>>>,
     pub(crate) fetching: ImageFetches,
-    /// IDs of containers assigned to this host that collide with non-cluster containers, which the host kept
-    /// when it once left the cluster.
+    /// IDs that belong both to a cluster container and to a non-cluster container on this host. This happens
+    /// if the host left the cluster, kept its containers, and rejoined.
     pub(crate) strays: watch::Sender<BTreeSet<String>>,
     /// Serializes network creation, because containers that move here together may try to create the same
     /// network at once.
@@ -108,11 +108,11 @@ impl AgentState {
 /// The result of a reconciliation step.
 #[derive(Debug, Default)]
 struct StepOutcome {
-    /// The step may have changed the container in the engine, so it must be inspected again.
+    /// Whether the reconciliation step may have changed the container, which must then be inspected again.
     is_touched: bool,
     failure: Option<PlacementFailure>,
-    /// Set after a successful start or stop: the store index of the host assignment (placement) that the step
-    /// was executed for.
+    /// After a container was successfully started or stopped, the store index of the placement decision that
+    /// requested it.
     completed: Option<u64>,
     warnings: Vec<String>,
 }
@@ -122,7 +122,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
     let mut views = agent.store.view.clone();
     let mut observer = EngineObserver::default();
     let mut working: JoinSet<StepOutcome> = JoinSet::new();
-    // Maps each task to the ID of its container, or of the image that it prefetches.
+    // Maps each running task to the ID of the container it reconciles or the image it prefetches.
     let mut busy: HashMap<tokio::task::Id, String> = HashMap::new();
     let mut version = None;
     loop {
@@ -158,8 +158,8 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
                 if busy.len() < MAX_CONCURRENT_STEPS && taken.insert(name.clone()) {
                     let container = view.containers.get(&id).cloned().unwrap_or_default();
                     warn_if_record_missing(&agent, &id, &container);
-                    // Postpone a start unless the container certainly has not failed over to another host:
-                    // after a network partition, the watch replays outdated host assignments.
+                    // Postpone starting the container if it may have failed over to another host. After a
+                    // network partition, the store watch replays outdated assignments to this host.
                     let task = if step == ReconcileStep::Start && !agent.fencing.rules_out_failover(&view) {
                         working.spawn(postpone_reconcile_step())
                     } else {
@@ -182,8 +182,9 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
     }
 }
 
-/// Recreates missing records for containers that both the engine and the store list on this host, e.g. after
-/// an old `cluster` directory was restored. Returns their IDs, which must be inspected again before any step.
+/// Recreates missing on-disk records for containers that both the engine and the store list on this host,
+/// e.g. after an old `cluster` directory was restored. Returns their IDs; they must be inspected again before
+/// they are reconciled.
 async fn recover_records(agent: &AgentState, state: &State) -> Vec<String> {
     let (strays, mut recovered) = (agent.strays.borrow().clone(), Vec::new());
     for id in strays {
@@ -280,8 +281,8 @@ async fn execute_step(agent: Arc<AgentState>, id: String, container: Container, 
     outcome
 }
 
-/// Warns if the store lists a container here that has no local record, which happens only if the disk or the
-/// store was rolled back.
+/// Warns if the store assigns a container to this host but the host has no record of it, which happens only
+/// if the disk or the store was rolled back.
 fn warn_if_record_missing(agent: &AgentState, id: &str, container: &Container) {
     if container.is_created_on_assigned_host()
         && container.host() == Some(&agent.identity.id)
@@ -294,8 +295,9 @@ fn warn_if_record_missing(agent: &AgentState, id: &str, container: &Container) {
     }
 }
 
-/// Confirms that this host has caught up after a backup restore, but only once its stored status lists all
-/// its volumes: from then on, other hosts rely on that list while this host is down.
+/// Confirms in the store that this host has caught up after a backup restore. Does so only once the host's
+/// stored status lists all its volumes, because other hosts then rely on that list whenever this host is
+/// down.
 async fn confirm_restore(agent: &AgentState, transaction: &Transaction) -> StepOutcome {
     let names = agent.engines.local().volume_names().await;
     let view = agent.store.snapshot();
@@ -310,7 +312,8 @@ async fn confirm_restore(agent: &AgentState, transaction: &Transaction) -> StepO
     }
 }
 
-/// Attempts a step that the agent retries until it succeeds. Returns whether this attempt succeeded.
+/// Runs one attempt of a step in moving a container, and returns whether it succeeded. On failure, logs and
+/// sleeps before the agent retries.
 async fn try_container_move_step(id: &str, step: impl Future<Output = Result<(), ClusterError>>) -> bool {
     let Err(error) = step.await else { return true };
     tracing::warn!(container = id, reason = %error, "cannot finish the move of a container");
@@ -318,14 +321,14 @@ async fn try_container_move_step(id: &str, step: impl Future<Output = Result<(),
     false
 }
 
-/// Whether the container was evicted from this host and its local record is already gone. A newer instance on
-/// this host would have a record, and would use the same service registration keys.
+/// Whether the container was evicted from this host and has no local record. The record check excludes a
+/// newer instance on this host, which would use the same service registration keys.
 fn is_evicted(agent: &AgentState, id: &str) -> bool {
     agent.store.snapshot().eviction(&agent.identity.id, id).is_some() && agent.records.get(id).is_none()
 }
 
-/// Commits a transaction for a container. `releases` means that the transaction lets another host register
-/// the container for service discovery, so this host waits for its own registration to be removed first.
+/// Commits a store transaction for a container. Set `releases` if it lets another host register the container
+/// for service discovery; this host then first waits until its own registration is removed.
 async fn commit_transaction(agent: &AgentState, id: &str, transaction: &Transaction, releases: bool) -> StepOutcome {
     let (mut registered, short) = (agent.registered.subscribe(), id.get(..SHORT_ID_LEN).unwrap_or(id));
     let gone = registered.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains(short)));
@@ -345,5 +348,5 @@ async fn commit_transaction(agent: &AgentState, id: &str, transaction: &Transact
     StepOutcome::default()
 }
 
-/// Engine warnings by container ID.
+/// Warning messages that the engine returned for each container, by container ID.
 type WarningsByContainer = BTreeMap<String, Vec<String>>;

@@ -33,7 +33,7 @@ pub use placement::check_label;
 pub struct Api(Router);
 
 impl Api {
-    /// Creates the routes.
+    /// Creates the HTTP router for the cluster API.
     #[must_use]
     pub fn new(cluster: Arc<Cluster>) -> Self {
         let mut router = Router::new()
@@ -80,7 +80,8 @@ impl Api {
         let Ok(response) = self.0.call(request.body(Body::from(body)).ok()?).await;
         let status = response.status();
         let body = to_bytes(response.into_body(), usize::MAX).await.ok()?;
-        // Axum's own responses are empty for an unknown route or method, and plain text for an invalid query.
+        // Handle Axum's built-in error responses: an empty body (unknown route or method) becomes `None`, and
+        // plain text (invalid query) is wrapped in JSON.
         let text = || json!({ "message": String::from_utf8_lossy(&body) });
         (!body.is_empty()).then(|| (status, serde_json::from_slice(&body).unwrap_or_else(|_| text())))
     }
@@ -92,7 +93,7 @@ impl IntoResponse for ClusterError {
     }
 }
 
-/// A JSON document, or an error.
+/// The result of an API handler: the JSON response body, or an error.
 type ApiResult = Result<String, ClusterError>;
 
 fn json_response(document: &impl Serialize) -> ApiResult {
@@ -133,7 +134,7 @@ impl FromRequestParts<Arc<Cluster>> for InCluster {
         let message = if parts.uri.path().starts_with("/berth") {
             "this host belongs to no cluster: berth up creates one, berth join joins one"
         } else {
-            // Docker's clients look for this text.
+            // Use Docker's exact wording, because its clients match on this error message.
             "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm \
              and try again."
         };

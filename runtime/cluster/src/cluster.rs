@@ -127,7 +127,7 @@ pub struct Cluster {
     settings: ClusterSettings,
     dir: ClusterDir,
     store_control: Arc<dyn StoreControl>,
-    /// A client of the store at this host's own address, served by a member or a gateway.
+    /// Store client that connects to this host's own client port, which is served by a local Raft member or by a proxy.
     store: EtcdClient,
     /// Serializes membership changes.
     change_lock: tokio::sync::Mutex<()>,
@@ -185,13 +185,14 @@ impl Cluster {
         joined.map(|joined| joined.registration_settings())
     }
 
-    /// Gates a container restart at engine startup. `None` allows it immediately; otherwise the future
-    /// resolves to whether the container still belongs to this host.
+    /// Decides whether a container may restart at engine startup. `None` means immediately; otherwise the
+    /// future resolves to whether the container still belongs to this host.
     pub fn delay_start(&self, id: &str) -> Option<impl Future<Output = bool> + Send + use<>> {
         self.joined()?.agent.delay_start(id)
     }
 
-    /// Whether a container stopped by an outage restarts with the engine, regardless of its restart policy.
+    /// Whether a container that stopped because its host or engine went down should start again with the
+    /// engine, regardless of its restart policy.
     #[must_use]
     pub fn should_resume_container(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
         self.joined()
@@ -205,7 +206,7 @@ impl Cluster {
             .is_some_and(|joined| joined.agent.records.get(id).is_some())
     }
 
-    /// Whether a container is moving or waiting to start, and so must not be pruned.
+    /// Whether a container is moving between hosts or waiting to start, and so must not be pruned.
     #[must_use]
     pub fn is_moving_or_starting(&self, id: &str) -> bool {
         self.joined()
@@ -219,28 +220,29 @@ impl Cluster {
             .is_some_and(|joined| joined.agent.is_stopping_for_move(id))
     }
 
-    /// Notifies the agent that a container's settings or state changed.
+    /// Notifies this host's cluster agent that a container's settings or state changed.
     pub fn on_container_changed(&self, id: &str) {
         if let Some(joined) = self.joined() {
             joined.agent.events.mark_container_changed(id);
         }
     }
 
-    /// Called once the engine has started a delayed container or decided not to.
+    /// Called once the engine has started a container that `delay_start` held back, or has decided not to start it.
     pub fn finish_delayed_start(&self, id: &str) {
         if let Some(joined) = self.joined() {
             joined.agent.finish_delayed_start(id);
         }
     }
 
-    /// For a container that must never run on two hosts at once, the time since boot at which it must be
-    /// killed unless this host renews its lease.
+    /// The time, measured from boot, at which a container must be killed unless this host renews its lease.
+    /// Applies to containers that must never run on two hosts at once.
     #[must_use]
     pub fn fencing_deadline(&self, id: &str) -> Option<Duration> {
         self.joined()?.agent.container_kill_deadline(id)
     }
 
-    /// Subscribes to all fencing deadlines, updated on each lease renewal. Empty after the host leaves.
+    /// Subscribes to the kill deadlines of containers that must never run on two hosts at once. They are
+    /// extended on each lease renewal; the map is empty after the host leaves the cluster.
     #[must_use]
     pub fn watch_fencing_deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>> {
         self.deadlines.subscribe()

@@ -32,7 +32,7 @@ pub(crate) struct Identity {
     pub(crate) id: String,
     /// Held while certificates and keys are changed.
     pub(crate) credentials: tokio::sync::Mutex<()>,
-    /// Value of the host's lease key, regenerated at every start.
+    /// The value that this host writes to its liveness lease key. Regenerated at every daemon start.
     pub(crate) lease: String,
     pub(crate) dir: ClusterDir,
     description: HostAttributes,

@@ -84,7 +84,7 @@ pub(crate) struct Router {
 enum Route {
     /// Forward to this host ID, with this request target.
     Forward(String, String),
-    /// The router responds itself.
+    /// Respond with this status and JSON body instead of forwarding the request to an engine.
     Respond(StatusCode, serde_json::Value),
 }
 
@@ -110,7 +110,7 @@ impl Router {
     }
 
     pub(crate) async fn serve(self: Arc<Self>, listener: UnixListener) {
-        // Dropping the set aborts all client connections.
+        // Dropping the `JoinSet` aborts all client connections.
         let mut clients = JoinSet::new();
         loop {
             while clients.try_join_next().is_some() {}
@@ -143,8 +143,8 @@ impl Router {
             }
             let Some(mut head) = head? else { break };
             if head.method == "POST" && head.segments() == ["swarm", "leave"] {
-                // Run detached: leaving closes this socket and its connections, but the client still needs
-                // the response.
+                // Handle `swarm leave` in its own task: leaving the cluster closes this socket's connections,
+                // but the client still needs the response.
                 let (router, route) = (
                     Arc::clone(self),
                     Route::Forward(self.identity.id.clone(), head.target.clone()),
@@ -327,8 +327,8 @@ impl Router {
         }
     }
 
-    /// Whether this host has held its lease ever since its cached cluster state was current, so that none of
-    /// its containers can have failed over unnoticed.
+    /// Whether this host's lease has not lapsed since the cached cluster state was last up to date. If so,
+    /// none of its containers can have failed over unnoticed.
     fn has_held_lease_continuously(&self) -> bool {
         self.agent.fencing.rules_out_failover(&self.store.snapshot())
     }
@@ -354,7 +354,8 @@ impl Router {
             .await
     }
 
-    /// Looks up an object on the other hosts: live hosts first, and lost hosts only if none of those has it.
+    /// Sends a GET for `target` to the other hosts. Hosts whose lease has expired are queried only if no live
+    /// host has the object.
     async fn query_other_hosts(self: &Arc<Self>, target: &str) -> HostResponses {
         let view = self.store.snapshot();
         let is_live = |host: &str| host != self.identity.id && !view.is_host_lost(host);
@@ -395,7 +396,7 @@ impl Router {
             });
         }
         let mut responses = requests.join_all().await;
-        // This host first, and the others always in the same order.
+        // Put this host's response first, then the others by host name.
         responses.sort_by_key(|(host, _)| (host.id != self.identity.id, host.name.clone()));
         responses
     }

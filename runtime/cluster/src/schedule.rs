@@ -57,8 +57,8 @@ async fn commit_transactions(store: &Arc<ClusterStore>, transactions: Vec<Transa
             );
         }
         if outcomes.last() == Some(&CommitOutcome::Unknown) {
-            // The store is unavailable, so drop the remaining writes. The scheduler decides again in its next
-            // leadership term.
+            // The store is unavailable, so drop the remaining writes. They are recomputed when a scheduler
+            // next becomes leader.
             break;
         }
         let store = Arc::clone(store);

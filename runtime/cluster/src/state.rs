@@ -53,7 +53,8 @@ impl ClusterStore {
             .await;
     }
 
-    /// Fails until the first quorum read has completed, so that an empty view is not mistaken for an empty cluster.
+    /// Fails until the cluster state has been loaded by a quorum read, so that an empty cache is not mistaken
+    /// for an empty cluster.
     pub(crate) fn require_synced(&self) -> Result<(), ClusterError> {
         if self.view.borrow().is_synced {
             return Ok(());
@@ -74,9 +75,8 @@ impl ClusterStore {
         }
     }
 
-    /// Fails if this host cannot reach a quorum, since it then cannot resolve names across the cluster.
-    /// Unless it has held its lease continuously (`had_lease`), also waits for the cached cluster state to
-    /// catch up.
+    /// Fails if this host cannot reach a quorum, which cluster-wide name lookups need. If the host's lease
+    /// has lapsed (`had_lease` is false), also waits for the cached cluster state to catch up.
     pub(crate) async fn require_majority(&self, kind: &str, name: &str, had_lease: bool) -> Result<(), ClusterError> {
         self.wait_for_initial_sync().await;
         self.require_synced()?;
@@ -95,8 +95,8 @@ impl ClusterStore {
         })
     }
 
-    /// Whether a host belongs to the cluster. A miss is confirmed by a quorum read, since the view may lack a
-    /// host that just joined.
+    /// Whether a host belongs to the cluster. If it is not in the cached cluster state, checks with a quorum
+    /// read, since it may have just joined.
     pub(crate) async fn has_host(&self, id: &str) -> Result<bool, ClusterError> {
         if self.snapshot().hosts.contains_key(id) {
             return Ok(true);
@@ -129,13 +129,13 @@ impl ClusterStore {
             .is_ok()
             && self.has_host(id).await.unwrap_or(false)
         {
-            // The host has just joined and is not in the cached cluster state yet.
+            // Keep waiting: the host was not removed, but joined so recently that the cached cluster state lacks it.
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Waits until the cached cluster state is as recent as a quorum read of this container. Keeps waiting
-    /// while this host is partitioned.
+    /// Reads a container's record with a quorum read, then waits until the cached cluster state is at least
+    /// that recent. Keeps retrying during a network partition.
     pub(crate) async fn sync_cached_container(&self, id: &str) {
         let call = KeysCall::get(&keys::document_key("containers", id), false, false, true);
         loop {

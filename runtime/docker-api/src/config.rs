@@ -75,7 +75,7 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// Number of configured files.
+    /// Number of TLS files: CA, certificate, key and, if configured, CRL.
     pub(crate) fn count(&self) -> usize {
         3 + usize::from(self.crl.is_some())
     }

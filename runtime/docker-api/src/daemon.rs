@@ -86,8 +86,8 @@ impl Daemon {
         &self.tcp_addrs
     }
 
-    /// Waits until the front process exits unexpectedly, after which the engine is unreachable and should be
-    /// shut down. Never returns if there is no front process.
+    /// Waits until the front (API listener) process exits unexpectedly, after which the engine is unreachable
+    /// and should be shut down. Never returns if there is no such process.
     pub async fn front_exited(&self) {
         let mut lost = self.front_lost.clone();
         if lost.wait_for(|lost| *lost).await.is_err() {
@@ -112,7 +112,7 @@ impl Daemon {
     }
 }
 
-/// The API listeners, served by this process or by the front process.
+/// The API's listening sockets, served either by this process or by a separate unprivileged (front) process.
 enum Listeners {
     InProcess(UnixListener, Option<socket::TcpPorts>),
     Front(front::FrontProcess),
@@ -145,7 +145,7 @@ impl Listeners {
                 let (ready, is_ready) = oneshot::channel();
                 let server = tokio::spawn(process.supervise(api, new_listeners, stop, ready, lost_tx));
                 if let Err(error) = front::wait_ready(is_ready).await {
-                    // Wait for the front process to exit, so that its stderr reaches the log.
+                    // Wait for the front (API listener) process to exit, so that its stderr reaches the log.
                     drop(timeout(front::EXIT_TIMEOUT, server).await);
                     return Err(error);
                 }

@@ -20,9 +20,9 @@ pub enum DaemonError {
     /// A filesystem operation on the socket path failed.
     #[error("{path}: {action} failed", path = path.display())]
     Path {
-        /// The affected path.
+        /// The file or directory on which the operation failed.
         path: PathBuf,
-        /// The operation that failed.
+        /// The file system operation that failed, for the error message.
         action: &'static str,
         /// The underlying I/O error.
         source: io::Error,

@@ -24,10 +24,10 @@ pub(crate) enum FilterError {
     /// An unknown health status.
     #[error("Unrecognised filter value for health: {0}")]
     Health(String),
-    /// An invalid boolean.
+    /// A boolean filter has an invalid value.
     #[error("Invalid filter '{0}=[{1}]'")]
     Flag(String, String),
-    /// An invalid exit code.
+    /// The value of the `exited` filter is not a number.
     #[error("strconv.Atoi: parsing {0:?}: invalid syntax")]
     Code(String),
     /// The value of the `stars` filter of `docker search` is not a number.

@@ -22,8 +22,10 @@ use forward::Forwarder;
 pub use process::run;
 pub(crate) use start::{EXIT_TIMEOUT, FrontProcess, start, wait_ready};
 
-/// Argument that selects front process mode: when run as `EXECUTABLE __front`, the program must call [`run`].
+/// Command-line argument that starts the front (API listener) process: when run as `EXECUTABLE __front`, the
+/// program must call [`run`].
 pub const FRONT_PROCESS_ARG: &str = "__front";
 
-/// Protocol version. Both processes use the same executable, but an upgrade may replace it between their starts.
+/// Version of the protocol between the engine and the front (API listener) process. They share an executable,
+/// but an upgrade may replace it between their starts.
 const PROTOCOL_VERSION: u32 = 2;

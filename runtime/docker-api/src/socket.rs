@@ -157,7 +157,7 @@ impl TcpPorts {
     }
 }
 
-/// Loads the certificates and binds the ports.
+/// Loads the TLS certificates and binds the API's TCP ports, if any are configured.
 pub(crate) async fn bind_tcp(config: Option<&TcpConfig>) -> Result<Option<TcpPorts>, DaemonError> {
     let Some(config) = config else {
         return Ok(None);
@@ -191,7 +191,7 @@ pub(crate) trait RequestHandler: Clone + Send + Sync + 'static {
     /// Handles a request; `hangup` lets the handler close the connection.
     ///
     /// # Errors
-    /// If no response can be produced; the caller must then close the connection.
+    /// Fails if no response can be produced; the caller must then close the connection.
     fn handle(
         &self,
         request: Request<DrainOnDrop>,
@@ -207,8 +207,8 @@ impl RequestHandler for Arc<Api> {
     }
 }
 
-/// CSRF protection: rejects mutating cross-origin requests. A browser with a client certificate for viewing
-/// logs sends it with those too.
+/// CSRF protection: rejects cross-origin requests that modify state. Needed because a browser that has a
+/// client certificate, e.g. for viewing logs, also presents it on cross-origin requests.
 #[derive(Debug, Clone)]
 struct SameOriginGuard<A>(A);
 
@@ -300,7 +300,7 @@ async fn serve_tcp<A: RequestHandler>(listener: TcpListener, tls: Tls, server_co
     while let Some(((stream, client), permit)) =
         accept_next(&server_context, |context| listener.poll_accept(context)).await
     {
-        // A client holds a connection permit only after it has presented its certificate.
+        // Do not count a client towards the connection limit until it has presented its certificate.
         drop(permit);
         let probation = unidentified.admit(client.ip());
         let (tls, server_context) = (tls.clone(), server_context.clone());
@@ -362,7 +362,7 @@ where
         http1::Builder::new()
             // A client may half-close after its request and still wait for the response.
             .half_close(true)
-            // Legacy scripts match `Api-Version`, not `api-version`.
+            // Send header names in title case, because legacy scripts match `Api-Version`, not `api-version`.
             .title_case_headers(true)
             .timer(TokioTimer::new())
             .header_read_timeout(HEADER_READ_TIMEOUT)
@@ -377,7 +377,8 @@ where
         _ = stop.wait_for(|stop| *stop) => None,
         // The client has stopped reading, so close without writing anything more.
         () = hangup.requested() => return,
-        // The client has disconnected; without this an idle stream would stay open forever.
+        // Close the connection when the client disconnects. An idle streaming response would otherwise stay
+        // open forever.
         () = disconnect.disconnected_and_idle(busy) => return,
     };
     let result = match result {
@@ -392,7 +393,8 @@ where
     }
 }
 
-/// Accepts the next connection, with its permit; `None` at shutdown.
+/// Accepts the next connection once the connection limit allows, and returns it with its semaphore permit;
+/// `None` at shutdown.
 async fn accept_next<T, A>(
     server_context: &ServerContext<A>,
     mut accept: impl FnMut(&mut Context<'_>) -> Poll<io::Result<T>>,

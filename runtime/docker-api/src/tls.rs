@@ -67,11 +67,11 @@ impl Tls {
         tracing::info!("certificates of the TCP ports reloaded");
     }
 
-    /// The current TLS configuration, after checking the files for changes if that is due.
+    /// Returns the TLS configuration, periodically reloading it if the certificate files have changed.
     async fn config(&self) -> Arc<ServerConfig> {
         if self.config.is_check_due() {
             let tls = self.clone();
-            // A join error means that the engine is shutting down.
+            // Ignore a `JoinError`: it only means that the engine is shutting down.
             drop(tokio::task::spawn_blocking(move || tls.reload_if_changed()).await);
         }
         Arc::clone(&self.config.get())

@@ -157,7 +157,7 @@ impl TestEnv {
             .spawn()
             .expect("docker runs");
         let mut stdin = child.stdin.take().expect("a pipe");
-        // A client that fails early does not read all of its input.
+        // Ignore write errors: the `docker` command may fail before reading all of its stdin.
         let _ = stdin.write_all(input);
         drop(stdin);
         child.wait_with_output().expect("docker ends")

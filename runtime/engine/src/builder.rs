@@ -64,7 +64,7 @@ pub enum BuildEvent {
     Cached,
     /// The step's command is running in this container.
     Running(String),
-    /// Output of the command.
+    /// Output of a `RUN` command.
     Output(Vec<u8>),
     /// The intermediate container was removed.
     Removed(String),
@@ -105,7 +105,7 @@ impl Images<'_> {
     /// Builds an image from a build context archive, using the build cache.
     ///
     /// # Errors
-    /// If the Dockerfile is invalid, a step fails or disk I/O fails. Earlier steps stay cached.
+    /// Fails if the Dockerfile is invalid, a step fails or disk I/O fails. Earlier steps stay cached.
     pub async fn build(
         self,
         mut request: BuildRequest,

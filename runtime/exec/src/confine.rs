@@ -16,7 +16,8 @@ use rustix::thread::{CapabilitySet, CapabilitySets};
 use crate::host_info::architecture;
 use crate::sys::{self, SeccompFilter};
 
-/// Width of the kernel's capability sets in bits. A number above the last capability fails with `EINVAL`.
+/// Width of the kernel's capability sets in bits. Dropping a capability number that the kernel does not know
+/// fails with `EINVAL`.
 const CAPABILITY_BITS: u32 = 64;
 
 /// `RLIMIT_DATA` in bytes. A few thousand connections with full buffers use half of it; a runaway process

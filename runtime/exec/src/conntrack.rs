@@ -17,14 +17,16 @@ use crate::netlink;
 /// packets.
 const FLOW_RETENTION: Duration = Duration::from_secs(600);
 
-/// Once this many released addresses are tracked, expired ones are pruned whenever the count reaches a power of two.
+/// Number of tracked released addresses at which pruning of expired ones begins. Pruning then runs whenever
+/// the count reaches a power of two.
 const PRUNE_THRESHOLD: usize = 1_024;
 
 /// Recently released addresses and their release times. Bounded by the size of the subnets.
 #[derive(Debug, Default)]
 pub(crate) struct ReleasedAddresses {
     released_at: Mutex<BTreeMap<IpAddr, Instant>>,
-    /// When this daemon took over from a previous one, which may have released any address.
+    /// When this daemon replaced a previous one. All addresses count as released at that time, since it is
+    /// unknown which the previous daemon released.
     all_released_at: Option<Instant>,
 }
 
@@ -67,7 +69,7 @@ impl ReleasedAddresses {
 /// Deletes the conntrack entries of an address.
 pub(crate) fn flush_flows(address: IpAddr) {
     if let Err(error) = netlink::flush_flows(address) {
-        // Harmless if the kernel has no connection tracking.
+        // Log only at debug level: the flush fails harmlessly on a kernel without connection tracking.
         tracing::debug!(%address, %error, "cannot flush the conntrack entries of an address");
     }
 }

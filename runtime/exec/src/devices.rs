@@ -61,14 +61,14 @@ fn collect_devices(
     depth: usize,
     found: &mut Vec<ResolvedDevice>,
 ) -> io::Result<()> {
-    // Follow a symlink only if it was requested explicitly.
+    // Follow a symlink only if it is the requested path itself, not an entry found below it.
     let metadata = if depth == 0 {
         fs::metadata(host)
     } else {
         fs::symlink_metadata(host)
     };
     let metadata = metadata.map_err(|error| {
-        // Clients match on this message and exit with 127.
+        // Docker clients look for this exact error text and then exit with code 127.
         if error.kind() == io::ErrorKind::NotFound {
             io::Error::new(error.kind(), "no such file or directory")
         } else {
@@ -133,7 +133,7 @@ fn collect_directory(
             continue;
         }
         match collect_devices(request, &host.join(&name), &container.join(&name), depth + 1, found) {
-            // The entry was removed in the meantime.
+            // Skip a device that was removed after the directory was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             result => result?,
         }

@@ -9,9 +9,9 @@ use berth_plan::Endpoint;
 /// The owner of a network namespace.
 #[derive(Debug, Clone)]
 pub(crate) enum NetnsOwner {
-    /// A container, identified by the PID of its main process.
+    /// A container keeps the network namespace alive; holds the PID of its main process.
     Container(u32),
-    /// The engine, which holds the namespace open.
+    /// The engine keeps the network namespace alive through this descriptor.
     Engine(Arc<OwnedFd>),
 }
 

@@ -13,7 +13,7 @@ pub enum ExecError {
     /// A system call failed.
     #[error("{doing}")]
     Io {
-        /// The operation that failed, including its target.
+        /// Description of the failed operation and what it was applied to.
         doing: String,
         /// The OS error.
         source: io::Error,
@@ -184,7 +184,7 @@ pub enum LaunchError {
     Malformed {
         /// Description of the invalid part: one setup step or the whole launch plan.
         step: String,
-        /// Why the step or plan is invalid.
+        /// Why the setup step or launch plan is invalid.
         reason: String,
     },
     /// The process died before it could exec the command. Holds the signal that killed it, if any.
@@ -208,7 +208,7 @@ fn describe_death(signal: Option<i32>) -> String {
     }
 }
 
-/// The "not found" message: a bare command name is searched for in `$PATH`, a path is not.
+/// The error message for a missing command. It mentions `$PATH` only if `name` has no slash.
 fn not_found_message(name: &str) -> String {
     if name.contains('/') {
         format!("stat {name}: no such file or directory")

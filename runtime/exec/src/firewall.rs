@@ -32,7 +32,8 @@ const IP6TABLES: IptablesFamily = IptablesFamily {
     number: 10,
 };
 
-/// The firewalld CLI, and the zone that accepts all traffic, which leaves filtering to our own table.
+/// The firewalld CLI, its nftables table, and the zone for Berth's bridges. That zone accepts all traffic,
+/// leaving filtering to Berth's own table.
 const FIREWALLD_COMMAND: &str = "firewall-cmd";
 const FIREWALLD_TABLE: &str = "firewalld";
 const FIREWALLD_ZONE: &str = "trusted";
@@ -40,7 +41,7 @@ const FIREWALLD_ZONE: &str = "trusted";
 /// How long `iptables -w` waits for the xtables lock, in seconds.
 const LOCK_TIMEOUT_SECONDS: &str = "10";
 
-/// The forwarding chain, and the chain for the administrator's rules, which must be evaluated first.
+/// The iptables `FORWARD` chain, and Docker's chain for administrator rules, which must be evaluated before Berth's.
 const FORWARD_CHAIN: &str = "FORWARD";
 const USER_CHAIN: &str = "DOCKER-USER";
 
@@ -57,7 +58,8 @@ pub(crate) fn allow_networks(table: &str, networks: &[NetworkConfig]) -> Result<
     IP6TABLES.allow_networks(table, &ipv6_networks)
 }
 
-/// Removes the rules added by [`allow_networks`]. The firewalld zone assignments disappear with the bridges.
+/// Removes the rules added by [`allow_networks`]. firewalld needs no cleanup: a bridge leaves its zone when
+/// it is deleted.
 pub(crate) fn remove_rules(table: &str) -> Result<(), NetworkError> {
     IPTABLES.remove_rules(table)?;
     IP6TABLES.remove_rules(table)
@@ -101,7 +103,8 @@ impl IptablesFamily {
             Ok(existing) => existing,
             Err(_) => match self.run_iptables(&["-N", &chain]) {
                 Ok(_) => String::new(),
-                // The chain exists after all: listing it failed because of a concurrent change.
+                // If the chain cannot be created, it may already exist and the first listing failed on a
+                // concurrent change, so list it again.
                 Err(error) => self.run_iptables(&["-S", &chain]).map_err(|_| error)?,
             },
         };
@@ -131,7 +134,8 @@ impl IptablesFamily {
         if ours.is_some() {
             self.run_iptables(&["-D", FORWARD_CHAIN, "-j", chain])?;
         }
-        // Rule numbers start at 1. If our earlier jump was just deleted, the `DOCKER-USER` jump has moved up by one.
+        // Insert our jump right after the `DOCKER-USER` jump, if any. Rule numbers start at 1, and deleting
+        // our old jump moved that rule up by one.
         let rule_number = user_jump.map_or(1, |index| index + 2 - usize::from(ours.is_some()));
         self.run_iptables(&["-I", FORWARD_CHAIN, &rule_number.to_string(), "-j", chain])
             .map(drop)

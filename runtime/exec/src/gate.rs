@@ -21,7 +21,7 @@ pub(crate) fn new() -> Result<(OwnedFd, NetworkReadySender), Errno> {
 
 impl NetworkReadySender {
     pub(crate) fn signal_ready(self) {
-        // The write fails only if the reader is gone.
+        // Ignore errors: the write fails only if the waiting container setup process is gone.
         let _ = retry_on_intr(|| rustix::io::write(&self.0, &[1]));
     }
 }

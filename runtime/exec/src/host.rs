@@ -38,7 +38,7 @@ const SUBTREE_CONTROL: &str = "cgroup.subtree_control";
 /// Namespaces and sockets that the host setup steps create and this process holds open.
 #[derive(Debug, Default)]
 pub(crate) struct HostResources {
-    /// The network namespace; its interface may not be attached yet.
+    /// The container's network namespace. Its veth may not be attached to the bridge yet.
     pub(crate) network: Option<PendingNetwork>,
     pub(crate) ports: Vec<Reservation>,
     pub(crate) dns_sockets: Option<DnsSockets>,
@@ -48,9 +48,9 @@ pub(crate) struct HostResources {
 /// A failed host setup step.
 #[derive(Debug)]
 pub(crate) struct StepFailure {
-    /// Index of the step that failed.
+    /// Index of the host setup step that failed.
     pub(crate) index: usize,
-    /// Number of leading steps that may have been fully or partly applied.
+    /// How many host setup steps were started, and so may need to be rolled back.
     pub(crate) started: usize,
     pub(crate) source: ExecError,
 }
@@ -96,7 +96,8 @@ pub(crate) fn run_setup_steps(
     Ok(resources)
 }
 
-/// For a step that creates a network namespace, returns its bridge endpoint; `Some(None)` means loopback only.
+/// The bridge endpoint of the network namespace that `step` creates: `None` if it creates none, `Some(None)`
+/// if the namespace has only loopback.
 pub(crate) fn step_network_endpoint(step: &HostStep) -> Option<Option<&Endpoint>> {
     if let HostStep::Network { endpoint } = step {
         Some(Some(endpoint))
@@ -105,7 +106,7 @@ pub(crate) fn step_network_endpoint(step: &HostStep) -> Option<Option<&Endpoint>
     }
 }
 
-/// The ID mapping, if the step creates a user namespace.
+/// The UID/GID mapping, if this host setup step creates a user namespace.
 fn user_namespace_id_map(step: &HostStep) -> Option<IdMap> {
     if let HostStep::Users { map } = step {
         Some(*map)
@@ -156,7 +157,7 @@ fn run_step(
                 .map_or(Ok(()), PendingNetwork::wait_for_namespaces)?)
         }
         HostStep::Join { endpoint } => {
-            // The primary interface must be attached before any others.
+            // Finish attaching the container's first network interface before adding another.
             resources.network.as_mut().map_or(Ok(()), PendingNetwork::finish)?;
             netlink::add_veth_to_namespace(network_namespace_fd(resources)?, endpoint)?;
             Ok(())
@@ -169,7 +170,7 @@ fn run_step(
             resources.services = open_service_sockets(network_namespace_fd(resources)?, ports)?;
             Ok(())
         }
-        // The caller creates the user namespace and publishes ports in batches.
+        // The caller handles these steps itself: it creates the user namespace, and publishes ports in batches.
         HostStep::Users { .. } | HostStep::Publish { .. } => Ok(()),
     }
 }

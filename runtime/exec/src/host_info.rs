@@ -147,9 +147,9 @@ fn cpus_with_thermal_throttle() -> Vec<u32> {
     found
 }
 
-/// Whether a cgroup controller has the given control file. On cgroup v2, only checks that the controller
-/// exists, which implies the file: the root cgroup has no such files, and there may be no child cgroup to
-/// inspect yet.
+/// Whether a cgroup controller supports the given control file. On cgroup v2, assumes that it does if the
+/// controller exists, because the root cgroup has no such files and there may be no child cgroup to inspect
+/// yet.
 fn has_control_file(layout: &CgroupLayout, controller: &str, file: &str) -> bool {
     match layout {
         CgroupLayout::V1 { hierarchies } => hierarchies
@@ -240,7 +240,7 @@ fn parse_hierarchy(options: &str, mount: PathBuf) -> Hierarchy {
     for option in options.split(',') {
         match option.split_once('=') {
             Some(("name", name)) => tree.name = Some(name.to_owned()),
-            // Other key-value options, such as `release_agent=`.
+            // Ignore other `key=value` mount options, such as `release_agent=`.
             Some(_) => {}
             None if NON_CONTROLLER_OPTIONS.contains(&option) => {}
             None => tree.controllers.push(option.to_owned()),

@@ -39,11 +39,11 @@ impl SymlinkPolicy {
 /// An absolute path in the container, split in advance so that using it does not allocate.
 #[derive(Debug)]
 pub(crate) struct InRootPath {
-    /// The full path, such as `a/b/c`.
+    /// The whole path relative to the container's root: `a/b/c` for `/a/b/c`.
     path: CString,
-    /// The parent directory, such as `a/b`.
+    /// The parent directory: `a/b` for `/a/b/c`.
     parent: CString,
-    /// The last component, such as `c`.
+    /// The last path component: `c` for `/a/b/c`.
     name: CString,
 }
 
@@ -79,7 +79,7 @@ impl InRootPath {
         &self.path
     }
 
-    /// Opens the path.
+    /// Opens this path, resolving it inside `root`.
     pub(crate) fn open(&self, root: BorrowedFd<'_>, flags: OFlags, links: SymlinkPolicy) -> Result<OwnedFd, Errno> {
         open(root, self.relative(), flags, links)
     }
@@ -93,7 +93,7 @@ impl InRootPath {
         ))
     }
 
-    /// Opens the directory, creating missing components.
+    /// Opens this directory inside `root`, creating it and its parents if they are missing.
     pub(crate) fn open_or_create_dir(
         &self,
         root: BorrowedFd<'_>,
@@ -194,7 +194,7 @@ mod tests {
             .unwrap();
         assert!(fs::read_dir(outside.path()).unwrap().next().is_none());
         assert!(inside(outside.path()).join("made/by").is_dir());
-        // Dangling symlinks typical of images: the time zone, and sockets in a directory created at startup.
+        // Create dangling symlinks that are common in images, such as `/etc/localtime` and `/var/run`.
         fs::create_dir_all(dir.path().join("etc")).unwrap();
         fs::create_dir_all(dir.path().join("var")).unwrap();
         symlink("../usr/zones/UTC", dir.path().join("etc/localtime")).unwrap();
@@ -208,7 +208,7 @@ mod tests {
             .open_or_create_file(fd.as_fd(), SymlinkPolicy::FollowInRoot)
             .unwrap();
         assert!(dir.path().join("run/app/a.sock").is_file());
-        // A symlink loop, and a symlink that must not be followed.
+        // Creating a directory fails on a symlink loop, and on a symlink that the policy rejects.
         symlink("b", dir.path().join("a")).unwrap();
         symlink("a", dir.path().join("b")).unwrap();
         symlink("nowhere", dir.path().join("c")).unwrap();

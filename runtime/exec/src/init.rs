@@ -31,7 +31,8 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ! {
     if all.thread_block().is_err() {
         exit(EXIT_NOT_EXECUTABLE);
     }
-    // Use a separate process group, so that terminal signals reach the command once, not twice.
+    // Give the command its own process group. Otherwise it would get terminal signals twice: directly, and
+    // forwarded by this init process.
     let start = SignalsUnblockedCommand {
         program: &program,
         args: args.collect(),
@@ -41,7 +42,8 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ! {
     let child = match start.spawn() {
         Ok(child) => child,
         Err(error) => {
-            // Report the error here, because to the engine the container has already started successfully.
+            // Print the exec error to stderr, because the engine already considers the container started and
+            // will not report it.
             let text = format!("init: exec {}: {error}\n", program.to_string_lossy());
             let _ = rustix::io::write(rustix::stdio::stderr(), text.as_bytes());
             let missing = error.kind() == std::io::ErrorKind::NotFound;
@@ -52,16 +54,17 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ! {
     loop {
         match all.wait() {
             Ok(Signal::SIGCHLD) => reap(child),
-            // Job control signals for background terminal access are not forwarded.
+            // Do not forward `SIGTTIN` and `SIGTTOU`, which report terminal access by a background process.
             Ok(Signal::SIGTTIN | Signal::SIGTTOU) => {}
-            // If the child has exited, the next `SIGCHLD` reports it.
+            // Forward the signal and ignore errors: if the child has exited, the next `SIGCHLD` reports that.
             Ok(signal) => drop(kill(child, signal)),
             Err(_) => {}
         }
     }
 }
 
-/// Makes the command the terminal's foreground process group, and resumes it in case an early read stopped it.
+/// Makes the command the terminal's foreground process group. Also sends `SIGCONT`, in case it was stopped
+/// for reading the terminal while in the background.
 fn set_foreground(child: Pid) {
     let stdin = rustix::stdio::stdin();
     let group = rustix::process::Pid::from_raw(child.as_raw());

@@ -41,7 +41,7 @@ const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Bytes read from one stream before moving on to the next container.
 const READ_CHUNK_BYTES: usize = 64 * 1024;
 
-/// Maximum number of removed containers' logs kept open until there is disk space to write a notice that
+/// Maximum number of logs kept open after their container is removed, waiting for disk space to record that
 /// lines were dropped. At the limit, the newest entry is replaced.
 const MAX_REMOVED_CONTAINER_LOGS: usize = 1024;
 
@@ -51,7 +51,7 @@ pub(crate) const PROCESS_NAME: &CStr = c"berth-keeper";
 /// Makes the keeper (container shim) the OOM killer's last choice. Has no effect without permission to lower the score.
 const OOM_SCORE_ADJ: &str = "-999";
 
-/// Lowest exit code of a keeper (container shim) that fails. It exits with the errno, raised to at least this value.
+/// A failing keeper (container shim) exits with its errno or this value, whichever is greater.
 const MIN_FAILURE_EXIT_CODE: i32 = 2;
 
 /// State of the keeper, the shim process that supervises all containers.
@@ -71,7 +71,7 @@ struct Keeper {
     pending_logs: Vec<LogFile>,
     /// Whether any timeout or retry is pending, so that the event loop must wake up periodically.
     has_deadlines: bool,
-    /// Whether to exit once the last container has exited.
+    /// Whether shutdown was requested, so that this process exits after its last container.
     shutting_down: bool,
     /// Read buffer shared by all streams.
     buffer: Vec<u8>,
@@ -79,17 +79,18 @@ struct Keeper {
     child_stack: sys::ChildStack,
 }
 
-/// Runs the keeper; stdin is its listening socket. Exits when the daemon requests it, or when the daemon has
-/// disconnected and no containers remain.
+/// Runs the keeper (container shim), which gets its listening socket as stdin. Exits when the daemon requests
+/// it, or when the daemon has disconnected and no containers remain.
 pub fn run() -> ! {
-    // These arguments mean that the keeper re-executed its binary to act as a container setup process.
+    // Check whether this process is not a keeper (container shim) but a container setup process that
+    // re-executed the same binary.
     if let Some(open_files) = reexec::parse_setup_process_args(std::env::args().skip(2)) {
         reexec::run(open_files);
     }
     let keeper = init_keeper_process();
     let code = match keeper.map(Keeper::serve) {
         Ok(Ok(())) => 0,
-        // The keeper's output goes to `/dev/null`, so the errno is reported as the exit code.
+        // Report the errno as the exit code, because this process's output goes to `/dev/null`.
         Ok(Err(errno)) | Err(errno) => errno.raw_os_error().max(MIN_FAILURE_EXIT_CODE),
     };
     std::process::exit(code)
@@ -104,7 +105,8 @@ fn init_keeper_process() -> Result<Keeper, Errno> {
     rustix::stdio::dup2_stdin(&null)?;
     rustix::stdio::dup2_stdout(&null)?;
     rustix::stdio::dup2_stderr(&null)?;
-    // Reserve the descriptor number on which container setup processes report their status. It is never closed.
+    // Keep `SETUP_STATUS_FD` occupied forever, so that nothing else gets the number on which container setup
+    // processes report their status.
     sys::dup_to(null.as_fd(), SETUP_STATUS_FD)?;
     if std::os::fd::AsRawFd::as_raw_fd(&null) == SETUP_STATUS_FD {
         let _ = std::os::fd::IntoRawFd::into_raw_fd(null);
@@ -151,7 +153,8 @@ fn raise_nofile_limit() -> (u64, u64) {
         current: before.maximum,
         maximum: before.maximum,
     };
-    // A failure only limits the number of containers; a start that runs out of descriptors reports it.
+    // Ignore errors: a lower limit only means fewer containers, and a start that runs out of descriptors
+    // reports that itself.
     let _ = setrlimit(Resource::Nofile, raised);
     let number = |limit: Option<u64>| limit.unwrap_or(u64::MAX);
     (number(before.current), number(before.maximum))
@@ -160,7 +163,7 @@ fn raise_nofile_limit() -> (u64, u64) {
 impl Keeper {
     fn serve(mut self) -> Result<(), Errno> {
         let mut greeted = false;
-        // A deadline check scans all containers, so it does not run after every event.
+        // Check deadlines periodically rather than after every event, because each check scans all containers.
         let mut next_check = Instant::now();
         loop {
             let timeout = self
@@ -180,7 +183,8 @@ impl Keeper {
         }
     }
 
-    /// Whether the keeper can exit: shutdown is complete, or it has neither a daemon nor containers.
+    /// Whether the keeper (container shim) can exit: shutdown is complete, or its daemon has disconnected and
+    /// no containers remain.
     fn is_done(&self, greeted: bool) -> bool {
         if self.shutting_down {
             return !self.containers.values().any(Container::is_alive);
@@ -233,8 +237,8 @@ impl Keeper {
             .containers
             .values_mut()
             .filter_map(|container| container.log.as_mut())
-            // Only touch logs that have lost lines: after each `clone`, the first write to a memory page
-            // causes a copy-on-write fault.
+            // Skip logs that dropped no lines, to avoid writing to their memory: after each `clone`, the
+            // first write to a page causes a copy-on-write fault.
             .filter(|log| log.has_unreported_dropped_lines())
         {
             pending |= !log.retry_dropped_lines_notice(now);
@@ -264,8 +268,8 @@ impl Keeper {
             return;
         };
         if let Phase::Starting { .. } = container.phase {
-            // The process has exited, so its setup report is complete. Do not wait for EOF: the intermediate
-            // process that forked it may still hold the pipe open.
+            // The process has exited, so it has sent all its setup status messages. Do not wait for EOF: the
+            // intermediate process that forked it may still hold the pipe open.
             self.finish_start(id);
         }
         let Some(container) = self.containers.get_mut(id) else {
@@ -316,7 +320,8 @@ impl Keeper {
         }
     }
 
-    /// Discards a container whose start failed. Attached clients keep waiting for the next start or a `Forget` request.
+    /// Discards a container whose start failed. Attached clients stay connected until it is started again or
+    /// the daemon sends `Forget`.
     fn drop_container(&mut self, id: &str) {
         if let Some(mut container) = self.remove_container(id) {
             container.drop_streams(&mut self.poller);
@@ -326,7 +331,7 @@ impl Keeper {
     fn container_states(&self) -> Vec<ContainerRecord> {
         let known = |(id, container): (&String, &Container)| {
             if container.forgotten {
-                // Omit a container for which the daemon sent `Forget`, because its exit will not be reported.
+                // Omit a container that the daemon has discarded (`Forget`), because its exit will never be reported.
                 return None;
             }
             let exit = match &container.phase {

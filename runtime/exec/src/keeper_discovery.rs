@@ -13,10 +13,11 @@ use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open}
 use crate::keeper;
 use crate::sys;
 
-/// File name of the keeper's socket.
+/// File name of the Unix socket on which the keeper (container shim) listens.
 pub(crate) const SOCKET_NAME: &str = "keeper.sock";
 
-/// Name of the keeper's cgroup under the engine's. It cannot collide with a container ID.
+/// Name of the cgroup for the keeper (container shim), below the engine's cgroup. It cannot collide with a
+/// container ID.
 pub(crate) const KEEPER_CGROUP: &str = "keeper";
 
 /// The suffix that procfs appends to the path of an unlinked file.
@@ -27,16 +28,16 @@ const DELETED_SUFFIX: &str = " (deleted)";
 /// to kill the engine.
 const CAP_SYS_ADMIN: u64 = 1 << 21;
 
-/// A running keeper process.
+/// A running keeper (container shim) found on this host.
 #[derive(Debug)]
 pub struct RunningKeeper {
     pid: u32,
-    /// The keeper's socket file, which may have been unlinked.
+    /// The socket file on which this keeper (container shim) listens; it may have been unlinked.
     socket: OwnedFd,
     directory: PathBuf,
 }
 
-/// Scans `/proc` for keepers, skipping processes that cannot be inspected.
+/// Scans `/proc` for keepers (container shims), skipping processes that cannot be inspected.
 #[must_use]
 pub fn running_keepers() -> Vec<RunningKeeper> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -49,7 +50,8 @@ pub fn running_keepers() -> Vec<RunningKeeper> {
 }
 
 impl RunningKeeper {
-    /// Inspects a candidate keeper. Safe against PID reuse: `pidfd_getfd` fails if the original process has exited.
+    /// Returns the keeper (container shim) with this PID, or `None` if the process is not one. Safe against
+    /// PID reuse: `pidfd_getfd` fails if the original process has exited.
     fn inspect(pid: u32) -> Option<Self> {
         let number = Pid::from_raw(pid.cast_signed())?;
         let process = pidfd_open(number, PidfdFlags::empty()).ok()?;
@@ -72,46 +74,49 @@ impl RunningKeeper {
         })
     }
 
-    /// The keeper's PID.
+    /// The PID of this keeper (container shim).
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// Whether the keeper is still running.
+    /// Whether this keeper (container shim) is still running.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         // A zombie has no `exe` link.
         fs::read_link(format!("/proc/{}/exe", self.pid)).is_ok()
     }
 
-    /// The directory that contains, or contained, the keeper's socket.
+    /// The directory in which this keeper (container shim) has its socket, even if the socket was deleted.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Resolves a path through the keeper's `/proc/PID/root`, since its engine may have its own mount namespace.
+    /// Resolves a path as this keeper (container shim) sees it, through `/proc/PID/root`, since it may be in
+    /// another mount namespace.
     #[must_use]
     pub fn path_in_root(&self, path: &Path) -> PathBuf {
         let root = PathBuf::from(format!("/proc/{}/root", self.pid));
         root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
-    /// Whether the keeper, and so its engine's bridges, is in this process's network namespace.
+    /// Whether this keeper (container shim) is in our network namespace. If so, its engine's bridges are too.
     #[must_use]
     pub fn shares_network(&self) -> bool {
         shares_namespace(&PathBuf::from(format!("/proc/{}", self.pid)), "net")
     }
 
-    /// The engine's cgroup, relative to the cgroup mount, or `None` if the keeper has no dedicated cgroup.
+    /// The cgroup of the engine that owns this keeper (container shim), relative to the cgroup mount. `None`
+    /// if the keeper has no dedicated cgroup.
     #[must_use]
     pub fn cgroup_parent(&self) -> Option<String> {
         parse_cgroup_parent(&fs::read_to_string(format!("/proc/{}/cgroup", self.pid)).ok()?)
     }
 
-    /// Whether the keeper's socket was deleted from this directory. Also compares devices, because the same
-    /// path may be on another file system in another mount namespace.
+    /// Whether this keeper (container shim) listens on a socket that was deleted from `directory`. Also
+    /// compares device numbers, because in another mount namespace the same path may be on another file
+    /// system.
     #[must_use]
     pub fn has_deleted_socket_in(&self, directory: &Path) -> bool {
         let (Ok(socket), Ok(metadata)) = (rustix::fs::fstat(&self.socket), fs::metadata(directory)) else {
@@ -120,7 +125,8 @@ impl RunningKeeper {
         self.directory == directory && socket.st_nlink == 0 && socket.st_dev == metadata.dev()
     }
 
-    /// An address that reaches the socket even if it was unlinked.
+    /// A `/proc/self/fd` address for the socket of this keeper (container shim), which works even if the
+    /// socket file was deleted.
     pub(crate) fn address(&self) -> Result<SocketAddrUnix, Errno> {
         SocketAddrUnix::new(proc_fd_path(&self.socket))
     }
@@ -153,14 +159,15 @@ fn open_socket_fds(process: &Path) -> impl Iterator<Item = RawFd> {
     sockets.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// Returns the directory of a keeper socket, given its path as procfs shows it.
+/// Returns the parent directory if `socket`, a path as procfs shows it, names the socket of a keeper (container shim).
 fn socket_directory(socket: &Path) -> Option<PathBuf> {
     let name = socket.file_name()?.to_str()?;
     (name.strip_suffix(DELETED_SUFFIX).unwrap_or(name) == SOCKET_NAME).then_some(())?;
     socket.parent().map(Path::to_owned)
 }
 
-/// Finds the parent of the keeper's cgroup in the contents of `/proc/PID/cgroup`.
+/// Extracts the engine's cgroup from the `/proc/PID/cgroup` of a keeper (container shim), whose cgroup is a
+/// child of it.
 fn parse_cgroup_parent(list: &str) -> Option<String> {
     let groups = list.lines().filter_map(|line| line.splitn(3, ':').nth(2));
     let mut parents = groups.filter_map(|group| group.strip_suffix(KEEPER_CGROUP)?.strip_suffix('/'));

@@ -118,7 +118,7 @@ pub struct AdoptedContainer {
     pub pid: u32,
     /// When the container started.
     pub started_at: SystemTime,
-    /// The exit status, if it has exited.
+    /// The container's exit status, if it has exited.
     pub exit: Option<ContainerExit>,
     /// For a process started by [`Launcher::exec`], its container's ID. `None` for a container.
     pub parent_container: Option<String>,
@@ -173,9 +173,9 @@ pub struct Launcher {
     endpoints: EndpointRegistry,
     published: PublishedPorts,
     guards: Mutex<nft::ForwardingFilterTables>,
-    /// DNS sockets that the engine has not claimed yet, by container.
+    /// The DNS sockets of each newly started container, held until the engine takes them.
     dns_sockets: Mutex<BTreeMap<String, DnsSockets>>,
-    /// Sockets of linked services that the engine has not claimed yet, by container.
+    /// Proxy sockets for each newly started container's links to remote services, held until the engine takes them.
     services: Mutex<BTreeMap<String, Vec<ServiceSocket>>>,
     /// Addresses recently released by exited containers.
     released_addresses: ReleasedAddresses,
@@ -190,8 +190,9 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Launcher {
-    /// Prepares the host and connects to the keeper, starting one if needed. `lost` is a keeper whose socket
-    /// file was deleted. `on_report` runs on a dedicated thread and blocks further events until it returns.
+    /// Prepares the host and connects to the keeper (container shim), starting one if needed. `lost` is a
+    /// running keeper whose socket file was deleted. `on_report` receives the keeper's events one at a time
+    /// on a dedicated thread.
     ///
     /// # Errors
     /// When the host lacks a required feature or a system call fails.
@@ -206,7 +207,8 @@ impl Launcher {
         let was_intact = nft::is_intact(&config.table, &networks)?;
         nft::ensure_networks(&config.table, &networks)?;
         if !was_intact {
-            // The nftables ruleset may have been flushed while no engine was running.
+            // Also restore the tables that restrict IP forwarding: the nftables ruleset may have been flushed
+            // while no engine was running.
             nft::ForwardingFilterTables::load_saved(&config.run_dir).restore()?;
         }
         let guards = nft::ForwardingFilterTables::find()?;
@@ -253,7 +255,7 @@ impl Launcher {
         lock(&self.keeper).is_new()
     }
 
-    /// Returns the keeper connection, starting a new keeper if the last one has exited.
+    /// Returns the connection to the keeper (container shim), starting a new keeper if the last one has exited.
     fn connection(&self) -> Result<Arc<Connection>, ExecError> {
         let mut connection = lock(&self.connection);
         if connection.is_lost() {
@@ -274,8 +276,8 @@ impl Launcher {
         self.connection()?.request(ask, descriptors)
     }
 
-    /// Starts a container and returns once its command is running. `network` may have been created ahead of
-    /// the plan; it is discarded if it does not match.
+    /// Starts a container and returns once its command is running. `network` is an optional network namespace
+    /// created in advance; it is discarded if it does not match `plan`.
     ///
     /// # Errors
     /// The error names the setup step that failed and its cause. Completed steps are rolled back.
@@ -315,8 +317,8 @@ impl Launcher {
         } = self.prepare_host(plan, network)?;
         self.flush_stale_flows(rollback::container_addresses(&plan.host));
         let started = self.send_to_keeper(plan, Some(&root), network.as_mut(), deadline);
-        // Prefer the network setup error: the container setup process can only report that its interface
-        // never became ready.
+        // If both failed, report the network setup error. It has the cause, whereas the start error only says
+        // that the interface never became ready.
         let started = wait_for_network(network.as_mut(), plan).and(started);
         drop(network);
         drop(root);
@@ -338,7 +340,8 @@ impl Launcher {
         started
     }
 
-    /// Runs the host steps. If a shared bridge or nftables table was deleted, recreates it and retries.
+    /// Runs the launch plan's host-side setup steps. If a shared bridge or nftables table was deleted,
+    /// recreates it and retries.
     fn prepare_host(&self, plan: &Plan, network: Option<PendingNetwork>) -> Result<HostResources, LaunchError> {
         let run_steps = |network| {
             let result = host::run_setup_steps(&plan.host, &self.published, network);
@@ -357,11 +360,13 @@ impl Launcher {
         })
     }
 
-    /// Runs a process in a running container, from a plan by [`berth_plan::plan_exec`]. The process is
-    /// identified by the plan's ID and dies with the container. Returns once the command is running.
+    /// Runs a process in a running container, as described by a plan from [`berth_plan::plan_exec`]. The
+    /// process is identified by the plan's ID and dies with the container. Returns once the command is
+    /// running.
     ///
     /// # Errors
-    /// Names the failed step and its cause; [`ExecError::NotRunning`] if the container is not running.
+    /// When a setup step fails (the error names it and the cause); [`ExecError::NotRunning`] if the container
+    /// is not running.
     pub fn exec(&self, plan: &Plan) -> Result<StartedProcess, LaunchError> {
         check_id_length(&plan.id)?;
         self.send_to_keeper(plan, None, None, None)
@@ -463,8 +468,8 @@ impl Launcher {
     /// # Errors
     /// When the keeper (container shim) cannot be reached.
     pub fn disconnect_clients(&self, id: &str, has_run: bool) -> Result<(), ExecError> {
-        // Skip this with an older keeper (container shim), which would discard output that attached clients
-        // have not read yet.
+        // Leave the clients connected if the keeper (container shim) is an older release, which would discard
+        // the output that they have not read yet.
         if has_run && self.keeper_lacks_backpressure.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -509,10 +514,10 @@ impl Launcher {
         }
     }
 
-    /// Attaches to a process's streams. If it is not running yet, the connection waits for it.
+    /// Attaches to a process's standard streams. If the process has not started yet, the attachment waits for it.
     ///
     /// # Errors
-    /// [`ExecError::TooManyClients`] at the keeper's client limit.
+    /// [`ExecError::TooManyClients`] if the keeper (container shim) has reached its limit of attached clients.
     pub fn attach(&self, id: &str, attach: AttachStreams) -> Result<AttachedSocket, ExecError> {
         let AttachStreams {
             stdin,
@@ -578,11 +583,11 @@ impl Launcher {
         disconnected
     }
 
-    /// Disconnects from the keeper. With `keep`, containers keep running and the next launcher for this
-    /// directory adopts them. Otherwise they are killed and the keeper exits.
+    /// Disconnects from the keeper (container shim). With `keep`, containers keep running and the next
+    /// launcher for this run directory adopts them. Otherwise they are killed and the keeper exits.
     ///
     /// # Errors
-    /// When the keeper (container shim) does not exit.
+    /// When the keeper does not exit.
     pub fn shutdown(&self, keep: bool) -> Result<(), ExecError> {
         let connection = Arc::clone(&lock(&self.connection));
         if keep {
@@ -596,7 +601,7 @@ impl Launcher {
         lock(&self.keeper).wait(&self.config)
     }
 
-    /// Removes the bridge, nftables table, cgroups and keeper that [`Launcher::open`] created.
+    /// Undoes [`Launcher::open`]: stops the keeper (container shim) and removes the bridge, nftables table and cgroups.
     ///
     /// # Errors
     /// The first removal that failed; the others are still attempted.
@@ -649,7 +654,7 @@ fn expect_done(response: &Response) -> Result<(), ExecError> {
     }
 }
 
-/// Rejects IDs that are too long for the keeper's messages.
+/// Rejects container IDs that are too long for messages to the keeper (container shim).
 fn check_id_length(id: &str) -> Result<String, ExecError> {
     if id.len() > MAX_ID_BYTES {
         return Err(ExecError::NotRunning { id: id.to_owned() });
@@ -676,7 +681,7 @@ fn exit_from_record(ended: ExitRecord) -> ContainerExit {
     }
 }
 
-/// Serialises the plan into a sealed memfd, because it is too large for a message.
+/// Serialises a launch plan into a sealed memfd, because it can be too large for a socket message.
 fn plan_memfd(plan: &Plan) -> Result<OwnedFd, ExecError> {
     let write = || -> std::io::Result<OwnedFd> {
         let bytes = serde_json::to_vec(plan)?;

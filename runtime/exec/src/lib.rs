@@ -30,7 +30,7 @@ mod published_ports;
 mod rollback;
 mod service_sockets;
 
-// IPC between the daemon and the keeper.
+// IPC between the daemon and the keeper (container shim).
 mod channel;
 mod memfd;
 mod protocol;

@@ -13,24 +13,25 @@ use crate::stage::{ContainerSetup, PROCFS_MAGIC};
 /// The extended attribute that holds a file's SELinux label.
 pub(crate) const SELINUX_XATTR: &CStr = c"security.selinux";
 
-/// A security attribute under `/proc/self/attr`. Only the first of its files that exists is written.
+/// An AppArmor or SELinux value to write under `/proc/self/attr`. It goes to the first of `files` that exists.
 #[derive(Debug)]
 pub(crate) struct LsmAttribute {
-    /// Candidate files in the process's procfs directory.
+    /// The files under `/proc/PID` through which this attribute may be set, depending on the kernel.
     files: &'static [LsmAttributeFile],
     value: Vec<u8>,
-    /// Whether setting the attribute succeeds even if the kernel has none of its procfs files.
+    /// If set, it is not an error when the kernel has no procfs file for this LSM attribute.
     optional: bool,
 }
 
-/// An attribute file's path, both relative to `/proc/PID` and in the host's procfs.
+/// The location of an LSM attribute file, as a suffix to `/proc/PID` and as a full path in the host's procfs.
 #[derive(Debug)]
 struct LsmAttributeFile {
     suffix: &'static [u8],
     host: &'static CStr,
 }
 
-/// AppArmor has its own directory since Linux 5.8. The older `attr/exec` belongs to the first security module.
+/// The procfs files that set the AppArmor profile for the next exec. `attr/apparmor/exec` exists since Linux
+/// 5.8; the older `attr/exec` belongs to whichever security module comes first.
 const APPARMOR_EXEC_FILES: [LsmAttributeFile; 2] = [
     LsmAttributeFile {
         suffix: b"/attr/apparmor/exec",
@@ -85,7 +86,7 @@ impl LsmAttribute {
 }
 
 impl LsmAttributeFile {
-    /// Opens the calling process's attribute file; a process can only write its own.
+    /// Opens this LSM attribute file for the calling process, since a process can only write its own attributes.
     fn open(&self, stage: &mut ContainerSetup<'_>) -> Result<OwnedFd, Errno> {
         if !stage.sees_host_fs {
             let mut path = [0; crate::run_step::PROC_PATH_BYTES];
@@ -100,11 +101,11 @@ impl LsmAttributeFile {
     }
 }
 
-/// Labels a directory of the container.
+/// Sets the SELinux label of a directory in the container.
 pub(crate) fn label_directory(path: &InRootPath, label: &CStr, stage: &ContainerSetup<'_>) -> Result<(), Errno> {
     let directory = path.open(stage.root, OFlags::RDONLY | OFlags::DIRECTORY, SymlinkPolicy::Reject)?;
     match rustix::fs::fsetxattr(&directory, SELINUX_XATTR, label.to_bytes(), XattrFlags::empty()) {
-        // The file system does not support labels.
+        // Ignore file systems that do not support SELinux labels.
         Err(Errno::OPNOTSUPP) => Ok(()),
         result => result,
     }

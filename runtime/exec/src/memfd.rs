@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use rustix::fs::{SealFlags, fcntl_add_seals};
 use rustix::io::Errno;
 
-/// How long, and how often, to retry sealing on `EBUSY` on old kernels.
+/// Timeout and retry interval for sealing a memfd, which can fail with `EBUSY` on old kernels.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
 const SEAL_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Seals that are always applied, alongside either write seal.
+/// The memfd seals that are always applied, in addition to `F_SEAL_WRITE` or `F_SEAL_FUTURE_WRITE`.
 const BASE_SEALS: SealFlags = SealFlags::SHRINK.union(SealFlags::GROW).union(SealFlags::SEAL);
 
 /// Seals a memfd that has no memory mappings.

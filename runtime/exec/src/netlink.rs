@@ -196,7 +196,7 @@ fn set_bridge_up(socket: &mut Socket, bridge: &BridgeConfig, index: u32, ours: b
 /// below Ethernet's 1500.
 fn default_route_mtu(socket: &mut Socket) -> io::Result<u32> {
     let mut routes = String::new();
-    // Stop early: routes are sorted by destination, so default routes come first, and printing hundreds is slow.
+    // Stop reading after the default routes, which are listed first: the kernel is slow to format hundreds of routes.
     for line in BufReader::new(File::open("/proc/thread-self/net/route")?).lines() {
         let line = line?;
         if !routes.is_empty() && line.split_whitespace().nth(1) != Some("00000000") {
@@ -221,8 +221,8 @@ fn default_route_interface(routes: &str) -> Option<&str> {
     defaults.min_by_key(|(metric, _)| *metric).map(|(_, name)| name)
 }
 
-/// Whether Berth created the bridge, judged by its derived MAC address, a marker that survives crashes. Other
-/// bridges have a random MAC or that of a port.
+/// Whether Berth created the bridge. Berth derives a bridge's MAC from its IP address, which identifies it
+/// even after a crash. Other bridges have a random MAC or that of a port.
 fn is_berth_bridge(link: &Link, bridge: &BridgeConfig) -> bool {
     link.mac == bridge_mac(bridge.address)
 }
@@ -336,9 +336,9 @@ fn link_by_name(socket: &mut Socket, name: &str) -> Result<Link, NetworkError> {
     found.ok_or_else(|| NetworkError::NoInterface { name: name.to_owned() })
 }
 
-/// The bridge's source address for neighbour discovery, as in Docker. The kernel's own link-local address
-/// takes up to three seconds after the first container starts, during which containers would be unreachable
-/// from other hosts.
+/// A fixed link-local address that the bridge uses for neighbour discovery, as in Docker. The kernel-assigned
+/// one becomes usable up to three seconds after the first container starts; until then, other hosts could not
+/// reach containers.
 const BRIDGE_LINK_LOCAL: std::net::Ipv6Addr = std::net::Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
 /// Assigns the containers' IPv6 gateway address to a bridge. Does not change the host's forwarding settings.
@@ -370,8 +370,8 @@ fn bridge_netfilter_enabled() -> Result<bool, NetworkError> {
     Ok(sysctl::get("net/bridge/bridge-nf-call-iptables")?.as_deref() == Some("1"))
 }
 
-/// Creates the veth pair, replacing a stale one from the container's last run, since the kernel destroys
-/// namespaces asynchronously. Returns indices like [`route::add_veth_pair`].
+/// Creates the veth pair and returns interface indices like [`route::add_veth_pair`]. Replaces a pair left
+/// from the container's last run, which can linger because the kernel destroys namespaces asynchronously.
 fn create_or_replace_veth(
     host: &mut Socket,
     endpoint: &Endpoint,
@@ -384,7 +384,8 @@ fn create_or_replace_veth(
     let failed = || NetworkError::kernel(format!("creating the interface {name:?}"));
     match add() {
         Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
-            // Use the host's netlink socket: this thread is already in the new namespace.
+            // Look up the leftover veth through the host's netlink socket, since this thread is already in
+            // the container's namespace.
             let stale = route::link_by_name(host, name).map_err(failed())?;
             match stale {
                 Some(link) if link.kind == "veth" => {
@@ -448,7 +449,7 @@ fn init_namespace() -> Result<(), NetworkError> {
     let failed = || NetworkError::kernel("bringing up the loopback interface");
     let mut inside = Socket::open(Family::Route).map_err(failed())?;
     let _guard = container_netns::lock_network_changes();
-    // Covers current and future interfaces: writing `all` also changes `default`.
+    // Disable IPv6 on current and future interfaces: writing `conf/all` also changes `conf/default`.
     Sysctls::for_new_namespace().write_if_exists("net/ipv6/conf/all/disable_ipv6", "1")?;
     route::set_link_up(&mut inside, route::LOOPBACK_IFINDEX).map_err(failed())
 }

@@ -1,5 +1,5 @@
-//! The engine's nftables table: NAT and isolation rules. Containers, and usually networks, only add set or
-//! map elements.
+//! The engine's nftables table, with its NAT and isolation rules. A new container only adds set or map
+//! elements, not rules, and usually so does a new network.
 
 mod expression;
 mod forwarding;
@@ -21,7 +21,7 @@ use transaction::{Hook, TableOwner, Transaction, list_elements, open_netfilter_s
 
 use crate::netlink::{BridgeConfig, NetworkError, Protocol, Socket, check_interface, flush_udp_flows, validate_name};
 
-/// The kernel allows longer table names, but this is enough to distinguish engines.
+/// Maximum length of an nftables table name. The kernel allows more, but this is enough to distinguish engines.
 const TABLE_NAME_LIMIT: usize = 64;
 
 const RAW_PREROUTING_HOOK: Hook = base_chain_hook("filter", 0, -300);
@@ -105,8 +105,8 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
     Ok(())
 }
 
-/// Adds the last of `networks` to the nftables table. The rules are rebuilt only if no earlier network has
-/// the same prefix length.
+/// Adds a new network, the last element of `networks`, to the nftables table. The rules are rebuilt only if
+/// no other network has the same subnet prefix length.
 ///
 /// # Errors
 /// When a netlink request fails.
@@ -135,8 +135,8 @@ pub(crate) fn add_network(table: &str, networks: &[NetworkConfig]) -> Result<(),
     forwarding::enable_ip_forwarding(&mut socket, &forwarding::IPV4_FORWARDING)
 }
 
-/// Whether the table still has these networks' elements and at least the expected number of rules; it may
-/// have been flushed. Extra rules are assumed to be the administrator's.
+/// Checks that the nftables table has not been flushed: it must have these networks' set elements and at
+/// least the expected number of rules. Extra rules are assumed to be the administrator's.
 pub(crate) fn is_intact(table: &str, networks: &[NetworkConfig]) -> Result<bool, NetworkError> {
     let failed = || NetworkError::kernel(format!("reading the rules of nftables table {table:?}"));
     let mut socket = open_netfilter_socket()?;
@@ -170,7 +170,7 @@ pub(crate) fn has_iptables_filter_table(family: u8) -> Result<bool, NetworkError
 pub(crate) struct TableRules(Vec<Vec<u8>>);
 
 impl TableRules {
-    /// Returns `None` if the table does not exist.
+    /// Reads the rules of an nftables table; `None` if it does not exist.
     pub(crate) fn read(table: &str) -> Result<Option<Self>, NetworkError> {
         let rules = transaction::dump_table_rules(&mut open_netfilter_socket()?, table).map_err(
             NetworkError::kernel(format!("reading the rules of nftables table {table:?}")),
@@ -244,7 +244,7 @@ pub fn publish(table: &str, ports: &[PortForward]) -> Result<(), NetworkError> {
             .filter(|port| port.protocol == Protocol::Udp && port.host_address.is_ipv6() == ipv6);
         let udp_ports = udp_ports.map(|port| port.host_port).collect();
         if let Err(error) = flush_udp_flows(&udp_ports, ipv6) {
-            // Harmless if the kernel has no connection tracking.
+            // Log only at debug level: the flush fails harmlessly on a kernel without connection tracking.
             tracing::debug!(%error, "cannot flush the conntrack entries of a published port");
         }
     }

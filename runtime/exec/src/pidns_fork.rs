@@ -14,19 +14,21 @@ use crate::sys::{self, Forked, Namespaces};
 /// The resource limit on a user's process count.
 const RLIMIT_NPROC: u32 = 6;
 
-/// Setup that is deferred until the fork into the PID namespace.
+/// Container setup actions that must wait until the process has forked into the container's PID namespace.
 #[derive(Debug, Default)]
 pub(crate) struct PidNamespaceFork {
     /// Pipe that notifies the forked child once its PID has been reported to the keeper (container shim).
     ready_pipe: Option<(OwnedFd, OwnedFd)>,
     /// Make stdin the child's controlling terminal.
     terminal: bool,
-    /// `RLIMIT_NPROC`, applied after the fork, which briefly needs one extra process.
+    /// The `RLIMIT_NPROC` to set after the fork. Setting it earlier could block the fork, which briefly needs
+    /// one extra process.
     nproc_limit: Option<(u64, u64)>,
 }
 
 impl PidNamespaceFork {
-    /// Creates the pipe in advance, so that the seccomp filter only has to allow the fork itself.
+    /// Creates the pipe for synchronising with the child ahead of time, so that the container's seccomp
+    /// filter only has to allow the fork itself.
     pub(crate) fn prepare(&mut self) -> Result<(), Errno> {
         self.ready_pipe = Some(pipe_with(PipeFlags::CLOEXEC)?);
         Ok(())
@@ -49,13 +51,14 @@ impl PidNamespaceFork {
         sys::set_limit(resource, enough, enough)
     }
 
-    /// Forks with these new namespaces. Returns only in the child; the caller exits.
+    /// Forks a sibling process in new `namespaces`. Returns only in the new process; the calling process exits.
     pub(crate) fn fork(self, namespaces: Namespaces) -> Result<(), Errno> {
         let (reader, writer) = self.ready_pipe.ok_or(Errno::BADF)?;
         match sys::fork_sibling(namespaces)? {
             Forked::Caller(pid) => {
                 let entered = encode_forked_pid(pid.as_raw_nonzero().get());
-                // The child may continue only once its PID is reported, or the keeper would not know about it.
+                // Report the child's PID to the keeper (container shim) before letting the child continue, so
+                // that it never runs unsupervised.
                 if rustix::io::write(sys::borrow_static_fd(SETUP_STATUS_FD), &entered).is_ok() {
                     let _ = rustix::io::write(&writer, &SETUP_READY_MESSAGE);
                 }

@@ -54,7 +54,7 @@ impl Reservation {
         self.protocol
     }
 
-    /// Converts the reservation into a socket for the relay. Dropping that socket frees the port.
+    /// Converts the port reservation into a socket for the userland proxy. Dropping that socket frees the port.
     ///
     /// # Errors
     /// When the socket cannot be made non-blocking.
@@ -114,7 +114,8 @@ fn bind_reservation_socket(protocol: Protocol, address: SocketAddr) -> Result<(O
         sockopt::set_ipv6_v6only(&socket, true)?;
     }
     if listens {
-        // Ignore the previous owner's `TIME_WAIT` connections; a listening socket still conflicts.
+        // `SO_REUSEADDR` allows binding despite old `TIME_WAIT` connections on the port. Another listener
+        // still conflicts.
         sockopt::set_socket_reuseaddr(&socket, true)?;
     }
     // Non-listening sockets deliberately omit `SO_REUSEADDR`, which would let two of them bind the same port.

@@ -44,7 +44,8 @@ pub(crate) struct PreparedPlan {
 }
 
 impl PreparedPlan {
-    /// Whether the container setup process forks into a PID namespace, so that the forked process execs the command.
+    /// Whether the container setup process must fork again to enter a PID namespace. The forked process then
+    /// execs the command.
     pub(crate) fn forks_again(&self) -> bool {
         self.steps.iter().any(|step| {
             matches!(step, PreparedStep::ForkIntoPidNamespace)
@@ -52,7 +53,7 @@ impl PreparedPlan {
         })
     }
 
-    /// All descriptors that the prepared plan holds.
+    /// All file descriptors that this prepared launch plan holds.
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = &OwnedFd> {
         let of_steps = self.steps.iter().filter_map(PreparedStep::descriptor);
         self.root.iter().chain(&self.gate).chain(of_steps)
@@ -73,8 +74,8 @@ pub(crate) enum PreparedStep {
         /// The new namespaces to create inside the user namespace.
         namespaces: Namespaces,
     },
-    /// Joins another container's namespace through a pidfd. `None` for a host namespace, which was inherited
-    /// at `clone`.
+    /// Joins another container's namespace through a pidfd. `None` means the host's namespace, which the
+    /// process is already in.
     Share(Option<(Namespace, OwnedFd)>),
     SharedProcesses(InRootPath),
     SharedMemory(InRootPath),
@@ -132,7 +133,7 @@ pub(crate) enum PreparedStep {
         path: InRootPath,
         existing: bool,
     },
-    /// The AppArmor and SELinux attributes for the command.
+    /// Sets the AppArmor and SELinux attributes that the container's command runs with.
     Attributes(Vec<LsmAttribute>),
     FileLabel {
         path: InRootPath,
@@ -213,7 +214,7 @@ impl PreparedStep {
 #[derive(Debug)]
 pub(crate) enum UserNamespace {
     Namespace(OwnedFd),
-    /// The pidfd of a process in the namespace.
+    /// An existing user namespace, identified by the pidfd of a process in it.
     Process(OwnedFd),
 }
 
@@ -243,15 +244,16 @@ pub(crate) struct PreparedBindMount {
 /// Why a launch plan was rejected.
 #[derive(Debug)]
 pub(crate) enum PrepareError {
-    /// The plan as a whole is invalid.
+    /// The launch plan as a whole is invalid, rather than one of its steps.
     Plan(&'static str),
-    /// An invalid step: its index and the reason.
+    /// A step of the launch plan is invalid; holds the step's index and the reason.
     Step(usize, &'static str),
-    /// A step whose file cannot be opened: its index and the errno.
+    /// A file that a setup step needs cannot be opened; holds the step's index and the errno.
     Open(usize, Errno),
 }
 
-/// Validates the plan, opens the host files it needs and flattens its steps.
+/// Validates a launch plan, opens the host files it needs and converts its steps so that they can run without
+/// allocating.
 pub(crate) fn prepare_launch_plan(plan: &Plan, mut inputs: PlanInputs) -> Result<PreparedPlan, PrepareError> {
     validate_plan(plan, inputs.root.is_some())?;
     let mut steps = Vec::with_capacity(plan.stage.len());
@@ -269,7 +271,7 @@ pub(crate) fn prepare_launch_plan(plan: &Plan, mut inputs: PlanInputs) -> Result
     })
 }
 
-/// The namespaces to create: all those that the plan does not share.
+/// The namespaces to create for a container: all those that it does not share with the host or another container.
 pub(crate) fn own_namespaces(plan: &Plan) -> Namespaces {
     let all = [Namespace::Processes, Namespace::Ipc, Namespace::Names];
     let shared = all.into_iter().filter(|kind| plan.shared_namespace(*kind).is_some());
@@ -284,7 +286,8 @@ pub(crate) struct PlanInputs {
     pub(crate) network: Option<OwnedFd>,
     /// For an exec, the pidfd of the target container.
     pub(crate) container: Option<OwnedFd>,
-    /// The user namespace to enter: either a new one, or the pidfd of the container that owns it.
+    /// The user namespace to enter: a descriptor of a new namespace, or the pidfd of a container whose
+    /// namespace is shared.
     pub(crate) users: Option<OwnedFd>,
     /// Pidfds of the containers whose namespaces are joined, by namespace type.
     pub(crate) joined: Vec<(Namespace, OwnedFd)>,
@@ -311,7 +314,7 @@ fn validate_plan(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
     let private = position(|step| matches!(step, StageStep::PrivateMounts));
     let executed = position(|step| matches!(step, StageStep::Exec(_)));
     let users = position(|step| matches!(step, StageStep::EnterUsers { .. }));
-    // Steps before entering the user namespace run with full host privileges.
+    // Allow only these setup steps before the user namespace is entered, since they run with full host privileges.
     let before = |step: &StageStep| {
         matches!(
             step,
@@ -344,7 +347,8 @@ fn validate_plan(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
     Ok(())
 }
 
-/// Validates an exec plan: it must not modify the container, or open host files after entering it.
+/// Validates the setup steps of a `docker exec`: they must not modify the container, or open host files after
+/// entering it.
 fn check_exec_plan(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
     let entered = |step: &StageStep| matches!(step, StageStep::EnterContainer { .. });
     let before = |step: &StageStep| {
@@ -391,7 +395,7 @@ fn check_exec_plan(plan: &Plan, has_root: bool) -> Result<(), PrepareError> {
     Ok(())
 }
 
-/// Whether the steps fork exactly once, followed only by dropping privileges.
+/// Whether the setup steps fork exactly once, and all later steps only drop privileges.
 fn forks_once_after_setup(steps: &[StageStep]) -> bool {
     let drops_privileges = |step: &StageStep| {
         matches!(
@@ -579,7 +583,8 @@ fn prepare_enter_netns(inputs: &mut PlanInputs) -> Result<PreparedStep, PrepareS
     Ok(PreparedStep::EnterNetwork(network))
 }
 
-/// Takes the pidfd for a joined namespace of this type; `None` if the host's is used.
+/// Removes and returns the pidfd through which a namespace of this kind is joined; `None` if the host's
+/// namespace is used.
 fn take_joined_namespace(kind: Namespace, joined: &mut Vec<(Namespace, OwnedFd)>) -> Option<(Namespace, OwnedFd)> {
     let position = joined.iter().position(|(other, _)| *other == kind)?;
     Some(joined.swap_remove(position))
@@ -629,7 +634,7 @@ fn prepare_bind_mount(mount: &HostMount) -> Result<PreparedBindMount, PrepareSte
 
 fn prepare_credentials(ids: &Credentials) -> Result<PreparedStep, PrepareStepError> {
     let Credentials { uid, gid, groups } = ids;
-    // The kernel treats ID -1 as "unchanged", which would leave the process as root.
+    // Reject a UID or GID of -1: the kernel treats it as "unchanged", which would leave the process as root.
     if [*uid, *gid].iter().chain(groups).any(|id| *id == u32::MAX) || groups.len() > MAX_GROUPS {
         return Err(PrepareStepError::Malformed("a user or group is out of range"));
     }

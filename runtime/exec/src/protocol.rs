@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The protocol version. The daemon reports an error if the keeper's differs.
+/// The protocol version. The daemon reports an error if the keeper (container shim) has a different one.
 pub(crate) const VERSION: u32 = 2;
 
 /// Maximum size of a message between the daemon and the keeper (container shim); larger ones are truncated by
@@ -16,7 +16,7 @@ pub(crate) const MAX_MESSAGE_BYTES: usize = 16 * 1024;
 /// Limits container IDs, to keep every message within [`MAX_MESSAGE_BYTES`].
 pub(crate) const MAX_ID_BYTES: usize = 128;
 
-/// Limits failure reasons, to keep every message within [`MAX_MESSAGE_BYTES`].
+/// Maximum length of a failure's reason text, to keep every message within [`MAX_MESSAGE_BYTES`].
 const MAX_REASON_BYTES: usize = 1024;
 
 /// A request from the daemon to the keeper (container shim).
@@ -30,7 +30,8 @@ pub(crate) struct Request {
 /// An operation that the daemon requests from the keeper (container shim).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum KeeperCommand {
-    /// The handshake. The keeper sends a [`Message::Known`] for each container before its response.
+    /// The handshake request. The keeper (container shim) sends a [`Message::Known`] for each of its
+    /// containers, then the response.
     Hello {
         version: u32,
         /// Whether the daemon understands [`Message::KeepsDeadlines`], which advertises support for killing
@@ -42,18 +43,19 @@ pub(crate) enum KeeperCommand {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         gates: bool,
     },
-    /// Starts a process. Attached descriptors, in order: the plan, the root (except for an exec), then the
-    /// network namespace and its owning user namespace, if any.
+    /// Starts a process. The message carries these descriptors in order: the launch plan, the rootfs (except
+    /// for an exec), then the network namespace and its owning user namespace, if any.
     Start,
-    /// Like `Start`, with a kill deadline as time since boot.
+    /// Like `Start`, but the container is killed at `deadline`, given as time since boot.
     StartUntil {
         deadline: Duration,
     },
-    /// Like `Start` or `StartUntil`, with the network-ready pipe ([`crate::gate`]) as the first descriptor.
+    /// Like `Start` or `StartUntil`, but the first descriptor is a pipe that signals when the container's
+    /// network is ready; see [`crate::gate`].
     StartGated {
         deadline: Option<Duration>,
     },
-    /// Extends a container's kill deadline; `None` removes it.
+    /// Postpones the time at which a container is killed (its fencing deadline); `None` removes the deadline.
     Postpone {
         id: String,
         deadline: Option<Duration>,
@@ -62,7 +64,8 @@ pub(crate) enum KeeperCommand {
         id: String,
         signal: i32,
     },
-    /// Discards a container's exit record. If there is none, disconnects the clients waiting for the container.
+    /// Discards a container's stored exit status. If there is none, disconnects the attached clients that are
+    /// waiting for it to start.
     Forget {
         id: String,
     },
@@ -74,7 +77,8 @@ pub(crate) enum KeeperCommand {
         stderr: bool,
         /// Omit multiplexing headers, because the process has a TTY.
         raw: bool,
-        /// The daemon understands [`Response::Attached`]. Older protocol 2 daemons omit this field.
+        /// Whether the daemon understands [`Response::Attached`]. Older daemons that also speak protocol
+        /// version 2 omit this field.
         #[serde(default)]
         patient: bool,
     },
@@ -98,11 +102,12 @@ pub(crate) enum Message {
         answer: Response,
     },
     Known(ContainerRecord),
-    /// Sent in the handshake if the keeper supports [`KeeperCommand::StartUntil`] and
-    /// [`KeeperCommand::Postpone`]. Older keepers disconnect on receiving them.
+    /// Sent in the handshake if the keeper (container shim) supports kill deadlines:
+    /// [`KeeperCommand::StartUntil`] and [`KeeperCommand::Postpone`]. Older keepers disconnect on receiving
+    /// those commands.
     KeepsDeadlines,
-    /// Sent in the handshake if the keeper supports [`KeeperCommand::StartGated`], which starts container
-    /// setup before the network is ready.
+    /// Sent in the handshake if the keeper (container shim) supports [`KeeperCommand::StartGated`], which
+    /// starts container setup before the network is ready.
     KnowsGates,
     Exited {
         id: String,
@@ -116,8 +121,9 @@ pub(crate) enum Message {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Response {
     Done,
-    /// The client is attached; if it reads slowly, the process's output blocks. Older protocol 2 keepers send
-    /// [`Response::Done`] instead and disconnect a client that reads nothing for 10 seconds.
+    /// The client is attached; if it reads slowly, the process's output blocks. An older keeper (container
+    /// shim) on protocol version 2 sends [`Response::Done`] instead, and disconnects a client that reads
+    /// nothing for 10 seconds.
     Attached,
     /// The keeper's protocol version.
     Version(u32),
@@ -157,15 +163,15 @@ pub(crate) struct ExitRecord {
 /// Why a container did not start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum StartFailure {
-    /// The plan as a whole is invalid.
+    /// The launch plan as a whole is invalid, rather than one of its steps.
     Plan { reason: String },
     /// A setup step in the launch plan is invalid.
     Malformed { step: usize, reason: String },
-    /// A step's system call failed.
+    /// A system call failed in the container setup step with this index.
     Step { step: usize, errno: i32 },
-    /// The container to enter is not running.
+    /// The container whose namespaces the new process must join is not running.
     NotRunning { id: String },
-    /// One of the keeper's own setup steps failed.
+    /// A step that runs in the keeper (container shim) itself failed, such as opening the log.
     Keeper { doing: KeeperStep, errno: i32 },
     /// The process died before it could exec the command.
     Died {
@@ -176,7 +182,7 @@ pub(crate) enum StartFailure {
     },
 }
 
-/// A setup step that the keeper performs itself.
+/// A container start step that runs in the keeper (container shim) itself rather than in the forked setup process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum KeeperStep {
     Plan,
@@ -199,7 +205,7 @@ impl KeeperStep {
 }
 
 impl StartFailure {
-    /// An invalid-plan failure, with the reason truncated to the size limit.
+    /// Builds the failure for an invalid launch plan, truncating `reason` to `MAX_REASON_BYTES`.
     pub(crate) fn invalid_plan(reason: impl Into<String>) -> Self {
         let mut reason = reason.into();
         let mut end = MAX_REASON_BYTES.min(reason.len());
@@ -221,7 +227,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     serde_json::from_slice(bytes).ok()
 }
 
-/// Sent by the container setup process when only dropping privileges and the exec remain.
+/// Sent by the container setup process just before it drops privileges and execs the command.
 pub(crate) const SETUP_READY_MESSAGE: [u8; 1] = [1];
 
 /// Sent by the container setup process along with the PTY master descriptor.
@@ -239,7 +245,7 @@ pub(crate) fn encode_forked_pid(pid: i32) -> [u8; PID_BYTES] {
     pid.to_le_bytes()
 }
 
-/// Length of an encoded step failure.
+/// Length of the message that reports a failed container setup step (index and errno).
 const FAILURE_MESSAGE_BYTES: usize = 8;
 
 /// Length of an encoded PID.

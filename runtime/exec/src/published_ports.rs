@@ -12,7 +12,7 @@ use crate::ports;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PublishedRange {
     pub(crate) first: PortForward,
-    /// Number of ports after the first.
+    /// Number of ports in the range, not counting the first.
     pub(crate) more: u16,
 }
 
@@ -42,7 +42,8 @@ impl PublishedRange {
         ports.try_for_each(|port| ports::reserve(port.protocol, port.host_address, port.host_port).map(drop))
     }
 
-    /// The first host port in both ranges. A wildcard address overlaps every address of its family.
+    /// The lowest host port at which the two ranges conflict, if any. A wildcard address conflicts with every
+    /// address of its IP family.
     fn first_overlap(&self, other: &Self) -> Option<u16> {
         let (one, two) = (self.first.host_address, other.first.host_address);
         let addresses_overlap =
@@ -58,13 +59,13 @@ impl PublishedRange {
 #[derive(Debug)]
 pub(crate) struct PublishedPorts {
     table: String,
-    /// The port mappings that should be in the nftables table. Stays locked during a restore, so that a
-    /// concurrently unpublished port is not restored.
+    /// The port mappings that should be in the nftables table. `restore` holds the lock throughout, so that
+    /// it cannot re-add a port that is being unpublished.
     wanted: Mutex<BTreeSet<PublishedRange>>,
 }
 
 impl PublishedPorts {
-    /// Creates an empty set for this nftables table.
+    /// Creates an empty set of published ports for the given nftables table.
     pub(crate) fn new(table: &str) -> Self {
         Self {
             table: table.to_owned(),
@@ -97,7 +98,7 @@ impl PublishedPorts {
         nft::unpublish_addresses(&self.table, addresses)
     }
 
-    /// Republishes ports that are missing from the table, and returns how many.
+    /// Republishes ports that are missing from the nftables table, and returns how many.
     pub(crate) fn restore(&self) -> Result<usize, NetworkError> {
         let wanted = self.lock();
         if wanted.is_empty() {
@@ -125,7 +126,7 @@ impl PublishedPorts {
         })
     }
 
-    /// Forgets all ports, before the table is removed.
+    /// Stops tracking all published ports. Call this before removing the nftables table.
     pub(crate) fn clear(&self) {
         self.lock().clear();
     }
@@ -147,7 +148,8 @@ fn expand_ranges(ranges: &[PublishedRange]) -> Vec<PortForward> {
     ranges.iter().flat_map(|range| range.ports()).collect()
 }
 
-/// Checks for overlap with published ranges, which have no sockets to detect conflicts.
+/// Fails if `new` overlaps already published ports. Port ranges need this check because, unlike single ports,
+/// they are not reserved by bound sockets.
 fn check_overlap(new: &PublishedRange, wanted: &BTreeSet<PublishedRange>) -> Result<(), NetworkError> {
     let others = wanted.iter().filter(|other| new.more > 0 || other.more > 0);
     let taken = others.filter_map(|other| new.first_overlap(other)).min();

@@ -1,6 +1,6 @@
-//! Re-executes the container setup process to give it a clean address space. It is forked from the keeper
-//! (container shim), whose memory holds other containers' data. If container processes could ptrace it, it
-//! therefore execs again with only its own launch plan.
+//! Re-executes the container setup process to give it a clean address space. That process is forked from the
+//! keeper (container shim), whose memory holds other containers' data. So if a container could ptrace it, it
+//! first execs again, keeping only its own launch plan.
 
 use std::ffi::CString;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
@@ -18,7 +18,7 @@ use crate::sys::{self, CStringArray};
 /// The argument after `__keeper` that makes the binary run as a container setup process.
 const SETUP_PROCESS_ARG: &str = "__stage";
 
-/// The running executable, which is the sealed memfd copy.
+/// Path of the running executable. In the keeper (container shim), this is a sealed memfd copy of the binary.
 const SELF_EXE: &std::ffi::CStr = c"/proc/self/exe";
 
 /// Descriptor number at which the re-executed process finds its launch plan. The plan's other descriptors follow it.
@@ -28,7 +28,8 @@ const PLAN_FD: RawFd = FIRST_UNRESERVED_FD;
 /// network namespace, target container, user namespace, and one for each of [`JOINABLE_NAMESPACES`].
 const FIRST_SCRATCH_FD: RawFd = PLAN_FD + 9;
 
-/// The namespaces that can be shared with another container, in descriptor order.
+/// The namespaces that can be shared with another container, in the order in which their descriptors are
+/// passed across the re-exec.
 const JOINABLE_NAMESPACES: [Namespace; 4] = [
     Namespace::Processes,
     Namespace::Ipc,
@@ -48,8 +49,9 @@ pub(crate) struct Reexec {
     environment: CStringArray,
 }
 
-/// Whether container processes may be able to ptrace the setup process: it enters a container that has
-/// `CAP_SYS_PTRACE`, or joins the PID namespace of a container whose capabilities are unknown.
+/// Whether a container's processes might be able to ptrace the new process during its setup. True for an exec
+/// in a container with `CAP_SYS_PTRACE`, and when joining the PID namespace of another container, whose
+/// capabilities are unknown.
 pub(crate) fn may_be_traced(plan: &Plan) -> bool {
     let traces = |step: &StageStep| matches!(step, StageStep::DropBounding { keep } if keep & SYS_PTRACE != 0);
     let shares = matches!(plan.shared_namespace(Namespace::Processes), Some(Some(_)));
@@ -65,11 +67,12 @@ impl Reexec {
             .into_iter()
             .flatten();
         let all = [plan].into_iter().chain(inputs.chain(joined).map(AsFd::as_fd));
-        // Duplicate above the target numbers, so that renumbering overwrites none of them.
+        // First duplicate the descriptors above their final numbers, so that moving one into place cannot
+        // overwrite another.
         let moved = all.map(|fd| rustix::io::fcntl_dupfd_cloexec(fd, FIRST_SCRATCH_FD));
         Ok(Self {
             descriptors: moved.collect::<Result<_, _>>()?,
-            // These arguments contain no NUL bytes.
+            // `filter_map` drops nothing, since these arguments contain no NUL bytes.
             arguments: CStringArray::new(args.filter_map(|arg| CString::new(arg).ok()).collect()),
             environment: CStringArray::new(Vec::new()),
         })
@@ -79,8 +82,7 @@ impl Reexec {
         &self.descriptors
     }
 
-    /// Re-executes the binary in the newly cloned process, instead of running the setup steps
-    /// ([`stage::run`]) directly.
+    /// Re-executes this binary in the newly cloned process, which then runs the container setup steps ([`stage::run`]).
     pub(crate) fn run(&self, launch: &SetupInputs) {
         let errno = match self.arrange_fds(launch) {
             Ok(()) => sys::execve(SELF_EXE, &self.arguments, &self.environment),
@@ -96,7 +98,7 @@ impl Reexec {
             sys::dup_to(fd.as_fd(), number)?;
             clear_cloexec(number)?;
         }
-        // The exec closes all higher descriptors, including the keeper's.
+        // Mark all higher descriptors close-on-exec, including those inherited from the keeper (container shim).
         sys::close_on_exec_from(self.first_unused_fd().cast_unsigned())
     }
 
@@ -112,14 +114,15 @@ fn clear_cloexec(number: RawFd) -> Result<(), Errno> {
 }
 
 fn report_reexec_failure(errno: Errno) {
-    // The write fails only if the keeper has stopped reading.
+    // Ignore errors: the write fails only if the keeper (container shim) has stopped reading.
     let _ = rustix::io::write(
         sys::borrow_static_fd(SETUP_STATUS_FD),
         &encode_step_failure(INIT_FAILURE_STEP_INDEX, errno.raw_os_error()),
     );
 }
 
-/// If the arguments select running as a container setup process, returns the `RLIMIT_NOFILE` values they carry.
+/// Parses the arguments of a re-executed container setup process, returning its soft and hard
+/// `RLIMIT_NOFILE`. `None` for any other arguments.
 pub(crate) fn parse_setup_process_args(mut args: impl Iterator<Item = String>) -> Option<(u64, u64)> {
     (args.next()? == SETUP_PROCESS_ARG).then_some(())?;
     let mut number = || args.next()?.parse().ok();
@@ -137,7 +140,7 @@ pub(crate) fn run(open_files: (u64, u64)) -> ! {
 
 fn load_setup_inputs(open_files: (u64, u64)) -> Result<SetupInputs, Errno> {
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-    // The keeper has already validated the plan.
+    // A bare `EINVAL` is enough here: the launch plan was already validated before the re-exec.
     let plan = parse_plan(dup_inherited(PLAN_FD)?).map_err(|_| Errno::INVAL)?;
     let inputs = collect_inherited_fds(&plan)?;
     let prepared = prepare_launch_plan(&plan, inputs).map_err(|error| match error {
@@ -160,7 +163,7 @@ fn dup_inherited(number: RawFd) -> Result<OwnedFd, Errno> {
     copy.map_err(|_| Errno::MFILE)
 }
 
-/// Collects the plan's inherited descriptors, in the order used by [`Reexec::new`].
+/// Collects the descriptors that were inherited along with the launch plan, in the order used by [`Reexec::new`].
 fn collect_inherited_fds(plan: &Plan) -> Result<PlanInputs, Errno> {
     let mut numbers = PLAN_FD + 1..FIRST_SCRATCH_FD;
     let mut next = |present: bool| {
@@ -181,7 +184,7 @@ fn collect_inherited_fds(plan: &Plan) -> Result<PlanInputs, Errno> {
     Ok(inputs)
 }
 
-/// The namespaces of other containers that a plan shares.
+/// The other containers' namespaces that a launch plan joins, each with its container ID.
 pub(crate) fn joined_namespaces(plan: &Plan) -> impl Iterator<Item = (Namespace, &str)> {
     let whose = |kind| plan.shared_namespace(kind).flatten().map(|id| (kind, id));
     JOINABLE_NAMESPACES.into_iter().filter_map(whose)

@@ -66,7 +66,7 @@ pub(crate) fn container_addresses(steps: &[HostStep]) -> impl Iterator<Item = Ip
     container_endpoints(steps).flat_map(Endpoint::addresses)
 }
 
-/// The container address, if the step publishes a UDP port.
+/// The container's IP address, if this host setup step publishes a UDP port.
 fn published_udp_container_ip(step: &HostStep) -> Option<IpAddr> {
     let published = host::published_range(step)?;
     (published.first.protocol == Protocol::Udp).then_some(published.first.address)

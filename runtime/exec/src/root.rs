@@ -23,14 +23,14 @@ pub(crate) use overlay::mount_with_legacy_api;
 /// Maximum size of `/etc/passwd` and of `/etc/group`; larger files are rejected.
 const MAX_ACCOUNT_FILE_BYTES: u64 = 1024 * 1024;
 
-/// Forces full copy-up regardless of kernel defaults: an upper directory with redirects to lower layers could
-/// not be committed as an image layer.
+/// overlayfs options that force full copy-up regardless of kernel defaults. An upper directory with redirects
+/// to lower layers could not be committed as an image layer.
 pub(crate) const FULL_COPY_UP_OPTIONS: [(&str, &str); 2] = [("redirect_dir", "off"), ("metacopy", "off")];
 
-/// The first kernel that accepts lower layers one at a time.
+/// The first kernel version whose overlayfs accepts lower layers one at a time.
 const MIN_KERNEL_APPEND_LAYERS: (u32, u32) = (6, 5);
 
-/// The first kernel that accepts detached mounts as layers.
+/// The first kernel version whose overlayfs accepts detached mounts as layers.
 const MIN_KERNEL_DETACHED_LAYERS: (u32, u32) = (6, 15);
 
 /// The marker that a volatile overlay mount leaves in its work directory.
@@ -47,7 +47,7 @@ pub struct RootLayers {
     pub work: PathBuf,
     /// Skip syncing to disk, for containers that are removed on exit.
     pub volatile: bool,
-    /// The SELinux label of all files.
+    /// The SELinux label for all files in the overlay mount.
     pub label: Option<String>,
 }
 
@@ -175,7 +175,8 @@ impl RootfsMount {
         let Some(inside) = InRootPath::new(path) else {
             return Ok(None);
         };
-        // A FIFO must not block the daemon, and a TTY must not become its controlling terminal.
+        // The file is untrusted: `O_NONBLOCK` keeps a FIFO from blocking the daemon, and `O_NOCTTY` keeps a
+        // TTY from becoming its controlling terminal.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
         let file = match inside.open(self.mount.as_fd(), flags, SymlinkPolicy::FollowInRoot) {
             Err(Errno::NOENT | Errno::NOTDIR) => return Ok(None),
@@ -262,7 +263,8 @@ fn append_lower_layers(context: &OwnedFd, lower: &[PathBuf]) -> Result<(), Errno
         .try_for_each(|layer| fsconfig_set_string(context, "lowerdir+", layer))
 }
 
-/// The kernel version. Used instead of probing, which would write errors to the kernel log.
+/// The kernel's major and minor version. Mount features are inferred from it, because probing them would
+/// write errors to the kernel log.
 fn kernel_version() -> (u32, u32) {
     let name = rustix::system::uname();
     let release = name.release().to_string_lossy();

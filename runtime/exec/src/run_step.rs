@@ -140,7 +140,8 @@ fn make_mounts_private() -> Result<(), Errno> {
     rustix::mount::mount_change(c"/", flags)
 }
 
-/// Mounts the new root over `/`. This needs no host mount point, and stays invisible until `pivot_root`.
+/// Mounts the container's root over `/`. This needs no mount point on the host, and the process keeps seeing
+/// the old root until `pivot_root`.
 fn attach_root(stage: &ContainerSetup<'_>) -> Result<(), Errno> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     rustix::mount::move_mount(stage.root, c"", rustix::fs::CWD, c"/", flags)
@@ -273,7 +274,7 @@ fn is_device(file: impl AsFd, wanted: (u32, u32)) -> Result<bool, Errno> {
     Ok(FileType::from_raw_mode(found.st_mode) == FileType::CharacterDevice && device == wanted)
 }
 
-/// Creates a PTY in the container's devpts and sends the master to the keeper.
+/// Creates a PTY in the container's devpts and sends the master to the keeper (container shim).
 fn set_up_terminal(
     rows: u16,
     columns: u16,
@@ -326,7 +327,8 @@ fn write_own_oom_score_adj(value: &[u8]) -> Result<(), Errno> {
     write_in_one_call(file.as_fd(), value)
 }
 
-/// Builds this process's `PID/file` path in procfs. It cannot use `self`, because symlinks are not followed.
+/// Builds the procfs-relative path of `file` for this process. Uses the numeric PID, because `self` is a
+/// symlink and those are not followed.
 pub(crate) fn own_proc_path<'a>(file: &[u8], path: &'a mut [u8; PROC_PATH_BYTES]) -> Result<&'a CStr, Errno> {
     let mut number = rustix::process::getpid().as_raw_nonzero().get().unsigned_abs();
     let mut digits = [0; 10];
@@ -347,7 +349,8 @@ pub(crate) fn own_proc_path<'a>(file: &[u8], path: &'a mut [u8; PROC_PATH_BYTES]
     CStr::from_bytes_until_nul(path).map_err(|_| Errno::INVAL)
 }
 
-/// Attaches the `/proc` mount that was cloned when joining the PID namespace.
+/// Mounts the `/proc` of the container whose PID namespace is shared. The mount was cloned when that
+/// namespace was joined.
 fn attach_shared_proc(path: &InRootPath, stage: &mut ContainerSetup<'_>) -> Result<(), Errno> {
     let processes = stage.shared_proc.take().ok_or(Errno::NOENT)?;
     sys::set_mount_attributes(processes.as_fd(), false, 0, 0, MS_PRIVATE)?;
@@ -368,7 +371,7 @@ fn attach_shared_shm(path: &InRootPath, stage: &mut ContainerSetup<'_>) -> Resul
 fn set_sysctl(path: &CStr, value: &[u8], stage: &mut ContainerSetup<'_>) -> Result<(), Errno> {
     const MAX_SYSCTL_VALUE_BYTES: usize = 64;
     let mut text = [0; MAX_SYSCTL_VALUE_BYTES];
-    // A write-only sysctl cannot be read, and is always written.
+    // If the sysctl cannot be read, as when it is write-only, write it anyway.
     let is_set = open_proc(path, OFlags::RDONLY, stage)
         .and_then(|file| rustix::io::read(file, &mut text))
         .is_ok_and(|length| text[..length].trim_ascii() == value.trim_ascii());
@@ -398,7 +401,7 @@ pub(crate) fn open_proc(path: &CStr, access: OFlags, stage: &mut ContainerSetup<
         )
     };
     match stage.procfs.as_ref().map(open) {
-        // Use a fresh procfs if there is none yet or a container mount covers the path.
+        // Mount a fresh procfs if there is none yet, or if one of the container's mounts hides `path`.
         None | Some(Err(Errno::XDEV)) => {
             let created = create_mount(PROC_FS_TYPE, None, &[], MountAttrFlags::empty())?;
             open(stage.procfs.insert(created))
@@ -443,7 +446,8 @@ fn mask_path(
     if FileType::from_raw_mode(found.st_mode) != FileType::Directory {
         return attach_mount(&clone_detached_mount(&open_null(stage, OFlags::PATH)?, false)?, &target);
     }
-    // All masked directories share one tmpfs. Attach it first, since older kernels cannot clone a detached mount.
+    // All masked directories share one empty tmpfs. It is attached before being cloned, since older kernels
+    // cannot clone a detached mount.
     if let Some(empty) = &stage.mask_mount {
         return attach_mount(&clone_detached_mount(empty, false)?, &target);
     }
@@ -498,7 +502,7 @@ fn chown_stdio(user: Uid) -> Result<(), Errno> {
 fn drop_bounding_capabilities(keep: u64) -> Result<(), Errno> {
     for capability in (0..CAPABILITY_BITS).filter(|capability| keep >> capability & 1 == 0) {
         match sys::drop_bounding_capability(capability) {
-            // Past the kernel's last capability.
+            // `EINVAL` means that the kernel has no capability with this or a higher number.
             Err(Errno::INVAL) => break,
             result => result?,
         }

@@ -11,7 +11,7 @@ use crate::netlink::{NetworkError, Protocol, in_namespace};
 use crate::nft::{self, PortForward};
 use crate::ports::RelaySocket;
 
-/// A socket for a port of a service.
+/// A port of a linked service, and the proxy socket that receives the container's traffic for it.
 pub type ServiceSocket = (ServicePort, RelaySocket);
 
 /// Opens a socket for each service port in a network namespace. They use ephemeral ports, because the

@@ -31,7 +31,7 @@ impl SignalsUnblockedCommand<'_> {
         let mut attributes = PosixSpawnAttr::init()?;
         let mut flags = PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF;
         attributes.set_sigmask(&SigSet::empty())?;
-        // Rust ignores `SIGPIPE` process-wide, and the child would inherit that.
+        // Reset `SIGPIPE` to its default action: Rust ignores it process-wide, and the child would inherit that.
         attributes.set_sigdefault(&[Signal::SIGPIPE].into_iter().collect())?;
         if self.has_own_group {
             flags |= PosixSpawnFlags::POSIX_SPAWN_SETPGROUP;

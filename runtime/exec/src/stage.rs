@@ -46,7 +46,7 @@ const NAMESPACES_ENTERED_BY_EXEC: ThreadNameSpaceType = ThreadNameSpaceType::MOU
     .union(ThreadNameSpaceType::HOST_NAME_AND_NIS_DOMAIN_NAME)
     .union(ThreadNameSpaceType::CONTROL_GROUP);
 
-/// Sentinel step index for a failure before the first step.
+/// The step index reported when container setup fails before its first step.
 pub(crate) const INIT_FAILURE_STEP_INDEX: u32 = u32::MAX;
 
 /// The inputs of the container setup process.
@@ -79,22 +79,22 @@ impl SetupInputs {
 /// State shared between the setup steps.
 #[derive(Debug)]
 pub(crate) struct ContainerSetup<'a> {
-    /// The root file system. For an exec, valid only after entering the container.
+    /// The container's root file system. For `docker exec`, valid only after entering the container.
     pub(crate) root: BorrowedFd<'a>,
-    /// The process still sees the host's file system.
+    /// Whether the container setup process can still see the host's file system.
     pub(crate) sees_host_fs: bool,
-    /// The procfs mount of this PID namespace, accessed without crossing mount points. Preferred to creating
-    /// a separate detached procfs, because closing one makes the kernel wait for all CPUs.
+    /// The procfs mount of the container's PID namespace, accessed without crossing mount points. Reusing it
+    /// avoids a separate detached procfs, which is slow to close because the kernel waits for all CPUs.
     pub(crate) procfs: Option<OwnedFd>,
     /// An empty read-only tmpfs for masking directories.
     pub(crate) mask_mount: Option<OwnedFd>,
     /// `/dev/shm` of the container whose IPC namespace has been joined.
     pub(crate) shared_shm: Option<OwnedFd>,
-    /// `/proc` of the container whose pid namespace has been joined.
+    /// The `/proc` mount of the other container, when sharing its PID namespace.
     pub(crate) shared_proc: Option<OwnedFd>,
-    /// Setup that is deferred until the fork into the container's PID namespace.
+    /// Setup actions that must wait until the process has forked into the container's PID namespace.
     pub(crate) pid_fork: Option<PidNamespaceFork>,
-    /// All descriptors except stdio and the report socket are closed.
+    /// Whether the inherited descriptors have been closed, except for stdio and the socket that reports setup status.
     host_fds_closed: bool,
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn run(launch: &SetupInputs) {
         Ok(()) => run_steps(&launch.prepared),
     };
     let fault = encode_step_failure(step, errno.raw_os_error());
-    // The write fails only if the keeper has stopped reading.
+    // Ignore errors: the write fails only if the keeper (container shim) has stopped reading.
     let _ = rustix::io::write(sys::borrow_static_fd(SETUP_STATUS_FD), &fault);
 }
 
@@ -125,7 +125,7 @@ fn init_setup_process(launch: &SetupInputs) -> Result<(), Errno> {
     reset_oom_score()
 }
 
-/// Moves stdio and the report socket to their fixed descriptor numbers.
+/// Moves stdio, and the socket that reports setup status, to their fixed descriptor numbers.
 pub(crate) fn install_streams(launch: &SetupInputs) -> Result<(), Errno> {
     if let Some(stdin) = &launch.stdin {
         rustix::stdio::dup2_stdin(stdin)?;
@@ -139,7 +139,7 @@ pub(crate) fn install_streams(launch: &SetupInputs) -> Result<(), Errno> {
     sys::dup_to(launch.report.as_fd(), SETUP_STATUS_FD)
 }
 
-/// Fails if the keeper has died, which may have happened before the parent-death signal was set.
+/// Fails if the parent keeper (container shim) has died. This catches a death before the parent-death signal was set.
 fn check_keeper_alive() -> Result<(), Errno> {
     let report = sys::borrow_static_fd(SETUP_STATUS_FD);
     let mut waiting = [PollFd::new(&report, PollFlags::empty())];
@@ -152,7 +152,7 @@ fn check_keeper_alive() -> Result<(), Errno> {
     }
 }
 
-/// Resets `oom_score_adj`, so that the container does not inherit the keeper's OOM protection.
+/// Resets `oom_score_adj`, so that the container does not inherit the OOM protection of the keeper (container shim).
 fn reset_oom_score() -> Result<(), Errno> {
     let flags = OFlags::WRONLY | OFlags::CLOEXEC;
     let file = rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty())?;
@@ -173,8 +173,8 @@ fn run_steps(prepared: &PreparedPlan) -> (u32, Errno) {
     let mut number = 0;
     let mut gate = prepared.gate.as_ref();
     for step in &prepared.steps {
-        // Wait for the network interface before setting a sysctl, which may refer to it, and at the latest
-        // before dropping privileges.
+        // Wait for the container's network interface before the first step that sets a sysctl (which may name
+        // the interface) or drops privileges.
         let needs_network = matches!(step, PreparedStep::Sysctl { .. }) || drops_privileges(step);
         if let Some(gate) = gate.take_if(|_| needs_network)
             && let Err(errno) = gate::wait_for_network_ready(gate.as_fd())
@@ -192,7 +192,7 @@ fn run_steps(prepared: &PreparedPlan) -> (u32, Errno) {
         }
         number += 1;
     }
-    // Not normally reached: the last step is the exec.
+    // Not normally reached: the last setup step calls `execve`.
     (number, Errno::NOEXEC)
 }
 
@@ -221,7 +221,7 @@ fn clone_proc_from(process: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
     if (shown.st_dev, shown.st_ino) != (joined.st_dev, joined.st_ino) {
         return Err(Errno::NODEV);
     }
-    // Restore the standard mount flags, in case the other container changed them.
+    // Restore the standard procfs mount flags, in case the container that the mount was cloned from changed them.
     let set = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOEXEC;
     let (set, clear) = (set.bits(), MountAttrFlags::MOUNT_ATTR_RDONLY.bits());
     sys::set_mount_attributes(procfs.as_fd(), false, set.into(), clear.into(), 0)?;
@@ -233,7 +233,7 @@ fn become_root() -> Result<(), Errno> {
     rustix::thread::set_thread_groups(&[])?;
     rustix::thread::set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT)?;
     rustix::thread::set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT)?;
-    // Changing the user clears the parent-death signal.
+    // Set the parent-death signal again, since changing the user clears it.
     arm_parent_death_signal()
 }
 
@@ -256,8 +256,8 @@ fn drops_privileges(step: &PreparedStep) -> bool {
 }
 
 impl ContainerSetup<'_> {
-    /// Enters a process's namespaces; with `users`, also its user namespace, as root. The PID namespace
-    /// applies only to later children, so the container cannot see this process.
+    /// Enters the namespaces of `process`. With `users`, also enters its user namespace and becomes root
+    /// there. The PID namespace applies only to later children, so the container cannot see the caller.
     pub(crate) fn enter_container_namespaces(&mut self, process: BorrowedFd<'_>, users: bool) -> Result<(), Errno> {
         if users {
             let all = NAMESPACES_ENTERED_BY_EXEC.union(ThreadNameSpaceType::USER);
@@ -299,9 +299,10 @@ impl ContainerSetup<'_> {
         let mut pid_fork = self.pid_fork.take().ok_or(Errno::INVAL)?;
         pid_fork.prepare()?;
         pid_fork.fork(namespaces)?;
-        // The parent-death signal is not inherited across a fork.
+        // Set the parent-death signal again, since it is not inherited across a fork.
         arm_parent_death_signal()?;
-        // Mount procfs now: the kernel rejects new procfs mounts once part of the visible one is covered.
+        // Mount procfs now: in a user namespace, the kernel rejects a new procfs mount once other mounts hide
+        // parts of the existing one.
         let procfs = create_mount(c"proc", None, &[], MountAttrFlags::empty());
         self.procfs = Some(procfs?);
         Ok(())
@@ -311,11 +312,11 @@ impl ContainerSetup<'_> {
     pub(crate) fn fork_into_pid_namespace(&mut self) -> Result<(), Errno> {
         let pid_fork = self.pid_fork.take().ok_or(Errno::INVAL)?;
         pid_fork.fork(Namespaces::NONE)?;
-        // If the keeper has died, this write kills the process with `SIGPIPE`.
+        // If the keeper (container shim) has died, this write kills the current process with `SIGPIPE`.
         rustix::io::write(sys::borrow_static_fd(SETUP_STATUS_FD), &SETUP_READY_MESSAGE).map(drop)
     }
 
-    /// Joins one namespace of a process, before the root is attached.
+    /// Joins one namespace of another container's process. Must run before the new container's rootfs is mounted.
     pub(crate) fn join_namespace(&mut self, kind: Namespace, process: BorrowedFd<'_>) -> Result<(), Errno> {
         let join = |kind| rustix::thread::move_into_thread_name_spaces(process, kind);
         match kind {
@@ -336,8 +337,9 @@ impl ContainerSetup<'_> {
         }
     }
 
-    /// Closes all descriptors inherited from the host. From now on, or after the pending fork into the PID
-    /// namespace, the process is no longer killed when the keeper (container shim) dies.
+    /// Closes all descriptors inherited from the host, and clears the parent-death signal so that the
+    /// container can outlive the keeper (container shim). If a fork into the PID namespace is pending, that
+    /// fork clears the signal instead.
     fn detach_from_host(&mut self) -> Result<(), Errno> {
         self.host_fds_closed = true;
         self.procfs = None;

@@ -56,7 +56,7 @@ fn last_error() -> Errno {
 pub(crate) struct Namespaces(u64);
 
 impl Namespaces {
-    /// The empty flag set: creates no namespaces. Used when joining those of an existing container.
+    /// Clone flags that create no namespaces. Used when joining an existing container's namespaces.
     pub(crate) const NONE: Self = Self(0);
 
     /// The standard container namespaces: mount, PID, UTS and IPC.
@@ -64,11 +64,11 @@ impl Namespaces {
     pub(crate) const CONTAINER: Self =
         Self((libc::CLONE_NEWNS | libc::CLONE_NEWPID | libc::CLONE_NEWUTS | libc::CLONE_NEWIPC) as u64);
 
-    /// Only a mount namespace.
+    /// Clone flags that create only a mount namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) const MOUNT_ONLY: Self = Self(libc::CLONE_NEWNS as u64);
 
-    /// Only a user namespace.
+    /// Clone flags that create only a user namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) const USER_ONLY: Self = Self(libc::CLONE_NEWUSER as u64);
 
@@ -76,23 +76,23 @@ impl Namespaces {
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) const USER_AND_NETWORK: Self = Self((libc::CLONE_NEWUSER | libc::CLONE_NEWNET) as u64);
 
-    /// Only a cgroup namespace.
+    /// Clone flags that create only a cgroup namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) const CGROUP_ONLY: Self = Self(libc::CLONE_NEWCGROUP as u64);
 
-    /// Whether the set includes a PID namespace.
+    /// Whether these clone flags create a PID namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) fn has_pid(self) -> bool {
         self.0 & libc::CLONE_NEWPID as u64 != 0
     }
 
-    /// Whether the set includes a network namespace.
+    /// Whether these clone flags create a network namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) fn has_network(self) -> bool {
         self.0 & libc::CLONE_NEWNET as u64 != 0
     }
 
-    /// Removes one namespace from the set. Has no effect for the network namespace.
+    /// Clears the clone flag for this kind of namespace. Has no effect for the network namespace.
     #[allow(clippy::cast_sign_loss, reason = "flags are bits")]
     pub(crate) fn without(self, kind: Namespace) -> Self {
         let flag = match kind {
@@ -116,7 +116,7 @@ pub(crate) struct NamespaceHolder {
 }
 
 impl NamespaceHolder {
-    /// Spawns a holder process in new namespaces.
+    /// Creates namespaces by spawning an idle process that keeps them alive.
     #[allow(clippy::cast_possible_truncation, reason = "the flags of namespaces are below 2^31")]
     pub(crate) fn new(namespaces: Namespaces) -> Result<Self, Errno> {
         let mut stack = vec![0_u8; NAMESPACE_HOLDER_STACK_BYTES].into_boxed_slice();
@@ -162,7 +162,8 @@ impl Drop for NamespaceHolder {
     }
 }
 
-/// Sleeps until killed or timed out. These calls do not touch `errno` or any other thread-local state of the parent.
+/// Entry point of the process that keeps new namespaces alive: sleeps until killed or timed out. It shares
+/// the parent's memory, so it must not touch `errno` or other thread-local state.
 extern "C" fn hold(_: *mut libc::c_void) -> c_int {
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
     let _ = rustix::event::poll(&mut [], Some(&NAMESPACE_HOLDER_TIMEOUT));
@@ -188,14 +189,14 @@ fn change_signal_mask(mask: u64) -> Result<u64, Errno> {
 /// Which side of a fork this process is on.
 #[derive(Debug)]
 pub(crate) enum Forked {
-    /// The calling process; holds the new process's PID.
+    /// Returned in the process that called fork; holds the new process's PID.
     Caller(Pid),
-    /// The new process.
+    /// Returned in the newly forked process.
     New,
 }
 
-/// Forks with `CLONE_PARENT` into the entered PID namespace and these new namespaces. Uses `clone`, because
-/// seccomp filters cannot inspect the arguments of `clone3` and block it.
+/// Forks a sibling process (`CLONE_PARENT`) in new `namespaces` and in any PID namespace joined earlier. Uses
+/// `clone`, because seccomp filters block `clone3`, whose arguments they cannot inspect.
 pub(crate) fn fork_sibling(namespaces: Namespaces) -> Result<Forked, Errno> {
     // With `CLONE_PARENT`, the child inherits the caller's exit signal.
     let flags = namespaces.0 | u64::from(libc::CLONE_PARENT.cast_unsigned());
@@ -264,7 +265,7 @@ pub(crate) fn dup_to(fd: BorrowedFd<'_>, number: RawFd) -> Result<(), Errno> {
     if fd.as_raw_fd() == number {
         return Ok(());
     }
-    // SAFETY: the caller owns the target number and is about to close the descriptors around it.
+    // SAFETY: the caller owns descriptor `number`, which `dup3` replaces, and is about to close the neighbouring ones.
     check_syscall_result(unsafe { libc::dup3(fd.as_raw_fd(), number, libc::O_CLOEXEC) }.into()).map(drop)
 }
 
@@ -411,12 +412,12 @@ impl SeccompFilter {
         )
     }
 
-    /// Installs the filter for the calling thread.
+    /// Installs this seccomp filter on the calling thread.
     pub(crate) fn load(&self) -> Result<(), Errno> {
         self.load_with(0)
     }
 
-    /// Installs the filter for all threads of the process.
+    /// Installs this seccomp filter on all threads of the process.
     pub(crate) fn load_for_all_threads(&self) -> Result<(), Errno> {
         self.load_with(libc::SECCOMP_FILTER_FLAG_TSYNC)
     }
@@ -435,7 +436,7 @@ impl SeccompFilter {
                 ptr::from_ref(&program),
             )
         };
-        // A positive result is the ID of a thread with a conflicting filter.
+        // A positive result from `seccomp` is a failure too: it is the ID of a thread with a conflicting filter.
         match check_syscall_result(result)? {
             0 => Ok(()),
             _ => Err(Errno::SRCH),
@@ -452,7 +453,7 @@ pub(crate) struct CStringArray {
 
 impl CStringArray {
     pub(crate) fn new(strings: Vec<CString>) -> Self {
-        // A `CString`'s heap buffer does not move when the `CString` does.
+        // The pointers stay valid when `strings` is moved, because each `CString`'s heap buffer stays in place.
         let mut pointers: Vec<*const c_char> = strings.iter().map(|text| text.as_ptr()).collect();
         pointers.push(ptr::null());
         Self {
@@ -503,8 +504,9 @@ pub(crate) fn set_limit(resource: u32, soft: u64, hard: u64) -> Result<(), Errno
     check_syscall_result(result).map(drop)
 }
 
-/// Makes glibc unmap buffers from 4 MiB on when they are freed. By default it raises that threshold to 32 MiB, and each thread's
-/// arena then keeps old responses outside the memory budget. Call it before starting a thread.
+/// Makes glibc return freed buffers of 4 MiB or more to the OS. By default it raises that threshold up to 32
+/// MiB, so per-thread arenas retain freed response buffers that the memory budget does not count. Call this
+/// before spawning any thread.
 pub fn unmap_large_buffers() {
     #[cfg(target_env = "gnu")]
     for (option, bytes) in [(libc::M_MMAP_THRESHOLD, 4 << 20), (libc::M_TRIM_THRESHOLD, 8 << 20)] {
@@ -544,7 +546,8 @@ pub(crate) fn drop_bounding_capability(capability: u32) -> Result<(), Errno> {
     check_syscall_result(result.into()).map(drop)
 }
 
-/// Whether the working directory is inside the root. Otherwise `getcwd` returns a path that is not absolute.
+/// Whether the working directory is under this process's root directory. If it is not, `getcwd` returns a
+/// path without a leading slash.
 pub(crate) fn is_cwd_inside_root() -> bool {
     let mut path = [0_u8; CWD_BUFFER_BYTES];
     // SAFETY: the kernel writes at most as many bytes as the buffer has.
@@ -571,7 +574,8 @@ pub(crate) fn bpf_attach_device_program(cgroup: BorrowedFd<'_>, program: &[BpfIn
     const BPF_CGROUP_DEVICE: u32 = 6;
     const BPF_F_ALLOW_MULTI: u32 = 2;
     let count = u32::try_from(program.len()).map_err(|_| Errno::INVAL)?;
-    // `bpf_attr`: program type and instruction count, instructions, licence; log level, size, buffer and version are 0.
+    // The `bpf_attr` for `BPF_PROG_LOAD`: program type and instruction count, instruction pointer, licence
+    // pointer. The log fields and kernel version are 0.
     let load: [u64; 6] = [
         u64::from(BPF_PROG_TYPE_CGROUP_DEVICE) | u64::from(count) << 32,
         program.as_ptr().expose_provenance() as u64,

@@ -24,7 +24,7 @@ const PROBE_DIR: &str = "users-probe";
 #[derive(Debug)]
 pub struct UserRemap {
     map: IdMap,
-    /// Used only for ID-mapped mounts; no process runs in it.
+    /// A user namespace that is used only for ID-mapped mounts; no process runs in it.
     namespace: OwnedFd,
 }
 
@@ -116,7 +116,8 @@ fn create_user_namespace(map: IdMap, namespaces: Namespaces) -> io::Result<(Owne
     map_ids_and_open_namespaces(holder.pid, map, namespaces)
 }
 
-/// Writes the ID maps and opens the namespaces. The kernel accepts only one write per map.
+/// Writes the `uid_map` and `gid_map` of `pid`, then opens its namespaces. The kernel accepts only one write
+/// to each map.
 fn map_ids_and_open_namespaces(pid: Pid, map: IdMap, namespaces: Namespaces) -> io::Result<(OwnedFd, Option<OwnedFd>)> {
     let file = |name: &str| format!("/proc/{}/{name}", pid.as_raw_nonzero());
     let line = |range: IdRange| format!("0 {} {}\n", range.first, range.count);

@@ -42,7 +42,7 @@ enum Outcome {
 enum SandboxLevel {
     /// Isolated from the host, with privileges dropped.
     Left,
-    /// With the seccomp filter too.
+    /// Privileges dropped and the seccomp filter installed.
     Sealed,
 }
 
@@ -79,7 +79,7 @@ fn run_sandboxed(stage: SandboxLevel, operation: &str, target: &str) -> Outcome 
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    // The child may exit without reading its input.
+    // Ignore write errors: the child may exit without reading its input.
     drop(child.stdin.take().unwrap().write_all(b"input"));
     let output = child.wait_with_output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -94,7 +94,7 @@ fn run_sandboxed(stage: SandboxLevel, operation: &str, target: &str) -> Outcome 
 }
 
 fn enter_sandbox_and_run(stage: &str, operation: &str, target: &str) -> ExitCode {
-    // Open these before entering the sandbox; open descriptors stay usable.
+    // Open a file and a socket pair before entering the sandbox, to test that open descriptors stay usable.
     let own = File::open("/proc/self/exe").unwrap();
     let (near, far) = UnixStream::pair().unwrap();
     berth_exec::drop_privileges(SANDBOX_UID, SANDBOX_GID, MAX_OPEN_FILES).unwrap();

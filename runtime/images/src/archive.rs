@@ -19,8 +19,8 @@ pub(crate) const MAX_PATH_BYTES: usize = 4096;
 /// Maximum size of an extension header. It holds names, and extended attributes of up to 64 KiB each.
 const MAX_EXTENSION_HEADER_BYTES: u64 = 1024 * 1024;
 
-/// The smallest size that overflows the octal header field. Below it, a PAX size has no reason to differ from
-/// the header's.
+/// The smallest file size that does not fit in the tar header's octal field. For smaller files, a PAX size
+/// record should match the header.
 const OCTAL_SIZE_FIELD_LIMIT: u64 = 1 << 33;
 
 /// Maximum PAX records per header. Real entries have only a few, and the duplicate check is quadratic.
@@ -140,7 +140,7 @@ impl<R: Read> Archive<R> {
         Ok(entry)
     }
 
-    /// The rest of the content of the current entry.
+    /// Returns a reader for the current entry's remaining content.
     pub(crate) fn content(&mut self) -> EntryContentReader<'_, R> {
         EntryContentReader { archive: self }
     }
@@ -497,7 +497,8 @@ fn parse_pax_records(mut bytes: &[u8]) -> Result<PaxRecords, ArchiveError> {
         }
         bytes = &bytes[length..];
     }
-    // An empty value cancels a record, except for extended attributes, which may be empty.
+    // Drop PAX records with an empty value, which means unset. Keep extended attributes, whose value may
+    // really be empty.
     found.retain(|(key, value)| !value.is_empty() || key.starts_with(XATTR_PREFIX));
     Ok(found)
 }

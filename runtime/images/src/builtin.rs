@@ -91,7 +91,7 @@ const PROGRAM_MODE: u32 = 0o755;
 pub(crate) struct BuiltinImage {
     name: Reference,
     executable: PathBuf,
-    /// Whether the image has been checked or built since the store was opened.
+    /// Whether the built-in image has been checked or built since the image store was opened.
     is_built: Mutex<bool>,
 }
 
@@ -117,7 +117,7 @@ impl ImageStore {
     pub fn outdated_builtins(&self) -> Result<Vec<Image>, ImageError> {
         let mut found = self.list_existing()?;
         found.retain(|image| image.names.is_empty() && image.config.labels.contains_key(EXECUTABLE_FINGERPRINT_LABEL));
-        // Exclude derived images, which inherit the label but have more history entries.
+        // Exclude images built on top of the built-in one, which inherit its label but have more history entries.
         found.retain(|image| self.history(&image.id).is_ok_and(|steps| steps.len() == 1));
         Ok(found)
     }
@@ -143,8 +143,8 @@ impl ImageStore {
     }
 }
 
-/// Builds the image unless it exists and came from the same executable. A user's image with the same name is
-/// not replaced.
+/// Builds the built-in image unless it was already built from the same executable. A user's image with the
+/// same name is not replaced.
 fn build_if_outdated(store: &ImageStore, executable: &Path, name: &Reference) -> Result<(), ImageError> {
     let failed = || {
         ImageError::io(format!(

@@ -60,7 +60,7 @@ pub(crate) fn decompress<'a>(mut source: impl Read + Send + 'a) -> io::Result<(C
 
 /// Reads the magic bytes that identify the compression format; short only at EOF.
 fn read_magic(source: &mut impl Read) -> io::Result<Vec<u8>> {
-    /// xz has the longest magic number.
+    /// Bytes needed to detect the compression format; xz has the longest magic number.
     const MAX_MAGIC_BYTES: u64 = 6;
     let mut bytes = Vec::new();
     source.take(MAX_MAGIC_BYTES).read_to_end(&mut bytes)?;
@@ -71,7 +71,7 @@ fn read_magic(source: &mut impl Read) -> io::Result<Vec<u8>> {
 struct ZstdReader<R> {
     source: BufReader<R>,
     decoder: FrameDecoder,
-    /// Whether a frame is being decoded.
+    /// Whether the decoder is in the middle of a zstd frame.
     in_frame: bool,
 }
 
@@ -84,7 +84,7 @@ impl<R: Read> ZstdReader<R> {
         }
     }
 
-    /// Starts the next frame. Returns false at EOF.
+    /// Starts decoding the next zstd frame. Returns false at EOF.
     fn start_frame(&mut self) -> io::Result<bool> {
         use std::io::BufRead as _;
         while !self.source.fill_buf()?.is_empty() {
@@ -142,7 +142,7 @@ fn read_ahead(source: &mut impl Read, sender: &SyncSender<io::Result<Vec<u8>>>) 
             Ok(count) => *count < CHUNK_BYTES,
             Err(_) => true,
         };
-        // The consumer may have stopped early.
+        // Stop after the last chunk, or if the consumer has dropped the receiver.
         if sender.send(read.map(|_| chunk)).is_err() || is_last {
             return;
         }

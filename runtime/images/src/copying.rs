@@ -15,12 +15,13 @@ use crate::extraction::{ExtractOptions, extract, pipe_archive};
 use crate::pack::{PackMode, end_archive, pack_file, pack_filtered};
 use crate::patterns::{IgnoreRules, name_matches};
 
-/// The source of a copy.
+/// The file or directory that a build step copies from.
 #[derive(Debug)]
 pub enum CopySource {
-    /// The contents of a directory.
+    /// Copies the entries of a directory that pass the filter, not the directory itself.
     Contents(OwnedFd, CopyFilter),
-    /// A file, link or device: parent directory, source name and destination name.
+    /// Copies a single file, link or device. The fields are its parent directory, its name there, and its
+    /// name at the destination.
     File(OwnedFd, Vec<u8>, Vec<u8>),
 }
 
@@ -73,7 +74,7 @@ impl CopySource {
         end_archive(writer)
     }
 
-    /// Copies the source into a directory.
+    /// Copies these files into the directory `to`.
     ///
     /// # Errors
     /// If reading the source or writing the destination fails.
@@ -85,7 +86,7 @@ impl CopySource {
         )
     }
 
-    /// A digest of file names, modes and contents. Ownership and timestamps are ignored.
+    /// Hashes the names, modes and contents of the files to copy. Ownership and timestamps are ignored.
     ///
     /// # Errors
     /// If the source cannot be read.

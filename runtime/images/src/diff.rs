@@ -29,7 +29,7 @@ const INIT_MOUNT_POINT: &[u8] = b"sbin/.berth-init";
 /// A change in a container's filesystem.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiffEntry {
-    /// The absolute path.
+    /// The absolute path of the changed file in the container.
     pub path: String,
     /// The kind of change.
     pub kind: DiffKind,
@@ -40,9 +40,9 @@ pub struct DiffEntry {
 pub enum DiffKind {
     /// Exists in the image and was modified.
     Changed,
-    /// Does not exist in the image.
+    /// The container added the path, which does not exist in the image.
     Added,
-    /// Exists in the image and was deleted.
+    /// The container deleted the path, which exists in the image.
     Deleted,
 }
 
@@ -51,11 +51,11 @@ pub enum DiffKind {
 pub struct CommitOptions<'a> {
     /// The id of the container's image.
     pub image: &'a str,
-    /// The container's directory.
+    /// The container's storage directory, which holds its writable layer.
     pub container_dir: &'a Path,
     /// The container's UID/GID mapping, if it uses a user namespace.
     pub ids: Option<IdMapping>,
-    /// Name of the image.
+    /// The name to tag the new image with, if any.
     pub reference: Option<&'a str>,
     /// The new image's configuration, before `changes` are applied.
     pub config: ImageConfig,

@@ -52,13 +52,13 @@ fn digest_string(digest: &[u8]) -> String {
 pub(crate) struct LengthPrefixedHasher(Sha256);
 
 impl LengthPrefixedHasher {
-    /// Hashes a part, prefixed with its length.
+    /// Feeds the length of `part` and then its bytes to the hasher.
     pub(crate) fn add(&mut self, part: &[u8]) {
         self.0.update(&part.len().to_be_bytes());
         self.0.update(part);
     }
 
-    /// The digest of all parts.
+    /// Returns the digest of everything added to the hasher.
     pub(crate) fn finish(self) -> String {
         self.0.finish()
     }
@@ -101,7 +101,7 @@ impl<W: Write> Write for Writer<W> {
     }
 }
 
-/// A running digest and byte count that stay accessible after the reader has been moved elsewhere.
+/// A shared handle to a reader's running digest and byte count, usable after other code takes ownership of the reader.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SharedDigest(Arc<Mutex<(Sha256, u64)>>);
 

@@ -142,7 +142,7 @@ impl Instruction {
         parse_json_string_array(&self.arguments)
     }
 
-    /// The value of a flag.
+    /// The value of the instruction's `--name` flag: empty if the flag has no value, `None` if it is absent.
     #[must_use]
     pub fn flag(&self, name: &str) -> Option<&str> {
         let mut flags = self.flags.iter();
@@ -165,12 +165,12 @@ fn parse_json_array<T: serde::de::DeserializeOwned>(text: &str) -> Option<Vec<T>
     values.next()?.ok()
 }
 
-/// Flags that require a value.
+/// Dockerfile instruction flags that require a value, as in `--chown=user`.
 const FLAGS_REQUIRING_VALUE: [&str; 9] = [
     "checksum", "chmod", "chown", "exclude", "from", "mount", "network", "platform", "security",
 ];
 
-/// Flags that may be repeated.
+/// Flags that may appear more than once on a Dockerfile instruction.
 const REPEATABLE_FLAGS: [&str; 2] = ["exclude", "mount"];
 
 /// Returns an error message if a flag lacks its value or is a duplicate.

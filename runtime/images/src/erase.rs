@@ -8,8 +8,8 @@ use std::path::Path;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, openat, renameat, unlinkat};
 use rustix::io::Errno;
 
-/// Maximum attempts to find a free name for a moved directory. The name counter keeps increasing, so this
-/// many collisions in a row would be deliberate.
+/// Maximum attempts to find a free name when a nested directory is moved to the top of the tree being
+/// deleted. Each attempt uses a new number, so this many collisions in a row would be deliberate.
 const MAX_RENAME_ATTEMPTS: u32 = 1000;
 
 /// Removes a directory tree of any depth. A missing path is not an error. Symlinks are removed, not followed.
@@ -24,7 +24,7 @@ pub fn erase(path: &Path) -> io::Result<()> {
         Err(errno) => return Err(errno.into()),
     };
     let mut moved = 0_u32;
-    // Each pass removes one level and moves the nested directories up into `base`.
+    // Delete without recursion: each pass removes the entries of `base` and moves their subdirectories up into it.
     while remove_one_level(&base, &mut moved)? {}
     drop(base);
     std::fs::remove_dir(path)
@@ -100,7 +100,7 @@ mod tests {
         let tree = temp_dir.path().join("tree");
         fs::create_dir(&tree).unwrap();
         let mut directory = open(rustix::fs::CWD, &tree).unwrap();
-        // Deep enough to exceed both `PATH_MAX` and the usual open file limit.
+        // Nest directories deeply enough to exceed both `PATH_MAX` and the usual open file limit.
         for _ in 0..3000 {
             mkdirat(&directory, "d", Mode::RWXU).unwrap();
             directory = open(&directory, "d").unwrap();

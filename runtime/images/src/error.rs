@@ -21,7 +21,7 @@ pub enum ImageError {
     /// An invalid image reference.
     #[error(transparent)]
     Reference(#[from] ReferenceError),
-    /// An invalid configuration change.
+    /// An invalid `--change` instruction for an image config.
     #[error(transparent)]
     Change(#[from] ChangeError),
     /// The reference cannot be removed without force, because a container uses the image.
@@ -75,11 +75,11 @@ pub enum ImageError {
     /// The received content does not match the expected digest.
     #[error("{what}: digest mismatch: {found} instead of {wanted}")]
     DigestMismatch {
-        /// The kind of content that was verified.
+        /// What had the wrong digest, such as `layer`.
         what: &'static str,
         /// The expected digest.
         wanted: String,
-        /// The actual digest.
+        /// The digest computed from the received data.
         found: String,
     },
     /// The archive cannot be unpacked.
@@ -108,7 +108,7 @@ pub enum ImageError {
         layer: String,
         /// The expected path of the layer.
         path: PathBuf,
-        /// Advice on how to restore the layer.
+        /// User-facing advice on how to restore the missing layer.
         again: String,
     },
     /// An I/O error.
@@ -128,14 +128,14 @@ pub enum ImageErrorKind {
     NotFound,
     /// The request is invalid.
     BadRequest,
-    /// The request conflicts with the current state.
+    /// The request conflicts with the image store's state, such as removing an image that is in use.
     Conflict,
-    /// The store or the host is at fault.
+    /// A failure of the image store or the host, not caused by the request.
     Internal,
 }
 
 impl ImageError {
-    /// The kind of failure.
+    /// The category of this error, such as not found or conflict.
     #[must_use]
     pub fn kind(&self) -> ImageErrorKind {
         match self {
@@ -171,7 +171,7 @@ impl ImageError {
         match self {
             Self::Digest(_) | Self::InvalidImage(_) | Self::NoMatchingPlatform(_) | Self::DigestMismatch { .. } => true,
             Self::Archive(error) => match error {
-                // Decompression errors have no errno.
+                // A read error without an errno comes from decompression, so the content is invalid.
                 ArchiveError::Read(source) => source.raw_os_error().is_none(),
                 ArchiveError::Write { source, .. } => !is_host_wide_io_error(source),
                 ArchiveError::DockerSaveArchive
@@ -232,12 +232,12 @@ pub enum ArchiveError {
     /// A tar header is malformed.
     #[error("{0}")]
     Header(&'static str),
-    /// An entry is not allowed.
+    /// A tar entry failed validation.
     #[error("entry {path:?} {reason}")]
     EntryRejected {
-        /// The entry's name.
+        /// The path of the rejected tar entry.
         path: String,
-        /// Why the entry was rejected.
+        /// Why the tar entry was rejected.
         reason: &'static str,
     },
     /// The archive exceeds a limit.
@@ -246,7 +246,7 @@ pub enum ArchiveError {
     /// An entry could not be written.
     #[error("entry {path:?} cannot be written: {source}")]
     Write {
-        /// The entry's name.
+        /// The path of the tar entry that could not be written.
         path: String,
         /// The underlying OS error.
         source: io::Error,

@@ -15,7 +15,7 @@ use crate::unpack::{ArchiveLimits, UnpackTarget, unpack_files, unpack_into_subdi
 pub struct ExtractOptions {
     /// Do not replace an existing file with a directory.
     pub keep_files: bool,
-    /// Ignore the archive's metadata for the target directory itself.
+    /// Whether to keep the target directory's own metadata, even if the archive has an entry for its root.
     pub keep_root: bool,
     /// Overrides the UID and GID of all entries.
     pub owner: Option<(u32, u32)>,
@@ -99,7 +99,8 @@ pub(crate) fn pipe_archive<T, E>(
             .join()
             .unwrap_or_else(|_| Err(io::Error::other("packing has failed")));
         match packed {
-            // On `BrokenPipe` the reader stopped first, so its result holds the real cause.
+            // `BrokenPipe` from the packing thread means that unpacking stopped first, so return the unpack
+            // result, which has the real cause.
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(failed(error)),
             Ok(()) | Err(_) => unpacked,
         }

@@ -62,7 +62,8 @@ fn compress_block(encoder: &mut DeflateEncoder<Vec<u8>>, block: &[u8]) -> io::Re
     encoder.write_all(block)?;
     encoder.flush()?;
     let bytes = std::mem::take(encoder.get_mut());
-    // Reset the dictionary: adjacent blocks may go to different workers, so back-references must not cross blocks.
+    // Reset the deflate dictionary, so that no block refers back to an earlier one: adjacent blocks may be
+    // compressed by different threads.
     encoder.reset(Vec::new())?;
     Ok(CompressedBlock { bytes, crc })
 }
@@ -185,7 +186,8 @@ mod tests {
         for length in [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, text.len()] {
             let (plain, mut found) = (&text[..length], Vec::new());
             let compressed = compress(plain, 1);
-            // `GzDecoder` reads only the first gzip member and verifies its CRC.
+            // Check that the output is a single valid gzip member: `GzDecoder` reads only the first one and
+            // verifies its CRC.
             let mut decoder = GzDecoder::new(compressed.as_slice());
             decoder.read_to_end(&mut found).unwrap();
             assert!(found == plain, "{length}");

@@ -119,7 +119,8 @@ mod tests {
         assert_eq!(value, owned);
         TEST_ID_MAPPING.xattr_to_container(CAPABILITY_XATTR, &mut value);
         assert_eq!(value, plain);
-        // Capabilities with a different root UID, other xattrs and malformed values are unchanged.
+        // The conversion must not change file capabilities of another namespace's root UID, other xattrs, or
+        // malformed values.
         let other = [&owned[..20], &7_u32.to_le_bytes()].concat();
         for (name, bytes) in [
             (CAPABILITY_XATTR, other),

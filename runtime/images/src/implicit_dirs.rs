@@ -1,5 +1,5 @@
-//! Implicit directories: parents that have no tar entry of their own. They must keep the metadata they have
-//! in lower layers.
+//! Handles parent directories that a layer's tar implies but has no entry for. They must keep the owner, mode
+//! and other metadata that they have in lower layers.
 
 use std::fs::File;
 use std::io;
@@ -21,7 +21,7 @@ pub(crate) fn inherit_metadata(layer: &Path, lower: &[PathBuf], directories: &[P
         };
         let directory = match open_dir_beneath(&root, path) {
             Ok(directory) => directory,
-            // A later archive entry replaced the directory.
+            // Skip a directory that a later tar entry has replaced.
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
                 continue;
             }

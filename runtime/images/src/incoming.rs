@@ -113,8 +113,8 @@ impl ImageStore {
         !self.has_layer(&layer.diff_id)
     }
 
-    /// Unpacks a layer of an incoming image. `file` is the file that `archive` reads; it is kept for later
-    /// push and save.
+    /// Unpacks a layer of an image being pulled or loaded. `archive` reads the layer blob at `file`, which
+    /// may be kept for a later push or save.
     ///
     /// # Errors
     /// If the archive is rejected or its digest does not match, or on an I/O error.
@@ -165,7 +165,7 @@ impl ImageStore {
                 && canonical_digest(&temp_dir.join("diff")).map_err(failed())? == layer.diff_id;
             kept = (!is_reproducible).then(|| (file, expected.clone()));
         } else {
-            // Store a gzip copy for push and save, since all clients support gzip.
+            // Recompress the layer with gzip for a later push or save, since all clients support gzip.
             let mut writer = ArchiveWriter::create(temp_archive).map_err(failed())?;
             let source = TeeReader {
                 source: plain,
@@ -216,7 +216,7 @@ fn verify_digest(what: &'static str, expected: &str, actual: &str) -> Result<(),
     })
 }
 
-/// Writes an archive compressed by gzip.
+/// Writes a gzip-compressed layer archive to a file and computes its digest.
 pub(crate) struct ArchiveWriter(GzipWriter<digest::Writer<BufWriter<File>>>);
 
 impl ArchiveWriter {
@@ -225,7 +225,7 @@ impl ArchiveWriter {
         Ok(Self(GzipWriter::new(digest::Writer::new(file))?))
     }
 
-    /// Finishes the archive and returns its descriptor.
+    /// Finishes the layer archive and returns its OCI descriptor.
     pub(crate) fn finish(self) -> io::Result<Descriptor> {
         let (digest, size, mut file) = self.0.finish()?.finish();
         file.flush()?;

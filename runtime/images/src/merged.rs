@@ -46,7 +46,8 @@ fn lookup_in_layer(layer: &Path, path: &Path) -> LayerLookup {
             return LayerLookup::Present(metadata);
         }
         if !metadata.is_dir() {
-            // A non-directory component, even a symlink, hides everything below it.
+            // If a parent in the path is not a directory in this layer (a symlink counts as not), it hides
+            // the path in all lower layers.
             return LayerLookup::Hidden;
         }
         is_opaque |= is_opaque_at(&current);

@@ -19,8 +19,8 @@ use crate::pack::{canonical_digest_and_size, pack_layer};
 use crate::reference::Reference;
 use crate::store::{ImageStore, LayerPin};
 
-/// Annotation in `archive.json` with the new diff ID of a layer that was repacked because its original
-/// archive was not kept.
+/// Annotation key in a layer's `archive.json`. It holds the new diff ID of a layer whose tar was regenerated
+/// because the original was not kept.
 const REPACKED_DIFF_ID_ANNOTATION: &str = "berth.diff_id";
 
 /// An image prepared for push or save. Its layers are pinned until this is dropped.
@@ -46,7 +46,7 @@ pub struct OutgoingImage {
 pub struct OutgoingLayer {
     /// The descriptor of the layer archive.
     pub archive: Descriptor,
-    /// The path of the archive, or of the directory to generate it from.
+    /// The path of the layer's archive, or of the layer directory from which to generate one.
     pub path: PathBuf,
 }
 
@@ -284,7 +284,7 @@ fn rewrite_diff_ids(config: &[u8], repacked_ids: &BTreeMap<String, String>) -> i
 }
 
 impl OutgoingLayer {
-    /// Writes the archive.
+    /// Writes the layer's archive to `writer`, generating it from the layer directory if none is stored.
     pub(crate) fn write(&self, writer: &mut dyn Write) -> io::Result<()> {
         let is_same = if self.path.is_dir() {
             let mut hashed = digest::Writer::new(writer);

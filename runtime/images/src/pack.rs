@@ -38,7 +38,7 @@ pub enum PackMode {
     Everything,
     /// Archive mount points as empty files or directories.
     OneFileSystem,
-    /// An overlay upper layer: deletions become whiteout entries.
+    /// Archive an overlayfs upper directory as an image layer: deleted files become whiteout entries.
     Layer,
     /// Archive the whole tree but omit owners and timestamps, for comparing file contents.
     Contents,
@@ -67,7 +67,8 @@ pub fn pack_directory(
         links: BTreeMap::new(),
         buffer: vec![0; COPY_BUFFER_BYTES],
     };
-    // Without a path prefix, write no tar entry for the top directory: its only name is the one it has on the host.
+    // Write a tar entry for the top directory only if `prefix` names it; its name on the host does not belong
+    // in the archive.
     if !prefix.is_empty() {
         packer.write_tar_header(
             &[prefix, b"/"].concat(),
@@ -205,7 +206,7 @@ impl Packer<'_> {
         depth: usize,
     ) -> io::Result<()> {
         let stat = match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
-            // The file was removed concurrently.
+            // Skip a file that was deleted while the archive was being written.
             Err(Errno::NOENT) => return Ok(()),
             stat => stat?,
         };
@@ -243,7 +244,7 @@ impl Packer<'_> {
             kind @ (FileType::CharacterDevice | FileType::BlockDevice | FileType::Fifo) => {
                 self.write_tar_header(entry_name, b"", &stat, kind, &[])
             }
-            // Tar cannot represent sockets.
+            // Skip sockets and unknown file types, which tar cannot represent.
             FileType::Socket | FileType::Unknown => Ok(()),
         }
     }
@@ -327,7 +328,8 @@ impl Packer<'_> {
         stat
     }
 
-    /// A mounted file may have a host owner, so attribute the mount point to the container's root.
+    /// Returns a mount point's `stat`. Under a UID/GID mapping, the owner becomes the container's root user,
+    /// because the mounted file may belong to a host user.
     fn mount_point_stat(&self, stat: &Stat) -> Stat {
         let mut stat = *stat;
         if let Some(ids) = self.ids {
@@ -359,7 +361,7 @@ impl Packer<'_> {
         ))
     }
 
-    /// Writes an empty file with the owner and mtime from `stat`.
+    /// Writes a tar entry for an empty file, with the owner and mtime from `stat`.
     fn write_empty_file(&mut self, entry_name: &[u8], stat: &Stat) -> io::Result<()> {
         let stat = &self.normalize_stat(stat);
         self.write_pax_records(entry_name, b"", stat, 0, &[])?;
@@ -613,7 +615,7 @@ fn read_xattrs(file: BorrowedFd<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
         Some((name.to_vec(), value))
     };
     let mut names: Vec<&[u8]> = names[..length].split(|byte| *byte == 0).filter(kept).collect();
-    // `flistxattr` returns names in no particular order.
+    // Sort to keep the archive deterministic: `flistxattr` returns names in no particular order.
     names.sort_unstable();
     names.into_iter().filter_map(value).collect()
 }

@@ -26,9 +26,9 @@ pub enum PatternError {
 pub struct IgnoreError {
     /// The 1-based line number.
     pub line: usize,
-    /// The text of the line.
+    /// The text of the invalid line.
     pub text: String,
-    /// The syntax error.
+    /// The glob syntax error in the `.dockerignore` line.
     pub reason: PatternError,
 }
 

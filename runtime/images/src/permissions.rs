@@ -13,7 +13,7 @@ const MODE_MASK: u32 = 0o7777;
 pub enum ChmodSpec {
     /// An absolute octal mode.
     Octal(u32),
-    /// Symbolic clauses, applied in order.
+    /// A symbolic mode such as `u=rwX,go=rX`. Its clauses are applied in order.
     Symbolic([Option<ChmodClause>; MAX_CLAUSES]),
 }
 

@@ -27,7 +27,7 @@ pub struct Reference {
 /// Selects an image within a repository.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum TagOrDigest {
-    /// Selects by tag.
+    /// An image tag, such as `latest`.
     Tag(String),
     /// Selects by manifest digest.
     Digest(String),
@@ -45,7 +45,7 @@ pub enum ReferenceError {
     /// The name looks like an image ID.
     #[error("invalid repository name ({0}), cannot specify 64-byte hexadecimal strings")]
     Hexadecimal(String),
-    /// The name is too long.
+    /// The image name exceeds the length limit.
     #[error("invalid reference format: a name has {MAX_NAME_BYTES} characters at most")]
     Length,
     /// An image cannot be tagged with a digest reference; digests come from the manifest.

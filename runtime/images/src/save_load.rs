@@ -24,8 +24,8 @@ use crate::store::{Image, ImageStore, digest_hex, host_architecture};
 /// Maximum number of entries in an image archive.
 const MAX_ARCHIVE_ENTRIES: usize = 100_000;
 
-/// Index annotations: containerd and Docker store the full image name in the first; the standard OCI one
-/// holds at least the tag.
+/// Annotation keys in an OCI `index.json`. `NAME_ANNOTATION` holds the full image name (containerd and
+/// Docker); the standard `TAG_ANNOTATION` holds at least the tag.
 const NAME_ANNOTATION: &str = "io.containerd.image.name";
 const TAG_ANNOTATION: &str = "org.opencontainers.image.ref.name";
 
@@ -89,7 +89,7 @@ impl ImageStore {
             return Ok(images.collect());
         }
         let found = match self.resolve(text) {
-            // No tag was given, so the error must not mention the default tag.
+            // The user gave no tag, so report the name as typed, without the implied `:latest`.
             Err(ImageError::NotFound(_)) if is_repository(text) => Err(ImageError::NotFound(text.to_owned())),
             found => found,
         };
@@ -160,7 +160,8 @@ impl ImageStore {
     }
 
     fn load_layer(&self, layer: &IncomingLayer, file: File, path: &Path) -> Result<(), ImageError> {
-        // Two images in the archive may share this file, so consume a hard link to it instead.
+        // `ingest_layer` may move the file away, so pass it a hard link: another image in the archive may
+        // need the same layer file.
         let link = self.temp_path();
         fs::hard_link(path, &link).map_err(ImageError::io("reading a layer"))?;
         let result = self.ingest_layer(layer, file, &link);
@@ -254,7 +255,7 @@ fn index_descriptors(manifest: &Descriptor, names: &BTreeSet<Reference>) -> Vec<
 /// The extracted files of an archive, by entry name. Entry names are never used as paths on disk.
 struct ExtractedArchive {
     files: BTreeMap<String, PathBuf>,
-    /// Link entries, which old Docker versions write for shared layers.
+    /// The archive's link entries and their targets. Old Docker versions write them for shared layers.
     links: BTreeMap<String, String>,
 }
 
@@ -383,7 +384,8 @@ fn list_images(members: &ExtractedArchive) -> Result<Vec<ArchivedImage>, ImageEr
     if let Some(saved) = members.read_document("manifest.json")? {
         let saved: Vec<DockerManifestEntry> =
             serde_json::from_slice(&saved).map_err(|error| parse_error("manifest.json", error))?;
-        // With `manifest.json` present, the OCI layout is only used to recover the original manifests.
+        // Docker's `manifest.json` decides which images to load. The OCI index is then used only to recover
+        // their original registry manifests.
         let manifests = manifests.unwrap_or_default();
         return saved
             .into_iter()
@@ -461,7 +463,7 @@ fn list_manifests(members: &ExtractedArchive, index: &Index) -> Result<Vec<Archi
             .annotations
             .get(NAME_ANNOTATION)
             .or_else(|| descriptor.annotations.get(TAG_ANNOTATION));
-        // A bare tag without a repository is not a usable name.
+        // Ignore an annotation that holds only a tag: an image name also needs a repository.
         let name = name.filter(|name| name.contains([':', '/']));
         let names = name
             .and_then(|name| Reference::parse_tag_target(name).ok())

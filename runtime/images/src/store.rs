@@ -53,10 +53,12 @@ pub use removal::{ContainerUsingImage, RemoveImageOptions, RemovedImageItem};
 /// The current on-disk format marker.
 const FORMAT_MARKER: &str = "berth images 2\n";
 
-/// The previous format, still readable. It has no manifests, layer archives or digest references.
+/// Version marker of the image store's previous on-disk format, which is still readable. That format has no
+/// manifests, layer archives or digest references.
 const FORMAT_MARKER_V1: &str = "berth images 1\n";
 
-/// Directory of the init layer. Change the name whenever its content changes.
+/// Directory name of the init layer, which adds standard mount points on top of every image. Change the name
+/// whenever the layer's content changes.
 const INIT_LAYER_DIR: &str = "init-1";
 
 /// Daemon-only access: host users must not be able to reach setuid files in images.
@@ -80,7 +82,7 @@ pub struct Image {
     pub names: Vec<String>,
     /// The `repository@digest` references recorded by pulls and pushes.
     pub digests: Vec<String>,
-    /// The digests of its layers, lowest first.
+    /// The digests of the image's layers, base layer first.
     pub layers: Vec<String>,
     /// The commit message.
     pub comment: String,
@@ -140,7 +142,7 @@ struct State {
 /// An image to add, whose layers are already in the store.
 pub(crate) struct NewImage {
     pub(crate) document: ConfigDocument,
-    /// The exact bytes of the config, as received or as serialized locally.
+    /// The exact JSON bytes of the image config, as received or as serialized locally.
     pub(crate) bytes: Vec<u8>,
     /// The manifest the image arrived with, if any.
     pub(crate) manifest: Option<Vec<u8>>,
@@ -307,7 +309,8 @@ impl ImageStore {
             if files::is_docker_save_output(&temp_dir.join("diff")) {
                 return Err(ArchiveError::DockerSaveArchive.into());
             }
-            // Push and save repack the layer, so the diff ID must be that of Berth's own tar, not of the input.
+            // Compute the diff ID from the tar that Berth generates, not from the imported one, because push
+            // and save regenerate the tar.
             let diff_id = canonical_digest(&temp_dir.join("diff")).map_err(ImageError::io("reading the new layer"))?;
             let document = ConfigDocument::new(config, message, &diff_id).with_platform(platform);
             self.add_layer_and_image(&temp_dir, files.with_diff_id(diff_id), reference, document)
@@ -443,7 +446,7 @@ impl ImageStore {
         self.list_existing()
     }
 
-    /// Lists the existing images without creating the built-in image on demand.
+    /// Like `list`, but does not first create Berth's built-in image if it is missing.
     ///
     /// # Errors
     /// Fails in the same cases as [`ImageStore::list`].
@@ -496,7 +499,7 @@ impl ImageStore {
         state.image(&id)
     }
 
-    /// Returns the container defaults of the image with this ID.
+    /// Returns the image's config: the default command, environment and other settings of its containers.
     ///
     /// # Errors
     /// Fails in the same cases as [`ImageStore::resolve`].

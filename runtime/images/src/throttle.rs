@@ -10,7 +10,7 @@ pub trait UnpackThrottle: Debug + Send + Sync {
     fn pause(&self);
 }
 
-/// A reader that consults the throttle before each read.
+/// A reader that calls `UnpackThrottle::pause` before each read, to yield to higher-priority work.
 #[derive(Debug)]
 pub(crate) struct ThrottledReader<R> {
     pub(crate) source: R,

@@ -59,11 +59,12 @@ pub(crate) struct UnpackedLayer {
 pub(crate) enum UnpackTarget {
     /// A private, empty directory that becomes a layer.
     Layer,
-    /// An existing directory that others may be using. Whiteout names have no special meaning.
+    /// Unpacks into an existing directory that other processes may be using. Whiteout (`.wh.`) entries are
+    /// treated as ordinary files.
     ExistingDir(ExtractOptions),
 }
 
-/// The result of unpacking an archive, without a digest.
+/// The result of unpacking a layer archive, before its diff ID is attached.
 #[derive(Debug)]
 pub(crate) struct UnpackedFiles {
     size: u64,
@@ -71,7 +72,7 @@ pub(crate) struct UnpackedFiles {
 }
 
 impl UnpackedFiles {
-    /// Converts the result to a layer with the given diff ID.
+    /// Attaches a diff ID to the unpacked files, turning them into an `UnpackedLayer`.
     pub(crate) fn with_diff_id(self, diff_id: String) -> UnpackedLayer {
         UnpackedLayer {
             diff_id,
@@ -180,7 +181,7 @@ impl<R: Read> Read for LimitedReader<R> {
 struct Unpacker {
     writer: EntryWriter,
     destination: UnpackTarget,
-    /// Path components prepended to every entry.
+    /// Path components prepended to the path of every tar entry.
     prefix: Vec<Vec<u8>>,
     /// Directory metadata, applied at the end because adding entries changes a directory's mtime.
     directories: BTreeMap<Vec<Vec<u8>>, EntryMetadata>,
@@ -324,7 +325,7 @@ impl Unpacker {
     }
 }
 
-/// An error while unpacking a single entry.
+/// An error while unpacking a single tar entry.
 #[derive(Debug)]
 enum EntryError {
     Rejected(&'static str),

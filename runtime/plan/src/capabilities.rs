@@ -89,7 +89,7 @@ pub(crate) fn grantable_capabilities(features: &HostFeatures) -> u64 {
     features.bounding & known
 }
 
-/// The name of the lowest capability of a set.
+/// The name of the lowest-numbered capability in the bitmask `set`.
 fn lowest_capability_name(set: u64) -> Option<&'static str> {
     if set == 0 {
         return None;

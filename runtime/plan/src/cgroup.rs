@@ -113,7 +113,8 @@ impl<'a> Cgroup<'a> {
         Some(self.directory("memory").ok()?.join(file))
     }
 
-    /// Steps that join every hierarchy and then unshare the cgroup namespace.
+    /// Returns the setup steps that join the container's cgroup in every v1 hierarchy, then create a cgroup
+    /// namespace if requested.
     pub(crate) fn join_and_unshare_steps(&self) -> Vec<StageStep> {
         let mut steps = self.join_hierarchy_steps();
         steps.extend(self.unshare_namespace_step());
@@ -125,7 +126,8 @@ impl<'a> Cgroup<'a> {
         (self.spec.cgroup_namespace == CgroupNamespace::Private).then_some(StageStep::UnshareCgroup)
     }
 
-    /// Steps that join every v1 hierarchy without creating a cgroup namespace.
+    /// Returns the setup steps that move the process into this cgroup in every v1 hierarchy. They do not
+    /// create a cgroup namespace.
     pub(crate) fn join_hierarchy_steps(&self) -> Vec<StageStep> {
         let mut steps = Vec::new();
         if let CgroupLayout::V1 { hierarchies } = self.layout {
@@ -299,7 +301,8 @@ pub fn plan_limit_update(
     steps.map(step).collect()
 }
 
-/// Returns writes for changed limits only. A removed limit is reset to unlimited.
+/// Returns the cgroup file writes for the limits that differ between `old` and `new`. A removed limit is
+/// reset to unlimited.
 fn changed_limit_writes(old: &Limits, new: &Limits, v2: bool) -> Vec<CgroupWrite> {
     let all = if v2 { v2_limit_writes } else { v1_limit_writes };
     let (before, after) = (all(old), all(new));

@@ -11,7 +11,7 @@ pub enum PlanError {
     UnsupportedValue {
         /// The option's name in the API.
         option: &'static str,
-        /// The requested value.
+        /// The unsupported option value from the request.
         value: String,
     },
     /// An invalid option value.
@@ -19,7 +19,7 @@ pub enum PlanError {
     Invalid {
         /// The option's name in the API.
         option: &'static str,
-        /// The requested value.
+        /// The invalid option value from the request.
         value: String,
         /// Why the value is invalid.
         reason: &'static str,
@@ -126,7 +126,7 @@ pub enum PlanError {
     InvalidMount {
         /// The type of the mount.
         kind: String,
-        /// The underlying error.
+        /// Why the mount configuration is invalid.
         reason: Box<PlanError>,
     },
     /// Wraps an error with the affected bind specification.
@@ -134,7 +134,7 @@ pub enum PlanError {
     Bind {
         /// The bind specification.
         text: String,
-        /// The underlying error.
+        /// Why the bind mount specification is invalid.
         reason: Box<PlanError>,
     },
     /// A forbidden mount target.
@@ -142,7 +142,7 @@ pub enum PlanError {
     MountTarget {
         /// The requested mount target path.
         target: String,
-        /// Why the target is forbidden.
+        /// Why mounting at this path is forbidden.
         reason: &'static str,
     },
     /// An unknown tmpfs mount option.
@@ -218,7 +218,7 @@ pub enum PlanError {
     /// An invalid namespace mode.
     #[error("invalid {option} mode: {value}")]
     Mode {
-        /// Which kind of namespace.
+        /// The kind of namespace whose mode is invalid, such as PID or IPC.
         option: &'static str,
         /// The requested namespace mode.
         value: String,
@@ -242,7 +242,7 @@ pub enum PlanError {
     MountConfig {
         /// The type of the mount.
         kind: String,
-        /// Why the configuration is invalid.
+        /// Why the mount configuration is invalid.
         reason: &'static str,
     },
     /// An invalid seccomp profile.

@@ -15,11 +15,13 @@ const CLONE_PARENT: u64 = 0x8000;
 /// `ioctl` request that sets the controlling terminal.
 const TIOCSCTTY: u64 = 0x540e;
 
-/// The per-user process limit, which is applied last.
+/// The rlimit number of the per-user process limit. That limit is set only after the fork into the
+/// container's PID namespace.
 const RLIMIT_NPROC: u32 = 6;
 
-/// Inserts the fork step after all privilege-dropping steps. A seccomp filter that blocks a syscall needed
-/// for the fork is loaded after it instead, unless a tracer could exploit the gap.
+/// Inserts the step that forks into an existing PID namespace, after all steps that drop privileges. If the
+/// seccomp filter would block the fork, the fork goes before the filter instead, unless the container could
+/// then ptrace the unfiltered process.
 ///
 /// # Errors
 /// If the filter blocks the fork and the container may use `ptrace`.
@@ -41,7 +43,8 @@ pub(crate) fn insert_fork_step(
         && let Some(call) = seccomp::first_blocked_syscall(program, architecture, fork_syscalls(spec, terminal))
     {
         let has_capability = |bit| spec.capabilities & bit != 0;
-        // The capabilities of other processes in a shared PID namespace are unknown, so assume that they can trace.
+        // Fail if a process in the container could ptrace the setup process. In a shared PID namespace,
+        // assume so, since the other processes' capabilities are unknown.
         if sharing::joins_pid_namespace(spec) || capabilities::capability_bit("SYS_PTRACE").is_some_and(has_capability)
         {
             return Err(PlanError::SeccompBlocksFork {
@@ -55,7 +58,8 @@ pub(crate) fn insert_fork_step(
     Ok(steps)
 }
 
-/// The syscalls made from the fork until the command is executed.
+/// The syscalls, with their arguments, that container setup makes from its fork into the PID namespace until
+/// it executes the command.
 fn fork_syscalls(spec: &Spec, terminal: bool) -> impl Iterator<Item = (&'static str, [u64; 6])> {
     let plain = ["close", "exit_group", "read", "setsid", "write"];
     let limit = spec.rlimits.iter().any(|limit| limit.resource == RLIMIT_NPROC);

@@ -60,18 +60,18 @@ pub struct HostFeatures {
 /// The cgroup file that sets the block I/O weight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum IoWeightFile {
-    /// cgroup v1: `blkio.weight`
+    /// The I/O weight is set through `blkio.weight` (cgroup v1).
     Blkio,
     /// cgroup v1 with the BFQ scheduler: `blkio.bfq.weight`
     BlkioBfq,
     /// cgroup v2 with the BFQ scheduler: `io.bfq.weight`
     IoBfq,
-    /// cgroup v2: `io.weight`, which uses a different scale.
+    /// The I/O weight is set through `io.weight` (cgroup v2), whose scale differs from v1's.
     Io,
 }
 
 impl IoWeightFile {
-    /// The file's name.
+    /// The name of the cgroup file that sets the I/O weight.
     #[must_use]
     pub fn file(self) -> &'static str {
         match self {

@@ -20,14 +20,14 @@ pub(crate) const UNCONFINED: &str = "unconfined";
 /// The host's AppArmor state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AppArmor {
-    /// The profiles that are loaded.
+    /// The names of the AppArmor profiles loaded on the host.
     pub profiles: BTreeSet<String>,
 }
 
 /// The container contexts defined by the host's SELinux policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Selinux {
-    /// The process context; `None` if the policy has no container support.
+    /// The SELinux context for container processes; `None` if the host's policy has no container support.
     pub process: Option<SelinuxContext>,
     /// The SELinux context for container files.
     pub file: Option<SelinuxContext>,
@@ -54,7 +54,7 @@ pub struct SelinuxLabels {
 /// The SELinux relabeling mode of a mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RelabelMode {
-    /// Shared with other containers (`z`).
+    /// Relabels the mount so that all containers can access it (the `z` option).
     Shared,
     /// Private to this container (`Z`).
     Private,
@@ -66,7 +66,7 @@ const SHARED_MCS_LEVEL: &str = "s0";
 /// Number of MCS categories available for pairs. Policies have 1024; the last two are reserved to mean "no container".
 const MCS_CATEGORY_COUNT: u32 = 1022;
 
-/// The MCS level of the files of a container with labeling disabled.
+/// The SELinux MCS level for the files of a container that has labeling disabled.
 const LABEL_DISABLED_MCS_LEVEL: &str = "s0:c1022,c1023";
 
 /// Maximum length of an SELinux context, in bytes. The kernel's limit for an attribute is one page.
@@ -233,7 +233,7 @@ pub(crate) fn find_unused_mcs_level(id: &str, taken: &BTreeSet<String>) -> Optio
     let count = MCS_CATEGORY_COUNT * (MCS_CATEGORY_COUNT - 1) / 2;
     let digits = id.get(..8).unwrap_or_default();
     let first = u32::from_str_radix(digits, 16).unwrap_or_default() % count;
-    // Trying `taken.len() + 1` levels is enough to find a free one.
+    // Among any `taken.len() + 1` MCS levels at least one is free, so the search can stop there.
     let tries = u32::try_from(taken.len()).unwrap_or(u32::MAX).min(count - 1);
     let mut levels = (0..=tries).map(|step| nth_mcs_level((first + step) % count));
     levels.find(|level| !taken.contains(level))

@@ -45,7 +45,7 @@ pub(crate) fn pre_pivot_mount_steps(
 ) -> Vec<StageStep> {
     let user_mount_at = |target: &Path| spec.mounts.iter().find(|mount| mount.target == target);
     let replaced = |target: &str| user_mount_at(Path::new(target)).is_some();
-    // A bind mount of the host's `/dev` also brings `pts`, `mqueue` and `shm`.
+    // A user's bind mount of the host's `/dev` also provides `/dev/pts`, `/dev/mqueue` and `/dev/shm`.
     let host_devices = user_mount_at(Path::new(DEV_PATH));
     let mut steps = Vec::new();
     for mut mount in system_mounts(spec) {
@@ -130,7 +130,8 @@ pub(crate) fn relabel_steps(spec: &Spec, features: &HostFeatures, placement: &St
         path,
         label: lsm::file_label(label, relabel_mode),
     };
-    // When joining another container's network, the `/etc` files are shared with it.
+    // A container that joins another's network also uses its generated `/etc` files, so they need the shared
+    // SELinux label.
     let (directory, relabel_mode) = match &placement.joined_dir {
         Some(directory) => (directory, RelabelMode::Shared),
         None => (&placement.container_dir, RelabelMode::Private),
@@ -146,7 +147,7 @@ pub(crate) fn relabel_steps(spec: &Spec, features: &HostFeatures, placement: &St
         .iter()
         .filter_map(|mount| match (&mount.source, mount.relabel) {
             (MountSource::Host { path, .. }, Some(relabel_mode)) => Some(relabel(path.clone(), relabel_mode)),
-            // Docker relabels every volume.
+            // As in Docker, volumes get an SELinux label even without the `z` or `Z` option.
             (MountSource::Volume(volume), relabel_mode) => {
                 let relabel_mode = relabel_mode.unwrap_or(RelabelMode::Shared);
                 Some(relabel(volume_path(volume, placement), relabel_mode))
@@ -221,7 +222,7 @@ fn sorted_user_mounts(spec: &Spec, placement: &StartResources) -> Vec<StageStep>
         relabel: None,
     });
     let generated = generated.filter(|generated| spec.mounts.iter().all(|mount| mount.target != generated.target));
-    // A user mount on `/dev` was already handled with the system mounts.
+    // Skip a user mount on `/dev`: it is set up earlier, with the system mounts.
     let user_mounts = spec.mounts.iter().filter(|mount| mount.target != Path::new(DEV_PATH));
     let mut mounts: Vec<UserMount> = generated.chain(user_mounts.cloned()).collect();
     mounts.sort_by_key(|mount| mount.target.components().count());

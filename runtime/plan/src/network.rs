@@ -28,7 +28,8 @@ const PING_GROUP_RANGE: &str = "net/ipv4/ping_group_range";
 /// Address of the embedded DNS server inside a container.
 const EMBEDDED_DNS_ADDRESS: &str = "127.0.0.11";
 
-/// Query dotless names, such as container names, before trying search domains.
+/// The `resolv.conf` option that makes the resolver look up dotless names, such as container names, as they
+/// are before trying search domains.
 const RESOLV_CONF_NDOTS_OPTION: &str = "ndots:0";
 
 /// Checks that the assigned addresses and ports match the container's network mode.
@@ -120,7 +121,8 @@ fn publish_port_step(port: &PublishedPort, endpoint: &Endpoint) -> Option<HostSt
 /// Steps that write the container's `hosts`, `hostname` and `resolv.conf`.
 pub(crate) fn etc_file_steps(spec: &Spec, features: &HostFeatures, placement: &StartResources) -> Vec<HostStep> {
     if placement.joined_dir.is_some() {
-        // Reuse the files of the container whose network is joined.
+        // With `--network=container:`, the other container's `hosts`, `hostname` and `resolv.conf` are used,
+        // so write none.
         return Vec::new();
     }
     let file = |name: &str, content: String| HostStep::WriteFile {
@@ -164,7 +166,7 @@ pub(crate) fn sysctl_steps(spec: &Spec, features: &HostFeatures, placement: &Sta
         .collect();
     let ipv6 = ipv6.iter().map(|name| (name.as_str(), "1"));
     let own_network = matches!(spec.network, Network::Bridge | Network::None);
-    // The default `ping_group_range` exceeds the GIDs mapped in a user namespace.
+    // Skip the default `ping_group_range` in a user namespace, because it includes GIDs that are not mapped there.
     let applies = |name: &str| name != PING_GROUP_RANGE || sharing::id_map(spec, features).is_none();
     let defaults = DEFAULT_SYSCTLS
         .into_iter()
@@ -199,7 +201,7 @@ pub fn render_etc_hosts<'a>(
     if !spec.domainname.is_empty() {
         names = format!("{names}.{}", spec.domainname);
     }
-    // The hostname may itself be fully qualified.
+    // Add the short name as an alias. The hostname may contain dots even without a domain name.
     if let Some((short, _)) = names.split_once('.') {
         names = format!("{names} {short}");
     }

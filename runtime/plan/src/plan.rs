@@ -180,8 +180,8 @@ fn child_process_steps(
     }
     steps.extend(sharing::join_namespace_steps(spec));
     if shared {
-        // Set the OOM score and security labels now: later, `/proc` shows the other container's PID
-        // namespace, in which this process has no entry yet.
+        // Set the OOM score and security labels while `/proc/self` still works. Later, `/proc` shows the
+        // joined container's PID namespace, in which this process has no entry yet.
         steps.extend(oom_score_step(spec).filter(|_| users.is_none()));
         steps.extend(lsm::confinement_steps(spec, features)?);
     }
@@ -311,8 +311,8 @@ fn workdir_and_stdio_steps(account: &Account, path: PathBuf, existing: bool) -> 
     steps
 }
 
-/// Steps that drop privileges. Loading a seccomp filter needs `CAP_SYS_ADMIN`, so it comes first. With
-/// `no_new_privs` it comes last instead, so that the earlier steps are not filtered.
+/// Returns the setup steps that drop privileges. The seccomp filter is loaded first, because that needs
+/// `CAP_SYS_ADMIN`. With `no_new_privs` it does not, so it is loaded last and the other steps run unfiltered.
 fn privilege_steps(spec: &Spec, features: &HostFeatures, account: &Account) -> Result<Vec<StageStep>, PlanError> {
     let filter = if spec.seccomp {
         let architecture = features.architecture.filter(|_| features.seccomp);

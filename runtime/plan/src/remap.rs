@@ -16,7 +16,7 @@ pub const OVERFLOW_ID: u32 = 65_534;
 pub struct IdRange {
     /// The first host ID; never 0.
     pub first: u32,
-    /// Number of IDs; at least [`MIN_MAPPED_IDS`].
+    /// Number of UIDs or GIDs in the range; at least [`MIN_MAPPED_IDS`].
     pub count: u32,
 }
 
@@ -72,26 +72,26 @@ impl IdMap {
 /// Why `/etc/subuid` or `/etc/subgid` has no usable range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SubidRangeError {
-    /// No line matches the owner's name or ID.
+    /// `/etc/subuid` or `/etc/subgid` has no line for the given name or ID.
     #[error("there is no range of ids for {owner:?}")]
     Missing {
-        /// The name or ID that was looked up.
+        /// The name or ID that was looked up in `/etc/subuid` or `/etc/subgid`.
         owner: String,
     },
-    /// The owner has entries, but none is usable.
+    /// `/etc/subuid` or `/etc/subgid` has lines for the given name or ID, but none has a usable range.
     #[error("line {line} has no usable range of ids for {owner:?}: {reason}")]
     Unusable {
-        /// The name or ID that was looked up.
+        /// The name or ID that was looked up in `/etc/subuid` or `/etc/subgid`.
         owner: String,
         /// The 1-based number of the first unusable line.
         line: usize,
-        /// Why the line is unusable.
+        /// Why the line of `/etc/subuid` or `/etc/subgid` is unusable.
         reason: &'static str,
     },
 }
 
-/// Returns the owner's first usable range from `owner:first:count` lines, matching by name or ID. Other
-/// owners' lines are not validated.
+/// Returns the first usable ID range for `name` or `id` in `text`, the `owner:first:count` lines of
+/// `/etc/subuid` or `/etc/subgid`. Lines for other owners are not validated.
 ///
 /// # Errors
 /// If the owner has no usable range.

@@ -100,7 +100,7 @@ pub fn resolve_with_context(
         domainname: process::resolve_domainname(&config.domainname)?,
         stdin: match (config.open_stdin, config.stdin_once) {
             (false, _) => StdinMode::Null,
-            // A TTY's input cannot be closed; EOF is a control character there.
+            // `StdinOnce` does not apply to a TTY, whose input cannot be closed: EOF is only a control character there.
             (true, true) if !config.tty => StdinMode::Once,
             (true, _) => StdinMode::Open,
         },

@@ -5,7 +5,8 @@ use crate::remap::IdMap;
 use crate::spec::{IpcMode, NamespaceMode, Spec};
 use crate::step::{Namespace, StageStep};
 
-/// Steps that join shared namespaces. They come first; all other namespaces are created by `clone`.
+/// Returns the setup steps that join namespaces of the host or another container. They run first; all other
+/// namespaces are created by `clone`.
 pub(crate) fn join_namespace_steps(spec: &Spec) -> Vec<StageStep> {
     let processes = match &spec.processes {
         NamespaceMode::Own => None,
@@ -43,8 +44,9 @@ pub(crate) fn id_map(spec: &Spec, features: &HostFeatures) -> Option<IdMap> {
     features.users.filter(|_| !spec.host_users)
 }
 
-/// The step that enters the user namespace. Joining another container's namespace also means joining its user
-/// namespace, because the kernel checks capabilities in the owning one.
+/// Returns the setup step that enters the container's user namespace, if it has one. A container that joins
+/// another's network also joins its user namespace, because the kernel checks capabilities against the user
+/// namespace that owns the joined one.
 pub(crate) fn enter_user_namespace_step(spec: &Spec, features: &HostFeatures) -> Option<StageStep> {
     let map = id_map(spec, features)?;
     Some(StageStep::EnterUsers {

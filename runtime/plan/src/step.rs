@@ -16,8 +16,8 @@ pub use endpoint::{Endpoint, Ipv6Endpoint, ServicePort};
 /// The [`Plan`] format version shared by this crate and the executor.
 pub const PLAN_VERSION: u32 = 1;
 
-/// A complete container start plan. It is passed to the keeper (container shim) and stored in the container's
-/// record, so that its host changes can be undone later.
+/// All steps needed to start a container. The plan is passed to the container's shim process, and is
+/// persisted with the container so that its changes to the host can be undone later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// The plan's format version; always [`PLAN_VERSION`].
@@ -56,11 +56,11 @@ pub struct LogLimit {
 /// The container's standard input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StdinMode {
-    /// `/dev/null`, opened by the [`StageStep::NullInput`] step.
+    /// Stdin is `/dev/null`, opened by the [`StageStep::NullInput`] step.
     Null,
-    /// A pipe that is closed when the first attached client sends EOF or disconnects.
+    /// Stdin is a pipe that is closed when the first attached client sends EOF or disconnects.
     Once,
-    /// A pipe that stays open until a client sends EOF.
+    /// Stdin is a pipe that stays open until a client sends EOF.
     Open,
 }
 
@@ -90,16 +90,16 @@ pub enum HostStep {
     },
     /// Creates a cgroup directory.
     MakeCgroup {
-        /// A path within a cgroup hierarchy. Its parent exists or is created by an earlier step.
+        /// The cgroup directory to create. Its parent exists or is created by an earlier step.
         path: PathBuf,
-        /// True for a parent cgroup, which may already exist and stays until the engine is torn down. False
-        /// for the container's cgroup, which is removed with the container after any remaining processes are
-        /// killed.
+        /// Whether this is a parent cgroup, which may already exist and stays until the engine is torn down.
+        /// Otherwise it is the container's own cgroup, which is removed with the container after killing any
+        /// remaining processes.
         shared: bool,
     },
     /// cgroup v1: fills empty `cpuset.cpus` and `cpuset.mems` from the parent. No process can join until they are set.
     InheritCpuset {
-        /// The directory in the cpuset hierarchy.
+        /// The cgroup directory, in the v1 cpuset hierarchy, that inherits its parent's settings.
         path: PathBuf,
     },
     /// Writes one value to a control file, in one write.
@@ -122,9 +122,9 @@ pub enum HostStep {
     ReservePort {
         /// TCP or UDP.
         protocol: Protocol,
-        /// The host address; `0.0.0.0` or `::` for all addresses of that family.
+        /// The host address to bind; `0.0.0.0` or `::` for all addresses of that family.
         address: IpAddr,
-        /// The assigned port; never 0.
+        /// The host port to reserve; never 0.
         port: u16,
     },
     /// Creates a user namespace with this ID mapping, and the network namespace that the next step configures.
@@ -134,22 +134,22 @@ pub enum HostStep {
     },
     /// Creates a network namespace whose `eth0` is attached to the bridge.
     Network {
-        /// The endpoint's addresses and interface names.
+        /// The container's addresses and interface names on the bridge network.
         endpoint: Endpoint,
     },
     /// Creates a network namespace with only `lo`.
     LonelyNetwork,
     /// Adds an interface on another bridge to the new network namespace.
     Join {
-        /// The endpoint's addresses and interface names.
+        /// The container's addresses and interface names on the additional network.
         endpoint: Endpoint,
     },
     /// Opens the embedded DNS server's sockets in the new network namespace and redirects `127.0.0.11:53` to them.
     Names,
-    /// Opens a socket in the new network namespace for each linked service port and redirects the port to it.
-    /// This step needs no undo and is not serialized.
+    /// For each port of a cluster service that the container links to, opens a socket in the container's
+    /// network namespace and redirects the port to it. This step needs no cleanup, so it is not serialized.
     Services {
-        /// The linked service ports.
+        /// The ports of the cluster services that the container links to.
         ports: Vec<ServicePort>,
     },
     /// Forwards a reserved host port to the container.
@@ -164,7 +164,7 @@ pub enum HostStep {
         address: IpAddr,
         /// The container's port.
         port: u16,
-        /// Number of additional consecutive ports to forward.
+        /// For a port range: how many consecutive ports after the first are also forwarded.
         #[serde(default, skip_serializing_if = "is_zero")]
         more: u16,
     },
@@ -180,14 +180,14 @@ pub(crate) fn is_zero(number: &u16) -> bool {
 pub enum DeviceRuleBackend {
     /// cgroup v1: `devices.deny` and `devices.allow`.
     V1Files,
-    /// cgroup v2: a BPF program attached to the cgroup.
+    /// cgroup v2: device access is enforced by a BPF program attached to the cgroup.
     V2Program,
 }
 
 /// A device cgroup allow rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceRule {
-    /// Character or block devices.
+    /// Whether the rule applies to character or block devices.
     pub kind: DeviceKind,
     /// The major number; `None` matches any.
     pub major: Option<u32>,
@@ -226,19 +226,20 @@ pub enum Protocol {
 /// The host filesystem is visible until [`StageStep::PivotRoot`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StageStep {
-    /// Enters a running container's namespaces. The PID namespace takes effect at the fork
-    /// ([`StageStep::BeBorn`]). Such a plan creates and mounts nothing.
+    /// Enters a running container's namespaces, for `docker exec`. Joining the PID namespace takes effect at
+    /// the later fork ([`StageStep::BeBorn`]). An exec's steps create and mount nothing.
     EnterContainer {
-        /// The container ID.
+        /// The ID of the running container to enter.
         id: String,
         /// The host UID and GID of the container's root, if it has a user namespace.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         root: Option<(u32, u32)>,
     },
-    /// Enters a user namespace as root; it will own the process's new namespaces. Execution continues in a
-    /// new process, unless the PID namespace is shared. Earlier steps run with host privileges.
+    /// Enters a user namespace as its root user; earlier steps run with host privileges. That user namespace
+    /// owns the container's other new namespaces. Setup continues in a new process, unless the PID namespace
+    /// is shared.
     EnterUsers {
-        /// The container whose user namespace to join; `None` for the one created by the host steps.
+        /// The container whose user namespace to join; `None` for the new namespace created earlier by a `HostStep`.
         with: Option<String>,
         /// The host UID and GID that map to root in the namespace.
         root: (u32, u32),
@@ -247,17 +248,17 @@ pub enum StageStep {
     Share {
         /// The namespace type.
         namespace: Namespace,
-        /// The container ID; `None` for the host.
+        /// The ID of the container whose namespace to join; `None` for the host's namespace.
         with: Option<String>,
     },
-    /// Mounts the `/proc` of the container whose PID namespace is joined. A fresh procfs mounted before the
-    /// fork ([`StageStep::BeBorn`]) would show the old namespace.
+    /// Mounts the `/proc` of the container whose PID namespace is joined. A new procfs would show the wrong
+    /// processes, because joining takes effect only at the later fork ([`StageStep::BeBorn`]).
     SharedProcesses,
     /// Mounts `/dev/shm` of the container whose IPC namespace is shared.
     SharedMemory,
-    /// Enters the network namespace created by the host steps. Omitted for host networking.
+    /// Enters the network namespace created earlier by a `HostStep`. Omitted for host networking.
     EnterNetwork,
-    /// cgroup v1: joins a cgroup by writing `0` to `tasks`, which is the only fast method.
+    /// cgroup v1: joins a cgroup by writing `0` (the calling thread) to its `tasks` file; other methods are slow.
     JoinCgroup {
         /// The `tasks` file of the container's cgroup in one hierarchy.
         tasks: PathBuf,
@@ -328,7 +329,7 @@ pub enum StageStep {
     MaskPath {
         /// The path to mask.
         path: PathBuf,
-        /// SELinux: the label of the empty directory.
+        /// The SELinux label of the empty directory that is mounted over the masked path.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         label: Option<String>,
     },
@@ -346,7 +347,7 @@ pub enum StageStep {
     },
     /// Sets the umask.
     Umask {
-        /// The permission bits to clear.
+        /// The umask: permission bits that are cleared on newly created files.
         mode: u32,
     },
     /// Sets the SELinux label of the command's process and of its keyring.
@@ -356,7 +357,7 @@ pub enum StageStep {
     },
     /// Sets the SELinux label of a directory whose filesystem does not support the `context=` mount option.
     FileLabel {
-        /// The directory to label.
+        /// The directory that gets the SELinux label.
         path: PathBuf,
         /// The SELinux label of the directory.
         label: String,
@@ -370,7 +371,7 @@ pub enum StageStep {
     WorkingDirectory {
         /// The working directory.
         path: PathBuf,
-        /// Fails instead of creating a missing directory.
+        /// Whether the working directory must already exist; otherwise it is created if missing.
         #[serde(default)]
         existing: bool,
     },
@@ -403,7 +404,8 @@ pub enum StageStep {
     /// Forks into the joined PID namespace, since `setns` only affects children. Until then the process is
     /// invisible in the container.
     BeBorn,
-    /// Executes the first candidate path that exists. This is the last step.
+    /// Executes the container's command, using the first of its candidate paths that exists. This is the last
+    /// setup step.
     Exec(Command),
 }
 
@@ -416,7 +418,7 @@ pub enum Namespace {
     Ipc,
     /// The UTS namespace.
     Names,
-    /// The network namespace. Host networking needs no `Share` step.
+    /// The network namespace. Only used to join another container's: host networking needs no `StageStep::Share`.
     Network,
 }
 
@@ -424,7 +426,7 @@ pub enum Namespace {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Propagation {
-    /// No propagation.
+    /// Mounts do not propagate between the host and the container.
     #[default]
     Private,
     /// Mounts propagate from the host to the container.
@@ -445,22 +447,23 @@ impl Propagation {
 /// Terminal size in characters; 0 means unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TerminalSize {
-    /// Number of rows.
+    /// The terminal height, in rows.
     pub rows: u16,
-    /// Number of columns.
+    /// The terminal width, in columns.
     pub columns: u16,
 }
 
 /// A mount of a new filesystem instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewMount {
-    /// The type: `proc`, `tmpfs`, `sysfs`, `cgroup2`…
+    /// The filesystem type, such as `proc`, `tmpfs`, `sysfs` or `cgroup2`.
     pub kind: String,
     /// The source name shown in the mount table.
     pub source: String,
     /// The mount point; created if missing.
     pub target: PathBuf,
-    /// Rejects a target that is invalid or reached through a symlink. Used for system mounts.
+    /// Whether to reject a mount point that is invalid or reached through a symlink. Set for system mounts
+    /// such as `/proc`.
     pub strict: bool,
     /// Flags of the mount.
     pub flags: MountFlags,
@@ -468,7 +471,7 @@ pub struct NewMount {
     pub options: Vec<MountOption>,
 }
 
-/// A device node.
+/// A device node to create in the container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceNode {
     /// The node's path in the container.
@@ -490,18 +493,18 @@ pub struct DeviceNode {
 /// A bind mount from the host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostMount {
-    /// The path on the host.
+    /// The host path to mount into the container.
     pub source: PathBuf,
     /// The path in the container. If missing, it is created as a file or directory to match the source.
     pub target: PathBuf,
-    /// Includes the source's submounts.
+    /// Whether the bind mount includes mounts below the source path (`rbind`).
     pub recursive: bool,
     /// Mount flags added to those of the source. A recursive mount applies them to submounts too.
     pub flags: MountFlags,
     /// The mount propagation mode.
     #[serde(default, skip_serializing_if = "Propagation::is_private")]
     pub propagation: Propagation,
-    /// Applies the flags only to the top mount, not to submounts.
+    /// Whether the mount flags, such as read-only, apply only to the bind mount itself and not to its submounts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub top_only: bool,
 }
@@ -545,11 +548,11 @@ pub struct Command {
 pub struct MountFlags {
     /// The mount is read-only.
     pub read_only: bool,
-    /// Set-user-id bits and file capabilities have no effect.
+    /// Ignores setuid bits and file capabilities on this mount.
     pub nosuid: bool,
-    /// Device nodes cannot be opened.
+    /// Forbids opening device nodes on this mount.
     pub nodev: bool,
-    /// Programs cannot be executed.
+    /// Forbids executing programs from this mount.
     pub noexec: bool,
     /// Always updates access times, instead of using the kernel's default.
     pub strictatime: bool,
@@ -565,7 +568,7 @@ pub struct MountOption {
 }
 
 impl MountOption {
-    /// Creates a `key=value` option.
+    /// Creates a `key=value` mount option.
     pub fn new(key: impl Into<String>, value: impl Into<String>) -> Self {
         Self {
             key: key.into(),
@@ -573,7 +576,7 @@ impl MountOption {
         }
     }
 
-    /// Creates an option without a value.
+    /// Creates a mount option without a value.
     pub fn flag(key: impl Into<String>) -> Self {
         Self {
             key: key.into(),

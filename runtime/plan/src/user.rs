@@ -3,7 +3,8 @@
 use crate::error::PlanError;
 use crate::step::Credentials;
 
-/// Longer lines of passwd and group are skipped: real ones are far shorter, except for groups with many members.
+/// Maximum line length in `/etc/passwd` and `/etc/group`, in bytes; longer lines are skipped. Real lines are
+/// far shorter, except for groups with many members.
 const MAX_LINE_BYTES: usize = 64 * 1024;
 
 /// Maximum lines read, so that a huge `passwd` or `group` file cannot be used to attack the daemon.

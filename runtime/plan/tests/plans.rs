@@ -106,7 +106,8 @@ struct GoldenCase {
 }
 
 impl GoldenCase {
-    /// Parses the lines `request {…}`, `image {…}`, `exec {…}`, `cgroup v2`, `users` and `host MODULE…`.
+    /// Parses a test case file, with the lines `request {…}`, `image {…}`, `exec {…}`, `cgroup v2`, `users`
+    /// and `host MODULE…`.
     fn read(text: &str) -> Self {
         let line = |key: &str| text.lines().find_map(|line| line.strip_prefix(key));
         let json = |key: &str| line(key).unwrap_or("{}").to_owned();
@@ -374,7 +375,8 @@ fn render_golden_file(name: &str, text: &str) -> String {
     let body = match case.plan() {
         Err(error) => vec![format!("refused: {error}")],
         Ok(lines) if name.starts_with("plain") || case.exec.is_some() => lines,
-        // Diff against the plain user namespace plan, so that the common steps appear only once.
+        // Show a `users-*` case as a diff against a default container with a user namespace, so that their
+        // common steps are not repeated.
         Ok(lines) if name.starts_with("users-") => {
             let plain = GoldenCase {
                 users: true,

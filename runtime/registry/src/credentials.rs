@@ -136,7 +136,8 @@ mod tests {
 
     #[test]
     fn parses_registry_auth_headers() {
-        // An empty value, and `{}`, `123`, `""` and `null`, raw or in base64.
+        // These header values all mean anonymous access: empty, malformed, or JSON such as `{}`, `123`, `""`
+        // and `null`, raw or in base64.
         for anonymous in ["", "e30=", "{}", "123", "MTIz", "IiI=", "bnVsbA==", "%", "IngiCg=="] {
             assert_eq!(Credentials::from_header(anonymous), None, "{anonymous}");
         }

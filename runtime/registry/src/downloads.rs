@@ -88,7 +88,7 @@ impl FileDownload {
         let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
         tokio::spawn(async move {
             if let Err(error) = self.read(&sender).await {
-                // The reader may already have been dropped.
+                // Ignore a failed send: the download's reader may already have been dropped.
                 drop(sender.send(Err(io::Error::other(error))).await);
             }
         });
@@ -190,7 +190,7 @@ mod tests {
                 connection.read_exact(&mut byte).unwrap();
                 head.extend(byte);
             }
-            // The client may already have disconnected.
+            // Ignore write errors: the client may already have disconnected.
             drop(connection.write_all(response.as_bytes()));
         });
         url

@@ -10,7 +10,7 @@ pub enum RegistryError {
     Unreachable {
         /// The registry host.
         host: String,
-        /// The underlying error.
+        /// The error that occurred while contacting the registry.
         source: Box<dyn Error + Send + Sync>,
     },
     /// The registry returned an HTTP error status.
@@ -28,7 +28,7 @@ pub enum RegistryError {
     Unexpected {
         /// The registry host.
         host: String,
-        /// The problem with the response.
+        /// What was wrong with the registry's response.
         reason: String,
     },
     /// A search failed; most registries do not support search. The message follows Docker's.
@@ -61,7 +61,7 @@ pub enum RegistryErrorKind {
     Denied,
     /// The registry's rate limit was exceeded (429).
     RateLimited,
-    /// A retry may succeed.
+    /// A transient failure; retrying the request may succeed.
     Temporary,
     /// Any other error.
     Other,
@@ -99,7 +99,8 @@ impl RegistryError {
     }
 }
 
-/// A suffix for Docker's search error that names the host and explains a 404.
+/// Text appended to Docker's search error message. It names the registry host and, for a 404, says that it
+/// does not support search.
 fn search_error_suffix(status: u16, host: &str) -> String {
     match status {
         404 => format!(": {host} has no search"),

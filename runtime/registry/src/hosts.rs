@@ -24,7 +24,7 @@ pub(crate) fn normalize_registry_name(address: &str) -> &str {
     }
 }
 
-/// The key under which clients store the credentials for an address.
+/// The key under which Docker clients store a registry's credentials in their config file.
 #[must_use]
 pub fn login_key(address: &str) -> &str {
     match normalize_registry_name(address) {
@@ -71,7 +71,7 @@ pub enum RegistryOptionsError {
 pub(crate) struct Host {
     /// Host name and port, as in a URL.
     pub(crate) authority: String,
-    /// `https` or `http`, if known.
+    /// The registry's URL scheme (`https` or `http`), if known.
     pub(crate) scheme: Option<&'static str>,
     /// The path prefix before `/v2`.
     pub(crate) prefix: String,

@@ -255,7 +255,8 @@ impl Repository {
             self.request(self.upstream(), &request, body.boxed_unsync())
         };
         match put().await {
-            // The token expired after the last blob upload. The failed request renewed it, so retry.
+            // The auth token may have expired since the last blob upload. The denied request has fetched a
+            // new one, so retry once.
             Err(error) if error.kind() == RegistryErrorKind::Denied => put().await.map(drop),
             done => done.map(drop),
         }
@@ -299,7 +300,7 @@ pub(crate) fn sha256_digest(bytes: &[u8]) -> String {
 pub(crate) fn format_sha256_digest(digest: &[u8]) -> String {
     use std::fmt::Write as _;
     digest.iter().fold("sha256:".to_owned(), |mut text, byte| {
-        // Writing to a string does not fail.
+        // Ignore the result: writing to a `String` cannot fail.
         let _ = write!(text, "{byte:02x}");
         text
     })

@@ -25,9 +25,9 @@ const MAX_ERROR_BODY_BYTES: usize = 64 * 1024;
 /// Which redirects from an HTTPS endpoint are followed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RedirectPolicy {
-    /// Only redirects to HTTPS URLs.
+    /// Follows a redirect only if it leads to an HTTPS URL.
     HttpsOnly,
-    /// Any redirect, because the content is verified by its digest.
+    /// Follows any redirect, even to plain HTTP. Used for content that is verified by its digest.
     Any,
 }
 

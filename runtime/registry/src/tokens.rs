@@ -43,7 +43,8 @@ struct TokenRequest {
 }
 
 impl Repository {
-    /// Responds to a `WWW-Authenticate` challenge. `scope` is the access needed, or `None` for a login.
+    /// Obtains an `Authorization` header that satisfies a `WWW-Authenticate` challenge. `scope` is the access
+    /// needed, or `None` for a login.
     pub(crate) async fn authorize(
         &self,
         endpoint: &RegistryEndpoint,

@@ -59,8 +59,8 @@ impl Repository {
         let request = RegistryRequest::new(Method::HEAD, format!("/blobs/{}", blob.digest), "pull,push");
         match self.request(self.upstream(), &request, empty_body()).await {
             Ok(_) => return Ok(UploadOutcome::AlreadyExists),
-            // A push-only user cannot check whether a blob exists; the upload itself will show whether
-            // pushing is allowed.
+            // Upload anyway if the existence check is rejected: a user with only push permission cannot check
+            // whether a blob exists.
             Err(RegistryError::Rejected { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -84,8 +84,8 @@ impl Repository {
             mount_source: Some(other.to_owned()),
             ..RegistryRequest::new(Method::POST, path, "pull,push").header(CONTENT_LENGTH, "0")
         };
-        // If the mount is unsupported or not permitted, the registry starts an upload or returns an error;
-        // both are harmless.
+        // A failed cross-repository blob mount is not an error. If the registry does not support or permit
+        // it, it starts an upload or rejects the request.
         match self.request(self.upstream(), &request, empty_body()).await {
             Ok(response) => Ok(response.status() == StatusCode::CREATED),
             Err(RegistryError::Rejected { .. }) => Ok(false),

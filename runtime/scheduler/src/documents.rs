@@ -20,10 +20,11 @@ pub const HANDOVER_ATTRIBUTE: &str = "handover";
 /// The labels and the availability that operators have given a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredHostSettings {
-    /// The settings exposed to clients.
+    /// The host's labels and availability, as shown to API clients.
     #[serde(flatten)]
     pub host: HostSettings,
-    /// The store index of the write that last set the host's availability, if only its labels have changed since.
+    /// The store index at which the host was last set to active, paused or drained. Set only by a later label
+    /// change; otherwise this record's own index applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub availability_index: Option<u64>,
 }
@@ -51,8 +52,8 @@ pub struct Request {
     pub reschedule: ReschedulePolicy,
     /// The service that the container is a replica of: `spread` puts replicas on different hosts.
     pub service: String,
-    /// The replica slot in a Compose service. Compose creates the replacement while the old container still
-    /// holds the ports.
+    /// Identifies which replica of a Compose service the container is. Needed because Compose creates a
+    /// replica's replacement while the old container still holds the host ports.
     pub slot: String,
     /// The body of the Docker create request.
     pub create: Value,
@@ -94,11 +95,11 @@ pub struct Requirements {
 pub enum LocalResource {
     /// A bridge network, by its id.
     Network(String),
-    /// A container, by its id.
+    /// Another container that must be on the same host, by its id.
     Container(String),
     /// A volume, by its name.
     Volume(String),
-    /// A host path, device or address.
+    /// A dependency on the host itself, such as one of its paths, devices or IP addresses.
     Host,
 }
 
@@ -106,14 +107,16 @@ pub enum LocalResource {
 /// had it at request time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResourceLocation {
-    /// The host-local resource.
+    /// The volume, network or other host-local resource that the new container needs.
     pub tie: LocalResource,
-    /// A human-readable description of the resource.
+    /// A human-readable description of the host-local resource, such as a volume or network.
     #[serde(rename = "words")]
     pub description: String,
-    /// The hosts that had the resource; empty for a volume that does not exist yet.
+    /// The hosts that had this volume, network or other resource at request time; empty for a volume that
+    /// does not exist yet.
     pub hosts: Vec<String>,
-    /// The resource is still unused, so another host can recreate it.
+    /// Whether the volume or network is still unused, so that it can be recreated on another host and does
+    /// not pin the container.
     pub is_soft: bool,
 }
 
@@ -134,13 +137,13 @@ pub enum ReschedulePolicy {
 /// so do not add fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// The host's id.
+    /// The id of the host that the container is assigned to.
     pub host: String,
     /// The placement's generation: starts at 1 and increases each time the container moves to another host.
     pub generation: u64,
 }
 
-/// Scheduler decisions and explanations that accompany a placement.
+/// Details of a container's assignment to a host: why the scheduler chose the host, and how to carry out a move.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Plan {
@@ -148,13 +151,14 @@ pub struct Plan {
     pub reasons: Vec<String>,
     /// The container's previous host; empty before its first move.
     pub from: String,
-    /// Whether the new host starts the container. After the initial placement, the client starts it.
+    /// Whether the assigned host starts the container itself, as after a move. A new container is started by
+    /// the client instead.
     pub starts: bool,
-    /// The ports dynamically allocated on the previous host are free on the new one.
+    /// Whether a moved container keeps its dynamically allocated host ports, because they are free on the new host.
     pub keeps_ports: bool,
-    /// Whether the container's instance on its previous host was evicted, so that the move cannot be reverted.
+    /// Whether the previous host was ordered to remove its copy of the container, so that the move cannot be reverted.
     pub is_final: bool,
-    /// The standby host, which prefetches the image; empty if there is none.
+    /// The expected failover host, which prefetches the container's image; empty if there is none.
     pub standby: String,
     /// Hosts that failed to create the container, with their error messages.
     pub failed: BTreeMap<String, String>,
@@ -165,17 +169,17 @@ pub struct Plan {
     /// During a drain or rebalance move: the ids of all containers that move together.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub handover: Vec<String>,
-    /// The placement generation of an aborted move to another host. It is never reused, because a backup may
-    /// still hold an order to remove the container instance of that generation.
+    /// The generation number used by an aborted move to another host. Later moves skip it, because restoring
+    /// a backup could bring back an order to remove that generation of the container.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub aborted_generation: Option<u64>,
 }
 
-/// A host's report that it has the current instance of a container. Any instance on another host has been
-/// ordered to be removed.
+/// A host's report that it now owns a container. Any other host with a copy of the container has been ordered
+/// to remove it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ContainerReport {
-    /// The placement that the instance was created for.
+    /// The host and generation that the reported container instance was created for.
     #[serde(rename = "place")]
     pub placement: Placement,
     /// Whether the engine has created the container; until then the host has only accepted the placement.
@@ -199,7 +203,7 @@ pub struct ContainerStatus {
     pub restarts: bool,
     /// The container is removed when it exits (`--rm`).
     pub is_temporary: bool,
-    /// The current resource and colocation requirements.
+    /// The resources that the container currently reserves, and what must be on the same host.
     #[serde(rename = "needs")]
     pub requirements: Requirements,
     /// Host ports that the engine allocated dynamically.
@@ -235,16 +239,17 @@ pub enum Health {
 /// the container. If the move is aborted, the old host deletes it once the container runs there again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handover {
-    /// The old instance is stopped and unregistered, or its host is lost: the new one may start.
+    /// Whether the container may start on its new host: the old host has stopped it and removed it from
+    /// service discovery, or is down.
     pub is_stopped: bool,
 }
 
 /// Files that Compose has copied into a container before its first start: inline configs and secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UploadedArchive {
-    /// The query string of the upload request, which contains the destination path.
+    /// The query string of the Docker archive upload request, which contains the destination path in the container.
     pub query: String,
-    /// The archive, in base64.
+    /// A base64-encoded tar archive of the files copied into the container.
     pub archive: String,
 }
 
@@ -254,8 +259,8 @@ pub struct StoredStatus {
     /// The status reported by the host.
     #[serde(flatten)]
     pub host: HostStatus,
-    /// The short ids of the containers that the scheduler placed on this host. For these, the per-container
-    /// records in the store are more recent than this host status.
+    /// The short ids of the containers that the scheduler placed on this host. Their own records in the store
+    /// are more up to date than their entries in this host status.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub placed: BTreeSet<String>,
 }
@@ -284,8 +289,8 @@ pub struct HostFaults {
     pub images: BTreeMap<String, String>,
     /// Hosts that hold a lease but that this host cannot connect to.
     pub unreachable: BTreeSet<String>,
-    /// Ids of cluster containers that cannot move to this host, because it has a local container with the
-    /// same id, kept from when it left the cluster.
+    /// Ids of cluster containers that cannot move to this host: it once left the cluster and still has local
+    /// containers with the same ids.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub strays: BTreeSet<String>,
     /// Whether this host failed to become a store (Raft) member, so that other non-member hosts are preferred
@@ -310,15 +315,15 @@ pub enum RunState {
 /// A host's failure to create or start a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacementFailure {
-    /// The store index of the placement that failed.
+    /// Identifies the failed attempt by the store index of the container's host assignment.
     #[serde(rename = "place")]
     pub placement: u64,
     /// The HTTP status of the failure. Below 500 it is a client error, which every other host would return too.
     pub status: u16,
     /// The engine's error message.
     pub message: String,
-    /// Whether the failure is only the host's prediction that the container could not start. On a second
-    /// attempt, the host creates it anyway.
+    /// Whether the host merely declined to create the container because it expects the start to fail. If the
+    /// container is assigned to it again, it creates it anyway.
     #[serde(default)]
     pub is_soft: bool,
 }
@@ -326,17 +331,17 @@ pub struct PlacementFailure {
 /// Instructs a host to remove its instance of a container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Eviction {
-    /// The generation to evict; an instance of a later generation is kept.
+    /// The placement generation of the container copy to remove. A copy from a later assignment to the host is kept.
     pub generation: u64,
-    /// Whether the store had no record that the container was ever created. If a client has started it
-    /// nevertheless, the store must have been restored from a backup, so the host keeps the container and
-    /// re-adds it to the store.
+    /// Whether, according to the store, the container to remove was never created. If the host finds that a
+    /// client has started it, the store must have been restored from a backup, so the host keeps the
+    /// container and re-adds it to the store.
     #[serde(default)]
     pub is_unmade: bool,
     /// A client has asked to remove the container's anonymous volumes too (`rm -v`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_volumes: bool,
-    /// Another host has taken over the container and its networks.
+    /// Whether the evicted container has moved to another host, along with its networks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_moved: bool,
 }
@@ -362,7 +367,7 @@ pub struct Rejection {
 /// Identifies the process that is the active scheduler.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchedulerIdentity {
-    /// The scheduler's host.
+    /// The host that runs the active scheduler.
     pub host: String,
     /// The value of the scheduler host's lease key, which changes on every daemon restart.
     pub lease: String,

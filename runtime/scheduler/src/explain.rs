@@ -60,8 +60,8 @@ pub fn explain_rejection(state: &State, name: &str) -> Option<PlacementRow> {
 
 /// Whether the scheduler has evaluated the container since its host's settings last changed.
 fn is_plan_current(state: &State, container: &Container) -> bool {
-    // Older scheduler versions do not rewrite an unchanged scheduling decision after a host's settings
-    // change, so skip the index comparison unless all hosts are new enough.
+    // Check that the scheduler's decision is newer than the host's settings only if all hosts run a recent
+    // version: older schedulers do not rewrite an unchanged decision.
     let settings = container
         .host()
         .and_then(|host| state.settings.get(host))
@@ -134,7 +134,8 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &ColocationGroup<'a
     }
 }
 
-/// The host that a group would fail over to. The standby may have run out of capacity since it was chosen.
+/// The host that a group of colocated containers would fail over to: its preselected standby host if that
+/// still fits, otherwise a newly selected one.
 fn failover_host<'a>(
     ledger: &ResourceLedger<'a>,
     group: &ColocationGroup<'a>,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::documents::{ContainerStatus, LocalResource, Placement, Request, ReschedulePolicy, RunState};
 use crate::state::{Container, State, Stored};
 
-/// A container that has a placement and has been created at least once.
+/// One of a group of containers that must share a host. It is assigned to a host and has been created at least once.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GroupMember<'a> {
     pub(crate) id: &'a str,
@@ -60,19 +60,20 @@ pub(crate) struct ColocationGroup<'a> {
 }
 
 impl<'a> ColocationGroup<'a> {
-    /// The oldest container of the group, which is never empty.
+    /// The oldest container in the group. A group always has at least one.
     pub(crate) fn first(&self) -> GroupMember<'a> {
         self.members[0]
     }
 
-    /// The group's host. A large group moves in several transactions, in which case the latest placement wins.
+    /// The host of this group of colocated containers. A large group moves in several transactions, so its
+    /// members may disagree; a pinned member decides, otherwise the most recently assigned one.
     pub(crate) fn current_host(&self) -> &'a str {
         let order = |member: &&GroupMember<'a>| (member.pin_reason().is_some(), member.placement.index);
         let last = self.members.iter().max_by_key(order).copied();
         &last.unwrap_or(self.first()).placement.value.host
     }
 
-    /// The reason why the group is pinned to its host, if any.
+    /// Why this group of colocated containers cannot leave its host; `None` if it can.
     pub(crate) fn pin_reason(&self) -> Option<String> {
         let (member, bound) = self
             .members
@@ -92,14 +93,15 @@ impl<'a> ColocationGroup<'a> {
             .find(|member| member.is_running() && member.observed.is_temporary)
     }
 
-    /// Whether the group's host has created all members.
+    /// Whether all containers of the group are assigned to the same host and have been created there.
     pub(crate) fn is_created_on_one_host(&self) -> bool {
         let home = self.current_host();
         let mut members = self.members.iter();
         members.all(|member| member.container.is_created_on_assigned_host() && member.placement.host == home)
     }
 
-    /// Whether the group's records come from a backup and its host, now lost, has not confirmed them.
+    /// Whether the store was restored from a backup, and the group's host is down and has not yet confirmed
+    /// which containers it has.
     pub(crate) fn awaits_restore_confirmation(&self, state: &State) -> bool {
         self.members
             .iter()
@@ -110,7 +112,8 @@ impl<'a> ColocationGroup<'a> {
         self.members.iter().any(GroupMember::fails_over)
     }
 
-    /// The members started by a failover: those that fail over themselves, plus their running transitive dependencies.
+    /// The group's containers to start after a failover: those eligible for failover, plus the running
+    /// containers that they transitively depend on.
     pub(crate) fn ids_to_start_on_failover(&self) -> BTreeSet<&'a str> {
         let mut pending: Vec<&GroupMember<'a>> = self.members.iter().filter(|member| member.fails_over()).collect();
         let mut started = BTreeSet::new();
@@ -171,7 +174,8 @@ fn find_root(parents: &mut [usize], mut index: usize) -> usize {
     index
 }
 
-/// The containers pinned to a host. After a reboot they may start without consulting the cluster.
+/// The containers on `host` that cannot move to another host. After a reboot they may start without
+/// consulting the cluster.
 #[must_use]
 pub fn pinned_containers_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
     let on_host = state
@@ -184,7 +188,7 @@ pub fn pinned_containers_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a st
     pinned.flat_map(|group| group.members).map(|member| member.id).collect()
 }
 
-/// A host's containers that a failover starts only because other containers depend on them.
+/// The containers on `host` that would be started after a failover only because other containers depend on them.
 #[must_use]
 pub fn failover_dependencies_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'a str> {
     let on_host = state
@@ -204,7 +208,7 @@ pub fn failover_dependencies_on<'a>(state: &'a State, host: &str) -> BTreeSet<&'
 }
 
 impl LocalResource {
-    /// The id of a network or a container.
+    /// The resource's id if it is a network or a container; otherwise `None`.
     pub(crate) fn id(&self) -> Option<&str> {
         match self {
             LocalResource::Network(id) | LocalResource::Container(id) => Some(id),
@@ -212,7 +216,7 @@ impl LocalResource {
         }
     }
 
-    /// The id of a container.
+    /// The resource's id if it is a container; otherwise `None`.
     pub(crate) fn container(&self) -> Option<&str> {
         self.id().filter(|_| matches!(self, LocalResource::Container(_)))
     }

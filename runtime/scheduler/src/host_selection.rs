@@ -17,9 +17,9 @@ const MAX_LISTED_NAMES: usize = 8;
 /// A hard filter or soft preference applied to a host.
 #[derive(Debug, Clone)]
 pub(crate) enum HostCheck<'a> {
-    /// The host must be in the list. The string describes the condition.
+    /// The candidate host must be one of these hosts. The string describes the condition to users.
     OneOf(String, Vec<&'a str>),
-    /// The host must not be in the list.
+    /// The candidate host must not be one of these hosts. The string describes the condition to users.
     NoneOf(String, Vec<&'a str>),
     Ready,
     Active,
@@ -39,13 +39,14 @@ pub(crate) enum HostCheck<'a> {
 #[derive(Debug)]
 pub(crate) struct PlacementQuery<'a> {
     members: Vec<(&'a str, &'a Container, &'a Request)>,
-    /// Containers whose reserved resources count as free: those being placed, and those that they replace.
+    /// Containers whose current reservations are ignored when computing a host's free capacity: those being
+    /// placed, and those that they replace.
     replaced: Vec<&'a Container>,
-    /// Filters applied before the requests' own constraints.
+    /// Checks that a candidate host must pass, applied before the containers' own placement constraints.
     pub(crate) filters: Vec<HostCheck<'a>>,
-    /// Preferences applied after the requests' soft rules, highest priority first.
+    /// Host preferences, highest priority first. They apply after the containers' own soft constraints and affinities.
     pub(crate) preferences: Vec<HostCheck<'a>>,
-    /// Whether this selects a standby host, which only prefetches the images.
+    /// Whether the query selects a standby host for a future failover, which for now only prefetches the images.
     pub(crate) is_standby: bool,
 }
 
@@ -56,13 +57,13 @@ pub(crate) struct HostSelection<'a> {
     pub(crate) host: Option<&'a str>,
     /// Each condition that excluded hosts, with the names of those hosts.
     pub(crate) reasons: Vec<String>,
-    /// Whether a host was excluded by a check, such as free memory or ports, that may pass once a recent
-    /// container removal is reported.
+    /// Whether a retry may give a different result: a host failed a check, such as free memory or ports, that
+    /// may not yet reflect a recent container removal.
     pub(crate) may_change: bool,
 }
 
 impl HostSelection<'_> {
-    /// Why no host fits.
+    /// The error message that explains why no host is suitable.
     pub(crate) fn rejection_message(&self) -> String {
         format!("no host fits: {}", self.reasons.join("; "))
     }
@@ -101,7 +102,8 @@ impl<'a> PlacementQuery<'a> {
         })
     }
 
-    /// Prefers hosts reachable from the client's host, then hosts reachable from all hosts.
+    /// Returns two host preferences, in order: reachable from the host that received the create request, and
+    /// reachable from all hosts.
     pub(crate) fn reachability_preferences(&self, state: &'a State) -> [HostCheck<'a>; 2] {
         [true, false].map(|client_host_only| {
             let counts = |host: &str| {
@@ -115,7 +117,7 @@ impl<'a> PlacementQuery<'a> {
         })
     }
 
-    /// Whether a host meets all hard conditions.
+    /// Whether a host passes all mandatory placement checks; preferences are ignored.
     pub(crate) fn fits(&self, ledger: &ResourceLedger<'a>, account: &HostUsage<'a>) -> bool {
         self.hard_filters()
             .iter()
@@ -150,7 +152,7 @@ impl<'a> PlacementQuery<'a> {
         checks
     }
 
-    /// The replaced containers whose resources are accounted to this host.
+    /// The containers being moved or replaced that currently reserve resources on the given host.
     fn replaced_containers_on(&self, account: &HostUsage<'_>) -> impl Iterator<Item = &'a Container> {
         let is_there = |item: &&Container| accounted_hosts(item).any(|host| host == account.host.id);
         self.replaced.iter().copied().filter(is_there)
@@ -207,7 +209,7 @@ impl<'a> PlacementQuery<'a> {
         let match_by_name = rule.key().eq_ignore_ascii_case("container");
         let is_member = |id: &str| self.members.iter().any(|(own, ..)| *own == id);
         let neighbours = account.containers.iter().copied().filter(|(id, _)| !is_member(id));
-        // Members of a group are always colocated, so they can satisfy each other's affinities.
+        // Containers that are placed together land on the same host, so they can satisfy each other's affinity rules.
         let include_members = !rule.is_negated() && self.members.len() > 1;
         let members = self
             .members
@@ -236,7 +238,7 @@ impl<'a> PlacementQuery<'a> {
         rule.is_satisfied_by(placed.chain(local))
     }
 
-    /// A host's sort key under the strategy; lower is better.
+    /// A candidate host's sort key under the placement strategy, such as `spread`; lower is better.
     fn rank(&self, strategy: Strategy, account: &HostUsage<'a>) -> impl Ord + use<'a> {
         let replicas = self
             .requests()
@@ -308,7 +310,7 @@ impl<'a> HostCheck<'a> {
         )
     }
 
-    /// Excludes hosts that have an unmanaged local container with the same id as a group member.
+    /// Excludes hosts where a local, non-cluster container has the same id as a container in `group`.
     pub(crate) fn has_no_id_conflict(state: &'a State, group: &ColocationGroup<'_>) -> Self {
         let hosts = state
             .faults
@@ -322,8 +324,8 @@ impl<'a> HostCheck<'a> {
         matches!(self, Self::NoneOf(_, hosts) if hosts.contains(&host))
     }
 
-    /// Whether the check may be using stale data: hosts report removals, images and local containers with a
-    /// short delay.
+    /// Whether this host filter may be using stale data: hosts report their images, local containers and
+    /// container removals with a short delay.
     fn may_be_stale(&self) -> bool {
         matches!(
             self,
@@ -388,7 +390,8 @@ fn image_references<'a>(id: &'a str, names: &'a [String]) -> impl Iterator<Item 
         .chain(repositories)
 }
 
-/// The strings that a container affinity can match: full id, short id and name, or else a label value.
+/// The strings that an affinity rule is matched against: the container's full id, short id and name if
+/// `match_by_name`, otherwise its label value.
 fn container_references<'a>(
     match_by_name: bool,
     id: &'a str,

@@ -54,7 +54,7 @@ pub fn placement_strategy() -> String {
     format!("{DIRECTORY}/strategy")
 }
 
-/// The key of a document about a container.
+/// The store key of one of a container's records, such as `request` or `report`.
 #[must_use]
 pub fn container(id: &str, document: &str) -> String {
     format!("{DIRECTORY}/containers/{id}/{document}")

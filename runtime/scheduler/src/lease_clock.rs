@@ -14,8 +14,8 @@ use crate::state::State;
 /// The label that enables at-most-one-instance fencing when set to `true`.
 pub const SINGLE_INSTANCE_LABEL: &str = "berth.single";
 
-/// How long before the earliest possible lease expiry an instance is killed, to allow for clock drift and the
-/// time a kill takes.
+/// How long before its lease can expire a host kills containers that must never run on two hosts. Allows for
+/// clock drift and the time a kill takes.
 const FENCING_MARGIN: Duration = Duration::from_secs(1);
 
 impl Request {
@@ -26,24 +26,25 @@ impl Request {
     }
 }
 
-/// An in-flight write to the host's lease.
+/// An in-flight store write that acquires or renews this host's liveness lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseWrite {
     sent_at: Duration,
-    /// Whether the write must show up in the host's cached cluster state, which a plain TTL refresh does not.
+    /// Whether this lease write must be one that shows up in the host's cached cluster state, rather than a
+    /// TTL-only refresh.
     pub is_visible: bool,
 }
 
 /// Tracks how long this process's lease is guaranteed valid. All times come from one local clock that never pauses.
 #[derive(Debug, Default)]
 pub struct LeaseClock {
-    /// The lease is guaranteed valid until this time.
+    /// This host's liveness lease cannot expire before this time.
     valid_until: Duration,
     /// The store index of the write that reacquired the lease; `None` once the cached cluster state has
     /// caught up to it.
     awaited_index: Option<u64>,
-    /// The containers (id and generation) that the cached cluster state has assigned to this host since its
-    /// lease was reacquired.
+    /// The containers (id and placement generation) confirmed as assigned to this host since it last
+    /// reacquired its lease.
     held: BTreeSet<(String, u64)>,
 }
 
@@ -52,7 +53,7 @@ impl LeaseClock {
         self.awaited_index = self.awaited_index.filter(|index| state.index < *index);
     }
 
-    /// Call before sending a write that acquires or renews the lease.
+    /// Records the send time of a write that acquires or renews the host's lease. Call it before sending.
     pub fn start_write(&mut self, state: &State, now: Duration) -> LeaseWrite {
         self.clear_index_if_caught_up(state);
         LeaseWrite {
@@ -61,17 +62,18 @@ impl LeaseClock {
         }
     }
 
-    /// Records that the store applied the lease write at `index`, with a TTL of at least `lease`.
+    /// Records that the host's lease was acquired or renewed at store index `index`, with a TTL of at least `lease`.
     pub fn confirm_write(&mut self, write: LeaseWrite, lease: Duration, index: u64, now: Duration) {
         if now >= self.valid_until {
-            // The lease may have expired in the meantime and been recreated by a delayed write.
+            // The lease may have expired and been recreated by a delayed write, so this host's containers may
+            // have failed over. Their assignments must be confirmed again.
             if !write.is_visible {
                 return;
             }
             self.awaited_index = Some(index);
             self.held.clear();
         }
-        // Restoring a backup can move the index backwards.
+        // Restoring a backup can lower the store index, so never wait for an index beyond that of this write.
         self.awaited_index = self.awaited_index.map(|awaited| awaited.min(index));
         self.valid_until = self
             .valid_until
@@ -83,19 +85,20 @@ impl LeaseClock {
         self.valid_until = Duration::ZERO;
     }
 
-    /// Whether the lease is guaranteed valid now, and the cached state has caught up to the lease's last reacquisition.
+    /// Whether this host's lease cannot have expired by `now`, and the cached cluster state includes all
+    /// writes from before the lease was last reacquired.
     pub fn is_guaranteed_valid(&mut self, state: &State, now: Duration) -> bool {
         self.clear_index_if_caught_up(state);
         self.awaited_index.is_none() && now < self.valid_until
     }
 
     /// The time by which the container must be killed unless the host's lease is renewed; zero if it may not
-    /// start. Deadlines returned earlier stay valid.
+    /// start. A later call never revokes a deadline that was already returned.
     pub fn kill_deadline(&mut self, state: &State, agent: Agent<'_>, id: &str, generation: u64) -> Duration {
         self.clear_index_if_caught_up(state);
         let instance = (id.to_owned(), generation);
-        // A container that is being moved to another host keeps its fencing deadline so that it can stop
-        // gracefully; the new host waits for it to stop.
+        // A container already confirmed on this host keeps a valid kill deadline even while it is being moved
+        // away, so that it can stop gracefully. The new host waits for it to stop.
         if self.held.contains(&instance)
             || self.awaited_index.is_none() && may_run_on_host(state, agent, id, generation)
         {
@@ -105,7 +108,8 @@ impl LeaseClock {
         Duration::ZERO
     }
 
-    /// Records that a planned move stopped a container. It may restart here only if it is placed here again.
+    /// Records that a drain or rebalance stopped a container. It may restart on this host only if it is
+    /// assigned here again.
     pub fn forget_container(&mut self, id: &str) {
         self.retain(|held| held != id);
     }

@@ -1,5 +1,5 @@
-//! Resource accounting per host, covering local containers, placed containers, and placements pending in the
-//! current round.
+//! Tracks the resources reserved on each host: by its local containers, by containers scheduled onto it, and
+//! by assignments made in the current scheduling pass.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub(crate) struct HostUsage<'a> {
     pub(crate) count: usize,
     /// The number of active replicas on this host, by service.
     pub(crate) replicas: BTreeMap<&'a str, usize>,
-    /// The number of containers for which this host is the standby.
+    /// The number of containers for which this host is the standby (the expected failover target).
     pub(crate) standby_count: usize,
 }
 
@@ -45,8 +45,8 @@ pub(crate) fn reserved_resources(container: &Container) -> Option<(&Reserved, im
     Some((&requirements.reserved, ports.map(String::as_str)))
 }
 
-/// The hosts that a container is accounted to: its assigned host, and the host of an instance that may still
-/// be running.
+/// The hosts on which a container reserves resources: its assigned host and, during a move, the old host
+/// where it may still be running.
 pub(crate) fn accounted_hosts(container: &Container) -> impl Iterator<Item = &str> {
     let instance = container.report.as_ref().map(|report| report.placement.host.as_str());
     let placement = container.host();
@@ -102,7 +102,7 @@ impl<'a> HostUsage<'a> {
         u64::from(self.host.cpus) * NANO_CPUS_PER_CPU
     }
 
-    /// The sum of the reserved fractions of memory and CPU, in parts per million.
+    /// The host's load: the reserved fraction of its memory plus that of its CPUs, in parts per million.
     pub(crate) fn utilization(&self) -> u128 {
         let share = |part: u64, total: u64| u128::from(part) * 1_000_000 / u128::from(total.max(1));
         share(self.memory, self.host.memory) + share(self.nano_cpus, self.total_nano_cpus())
@@ -127,7 +127,7 @@ impl<'a> HostUsage<'a> {
 pub(crate) struct ResourceLedger<'a> {
     pub(crate) state: &'a State,
     pub(crate) accounts: Vec<HostUsage<'a>>,
-    /// The cluster's containers, by Compose replica slot.
+    /// The cluster's containers, keyed by the Compose service replica that they run as.
     pub(crate) slots: BTreeMap<&'a str, Vec<&'a Container>>,
 }
 

@@ -1,4 +1,4 @@
-//! The conditions that a container's networks impose on a new host.
+//! Checks whether a container's networks allow it to move to a given host.
 
 use serde_json::Value;
 
@@ -27,7 +27,8 @@ fn has_fixed_address(container: &Container, id: &str, name: &str) -> bool {
     })
 }
 
-/// Whether any container has a static address in the network, which must then keep its subnet on another host.
+/// Whether the network must keep its subnet when recreated on another host, because a container has a static
+/// IP address in it.
 #[must_use]
 pub fn must_keep_subnet(state: &State, id: &str, name: &str) -> bool {
     let tie = LocalResource::Network(id.to_owned());
@@ -50,7 +51,7 @@ fn networks_used_by_group<'a>(group: &ColocationGroup<'a>) -> impl Iterator<Item
         .filter_map(|(id, body)| Some((id.as_str(), body["Name"].as_str()?)))
 }
 
-/// The name of one of the group's networks that `host` already uses for a different network.
+/// Finds a network name conflict: a name that `group` uses, but that belongs to a different network on `host`.
 pub(crate) fn conflicting_name<'a>(state: &State, group: &ColocationGroup<'a>, host: &str) -> Option<&'a str> {
     let reported = &state.status.get(host)?.inventory.networks;
     let is_taken = |(id, name): &(&str, &str)| {
@@ -61,7 +62,8 @@ pub(crate) fn conflicting_name<'a>(state: &State, group: &ColocationGroup<'a>, h
     networks_used_by_group(group).find(is_taken).map(|(_, name)| name)
 }
 
-/// The name of a network in which a group member has a static address. Hosts do not report their subnets.
+/// The name of a network in which one of the group's containers has a static IP address. Hosts do not report
+/// their subnets, so the scheduler cannot check whether that address works elsewhere.
 pub(crate) fn network_with_static_address<'a>(group: &ColocationGroup<'a>) -> Option<&'a str> {
     let is_fixed = |(id, name): &(&str, &str)| {
         group

@@ -36,7 +36,7 @@ pub fn propose_rebalance(state: &State) -> Vec<MoveRow> {
         }
     }
     let mut moves = Vec::new();
-    // Take the newest group of the most loaded host, until all groups have been considered.
+    // Try to move each group of colocated containers, always picking the newest group on the most loaded host next.
     while let Some((&from, remaining)) = movable.iter_mut().min_by_key(|(host, _)| Reverse(counts.get(*host))) {
         let Some(group) = remaining.pop() else {
             movable.remove(from);
@@ -74,7 +74,8 @@ pub fn propose_rebalance(state: &State) -> Vec<MoveRow> {
     moves
 }
 
-/// Selects a rebalance target. The move is optional, so last-resort hosts, such as unreachable ones, are excluded.
+/// Selects the host that a rebalance moves `group` to. Since the move is optional, hosts that would otherwise
+/// be a last resort, such as unreachable ones, are excluded.
 fn select_target<'a>(
     ledger: &ResourceLedger<'a>,
     group: &ColocationGroup<'a>,

@@ -28,18 +28,19 @@ use crate::writes::{MAX_EVICTIONS, TransactionBuilder};
 /// A container that this host created for the cluster. The host keeps a record of it on disk.
 #[derive(Debug, Clone)]
 pub struct Instance {
-    /// The generation of the placement that the instance was created for.
+    /// The placement generation that this local container was created for. It increases with each move between hosts.
     pub generation: u64,
     /// The client's create request.
     pub request: Arc<Request>,
     /// Files that Compose copied into the container.
     pub uploads: Arc<Vec<UploadedArchive>>,
-    /// The current status; `None` if a client has removed the container.
+    /// The container's status in the local engine; `None` if a client has removed it.
     pub observed: Option<ContainerStatus>,
-    /// If this instance was created for a drain or rebalance move that has not completed: the store index of
-    /// that placement. Until it starts, the host may remove it without an eviction order.
+    /// Set while the drain or rebalance move that created this local container is incomplete: the store index
+    /// of that move's placement. Until the container starts, the host may remove it without being ordered to.
     pub staged: Option<u64>,
-    /// The store index of the placement for the last drain or rebalance move that began stopping this container.
+    /// Identifies the last drain or rebalance move that began stopping this container, by the store index of
+    /// that move's placement.
     pub stopped_for: Option<u64>,
 }
 
@@ -49,14 +50,15 @@ impl Instance {
     }
 }
 
-/// The agent's local view of its host.
+/// The state of the cluster's containers on this host, as tracked by the host's agent.
 #[derive(Debug, Clone, Default)]
 pub struct LocalState {
     /// Local instances, by container id.
     pub instances: BTreeMap<String, Instance>,
-    /// The last step that failed for each container.
+    /// The last failed image fetch, create or start, by container id.
     pub failures: BTreeMap<String, PlacementFailure>,
-    /// For each container, the index of the placement under which `Start` or `Stop` last succeeded.
+    /// By container id: the store index of the host assignment for which this host last started or stopped
+    /// the container successfully.
     pub completed: BTreeMap<String, u64>,
     /// The ids of the engine's images.
     pub images: BTreeSet<String>,
@@ -73,11 +75,11 @@ impl LocalState {
         index.is_some() && self.completed.get(id) == index
     }
 
-    /// Whether an aborted move stopped the container, or is stopping it, and it has not restarted since. A
-    /// container that exited on its own stays stopped.
+    /// Whether the container needs a restart because a move, since aborted, stopped it or is stopping it.
+    /// False if it has restarted already, or exited on its own.
     fn is_stopped_by_aborted_move(&self, id: &str, container: &Container) -> bool {
-        // Every aborted move to another host ends with a new status report, so a stop that is newer than the
-        // report belongs to the current move.
+        // Check whether the current move stopped the container. Each earlier aborted move ended with a new
+        // status report, so only a stop newer than that report counts.
         let stopped_for = self.instances.get(id).and_then(|instance| instance.stopped_for);
         let is_stopped_by_move =
             container.is_old_instance_stopped() || stopped_for > container.report.as_ref().map(|report| report.index);
@@ -87,7 +89,7 @@ impl LocalState {
             && !self.has_completed_start_or_stop(id, container)
     }
 
-    /// Whether this host has to start its instance of a container that is placed here.
+    /// Whether this host must start a container assigned to it, after a move to this host or an aborted move away.
     fn needs_start(&self, id: &str, container: &Container) -> bool {
         let run_state = self.instances.get(id).and_then(Instance::run_state);
         if container.state() == ContainerState::Resuming {
@@ -98,8 +100,8 @@ impl LocalState {
     }
 }
 
-/// The agent's next action for a container. A failed `Fetch`, `Create` or `Start` is recorded in
-/// [`LocalState::failures`] with the placement index.
+/// The host agent's next action for a container. A failed `Fetch`, `Create` or `Start` is recorded in
+/// [`LocalState::failures`], with the store index of the container's placement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ReconcileStep {
     /// Send this transaction to the store.
@@ -108,37 +110,37 @@ pub enum ReconcileStep {
     Fetch,
     /// Prefetch the image of a container that may move here. Failures are retried later.
     Prefetch(Image),
-    /// Write the local record, fetch the image if needed, and create the container.
+    /// Record the container on this host's disk, fetch its image if needed, and create it.
     Create,
     /// Start the container.
     Start,
     /// Stop the container for a move to another host, without removing it, and record that in
     /// [`Instance::stopped_for`].
     Stop,
-    /// Send this transaction once this host has deregistered the container.
+    /// Remove the container from service discovery, then send this transaction to the store.
     Release(Transaction),
-    /// After a restore: send this transaction once this host's volumes are reported to the store.
+    /// Confirm this host's container records after a restore from backup: send this transaction once the host
+    /// has reported its volumes to the store.
     Confirm(Transaction),
     /// Record this failure in [`LocalState::failures`].
     Fail(PlacementFailure),
-    /// The container's move to this host has completed: clear [`Instance::staged`], so that the instance is
-    /// no longer provisional.
+    /// Marks a container's move to this host as complete, by clearing [`Instance::staged`].
     Adopt,
-    /// Stop and remove the container if it exists, and delete the local record.
+    /// Stop and remove the container if it exists, and delete this host's on-disk record of it.
     Remove,
 }
 
-/// Identifies the agent process of a host.
+/// Identifies a host's agent, which carries out the scheduler's decisions on that host.
 #[derive(Debug, Clone, Copy)]
 pub struct Agent<'a> {
-    /// The host's id.
+    /// The id of the host that this agent runs on.
     pub host: &'a str,
-    /// The value of the host's lease.
+    /// The value of the host's liveness lease key, which identifies this run of the daemon.
     pub lease: &'a str,
 }
 
-/// Whether the cluster has moved or removed the container. Such a leftover instance is omitted from service
-/// discovery and container lists.
+/// Whether `instance` is a stale copy of a container that the cluster has moved or removed. Stale copies are
+/// omitted from service discovery and container lists.
 #[must_use]
 pub fn is_superseded(state: &State, id: &str, instance: &Placement) -> bool {
     let placement = state
@@ -151,8 +153,8 @@ pub fn is_superseded(state: &State, id: &str, instance: &Placement) -> bool {
         || placement.is_some_and(|placement| placement != instance && placement.generation >= instance.generation)
 }
 
-/// Whether an instance may start after a reboot: the cached state must include this process's lease and place
-/// the container here.
+/// Whether a local container may start, as after a reboot. The cached cluster state must be recent enough to
+/// show this daemon's lease, and must assign the container to this host.
 #[must_use]
 pub fn may_run_on_host(state: &State, agent: Agent<'_>, id: &str, generation: u64) -> bool {
     let is_allowed = |container: &Container| {
@@ -164,7 +166,8 @@ pub fn may_run_on_host(state: &State, agent: Agent<'_>, id: &str, generation: u6
 }
 
 impl Agent<'_> {
-    /// Whether the cached state includes this process's lease, and therefore every write before the lease was acquired.
+    /// Whether the cached cluster state shows this daemon's lease, and therefore also every write made before
+    /// that lease was acquired.
     #[must_use]
     pub fn sees_own_lease(&self, state: &State) -> bool {
         state.leases.get(self.host).is_some_and(|lease| lease == self.lease) && state.hosts.contains_key(self.host)
@@ -194,7 +197,8 @@ impl Agent<'_> {
         let is_correction =
             |(_, step): &(String, ReconcileStep)| matches!(step, ReconcileStep::Write(_) | ReconcileStep::Release(_));
         if state.restored.contains_key(self.host) && self.sees_own_lease(state) && !steps.iter().any(is_correction) {
-            // The store's records of this host's containers are now accurate. This step has no container id.
+            // After a restore from backup, confirm that the store's records of this host's containers are
+            // correct again. The step applies to the whole host, so its container id is empty.
             let confirm = self
                 .new_transaction()
                 .delete(keys::document_key("restored", self.host))
@@ -274,8 +278,8 @@ impl Agent<'_> {
         placement.is_some_and(|placement| placement.host == self.host && placement.generation == instance.generation)
     }
 
-    /// Handles a local container that the store neither records on this host nor orders removed: a client
-    /// removed it, or the store was restored from a backup.
+    /// Handles a container that exists on this host although the store has neither a record of it here nor an
+    /// order to remove it. Either a client removed it, or the store was restored from a backup.
     fn reconcile_unknown_instance(
         &self,
         state: &State,
@@ -287,13 +291,14 @@ impl Agent<'_> {
             return ReconcileStep::Remove;
         };
         let other = container.report.as_ref().map(|report| &report.placement);
-        // If another live host has a later generation of this container, that one wins, unless it was never
-        // started and this one was: a container created from a restored request has no client to start it.
+        // If another live host has a later generation of the container, remove the local copy. But keep it if
+        // only the local copy was ever started: the other was recreated from a backup, and no client will
+        // start it.
         let is_later =
             other.is_some_and(|other| other.generation > instance.generation && !state.is_host_lost(&other.host));
         let is_in_use = container.run_state() != RunState::Created || observed.run_state == RunState::Created;
-        // After a restore, treat an unfinished move to this host as aborted if the old host has since
-        // confirmed that the container runs there.
+        // After a restore from backup, treat a container's unfinished move to this host as aborted if the old
+        // host has since confirmed that it still runs the container.
         let is_aborted = instance.staged.is_some()
             && state.restored.contains_key(self.host)
             && !state.is_unconfirmed_since_restore(container)
@@ -312,8 +317,8 @@ impl Agent<'_> {
         writes
             .if_unchanged(id, container)
             .if_missing(keys::eviction(self.host, id));
-        // Evict earlier generations of the container again: the restore lost evictions written after the
-        // backup, and an offline host has not carried them out.
+        // Order other hosts again to remove their older copies of the container. Restoring the backup lost
+        // any such orders written after it, and an offline host has not carried them out.
         let mut evicted = BTreeMap::new();
         if let Some(earlier) = instance.generation.checked_sub(1).filter(|earlier| *earlier > 0) {
             evicted.extend(
@@ -353,27 +358,30 @@ impl Agent<'_> {
         if !instance.uploads.is_empty() {
             writes.set(keys::container(id, "uploads"), &*instance.uploads);
         }
-        // Write the request last: the scheduler ignores a container that has no request.
+        // Write the `request` key last. The scheduler ignores a container without one, so it never acts on
+        // partly written records.
         writes
             .set(keys::container(id, "report"), &report)
             .set(keys::container(id, "request"), &*instance.request);
         ReconcileStep::Write(writes.build())
     }
 
-    /// Deletes the keys of a container that no longer exists here: a client removed it, or it moved away
-    /// after a backup.
+    /// Deletes the store records of a container that is no longer on this host: a client removed it, or it
+    /// moved away after the restored backup was taken.
     fn delete_records(&self, state: &State, local: &LocalState, id: &str, container: &Container) -> ReconcileStep {
         let mut writes = self.new_transaction();
         writes.if_unchanged(id, container).evict_move_target(id, container);
-        // Evict the container on other restored hosts too, but only once this host has confirmed its
-        // containers after the restore. Before that, the client may have removed just an outdated duplicate.
+        // After a restore from backup, other hosts may have unrecorded copies of the container, so order them
+        // to remove it too. Skip this until this host has confirmed its own containers: the client may have
+        // removed just an outdated duplicate.
         if local.instances.contains_key(id) && !state.restored.contains_key(self.host) {
             writes.evict_on_restored_hosts(state, id, false);
         }
         ReconcileStep::Write(writes.delete_container(id).build())
     }
 
-    /// The transaction that reports a failure, unless it is already in the store.
+    /// Builds the transaction that reports a failure to create or start the container; `None` if one is
+    /// already recorded.
     fn report_failure(&self, id: &str, container: &Container, failure: &PlacementFailure) -> Option<Transaction> {
         let key = keys::container(id, "failure");
         container.current_failure().is_none().then(|| {
@@ -408,7 +416,8 @@ impl Agent<'_> {
             container.state(),
             instance.and_then(|instance| instance.observed.as_ref()),
         ) {
-            // Evict the old instance as late as possible, because its host may recover in the meantime.
+            // Fetch the image before accepting the assignment. Accepting evicts the container from its old
+            // host, which may still recover in the meantime.
             (ContainerState::Assigned, _) if has_moved && !local.images.contains(&request.image.id) => {
                 Some(ReconcileStep::Fetch)
             }
@@ -417,8 +426,8 @@ impl Agent<'_> {
                 .may_start(state, local, id, container)
                 .then_some(ReconcileStep::Start),
             (_, Some(observed)) => self.report_and_start(state, local, (id, container), observed.clone()),
-            // A new container does not wait for containers it references: if one has moved away, the client
-            // gets the engine's error.
+            // Only a moved container waits for the containers it references. A new one is created at once; if
+            // a referenced container has moved away, the client gets the engine's error.
             (_, None) => {
                 let is_next = !has_moved || self.may_create(state, local, container);
                 (is_next && !self.conflicts_with_evicted(state, local, container)).then_some(ReconcileStep::Create)
@@ -426,7 +435,8 @@ impl Agent<'_> {
         }
     }
 
-    /// Updates an instance's report, then starts the instance if it has moved here.
+    /// Returns the next step for a created container: update its status in the store, then start it if it has
+    /// moved to this host.
     fn report_and_start(
         &self,
         state: &State,
@@ -443,7 +453,8 @@ impl Agent<'_> {
             // host is lost before the start.
             (observed.run_state, observed.health) = (RunState::Running, Health::Starting);
         } else if is_unstarted && container.run_state() == RunState::Ended {
-            // The container exited before it moved, and the scheduler has reserved nothing for it.
+            // Keep reporting a container that exited before its move as exited, since the scheduler reserved
+            // no resources for it on this host.
             observed.run_state = RunState::Ended;
         }
         let is_stale_failure = container.current_failure().is_some() && !is_unstarted;
@@ -456,8 +467,8 @@ impl Agent<'_> {
         if report_order::must_defer_report(state, local, (id, container), &observed) {
             return None;
         }
-        // Conditional on the previous report: otherwise a delayed write could mark a running container as
-        // never started.
+        // Write the status report only if the stored one is unchanged; otherwise a delayed write could mark a
+        // running container as never started.
         let report = ContainerReport {
             placement: container.placement.as_deref()?.clone(),
             is_created: true,
@@ -474,7 +485,8 @@ impl Agent<'_> {
         Some(ReconcileStep::Write(writes.build()))
     }
 
-    /// Claims the container for this host. After that, it cannot return to the previous host.
+    /// Builds the transaction by which this host accepts a container assigned to it. After that, the
+    /// container cannot return to its previous host.
     fn accept_assignment(&self, state: &State, id: &str, container: &Container) -> Option<Transaction> {
         let (placement, plan) = (container.placement.as_ref()?, container.plan.as_ref()?);
         let mut writes = self.new_transaction();
@@ -504,8 +516,8 @@ impl Agent<'_> {
         )
     }
 
-    /// Whether an evicted instance still holds the container's name or one of its ports, which the cluster
-    /// has already reassigned.
+    /// Whether a local container that is awaiting removal still holds the name or a host port that the
+    /// cluster has given to `container`.
     fn conflicts_with_evicted(&self, state: &State, local: &LocalState, container: &Container) -> bool {
         let evicted = state.evictions.keys().filter(|(host, _)| host == self.host);
         let mut instances = evicted.filter_map(|(_, id)| local.instances.get(id)?.observed.as_ref());

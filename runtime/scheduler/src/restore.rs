@@ -1,5 +1,5 @@
-//! A backup records where containers were. Operations in progress at backup time may have completed or been
-//! revoked since, so a restore cancels them.
+//! Adjusts the cluster's scheduling keys when a backup is restored. Container locations are kept. Operations
+//! in progress at backup time are cancelled, since they may have completed or been revoked since.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use crate::keys;
 use crate::state::State;
 use crate::writes::TransactionBuilder;
 
-/// The writes that prepare a backup's cluster keys for use. They delete each host's lease and mark the host
-/// as restored, so that the scheduler ignores its containers until it has corrected their records.
+/// Returns the store writes to apply after restoring `backup`. They delete each host's lease and mark the
+/// host as restored, so that the scheduler ignores its containers until the host has corrected their records.
 #[must_use]
 pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
     let mut state = State::default();

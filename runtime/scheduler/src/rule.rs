@@ -83,7 +83,7 @@ impl Rule {
         })
     }
 
-    /// The key that the rule tests.
+    /// The left-hand side of the constraint or affinity rule, such as a label name.
     #[must_use]
     pub fn key(&self) -> &str {
         &self.key
@@ -95,7 +95,7 @@ impl Rule {
         self.is_soft
     }
 
-    /// Whether the rule is satisfied when the key has these values.
+    /// Whether the constraint or affinity rule holds, given the `values` found for its key.
     pub fn is_satisfied_by<'a>(&self, mut values: impl Iterator<Item = &'a str>) -> bool {
         let is_found = values.any(|value| match &self.pattern {
             Pattern::Exact(expected) => expected == value,

@@ -6,9 +6,9 @@
 //!     └──(another host has written it)── decides, on condition of the key's index ◄──(sees it)───┘
 //! ```
 //!
-//! Once a scheduler sees its own write to the `scheduler` key, it has seen every write of its predecessors,
-//! and their later writes are rejected. So when a transaction's outcome is unknown, it rewrites that key: the
-//! transaction is then either visible in the cached state or can never apply.
+//! A scheduler's transactions are conditional on the `scheduler` key being unchanged. So once a scheduler
+//! sees its own write to that key, all earlier scheduler transactions are either visible in its cached state
+//! or can never apply. When a transaction's outcome is unknown, the scheduler rewrites the key to find out.
 
 mod handover;
 mod moves;
@@ -26,24 +26,26 @@ use crate::writes::TransactionBuilder;
 use round::SchedulingRound;
 use timers::{Timer, Timers};
 
-/// Extra delay in milliseconds per host rank before trying to become the scheduler, so that few hosts try at once.
+/// Milliseconds that a host waits, for each live host ahead of it in the election order, before trying to
+/// become the scheduler. This keeps hosts from all trying at once.
 const ELECTION_STAGGER_MS: u64 = 500;
-/// The host rank beyond which the election delay stops growing.
+/// Hosts stagger their attempts to become the scheduler, by one delay step per position in the host order.
+/// This caps the number of steps.
 const MAX_STAGGER_STEPS: u64 = 10;
-/// Milliseconds that a request may stay unscheduled before the scheduler is presumed dead, even though its
-/// lease is live.
+/// Milliseconds that a create request may stay unscheduled before the active scheduler is presumed dead, even
+/// if its host's lease has not expired.
 const SCHEDULER_TIMEOUT: u64 = 2_500;
 
-/// The scheduler of one process.
+/// One daemon's container scheduler, which is either the cluster's active scheduler or on standby.
 #[derive(Debug)]
 pub struct Scheduler {
     role: SchedulerIdentity,
-    /// The term in which the last transactions were issued.
+    /// The scheduler leadership term of the last `decide` pass; `None` if this process was not the active scheduler.
     term: Option<u64>,
-    /// A term in which the outcome of a write is unknown.
+    /// The scheduler leadership term, if any, in which a transaction was sent whose outcome is unknown.
     uncertain_term: Option<u64>,
     timers: Timers,
-    /// The last state version that required no action.
+    /// The last cluster state version for which there was nothing to schedule; used to skip redundant passes.
     idle_version: Option<u64>,
 }
 
@@ -63,9 +65,9 @@ impl Scheduler {
         }
     }
 
-    /// Returns the transactions to send, in any order or concurrently; `now` is monotonic time in
-    /// milliseconds. Before the next call, each must be rejected or reflected in the state; otherwise call
-    /// [`Self::mark_outcome_unknown`].
+    /// Runs a scheduling pass and returns transactions, which may be sent in any order or concurrently. `now`
+    /// is monotonic time in milliseconds. Before the next call, each transaction must have been rejected or
+    /// be visible in `state`; otherwise call [`Self::mark_outcome_unknown`].
     pub fn decide(&mut self, state: &State, now: u64) -> Vec<Transaction> {
         if self.idle_version == Some(state.version) && self.next_wakeup().is_none_or(|due| now < due) {
             return Vec::new();
@@ -94,7 +96,7 @@ impl Scheduler {
         transactions
     }
 
-    /// Records that the outcome of one of the last transactions is unknown.
+    /// Records that it is unknown whether the store applied a transaction from the last `decide` call.
     pub fn mark_outcome_unknown(&mut self) {
         self.uncertain_term = self.term.or(self.uncertain_term);
         self.idle_version = None;

@@ -1,8 +1,8 @@
-//! A host's cached view of all keys under the cluster directory. Cloning is cheap.
+//! A host's in-memory cache of the cluster's keys in the store. Cloning is cheap.
 //!
-//! A transaction's keys arrive one at a time, so the cached state may reflect only part of it. Transactions
-//! therefore order their writes: the old container instance's eviction before the new one's report, and the
-//! scheduler's `plan` key before its `place` key.
+//! A transaction's changes arrive one key at a time, so the cache may reflect only part of it. Transactions
+//! therefore order their writes: the removal order for a container's old copy before the new copy's status
+//! report, and a container's `plan` key before its `place` key.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::documents::{
     SchedulerIdentity, StoredHostSettings, StoredStatus, UploadedArchive,
 };
 
-/// A document with the store index at which it was written.
+/// A parsed value from the store, with the store index at which it was written.
 #[derive(Debug)]
 pub struct Stored<T> {
-    /// The store index of the write.
+    /// The store index at which this value was written.
     pub index: u64,
     /// The parsed value of the store key.
     pub value: Arc<T>,
@@ -44,39 +44,39 @@ impl<T> Deref for Stored<T> {
     }
 }
 
-/// The documents about one container.
+/// All records that the store holds about one container.
 #[derive(Debug, Clone, Default)]
 pub struct Container {
     /// The client's create request.
     pub request: Option<Stored<Request>>,
-    /// The assigned host.
+    /// The container's assignment to a host; `None` until it is scheduled.
     pub placement: Option<Stored<Placement>>,
-    /// The scheduler's decisions besides the host assignment, such as the standby host, and its reasons.
+    /// The scheduler's reasons for the container's host assignment, and related decisions such as the failover host.
     pub plan: Option<Stored<Plan>>,
-    /// The agent's report on the current instance.
+    /// The status reported by the host that currently has the container.
     pub report: Option<Stored<ContainerReport>>,
     /// The last failure to create or start the container.
     pub failure: Option<Stored<PlacementFailure>>,
     /// An operator's order to move the container.
     pub order: Option<Stored<MoveOrder>>,
-    /// The progress of a planned move.
+    /// The progress of the container's move to another host in a drain or rebalance.
     pub handover: Option<Stored<Handover>>,
     /// Files that Compose copied into the container, to copy again whenever it is recreated on another host.
     pub uploads: Option<Stored<Vec<UploadedArchive>>>,
 }
 
-/// A container's scheduling state, derived from its documents.
+/// A container's scheduling state, derived from its records in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContainerState {
-    /// No host is assigned yet.
+    /// The container is not assigned to a host yet.
     Pending,
-    /// A new host is assigned but has not claimed the container.
+    /// The container is assigned to a new host, which has not accepted it yet.
     Assigned,
     /// Being moved by a drain or rebalance: the old host keeps the container until it runs on the new host.
     HandingOver,
-    /// The host has claimed the container but not created an instance yet.
+    /// The assigned host has accepted the container but not created it yet.
     Creating,
-    /// A planned move was aborted, and the old host starts its instance again.
+    /// A drain or rebalance move was aborted, and the container is restarting on its original host.
     Resuming,
     /// The assigned host has created the container.
     Settled,
@@ -100,7 +100,7 @@ impl Container {
         }
     }
 
-    /// Whether the container is in a planned move.
+    /// Whether a drain or rebalance is moving the container to another host.
     #[must_use]
     pub fn is_handing_over(&self) -> bool {
         self.state() == ContainerState::HandingOver
@@ -111,14 +111,14 @@ impl Container {
         self.handover.as_ref().is_some_and(|handover| handover.is_stopped)
     }
 
-    /// The id of the host that has the instance; during a move, the old host.
+    /// The id of the host that currently has the container; during a move, the old host.
     #[must_use]
     pub fn instance_host(&self) -> Option<&str> {
         self.report.as_ref().map(|report| report.placement.host.as_str())
     }
 
-    /// The host to route client requests to. In a planned move, this becomes the new host once the old
-    /// instance has stopped.
+    /// The host to which client requests for the container are routed. In a drain or rebalance, this becomes
+    /// the new host once the container has stopped on the old one.
     #[must_use]
     pub fn active_host(&self) -> Option<&str> {
         if self.is_handing_over() && self.is_old_instance_stopped() && self.current_failure().is_none() {
@@ -138,14 +138,14 @@ impl Container {
         })
     }
 
-    /// Whether the container is between two hosts or about to start on the new one, with no failure so far.
+    /// Whether the container is moving to another host or still starting there, with no failure so far.
     #[must_use]
     pub fn is_moving(&self) -> bool {
         let is_underway = self.state() != ContainerState::Settled || self.is_starting_after_move();
         self.is_handing_over() || is_underway && self.reported_status().is_some() && self.current_failure().is_none()
     }
 
-    /// Whether the container has moved and is not ready for requests yet.
+    /// Whether the container has moved to a new host and is still starting there.
     pub(crate) fn is_starting_after_move(&self) -> bool {
         let is_starting = self
             .reported_status()
@@ -153,7 +153,7 @@ impl Container {
         is_starting && self.plan.as_ref().is_some_and(|plan| plan.starts)
     }
 
-    /// Describes the problem if a container started by a move has failed or is unhealthy.
+    /// Describes the problem if the container failed or became unhealthy after moving to a new host.
     pub(crate) fn problem_after_move(&self) -> Option<String> {
         let is_moved = self.is_created_on_assigned_host() && self.plan.as_ref().is_some_and(|plan| plan.starts);
         let observed = self.reported_status().filter(|_| is_moved)?;
@@ -163,7 +163,7 @@ impl Container {
         (observed.health == Health::Unhealthy).then(|| "is unhealthy".to_owned())
     }
 
-    /// The last observed status; `None` until the container is first created.
+    /// The container's status as last reported by its host; `None` until the container is first created.
     #[must_use]
     pub fn reported_status(&self) -> Option<&ContainerStatus> {
         self.report.as_ref()?.observed.as_ref()
@@ -198,7 +198,7 @@ impl Container {
             .map_or(RunState::Created, |observed| observed.run_state)
     }
 
-    /// Whether the assigned host has claimed the container.
+    /// Whether the container's assigned host has acknowledged the assignment.
     #[must_use]
     pub fn is_accepted_by_host(&self) -> bool {
         let placement = self.placement.as_deref();
@@ -213,7 +213,8 @@ impl Container {
         matches!(self.state(), ContainerState::Settled | ContainerState::Resuming)
     }
 
-    /// The placement of the container's instance, if it was created and has not been evicted.
+    /// The host and generation of the container's existing instance; `None` if it was not created or its
+    /// removal has been ordered.
     pub(crate) fn unevicted_instance(&self) -> Option<&Placement> {
         let is_evicted = !self.is_accepted_by_host() && self.plan.as_ref().is_some_and(|plan| plan.is_final);
         let report = self.report.as_ref().filter(|report| report.is_created && !is_evicted)?;
@@ -229,12 +230,12 @@ impl Container {
             .filter(|failure| failure.placement == placement.index)
     }
 
-    /// A clone of the container's plan, for modification.
+    /// A copy of the scheduler's `Plan` for the container, or an empty one if there is none.
     pub(crate) fn clone_plan(&self) -> Plan {
         self.plan.as_deref().cloned().unwrap_or_default()
     }
 
-    /// The highest generation used by any of the container's placements.
+    /// The highest placement generation that the container has had, including that of an aborted move.
     pub(crate) fn last_generation(&self) -> u64 {
         let aborted = self.plan.as_ref().and_then(|plan| plan.aborted_generation);
         aborted
@@ -242,7 +243,7 @@ impl Container {
             .unwrap_or(0)
     }
 
-    /// The plan to write when a planned move is aborted.
+    /// The container's `Plan` record, updated to show that a drain or rebalance move was aborted for `reason`.
     pub(crate) fn aborted_plan(&self, reason: String) -> Plan {
         Plan {
             reasons: vec![reason],
@@ -257,7 +258,7 @@ impl Container {
 /// The hosts and containers of a cluster.
 #[derive(Debug, Clone, Default)]
 pub struct State {
-    /// The index of the last change that was applied.
+    /// The store index of the last change applied to this cached cluster state.
     pub index: u64,
     /// Counts the changes that can affect scheduling; a change in host load does not count.
     pub version: u64,
@@ -265,7 +266,7 @@ pub struct State {
     pub hosts: OrdMap<String, Arc<HostDocument>>,
     /// The last reported status of each host.
     pub status: OrdMap<String, Arc<StoredStatus>>,
-    /// The value of each host's lease.
+    /// The value of each host's liveness lease key, by host id.
     pub leases: OrdMap<String, String>,
     /// For each host, the key of the lease that its service discovery entries are attached to.
     pub registrations: OrdMap<String, Stored<String>>,
@@ -277,15 +278,16 @@ pub struct State {
     pub scheduler: Option<Stored<SchedulerIdentity>>,
     /// The containers created through the cluster-wide Docker API socket, by id.
     pub containers: OrdMap<String, Container>,
-    /// Pending evictions, by host id and container id.
+    /// Pending orders for hosts to remove their copy of a container, by host id and container id.
     pub evictions: OrdMap<(String, String), Stored<Eviction>>,
     /// Rejected requests, by the id that the container would have had.
     pub rejections: OrdMap<String, Stored<Rejection>>,
-    /// The failures reported by each host.
+    /// The problems that each host reports, such as failed image fetches and unreachable peers.
     pub faults: OrdMap<String, Stored<HostFaults>>,
     /// Container names reserved by renames in progress.
     pub claimed_names: OrdMap<String, ()>,
-    /// Hosts whose records come from a backup, and that may not have corrected them yet.
+    /// Hosts whose container records in the store were restored from a backup, and that may not have
+    /// corrected those records yet.
     pub restored: OrdMap<String, ()>,
 }
 
@@ -378,13 +380,14 @@ impl State {
         !self.leases.contains_key(host)
     }
 
-    /// Whether the host's process is running and connected to the store.
+    /// Whether the host's daemon is running and connected to the store.
     #[must_use]
     pub fn is_host_ready(&self, host: &str) -> bool {
         self.leases.get(host).is_some_and(|lease| lease != LEASE_DAEMON_STOPPED) && self.hosts.contains_key(host)
     }
 
-    /// Whether the record of a container comes from a backup, and its host has not confirmed it.
+    /// Whether the store was restored from a backup and the container's host has not yet confirmed which
+    /// containers it has.
     pub(crate) fn is_unconfirmed_since_restore(&self, container: &Container) -> bool {
         container
             .instance_host()
@@ -399,7 +402,8 @@ impl State {
             .find(|host| self.restored.contains_key(*host) && self.is_host_lost(host) && self.hosts.contains_key(*host))
     }
 
-    /// Why a container is pending. After a restore, the scheduler may be unable to write the reason into its plan.
+    /// Why a container is pending. After a restore from backup, the reason is computed here, because the
+    /// scheduler may be unable to store it.
     #[must_use]
     pub fn wait_reason(&self, container: &Container) -> Option<String> {
         if let Some(host) = self.unconfirmed_lost_host(container) {
@@ -420,8 +424,8 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// The index of the last command that set a host's availability. Repeating `drain` counts; changing a
-    /// label does not.
+    /// The store index at which an operator last set the host to active, paused or drained. Repeating `drain`
+    /// updates it; changing a label does not.
     #[must_use]
     pub fn availability_index(&self, host: &str) -> Option<u64> {
         let settings = self.settings.get(host)?;
@@ -434,7 +438,8 @@ impl State {
         self.hosts.get(host).map_or(host, |host| &host.name)
     }
 
-    /// The containers in a host's last status, except placed containers that have since been removed.
+    /// The containers in the host's last status report, except cluster-scheduled ones that have since been
+    /// removed from the store.
     pub fn containers_listed_on(&self, host: &str) -> impl Iterator<Item = &ContainerSummary> {
         self.status.get(host).into_iter().flat_map(|status| {
             status.containers.iter().filter(|container| {
@@ -444,8 +449,8 @@ impl State {
         })
     }
 
-    /// The containers in a host's last status, except those since removed or, if the host is lost, failed
-    /// over to another host.
+    /// The containers in the host's last status report, minus those removed since. For a lost host, those
+    /// that have failed over are also left out.
     pub fn containers_remaining_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a ContainerSummary> {
         self.containers_listed_on(host).filter(move |container| {
             let active = self.containers.get(&container.id).and_then(Container::active_host);
@@ -453,7 +458,7 @@ impl State {
         })
     }
 
-    /// Whether a host has reported an image.
+    /// Whether the host has the image, according to its last status report.
     #[must_use]
     pub fn has_image(&self, host: &str, image: &str) -> bool {
         self.status
@@ -461,14 +466,15 @@ impl State {
             .is_some_and(|status| status.inventory.images.contains_key(image))
     }
 
-    /// Whether every host supports [`Handover`].
+    /// Whether every host supports [`Handover`], in which a moving container is created on its new host
+    /// before the old one stops.
     pub(crate) fn supports_handover(&self) -> bool {
         self.hosts
             .values()
             .all(|host| host.facts.contains_key(HANDOVER_ATTRIBUTE))
     }
 
-    /// All containers in the same planned move as `container`, including itself.
+    /// All containers that a drain or rebalance moves together with `container`, including itself.
     pub(crate) fn containers_in_same_move<'a>(
         &'a self,
         container: &'a Container,
@@ -477,7 +483,7 @@ impl State {
         ids.filter_map(|id| Some((id.as_str(), self.containers.get(id)?)))
     }
 
-    /// The eviction of a host's instance of a container.
+    /// The pending order for `host` to remove its copy of container `id`, if any.
     #[must_use]
     pub fn eviction(&self, host: &str, id: &str) -> Option<&Stored<Eviction>> {
         if self.evictions.is_empty() {

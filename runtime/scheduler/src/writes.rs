@@ -12,10 +12,10 @@ use crate::keys;
 use crate::reconcile::start_order::failed_dependency_chain;
 use crate::state::{Container, State, Stored};
 
-/// Seconds after which a move order that could not be carried out expires.
+/// Seconds after which an operator's unfulfilled request to move a container expires.
 const MOVE_ORDER_TTL_SECONDS: u64 = 600;
-/// Maximum number of restored hosts that one transaction writes evictions for. The store allows 100
-/// conditions and writes.
+/// Maximum number of hosts that one transaction orders to remove a container after a restore from backup. The
+/// store allows 100 conditions and writes per transaction.
 pub(crate) const MAX_EVICTIONS: usize = 85;
 
 /// Builds a store transaction.
@@ -35,7 +35,8 @@ impl TransactionBuilder {
         self
     }
 
-    /// Requires that the key still has the observed index, or is still missing.
+    /// Adds the condition that `key` is unchanged since it was read as `observed`; with `None`, that it still
+    /// does not exist.
     pub(crate) fn if_key_unchanged<T>(&mut self, key: String, observed: Option<&Stored<T>>) -> &mut Self {
         self.require(Condition {
             key,
@@ -49,7 +50,7 @@ impl TransactionBuilder {
         self.if_key_unchanged::<()>(key, None)
     }
 
-    /// Requires that the host's lease has this value.
+    /// Adds the condition that the host's lease key holds `value`.
     pub(crate) fn if_lease(&mut self, host: &str, value: &str) -> &mut Self {
         self.require(Condition {
             key: keys::document_key("leases", host),
@@ -58,13 +59,13 @@ impl TransactionBuilder {
         })
     }
 
-    /// Requires that the host is still lost and has no registrations.
+    /// Adds the condition that the host still has no lease and no service discovery registrations.
     pub(crate) fn if_lost_and_unregistered(&mut self, host: &str) -> &mut Self {
         self.if_missing(keys::document_key("leases", host))
             .if_missing(keys::document_key("registrations", host))
     }
 
-    /// Requires that the container still exists with the observed placement.
+    /// Adds the condition that the container still exists and its placement has not changed since it was read.
     pub(crate) fn if_placement_unchanged(&mut self, id: &str, container: &Container) -> &mut Self {
         if container.placement.is_none() {
             self.if_key_unchanged(keys::container(id, "request"), container.request.as_ref());
@@ -72,7 +73,7 @@ impl TransactionBuilder {
         self.if_key_unchanged(keys::container(id, "place"), container.placement.as_ref())
     }
 
-    /// Requires that the container's placement and report are both unchanged.
+    /// Adds the condition that the container's host assignment and status report are unchanged since they were read.
     pub(crate) fn if_unchanged(&mut self, id: &str, container: &Container) -> &mut Self {
         self.if_placement_unchanged(id, container)
             .if_key_unchanged(keys::container(id, "report"), container.report.as_ref())
@@ -98,13 +99,13 @@ impl TransactionBuilder {
         self
     }
 
-    /// Evicts the instance created for this placement.
+    /// Adds an order for the host in `placement` to remove its copy of the container.
     pub(crate) fn evict(&mut self, id: &str, placement: &Placement) -> &mut Self {
         self.write_eviction(id, placement, Eviction::default())
     }
 
-    /// Evicts a reported instance because another host is taking over the container. The instance may never
-    /// have been created.
+    /// Orders the host in `report` to remove its copy of the container, because another host is taking over.
+    /// That copy may never have been created.
     pub(crate) fn evict_from_previous_host(&mut self, id: &str, report: &ContainerReport) -> &mut Self {
         let eviction = Eviction {
             is_unmade: report.observed.is_none(),
@@ -119,7 +120,7 @@ impl TransactionBuilder {
         self.set(keys::eviction(&placement.host, id), &eviction)
     }
 
-    /// Evicts the new instance of a planned move, if one is in progress.
+    /// If a drain or rebalance is moving the container, orders the target host to remove its copy.
     pub(crate) fn evict_move_target(&mut self, id: &str, container: &Container) -> &mut Self {
         self.write_move_target_eviction(id, container, Eviction::default())
     }
@@ -131,7 +132,7 @@ impl TransactionBuilder {
         }
     }
 
-    /// Aborts a planned move by reverting the placement to the old instance's host.
+    /// Aborts a drain or rebalance move by assigning the container back to its original host.
     pub(crate) fn revert_placement(&mut self, id: &str, container: &Container, plan: &Plan) -> &mut Self {
         let Some(report) = &container.report else {
             return self;
@@ -142,7 +143,7 @@ impl TransactionBuilder {
             .set(keys::container(id, "place"), &report.placement)
     }
 
-    /// Deletes the progress of a planned move, if there is any.
+    /// Deletes the record that tracks the container's drain or rebalance move, if there is one.
     pub(crate) fn end_handover(&mut self, id: &str, container: &Container) -> &mut Self {
         if container.handover.is_some() {
             self.delete(keys::container(id, "handover"));
@@ -165,8 +166,8 @@ impl TransactionBuilder {
         self.evict_instances(id, container, false).delete_container(id)
     }
 
-    /// Evicts a removed container on every host still marked as restored, since it may have moved to any of
-    /// them after the backup.
+    /// Orders every host that has not confirmed its containers since a restore to remove this container. It
+    /// may have moved to any of them after the backup.
     pub(crate) fn evict_on_restored_hosts(&mut self, state: &State, id: &str, with_volumes: bool) -> &mut Self {
         let eviction = Eviction {
             generation: u64::MAX,
@@ -201,7 +202,7 @@ impl TransactionBuilder {
     }
 }
 
-/// Submits a container request. The store rejects it if the id already has a request or a rejection.
+/// Builds the transaction that submits a container create request. It fails if `id` was already submitted or rejected.
 #[must_use]
 pub fn submit_create_request(id: &str, request: &Request) -> Transaction {
     let key = keys::container(id, "request");
@@ -212,7 +213,7 @@ pub fn submit_create_request(id: &str, request: &Request) -> Transaction {
     writes.set(key, request).build()
 }
 
-/// Cancels a request unless a host has already claimed it.
+/// Builds the transaction that cancels a create request. It fails if a host has already accepted the container.
 #[must_use]
 pub fn withdraw_request(id: &str) -> Transaction {
     TransactionBuilder::default()
@@ -221,8 +222,8 @@ pub fn withdraw_request(id: &str) -> Transaction {
         .build()
 }
 
-/// Removes a container whose host is unresponsive; the host removes its instance when it recovers. `None` if
-/// the container does not exist.
+/// Builds the transaction that removes a container whose host is unresponsive; the host deletes its local
+/// copy when it recovers. `None` if the container does not exist.
 #[must_use]
 pub fn force_remove_container(state: &State, id: &str, with_volumes: bool) -> Option<Transaction> {
     let (container, mut writes) = (state.containers.get(id)?, TransactionBuilder::default());
@@ -232,8 +233,8 @@ pub fn force_remove_container(state: &State, id: &str, with_volumes: bool) -> Op
     Some(writes.delete_container(id).build())
 }
 
-/// Stops the attempts to start a moved container. Returns `None` unless the container or a dependency has
-/// failed, which guarantees that no start is in progress.
+/// Builds the transaction that gives up starting a container on the host it moved to. Returns `None` unless
+/// the container or a dependency has failed, since otherwise a start may be in progress.
 #[must_use]
 pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
     let container = state.containers.get(id).filter(|one| one.is_accepted_by_host())?;
@@ -250,8 +251,8 @@ pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
     for (id, other) in chain {
         writes.if_placement_unchanged(id, other);
     }
-    // Rewriting the placement gives it a new index, which invalidates the failure and any scheduler decision
-    // based on the old plan.
+    // Rewrite the placement unchanged to advance its store index. That invalidates the recorded failure and
+    // any scheduler transaction based on the old state.
     writes
         .if_unchanged(id, container)
         .set(keys::container(id, "plan"), &plan)
@@ -260,7 +261,8 @@ pub fn cancel_start(state: &State, id: &str) -> Option<Transaction> {
     Some(writes.build())
 }
 
-/// Deletes a container's records without evicting it, because its host is leaving the cluster and keeps it.
+/// Deletes a container's records from the store without ordering its removal, for a host that leaves the
+/// cluster and keeps the container.
 #[must_use]
 pub fn release_from_cluster(id: &str, container: &Container) -> Transaction {
     TransactionBuilder::default()
@@ -279,7 +281,8 @@ pub fn submit_move_order(id: &str, container: &Container, to: &str) -> Transacti
         .build()
 }
 
-/// Stores uploaded files for future instances of a container.
+/// Builds the transaction that saves files copied into a container, so that they can be copied again when it
+/// is recreated on another host.
 #[must_use]
 pub fn save_uploaded_archive(id: &str, container: &Container, upload: UploadedArchive) -> Transaction {
     let key = keys::container(id, "uploads");

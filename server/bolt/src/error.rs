@@ -29,7 +29,7 @@ pub enum ReadError {
     /// A bbolt page is corrupt.
     #[error("page {page} is damaged: {reason}")]
     Page {
-        /// The page id.
+        /// The id of the corrupt bbolt page.
         page: u64,
         /// A description of the corruption.
         reason: &'static str,
@@ -43,9 +43,9 @@ pub enum ReadError {
     /// The pages are valid, but a record is not in etcd's format.
     #[error("the record \"{}\" of the bucket {bucket} is damaged", key.escape_ascii())]
     Record {
-        /// The name of the bucket.
+        /// The bbolt bucket that holds the corrupt record.
         bucket: &'static str,
-        /// A prefix of the record's key.
+        /// The first bytes of the corrupt record's key.
         key: Vec<u8>,
     },
 }

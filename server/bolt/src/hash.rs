@@ -34,8 +34,8 @@ pub fn hash_kv(history: &impl History, compacted: Option<i64>, revision: i64) ->
         .fold(crc32c::crc32c(KEY_BUCKET.as_bytes()), hash_record)
 }
 
-/// A hash of all buckets, equal on members that have applied the same entries. etcd's also covers its members and versions, so
-/// the two cannot be compared.
+/// Hashes all buckets. The result is equal on Berth members that have applied the same Raft entries. It is
+/// not comparable with etcd's hash, which also covers cluster membership and version data.
 pub fn hash_all_buckets(tables: &SnapshotTables, history: &impl History) -> u32 {
     let keys = history.versions().map(Version::into_record);
     let hash = keys.fold(crc32c::crc32c(KEY_BUCKET.as_bytes()), hash_record);

@@ -14,8 +14,7 @@ use crate::records::{
     ROLES_BUCKET, SCHEDULED_COMPACT_REV, SnapshotTables, USERS_BUCKET, Version, read_revision,
 };
 
-/// A bbolt database's size is a multiple of this sector size, so a remainder in the file size shows that a
-/// checksum is appended.
+/// A bbolt database's size is a multiple of this, so extra bytes in a snapshot file indicate an appended checksum.
 const SECTOR_BYTES: u64 = 512;
 const CHECKSUM_BYTES: u64 = 32;
 
@@ -27,8 +26,8 @@ const MAX_ERROR_KEY_BYTES: usize = 64;
 pub struct SnapshotImport<R> {
     reader: Reader<R>,
     buckets: BTreeMap<Vec<u8>, Bucket>,
-    /// Leases, users, roles and the compacted revision. etcd may not have finished compacting, so the keys
-    /// can still include older versions.
+    /// The snapshot's leases, users, roles and compacted revision. The snapshot can still hold key versions
+    /// older than that revision, if etcd had not finished compacting.
     pub tables: SnapshotTables,
     /// The revision of the store.
     pub revision: i64,
@@ -67,7 +66,8 @@ impl<R: Read + Seek> SnapshotImport<R> {
         {
             return Err(ReadError::NotEtcdSnapshot);
         }
-        // A bucket with a corrupt name would be read as empty, which could silently disable authentication.
+        // Without a checksum, require these buckets to exist. One whose name is corrupt would otherwise be
+        // read as empty, which could silently disable authentication.
         if let Some(name) = [LEASE_BUCKET, AUTH_BUCKET, USERS_BUCKET, ROLES_BUCKET]
             .into_iter()
             .find(|name| !has_checksum && !buckets.contains_key(name.as_bytes()))
@@ -82,12 +82,13 @@ impl<R: Read + Seek> SnapshotImport<R> {
             digest,
         };
         import.tables = import.read_tables()?;
-        // Compaction may have removed every version of the latest revisions.
+        // Start from the compacted revision: it may be newer than any key version left in the snapshot.
         let mut revision = import.tables.compacted.unwrap_or(1).max(1);
         let mut gap = None;
         import.for_each_record(KEY_BUCKET, |key, value| {
             let (main, ..) = read_revision(key)?;
-            // An empty record marks a revision jump from `--bump-revision`.
+            // A gap in revisions is an error, unless an empty record marks it as made by
+            // `etcdutl snapshot restore --bump-revision`.
             if main.saturating_sub(revision) > 1 && !value.is_empty() {
                 gap.get_or_insert(main);
             }
@@ -108,7 +109,7 @@ impl<R: Read + Seek> SnapshotImport<R> {
     pub fn for_each_version(mut self, mut visit: impl FnMut(Version) -> bool) -> Result<(), ReadError> {
         self.for_each_record(KEY_BUCKET, |key, value| {
             let version = Version::from_record(key, value)?;
-            // `etcdutl snapshot restore --bump-revision` leaves an empty record.
+            // Skip empty records, which `etcdutl snapshot restore --bump-revision` writes.
             (value.is_empty() || visit(version)).then_some(())
         })
     }

@@ -38,20 +38,20 @@ pub(crate) type Record = (Vec<u8>, Vec<u8>);
 /// One put or delete of a key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Version {
-    /// The main revision of the change.
+    /// The `main` part of etcd's `(main, sub)` revision for this key version.
     pub main: i64,
     /// The sub revision: the change's position within its main revision.
     pub sub: i64,
     /// Whether this is a delete, in which case only `kv.key` is meaningful.
     pub is_tombstone: bool,
-    /// The key-value pair at that revision.
+    /// The key and value as of this version's revision.
     pub kv: KeyValue,
 }
 
 /// A point-in-time view of the MVCC history of all keys.
 pub trait History {
-    /// Yields versions in revision order, identically on every call. Up to the compacted revision, only each
-    /// key's last version appears, and a tombstone only if it is at exactly that revision.
+    /// Yields all key versions in revision order, the same on every call. Of those up to the compacted
+    /// revision, only each key's latest is included, and a tombstone only if it is at exactly that revision.
     fn versions(&self) -> impl Iterator<Item = Version>;
 }
 
@@ -70,7 +70,7 @@ pub struct SnapshotTables {
     pub roles: Vec<Role>,
 }
 
-/// `leasepb.Lease`, without the checkpointed remaining TTL.
+/// An etcd lease (protobuf message `leasepb.Lease`), without the `RemainingTTL` field.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Lease {
     /// The lease id.
@@ -153,7 +153,7 @@ fn revision_key(main: i64, sub: i64) -> Vec<u8> {
     [&main.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat()
 }
 
-/// Parses the main and sub revision, and returns them with the remaining bytes.
+/// Parses etcd's `main_sub` revision encoding. Returns the main revision, the sub revision and the remaining bytes.
 pub(crate) fn read_revision(bytes: &[u8]) -> Option<(i64, i64, &[u8])> {
     let (main, rest) = bytes.split_first_chunk()?;
     let (sub, rest) = rest.strip_prefix(b"_")?.split_first_chunk()?;
@@ -169,7 +169,7 @@ impl SnapshotTables {
         });
         let auth = vec![
             (AUTH_ENABLED_KEY.to_vec(), vec![u8::from(self.is_auth_enabled)]),
-            // etcd treats a token with auth revision 0 as no token.
+            // Write auth revision 1, because etcd treats a token with auth revision 0 as missing.
             (AUTH_REVISION_KEY.to_vec(), 1_u64.to_be_bytes().to_vec()),
         ];
         let mut buckets = vec![

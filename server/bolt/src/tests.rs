@@ -81,7 +81,8 @@ fn reads_etcd_snapshots_and_matches_etcd_hashes() {
 
 #[test]
 fn trees_of_every_shape_round_trip() {
-    // With one version per leaf, a branch fills at 99 versions, and its parent at about 99 × 98.
+    // Test counts near the B+tree split points. Each key version fills a leaf page, so a branch page is full
+    // at 99 versions, and its parent at about 99 × 98.
     for count in [0, 1, 2, 98, 99, 100, 101, 197, 198, 199] {
         let versions = generate_put_versions(count, |_| 2100);
         let file = write_snapshot(&SnapshotTables::default(), &versions);
@@ -115,7 +116,8 @@ fn full_hash_covers_leases_as_well_as_keys() {
 
 #[test]
 fn errors_describe_the_corruption() {
-    // Page order: two meta pages, the freelist, three key leaves, their branch, and so on.
+    // The offsets below rely on this page order: two meta pages, the freelist, three leaf pages of the `key`
+    // bucket, then their branch page.
     let file = write_snapshot(&SnapshotTables::default(), &generate_put_versions(3, |_| 2100));
     let without_checksum = &file[..file.len() - 32];
     let error_of = |file: &[u8], skip| read_snapshot(file, skip).unwrap_err().to_string();
@@ -222,8 +224,8 @@ fn fuzz_any_file_is_read_or_rejected() {
     for round in 0..rounds(2000) {
         let mut input = mutator.next();
         if !mutator.rng.one_in(4) {
-            // Mutations that shift pages are rejected immediately, so these overwrite node headers and
-            // element tables in place.
+            // Usually corrupt page and element headers in place, because mutations that insert or delete
+            // bytes misalign the pages and are rejected immediately.
             let rng = &mut mutator.rng;
             input.clone_from(rng.pick(&seeds));
             for _ in 0..=rng.below(3) {

@@ -23,12 +23,14 @@ impl RunQueue {
         ready_streams.extend(lock(&self.streams).drain(..));
     }
 
-    /// Unregisters the task's waker: the task is running, so streams that it queues itself need not wake it.
+    /// Unregisters the connection task's waker while that task is running, so that it does not wake itself by
+    /// queueing a stream.
     pub(crate) fn clear_waker(&self) {
         self.task.take();
     }
 
-    /// Registers the task's waker and returns whether the queue is empty. The next queued stream wakes the task.
+    /// Registers the connection task's waker, to be woken when a stream is next queued. Returns true if no
+    /// stream needs polling now.
     pub(crate) fn may_sleep(&self, task: &Waker) -> bool {
         self.task.register(task);
         self.is_empty()
@@ -39,7 +41,7 @@ impl RunQueue {
     }
 }
 
-/// A stream's request buffer. It also serves as the waker of the stream's call.
+/// Buffers the request body of one HTTP/2 stream. It is also the waker for that stream's gRPC handler.
 #[derive(Debug)]
 pub(crate) struct RequestInbox {
     stream: u32,
@@ -81,13 +83,13 @@ impl RequestInbox {
         }
     }
 
-    /// The number of bytes that the call has not read yet.
+    /// The number of request body bytes that the gRPC handler has not read yet.
     pub(crate) fn unread_bytes(&self) -> usize {
         lock(&self.unread).bytes.len()
     }
 
-    /// Called when the stream is dropped. Releases the reader's waker, which is usually this inbox and would
-    /// form a reference cycle.
+    /// Ends the request body when its stream is dropped. This releases the reader's waker, which usually
+    /// points back to `self` and would leak through a reference cycle.
     pub(crate) fn close(&self) {
         self.is_queued.store(true, Ordering::Release);
         self.deliver(&[], true);

@@ -19,22 +19,22 @@ use tokio::time::{Sleep, sleep};
 /// Maximum concurrent calls per connection; the client queues any further ones.
 pub(crate) const MAX_CONCURRENT_CALLS: u16 = 10_000;
 
-/// The connection's receive window. Credit is returned as data arrives, so that calls waiting for memory
-/// cannot starve calls that already have it.
+/// The connection-level receive window, in bytes. It is replenished when data arrives, not when a handler
+/// reads it, so that calls waiting for memory cannot starve those that already have it.
 pub(crate) const CONNECTION_WINDOW: u32 = 1 << 20;
 
 /// Maximum receive window of a stream. The window starts small and grows by the amount that the call reads.
 const MAX_STREAM_WINDOW: u32 = CONNECTION_WINDOW / 2;
 
-/// The minimum credit for which a WINDOW_UPDATE is sent.
+/// The minimum flow-control window increment, in bytes, for which a WINDOW_UPDATE is sent.
 const WINDOW_UPDATE_THRESHOLD: u32 = 32 << 10;
 
-/// Backpressure limit: connection WINDOW_UPDATEs are withheld while fully received small requests that await
-/// a response total more than this many bytes.
+/// Backpressure limit on the total bytes of small requests that are fully received and await a response.
+/// Above it, the server withholds connection WINDOW_UPDATEs.
 const MAX_PENDING_BYTES: usize = 4 << 20;
 
-/// Minimum bytes sent to count as progress rather than a stall. Applies to each response, and to the whole
-/// connection between two stall checks.
+/// Minimum bytes that a response must send to no longer count as stalled. The same minimum applies to the
+/// whole connection between two `stalled_bytes` calls.
 const MIN_SEND_PROGRESS_BYTES: usize = 16 << 10;
 
 /// A receive window, of the connection or of a stream.
@@ -72,7 +72,7 @@ impl RecvWindow {
 
 enum CallState<S: Service> {
     Calling(S::Call),
-    /// Sending the response; holds the unsent part of the current chunk.
+    /// The response is being sent. Holds the response stream and the unsent part of its current chunk.
     Responding(S::ResponseStream, Bytes),
 }
 
@@ -82,13 +82,14 @@ struct Stream<S: Service> {
     recv_window: RecvWindow,
     /// The client has sent END_STREAM.
     is_complete: bool,
-    /// Window credit granted by the client beyond the initial window, minus the bytes sent.
+    /// The stream's send window relative to the initial window size: the client's WINDOW_UPDATE increments
+    /// minus the bytes sent.
     credit: i64,
     /// Whether the stream is queued in [`ActiveCalls::send_queue`], waiting for send capacity.
     is_in_send_queue: bool,
-    /// The number of stall checks that found unsent data since the stream last made progress.
+    /// The number of `stalled_bytes` calls that found unsent response data since the stream last made progress.
     stalled_checks: u32,
-    /// Bytes sent since the stream last counted as making progress.
+    /// Response bytes sent since the stream's stall counter was last reset.
     sent_since_progress: usize,
     /// Request bytes received so far, for backpressure. Tracked only for calls that [never wait for other
     /// calls](Service::completes_independently).
@@ -98,9 +99,9 @@ struct Stream<S: Service> {
 
 /// The result of polling a stream.
 enum PollOutcome {
-    /// Waiting for the call or for the stream's send window.
+    /// The stream is waiting for its gRPC handler, or for its own send window to open.
     Pending,
-    /// Waiting for space in the output buffer or in the connection's send window.
+    /// The stream is waiting for space in the output buffer or in the connection's send window.
     NeedsCapacity,
     Finished,
 }
@@ -121,12 +122,12 @@ pub(crate) struct ActiveCalls<S: Service> {
     initial_window_grew: bool,
     /// Response bytes waiting for window credit or output buffer space.
     unsent_bytes: usize,
-    /// Request bytes that the calls have not read yet.
+    /// Received request bytes that the gRPC handlers have not read yet.
     pub(crate) unread: usize,
     /// Total bytes of fully received small requests that await a response; see [`Stream::pending_bytes`].
     pending: usize,
     pub(crate) longest_stall: u32,
-    /// Response bytes sent since the last stall check.
+    /// Response bytes sent since the last call to `stalled_bytes`.
     sent: u64,
 }
 
@@ -158,13 +159,14 @@ impl<S: Service> ActiveCalls<S> {
         self.unsent_bytes > 0
     }
 
-    /// Runs a stall check. Returns the unsent bytes of responses that made no progress since the previous check.
+    /// Returns the total unsent bytes of stalled responses: those that made no progress since this was last called.
     pub(crate) fn stalled_bytes(&mut self) -> usize {
         let has_sent = std::mem::take(&mut self.sent) >= MIN_SEND_PROGRESS_BYTES as u64;
         self.longest_stall = 0;
         let check = |stream: &mut Stream<S>| {
             let unsent = stream.unsent_bytes();
-            // A stream queued behind others is not stalled as long as the connection makes progress.
+            // A stream that is only waiting its turn to send does not count as stalled, as long as the
+            // connection is sending data.
             let is_waiting = unsent > 0 && !(has_sent && stream.is_in_send_queue);
             stream.stalled_checks = if is_waiting { stream.stalled_checks + 1 } else { 0 };
             self.longest_stall = self.longest_stall.max(stream.stalled_checks.saturating_sub(1));
@@ -173,7 +175,8 @@ impl<S: Service> ActiveCalls<S> {
         self.streams.values_mut().filter_map(check).sum()
     }
 
-    /// Starts a call. It is first polled in the next run, after the frames that arrived with its headers are processed.
+    /// Opens a stream and starts its gRPC call. The handler is first polled by the next `run`, after the
+    /// frames that arrived with the headers are processed.
     pub(crate) fn open(
         &mut self,
         id: u32,
@@ -214,7 +217,7 @@ impl<S: Service> ActiveCalls<S> {
         }
         self.recv_window.consumed += length;
         match self.streams.get_mut(&id) {
-            // The stream is closed, but the client may not know yet.
+            // Ignore data for a closed stream: the client may not have seen it close yet.
             None => {}
             Some(stream) if stream.is_complete => self.reset(id, ErrorCode::StreamClosed, output),
             Some(stream) if !stream.recv_window.has_capacity(length) => {
@@ -305,7 +308,8 @@ impl<S: Service> ActiveCalls<S> {
             self.streams.values().for_each(Stream::resume);
         }
         self.queue.drain_into(&mut self.ready_streams);
-        // Once Tokio's cooperative budget is exhausted, a polled call would only reschedule itself.
+        // Stop when Tokio's cooperative budget is exhausted, because a handler polled after that would only
+        // reschedule itself.
         while has_budget_remaining()
             && let Some(id) = self.ready_streams.pop_front()
         {
@@ -345,7 +349,8 @@ impl<S: Service> ActiveCalls<S> {
         }
         match turn {
             PollOutcome::Finished if stream.is_complete => drop(self.close(id)),
-            // The response is complete, so the client need not send the rest of the request.
+            // The response finished before the request did, so reset the stream with `NO_ERROR` to stop the
+            // client from sending the rest.
             PollOutcome::Finished => self.reset(id, ErrorCode::NoError, output),
             PollOutcome::Pending => stream.send_window_update(id, output),
             PollOutcome::NeedsCapacity => {
@@ -365,8 +370,9 @@ impl<S: Service> Stream<S> {
         }
     }
 
-    /// The size of a small, fully received request that has no response yet. Larger ones are excluded: they
-    /// may be waiting for memory that an incomplete request holds.
+    /// The bytes that this stream counts towards backpressure: its request size, if the request is small,
+    /// fully received and awaiting a response. Large requests count as 0, since they may be waiting for
+    /// memory held by a request that is still arriving.
     fn pending_bytes(&self) -> usize {
         let is_pending = self.is_complete && matches!(self.state, CallState::Calling(_));
         self.request_bytes
@@ -444,7 +450,7 @@ impl<S: Service> Stream<S> {
                         (self.sent_since_progress, self.stalled_checks) = (0, 0);
                     }
                     if unsent.is_empty() {
-                        // An empty `Bytes` would still keep the chunk's allocation alive.
+                        // Replace the fully sent chunk: although empty, it would keep its allocation alive.
                         *unsent = Bytes::new();
                     }
                     let count = count.cast_signed() as i64;

@@ -30,7 +30,7 @@ pub enum Error {
 pub struct Connection<I, S: Service> {
     socket: I,
     session: Box<Session<S>>,
-    /// The socket may still be buffering written bytes, as a TLS stream does.
+    /// Whether the socket needs a flush, because it may still be buffering written bytes, as a TLS stream does.
     needs_flush: bool,
 }
 
@@ -59,13 +59,13 @@ impl<I, S: Service> Connection<I, S> {
         self.session.start_shutdown();
     }
 
-    /// Memory buffered by the connection, excluding its calls. Each poll adds only a little; the caller must
-    /// enforce a limit.
+    /// Bytes buffered by the connection itself, excluding its gRPC calls. The caller must enforce a limit;
+    /// checking between polls suffices, since each adds little.
     pub fn buffered_bytes(&self) -> usize {
         self.session.buffered_bytes()
     }
 
-    /// The longest run of consecutive [`Connection::stalled_bytes`] checks in which a response made no progress.
+    /// How long the most stalled response has made no progress, counted in calls to [`Connection::stalled_bytes`].
     pub fn longest_stall(&self) -> u32 {
         self.session.calls.longest_stall
     }
@@ -75,7 +75,7 @@ impl<I, S: Service> Connection<I, S> {
         self.session.calls.has_unsent_responses()
     }
 
-    /// Runs a stall check. Returns the unsent bytes of responses that made no progress since the previous check.
+    /// Returns the total unsent bytes of stalled responses: those that made no progress since this was last called.
     pub fn stalled_bytes(&mut self) -> usize {
         self.session.calls.stalled_bytes()
     }
@@ -119,7 +119,8 @@ impl<I: AsyncRead + AsyncWrite + Unpin, S: Service> Future for Connection<I, S> 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         let this = self.get_mut();
         this.session.calls.queue.clear_waker();
-        // Write leftover output first, since polling many calls could exhaust the task's cooperative budget again.
+        // Write the previous poll's leftover output first: running many handlers could exhaust Tokio's
+        // cooperative budget again and starve the write.
         let _ = this.poll_write(context)?;
         let mut is_drained = false;
         for _ in 0..MAX_ITERATIONS_PER_POLL {

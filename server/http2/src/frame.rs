@@ -115,7 +115,7 @@ impl<'a> Frame<'a> {
         self.payload.try_into().map_err(|_| FRAME_LENGTH_ERROR)
     }
 
-    /// The payload of SETTINGS.
+    /// Parses the payload of a SETTINGS frame into `(identifier, value)` pairs.
     pub(crate) fn settings(&self) -> Result<impl Iterator<Item = (u16, u32)>, ProtocolViolation> {
         let (settings, []) = self.payload.as_chunks::<6>() else {
             return Err(FRAME_LENGTH_ERROR);

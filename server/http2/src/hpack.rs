@@ -76,10 +76,10 @@ fn decode_string<'a, 'b: 'a>(block: &mut &'b [u8], scratch: &'a mut Vec<u8>) -> 
     Some(scratch)
 }
 
-/// The first byte of a literal header field.
+/// The indexing mode of an HPACK literal header field. The discriminant is the field's first byte.
 #[derive(Clone, Copy)]
 pub(crate) enum LiteralIndexing {
-    /// With incremental indexing: the field is added to the client's dynamic table.
+    /// An HPACK literal with incremental indexing: the header field is added to the client's dynamic table.
     Indexed = 0x40,
     NotIndexed = 0,
 }
@@ -133,7 +133,7 @@ mod tests {
         for (block, fields) in blocks {
             assert_eq!(decode(&mut decoder, block).as_deref(), Some(fields));
         }
-        // A 54-byte dynamic table holds only the newest entry.
+        // Shrinking the dynamic table to 54 bytes evicts all but the newest entry.
         assert_eq!(
             decode(&mut decoder, b"\x3f\x17\xbe").as_deref(),
             Some("custom-key=custom-value")

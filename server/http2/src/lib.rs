@@ -32,15 +32,15 @@ use http::HeaderMap;
 pub trait Service {
     /// Length-prefixed gRPC messages, in arbitrary chunks. The end of the stream means status OK.
     type ResponseStream: Stream<Item = Result<Bytes, Status>> + Unpin;
-    /// The future that resolves when the response starts.
+    /// The future of a gRPC call, which resolves to its response stream or an error status.
     type Call: Future<Output = Result<Self::ResponseStream, Status>> + Unpin;
 
     /// Starts a call. The call or its response is dropped if the client cancels or disconnects, or
     /// `grpc-timeout` expires.
     fn call(&self, path: &str, metadata: HeaderMap, body: RequestBody) -> Self::Call;
 
-    /// Whether calls to this path complete without waiting for other calls. While many are in progress, flow
-    /// control throttles the client.
+    /// Whether gRPC calls to this method path complete without waiting for other calls. If so, flow control
+    /// may throttle a client that has many of them in progress.
     fn completes_independently(&self, _path: &str) -> bool {
         false
     }

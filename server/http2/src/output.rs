@@ -8,9 +8,10 @@ use http::HeaderMap;
 
 /// gRPC calls may add response data until the output buffer holds this many bytes.
 const MAX_RESPONSE_BUFFER_BYTES: usize = 128 << 10;
-/// With this much buffered, the server stops reading from the client, since each PING would add an ACK.
+/// Output buffer size at which the server stops reading from the client. Otherwise a flood of PINGs could
+/// queue ACKs without limit.
 const MAX_BUFFER_BYTES: usize = 2 * MAX_RESPONSE_BUFFER_BYTES;
-/// An empty buffer with a larger capacity is freed.
+/// Maximum output buffer capacity, in bytes, that an idle connection keeps. A larger buffer is freed.
 const MAX_IDLE_CAPACITY: usize = 4 << 10;
 
 /// HPACK encodings of `:status: 200`, a table size update to zero, and the newest dynamic table entry.
@@ -26,7 +27,8 @@ enum PeerTableState {
     ContentType,
     /// The client's HPACK dynamic table holds `content-type` and, as the newer entry, `grpc-status: 0`.
     Both,
-    /// The client reduced its table size, and the server has yet to send the size update that disables the table.
+    /// The client reduced its HPACK table size limit, and the server has yet to send the size update that
+    /// disables the dynamic table.
     Shrunk,
     Unused,
 }
@@ -119,7 +121,7 @@ impl OutputBuffer {
         self.send_header_block(stream, 0, OutputBuffer::add_response_headers);
     }
 
-    /// Sends the trailers that follow the messages.
+    /// Ends a response by sending the trailers with its gRPC status.
     pub(crate) fn send_trailers(&mut self, stream: u32, end: Result<(), Status>) {
         self.send_header_block(stream, flag::END_STREAM, |output| match (end, output.peer_table) {
             (Ok(()), PeerTableState::Both) => output.block.push(HPACK_NEWEST_ENTRY),

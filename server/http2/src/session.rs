@@ -15,7 +15,8 @@ use berth_grpc::{Code, Status};
 /// its call; a larger one closes the connection.
 const MAX_HEADER_BLOCK_BYTES: usize = 128 << 10;
 
-/// Payload of the PING sent after the first GOAWAY. Its ACK proves that no new call is still in flight.
+/// Payload of the PING that follows the first GOAWAY of a graceful shutdown. Its ACK proves that the client
+/// saw the GOAWAY, so no new streams are in transit.
 const SHUTDOWN_PING: [u8; 8] = *b"farewell";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +24,7 @@ enum ShutdownPhase {
     Open,
     /// The first GOAWAY was sent: the client must start no new calls.
     GoAwaySent,
-    /// The final GOAWAY was sent with this last stream id.
+    /// The final GOAWAY has been sent. Holds that frame's last stream id.
     Closing(u32),
 }
 
@@ -39,7 +40,7 @@ pub(crate) struct Session<S: Service> {
     pub(crate) calls: ActiveCalls<S>,
     pub(crate) output: OutputBuffer,
     decoder: Decoder,
-    /// The part of the preface not yet received.
+    /// The part of the HTTP/2 client connection preface not yet received.
     preface: &'static [u8],
     /// The bytes of an incomplete frame.
     partial: Vec<u8>,
@@ -210,7 +211,8 @@ impl<S: Service> Session<S> {
         decoded.ok_or(ErrorCode::Compression.violation("cannot decode the header block"))?;
         let output = &mut self.output;
         if stream <= self.last_stream {
-            // These are trailers, which gRPC requests do not use.
+            // A second header block on a stream is a trailer. gRPC requests do not use trailers, so it may
+            // only end the request.
             if is_last {
                 return self.calls.deliver(stream, (&[], 0), true, output);
             }

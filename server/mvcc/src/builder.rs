@@ -6,13 +6,14 @@ use crate::lease::MAX_LEASE_SECONDS;
 use crate::version::{Version, VersionFields};
 use berth_etcd3::kv::KeyValue;
 
-/// No real store reaches this revision; a larger one indicates corruption and could overflow arithmetic.
+/// The highest revision accepted. No real store reaches it; a larger one indicates corruption and could
+/// overflow arithmetic.
 const MAX_REVISION: i64 = i64::MAX >> 1;
 
 /// Stored data that cannot be part of a valid keyspace.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKeyspace {
-    /// The revision is below the first or the compacted revision, or is implausibly large.
+    /// The keyspace's current revision is below the initial or the compacted revision, or is implausibly large.
     #[error("the revisions of the v3 keys contradict each other")]
     Revisions,
     /// A lease has id 0, a duplicate id or an out-of-range TTL.
@@ -96,7 +97,8 @@ impl Builder {
         Ok(())
     }
 
-    /// Returns the keyspace. As in etcd, a key whose lease is missing survives: it gets a lease that never expires.
+    /// Returns the finished keyspace. As in etcd, a key whose lease is missing is kept; it gets a lease that
+    /// never expires.
     pub fn finish(self) -> Keyspace {
         let mut keyspace = self.keyspace;
         keyspace.history.compact(keyspace.compacted);

@@ -72,7 +72,8 @@ impl<'a> WriteSet<'a> {
             match operation {
                 Operation::Range(_) => {}
                 Operation::Put(put) => more.puts.extend([&put.key[..]]),
-                // etcd allows an open-ended delete (`--from-key`) and puts in that range within one revision.
+                // As in etcd, an open-ended delete (`--from-key`) does not conflict with puts to that range
+                // in the same transaction.
                 Operation::Delete(delete) if delete.range_end[..] == [0] => {}
                 Operation::Delete(delete) => more.deletes.push(Span::new(&delete.key, &delete.range_end)),
                 Operation::Txn(nested) => more = WriteSet::from_branches(nested)?,

@@ -5,14 +5,16 @@ use crate::span::Span;
 use berth_etcd3::Error;
 use berth_etcd3::kv::{Operation, RequestOp, TxnRequest};
 
-/// Comparing or hashing this many bytes costs as much as visiting one key. All members must use the same
-/// value, since it decides which transactions in the Raft log are rejected.
+/// In transaction cost estimates, comparing or hashing this many bytes counts the same as visiting one key.
+/// All cluster members must use the same value, since it decides which transactions in the Raft log are
+/// rejected.
 pub(crate) const BYTES_PER_COST_STEP: u64 = 256;
 
 /// An upper bound on a transaction's cost, covering both branches. It is deterministic for a given state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TxnCost {
-    /// The cost of keys visited by comparisons, and of bytes compared or retained.
+    /// Estimated work units for the keys that the transaction's comparisons visit, and for the bytes that it
+    /// compares or retains.
     steps: u64,
     /// Bytes of existing values that `ignore_value` puts carry into a new key version, where they count
     /// towards the storage quota again.
@@ -38,8 +40,8 @@ impl TxnCost {
 }
 
 impl Keyspace {
-    /// Rejects a transaction that costs more than `max_steps` (counting stops there), or whose `ignore_value`
-    /// puts would exceed the quota.
+    /// Rejects a transaction whose estimated work exceeds `max_steps`, or whose `ignore_value` puts would
+    /// exceed the storage quota. Estimation stops at `max_steps`.
     pub fn check_cost(&self, txn: &TxnRequest, max_steps: u64, quota: u64) -> Result<(), Error> {
         let mut cost = TxnCost::default();
         self.add_cost(txn, max_steps, &mut cost).ok_or(Error::TooMuchWork)?;

@@ -21,8 +21,8 @@ const DELETE_EVENT_TYPE_FIELD: [u8; 2] = [varint_tag(1), 1];
 /// even after compaction.
 const MAX_CACHED_BYTES: u64 = 1 << 20;
 
-/// Encodes watch events as protobuf. Caches the last batch that several watches share, since those watches
-/// are served consecutively.
+/// Encodes watch events as protobuf. Caches the last shared batch of events, since the watches that receive
+/// the same batch are served consecutively.
 #[derive(Debug, Default)]
 pub struct EventEncoder {
     changes: Arc<[Change]>,

@@ -5,8 +5,8 @@ use crate::version::Version;
 use berth_etcd3::watch::{Event, EventType};
 use imbl::Vector;
 
-/// Minimum number of changes between checkpoints. With more keys, the interval is the key count, so a
-/// historical read undoes no more changes than a full scan visits keys.
+/// Minimum number of changes between checkpoints (in-memory snapshots of the keys). The interval grows to the
+/// number of keys, so rolling back from a checkpoint costs no more than a full scan.
 const MIN_CHECKPOINT_INTERVAL: usize = if cfg!(debug_assertions) { 64 } else { 4_096 };
 
 /// The number of history entries freed at a time when the history is dropped incrementally.
@@ -56,8 +56,8 @@ impl Change {
 #[derive(Clone, Debug)]
 struct HistoryEntry {
     change: Change,
-    /// The running total of `retained_bytes` through this change, so that compaction can compute the freed
-    /// size without a scan.
+    /// The sum of `retained_bytes` over all changes up to and including this one, so that compaction can
+    /// compute the bytes it frees without a scan.
     total_retained: u64,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct History {
     checkpoints: Vector<(i64, LiveKeys)>,
     since_checkpoint: usize,
     total_retained: u64,
-    /// The part of `total_retained` that compactions have freed.
+    /// Total history bytes that compactions have freed, on the same scale as each entry's `total_retained`.
     freed: u64,
 }
 
@@ -96,7 +96,8 @@ impl History {
         });
     }
 
-    /// Completes a revision, and checkpoints the live keys if a checkpoint is due.
+    /// Ends a revision. If enough changes have accumulated, saves a snapshot of the current keys as a
+    /// checkpoint for historical reads.
     pub(crate) fn finish_revision(&mut self, revision: i64, live: &LiveKeys) {
         if self.since_checkpoint >= live.len().max(MIN_CHECKPOINT_INTERVAL) {
             self.since_checkpoint = 0;
@@ -109,7 +110,7 @@ impl History {
         partition_point(&self.slots, |slot| slot.change.version.mod_revision() < revision)
     }
 
-    /// The revision of the change at a position.
+    /// The revision of the change at index `position` in the history.
     pub(crate) fn revision_at(&self, position: usize) -> Option<i64> {
         self.slots.get(position).map(|slot| slot.change.version.mod_revision())
     }
@@ -124,8 +125,8 @@ impl History {
         self.slots.clone().into_iter().map(|slot| slot.change)
     }
 
-    /// The nearest checkpoint or live state at or after a revision, and the positions of the changes to undo
-    /// from there.
+    /// Finds where to start reconstructing the keys at `revision`: the nearest checkpoint at or after it (or
+    /// else the current keys), and the range of history entries to undo from there.
     fn rewind_start<'a>(&'a self, revision: i64, live: &'a LiveKeys) -> (&'a LiveKeys, std::ops::Range<usize>) {
         let first = self.first_index_at_revision(revision.saturating_add(1));
         match self
@@ -159,8 +160,8 @@ impl History {
         keys
     }
 
-    /// Splits the changes, which own all non-live versions, into chunks for incremental freeing. Checkpoints
-    /// are dropped immediately.
+    /// Splits the history, which owns all superseded key versions, into chunks that the caller can drop one
+    /// at a time. Its checkpoints are dropped immediately.
     pub(crate) fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
         let mut slots = self.slots;
         std::iter::from_fn(move || {
@@ -168,8 +169,8 @@ impl History {
         })
     }
 
-    /// Discards history before a revision. That revision's changes remain for watches that start there,
-    /// without their previous versions.
+    /// Discards the history before `revision`. Changes at `revision` are kept for watches that start there,
+    /// but lose their previous values (`prev_kv`).
     pub(crate) fn compact(&mut self, revision: i64) {
         self.freed = self.retained_bytes_through(revision);
         self.slots = self.slots.skip(self.first_index_at_revision(revision));

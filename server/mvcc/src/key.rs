@@ -26,7 +26,7 @@ impl Borrow<[u8]> for SharedKey {
     }
 }
 
-// Order by the bytes only, as `Borrow` requires.
+// Compare only the key bytes: `Borrow` requires the same ordering as the borrowed form.
 impl Ord for SharedKey {
     fn cmp(&self, other: &SharedKey) -> Ordering {
         self.as_ref().cmp(other.as_ref())

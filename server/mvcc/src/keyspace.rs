@@ -10,7 +10,7 @@ use std::fmt;
 /// The revision of a new store, before any write.
 pub(crate) const FIRST_REVISION: i64 = 1;
 
-/// The extra bytes that a version uses in memory compared with a snapshot.
+/// Estimated bytes that a key version needs in memory beyond its size in a snapshot.
 const MEMORY_OVERHEAD_BYTES: u64 = 175;
 
 /// Keys, their history and leases at one Raft log position. Cloning is cheap.
@@ -23,7 +23,7 @@ pub struct Keyspace {
     pub(crate) compacted: i64,
     pub(crate) counts: WriteCounts,
     live_bytes: u64,
-    /// The sum of the digests of all live versions.
+    /// An order-independent checksum of the current keys: the sum of the hashes of their newest versions.
     live_digest: u64,
 }
 
@@ -98,7 +98,7 @@ impl Keyspace {
         self.revision == FIRST_REVISION && self.compacted == 0 && self.grant_count() == 0
     }
 
-    /// How many keys there are.
+    /// The number of keys at the current revision.
     pub fn key_count(&self) -> usize {
         self.live.len()
     }
@@ -146,8 +146,9 @@ impl Keyspace {
         revisions.into_iter().chain(sizes).fold(self.live_digest, mix_into_hash)
     }
 
-    /// The versions that a [`crate::Builder`] needs: those older than the compaction in key order, then the
-    /// history. Costs about as much as a full scan.
+    /// Iterates over the key versions from which a [`crate::Builder`] can rebuild this keyspace: first those
+    /// older than the compacted revision, in key order, then the change history. Costs about as much as a
+    /// full scan.
     pub fn stored_versions(&self) -> KeyVersionIter {
         let compacted = self.compacted;
         let base = match compacted {
@@ -200,7 +201,7 @@ impl Keyspace {
         previous
     }
 
-    /// Applies a version of the revision being written to the live keys, leases and history.
+    /// Records a new key version in the current keys, the leases and the history. Returns the key's previous version.
     pub(crate) fn record_version(&mut self, version: Version) -> Option<Version> {
         let previous = self.set_current_version(&version);
         self.leases

@@ -23,7 +23,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// The attached keys, in key order.
+    /// The keys attached to this lease, in key order.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.keys.iter().map(SharedKey::as_ref)
     }
@@ -37,7 +37,7 @@ impl Lease {
 pub(crate) struct Leases {
     by_id: OrdMap<i64, Lease>,
     pub(crate) grants: u64,
-    /// The sum of the digests of all leases.
+    /// An order-independent checksum of the lease table: the sum of each lease's hash.
     digest_sum: u64,
 }
 

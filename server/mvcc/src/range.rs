@@ -30,16 +30,17 @@ pub struct RangeResult {
     pub count: i64,
     /// Whether the limit truncated the result.
     pub more: bool,
-    /// The cost of the read: the number of keys visited, plus the changes undone to reach a past revision.
+    /// The cost of the range read: the number of keys visited, plus the history entries rolled back to read
+    /// at a past revision.
     pub(crate) steps: u64,
-    /// Approximate bytes of the copy-on-write key index that were copied to read at a past revision.
+    /// Approximate extra memory held by a read at a past revision, which copies parts of the copy-on-write key index.
     copied_bytes: usize,
     keys_only: bool,
     buffered: VecDeque<Version>,
     rest: Option<RangeCursor>,
 }
 
-/// A cursor over the result keys not yet fetched from the map.
+/// The position of a range read that fetches its keys from the key index in batches.
 #[derive(Clone, Debug)]
 struct RangeCursor {
     live: LiveKeys,
@@ -88,12 +89,13 @@ impl RangeResult {
             .sum()
     }
 
-    /// The approximate memory that the result does not share with the keyspace.
+    /// The approximate bytes of memory that this range result holds on its own, excluding data shared with
+    /// the keyspace.
     pub fn unshared_bytes(&self) -> usize {
         self.buffered.capacity() * size_of::<Version>() + self.rest.as_ref().map_or(0, |_| self.copied_bytes)
     }
 
-    /// Whether all keys have been yielded.
+    /// Whether the iterator has returned all keys of the range.
     pub fn is_drained(&self) -> bool {
         self.buffered.is_empty() && self.rest.as_ref().is_none_or(|rest| rest.remaining == 0)
     }
@@ -190,7 +192,7 @@ impl Keyspace {
     }
 }
 
-/// Whether the request has no filters and uses ascending key order.
+/// Whether a range request has no revision filters and sorts by ascending key.
 fn is_plain_scan(range: &RangeRequest) -> bool {
     let filters = [
         range.min_mod_revision,

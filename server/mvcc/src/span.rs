@@ -11,9 +11,9 @@ pub(crate) type LiveKeys = OrdMap<SharedKey, Version>;
 /// A key range: a single key if `end` is empty, all keys from `key` on if `end` is `\0`, and otherwise `[key, end)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span<'a> {
-    /// The first key.
+    /// The inclusive start of the key range.
     pub key: &'a [u8],
-    /// etcd's `range_end`.
+    /// The exclusive end of the key range, with the special values of etcd's `range_end`.
     pub end: &'a [u8],
 }
 

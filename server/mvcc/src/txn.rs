@@ -19,17 +19,17 @@ const OP_RESPONSE_OVERHEAD_BYTES: u64 = 32;
 pub struct TxnOutcome {
     /// Whether all comparisons succeeded.
     pub succeeded: bool,
-    /// For each executed operation: the revision after it, and its result.
+    /// For each executed operation: the keyspace revision after it ran, and its result.
     pub results: Vec<(i64, OpResult)>,
 }
 
 /// The result of one operation in a transaction.
 #[derive(Clone, Debug)]
 pub enum OpResult {
-    /// A range read that has not run yet: the keyspace snapshot to read from, and the request. Only the
-    /// member that responds to the client runs it, outside the thread that applies Raft entries.
+    /// A deferred range read: a keyspace snapshot and the request. Only the cluster member that responds to
+    /// the client executes it, outside the Raft apply thread.
     Range(Box<(Keyspace, RangeRequest)>),
-    /// The previous version, if the put set `prev_kv`.
+    /// The result of a put: the key's previous version, if the request set `prev_kv`.
     Put(Option<Version>),
     /// The number of deleted keys, and their versions if the delete set `prev_kv`.
     Delete(usize, Vec<Version>),
@@ -37,10 +37,10 @@ pub enum OpResult {
     Txn(TxnOutcome),
 }
 
-/// The operations that a transaction runs.
+/// The branch (success or failure) that a transaction's comparisons selected, and its operations.
 struct TxnPlan<'a> {
     succeeded: bool,
-    /// Each operation, with its own plan if it is a nested transaction.
+    /// The operations of the selected branch. A nested transaction is paired with its own selected branch.
     operations: Vec<(Operation<'a>, Option<TxnPlan<'a>>)>,
 }
 

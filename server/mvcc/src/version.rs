@@ -5,7 +5,7 @@ use berth_etcd3::kv::KeyValue;
 use bytes::Bytes;
 use triomphe::ThinArc;
 
-/// A version's memory overhead beyond its key and value, including its entry in the index or history.
+/// Estimated bytes of memory per key version beyond the key and value, including its entry in the key index or history.
 const OVERHEAD_BYTES: u64 = 200;
 
 /// Minimum size for a value to be shared between two versions of a key. Smaller values are copied, because
@@ -19,7 +19,7 @@ pub struct Version(ThinArc<Header, u8>);
 #[derive(Debug)]
 struct Header {
     fields: VersionFields,
-    /// If the value is shared with an earlier version of the key, that version, which stores the bytes.
+    /// The earlier version of the key that stores the value bytes, if this version reuses its value.
     value_owner: Option<Version>,
 }
 
@@ -92,7 +92,7 @@ impl Version {
         Version::new(fields, &[])
     }
 
-    /// The key.
+    /// The etcd key that this version belongs to.
     pub fn key(&self) -> &[u8] {
         self.fields().key.as_ref()
     }
@@ -101,7 +101,7 @@ impl Version {
         self.fields().key.clone()
     }
 
-    /// The value.
+    /// The key's value in this version.
     pub fn value(&self) -> &[u8] {
         &self.version_storing_value().0.slice
     }

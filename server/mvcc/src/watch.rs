@@ -26,16 +26,16 @@ const MAX_SCANNED_CHANGES: usize = 1_024;
 /// Beyond this limit, those watches get a compaction error.
 const MAX_QUEUED_COMPACTED_BYTES: u64 = 16 << 20;
 
-/// Maximum key matching steps for distributing one batch of changes to the watch queues. If a batch needs
-/// more, each watch scans the history itself, outside the event loop.
+/// Work limit for matching one batch of changes against the watched key ranges. If it is exceeded, each watch
+/// instead scans the history itself, outside the event loop.
 const MAX_DISPATCH_STEPS: usize = 16 << 20;
 
 /// A watch's key range, start revision and event filters.
 #[derive(Clone, Debug, Default)]
 pub struct WatchSpec {
-    /// The first key.
+    /// The watched key, or the start of the watched range.
     pub key: Bytes,
-    /// etcd's `range_end`.
+    /// The exclusive end of the watched key range, as in etcd's `range_end`; empty for a single key.
     pub end: Bytes,
     /// The first revision to deliver.
     pub start: i64,
@@ -51,8 +51,8 @@ impl WatchSpec {
         Span::new(&self.key, &self.end)
     }
 
-    /// Whether this is a general range rather than a single key or a prefix. Every change must be tested
-    /// against every such range.
+    /// Whether the watch covers an arbitrary key range rather than a single key or a prefix. Such watches
+    /// cost more: every change is tested against each of their ranges.
     pub fn is_range(&self) -> bool {
         !self.end.is_empty() && berth_etcd3::kv::prefix_end(&self.key) != self.end
     }
@@ -67,7 +67,7 @@ impl WatchSpec {
     }
 }
 
-/// A handle to an open watch. The slot is reused after the watch closes.
+/// Identifies an open watch by its index in [`Watches`]. The index is reused after the watch closes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchSlot(usize);
 
@@ -80,7 +80,7 @@ pub struct Batch {
     pub bytes: u64,
     /// With this batch, the watch has received everything up to this revision.
     pub through: i64,
-    /// More changes are available; the owner must call again without waiting for a wake-up.
+    /// Whether more changes are available. If so, call [`Watches::next_batch`] again without waiting to be notified.
     pub more: bool,
     /// How many watches received the most recent change to this watch's key range; 0 if this watch is lagging.
     pub fanout: usize,
@@ -95,8 +95,8 @@ pub struct WatchCompacted(pub i64);
 enum WatchCursor {
     /// The watch has received all changes.
     Idle,
-    /// The watch reads its key range's shared queue, starting at this revision. If the queue has dropped that
-    /// revision, the watch is lagging.
+    /// The watch reads from the change queue shared by all watches on its key range, starting at this
+    /// revision. If the queue has already dropped that revision, the watch must scan the history instead.
     Queued(i64),
     /// The watch is lagging, and scans the history from this revision.
     Behind(i64),
@@ -132,7 +132,7 @@ impl<T> Watches<T> {
         }
     }
 
-    /// The latest keyspace that the watches have advanced to.
+    /// The latest version of the keyspace whose changes were made available to the watches.
     pub fn keyspace(&self) -> &Arc<Keyspace> {
         &self.keyspace
     }
@@ -142,7 +142,7 @@ impl<T> Watches<T> {
         self.slots.len()
     }
 
-    /// The number of distinct [general ranges](WatchSpec::is_range) being watched.
+    /// The number of distinct watched [key ranges](WatchSpec::is_range) that are neither a single key nor a prefix.
     pub fn range_count(&self) -> usize {
         self.index.range_count()
     }
@@ -161,7 +161,8 @@ impl<T> Watches<T> {
         (behind, waiting)
     }
 
-    /// Opens a watch. Its owner must call [`Watches::next_batch`] once without waiting for a wake-up.
+    /// Opens a watch. The caller must then call [`Watches::next_batch`] once without waiting to be notified,
+    /// since past changes may already be due.
     pub fn open(&mut self, spec: WatchSpec, owner: T) -> WatchSlot {
         let feed_id = self.index.add(&spec, || self.feeds.insert(KeyRangeFeed::default()));
         let feed = &mut self.feeds[feed_id];
@@ -197,7 +198,8 @@ impl<T> Watches<T> {
         }
     }
 
-    /// Advances to a newer keyspace, and wakes the owners of idle watches that now have changes.
+    /// Takes in the changes of a newer keyspace version, and calls `wake` for each idle watch that now has
+    /// changes to read.
     pub fn advance(&mut self, keyspace: &Arc<Keyspace>, mut wake: impl FnMut(&T)) {
         let next = self.keyspace.revision() + 1;
         if keyspace.compacted_revision() > self.keyspace.compacted_revision() {

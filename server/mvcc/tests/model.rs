@@ -367,7 +367,8 @@ fn unread_watch_lags_but_misses_no_events() {
     assert!(sizes.last() >= Some(&2_500), "a revision is never divided: {sizes:?}");
 }
 
-/// A watch on the prefix `k` that reads only after a wake-up or a batch with `more` set.
+/// A simulated client watching the key prefix `k`. It fetches changes only when notified, or when its last
+/// batch had `more` set.
 struct Reader {
     slot: WatchSlot,
     spec: WatchSpec,

@@ -4,18 +4,19 @@
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Freeing more keys than this at once would hold up requests for milliseconds.
+/// Maximum keys to free synchronously. More would delay requests for milliseconds, so they are freed on a
+/// background thread.
 pub(crate) const MAX_INLINE_DROP_KEYS: usize = 10_000;
 
-/// Time allowed for in-flight readers to release an old state.
+/// Delay before an old copy of the store is freed, so that in-flight reads drop their references to it first.
 const READER_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
-/// The thread works for this long, then sleeps [`PAUSE_FACTOR`] times as long as it worked.
+/// The background thread frees memory for this long, then sleeps [`PAUSE_FACTOR`] times as long as it worked.
 const WORK_TIME_SLICE: Duration = Duration::from_micros(500);
 const PAUSE_FACTOR: u32 = 9;
 
-/// Moves the last reference to a state to a new thread, which drops it chunk by chunk, freeing the data that
-/// is not shared.
+/// Drops an old copy of the store on a new thread, chunk by chunk with pauses. Data still shared with other
+/// copies is not freed.
 pub(crate) fn drop_in_background<P: Iterator>(chunks: impl FnOnce() -> P + Send + 'static) {
     let free = move || {
         std::thread::sleep(READER_GRACE_PERIOD);

@@ -31,7 +31,8 @@ impl BacklogEntries {
     }
 }
 
-/// A response that its client is not reading, counted in the backlog until dropped.
+/// Guard for a response that its client is not reading. Counts its size towards the memory limit for slow
+/// readers until dropped.
 #[derive(Debug)]
 pub(crate) struct StalledResponse {
     backlog: Arc<SlowReaderBacklog>,
@@ -39,7 +40,7 @@ pub(crate) struct StalledResponse {
     evicted: oneshot::Receiver<()>,
 }
 
-/// Counts an undelivered watch event's bytes towards the backlog limit until dropped.
+/// Guard that counts an undelivered watch event's bytes towards the memory limit for slow readers until dropped.
 #[derive(Debug)]
 pub(crate) struct EventMemoryGuard {
     backlog: Arc<SlowReaderBacklog>,
@@ -47,7 +48,7 @@ pub(crate) struct EventMemoryGuard {
 }
 
 impl SlowReaderBacklog {
-    /// Creates a backlog with a limit in bytes.
+    /// Creates a tracker that allows up to `limit` bytes to be buffered for slow readers.
     pub(crate) fn new(limit: usize) -> SlowReaderBacklog {
         SlowReaderBacklog {
             limit,
@@ -55,9 +56,9 @@ impl SlowReaderBacklog {
         }
     }
 
-    /// Registers a response that its client has stopped reading. Its counted size is capped at 3/5 of the
-    /// backlog limit, so that a huge response is evicted by a second huge one, but not by a small watch
-    /// event.
+    /// Counts a response that its client has stopped reading, evicting the oldest ones if over the memory
+    /// limit. It counts as at most 3/5 of that limit, so that a huge response is evicted by a second huge
+    /// one, but not by a small watch event.
     pub(crate) fn add_response(self: &Arc<Self>, bytes: usize) -> StalledResponse {
         let bytes = bytes.min(self.limit / 5 * 3);
         let mut entries = self.entries();
@@ -80,9 +81,9 @@ impl SlowReaderBacklog {
         }
     }
 
-    /// Adds a watch event's size to the backlog, once for all its watchers. If that exceeds the limit, only
-    /// the oldest stalled response is evicted, because a closed connection takes a moment to free its queued
-    /// events.
+    /// Counts a watch event's size as unsent data, once for all its watchers. If that exceeds the memory
+    /// limit, only the oldest stalled response is evicted: its connection takes a moment to free its queued
+    /// events, so evicting until under the limit would close too many.
     pub(crate) fn add_event(self: &Arc<Self>, bytes: usize) -> EventMemoryGuard {
         let mut entries = self.entries();
         entries.bytes += bytes;
@@ -97,7 +98,7 @@ impl SlowReaderBacklog {
         }
     }
 
-    /// Evicts the longest-stalled connection.
+    /// Frees memory by closing the connection whose client has gone longest without reading its response.
     pub(crate) fn evict_oldest(&self) {
         let mut entries = self.entries();
         if let Some((_, (oldest, _))) = entries.responses.pop_first() {
@@ -105,12 +106,12 @@ impl SlowReaderBacklog {
         }
     }
 
-    /// Whether the backlog is over its limit.
+    /// Whether the data buffered for slow clients exceeds its memory limit.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes() > self.limit
     }
 
-    /// Total bytes in the backlog.
+    /// Total bytes buffered for slow clients.
     pub(crate) fn bytes(&self) -> usize {
         self.entries().bytes
     }

@@ -27,7 +27,7 @@ pub(crate) const MAX_CONCURRENT_BACKUPS: usize = 2;
 
 const MAGIC: &[u8] = b"berth-backup 1\n";
 const MAGIC_ENCRYPTED: &[u8] = b"berth-backup 2\n";
-/// The prefix of the first line in every format version.
+/// The magic bytes that start a backup file, in every format version.
 const MAGIC_PREFIX: &[u8] = b"berth-backup ";
 
 const HEADER_FRAME: u8 = b'H';
@@ -76,7 +76,7 @@ pub struct BackupHeader {
     pub taken: u64,
     /// The Berth version that created the backup.
     pub version: String,
-    /// Whether the backup contains encrypted cluster records.
+    /// Whether the container cluster's records in the backup are encrypted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypted: bool,
 }
@@ -173,7 +173,7 @@ fn append_frame(out: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
     let start = out.len();
     let length: usize = parts.iter().map(|part| part.len()).sum();
     out.push(kind);
-    // Headers and chunks are small, so the length always fits.
+    // Backup headers and chunks are small, so the frame length always fits in a `u32`.
     out.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
     parts.iter().for_each(|part| out.extend_from_slice(part));
     let sum = crc32c::crc32c(&out[start..]);
@@ -220,10 +220,10 @@ impl Default for BackupVerifier {
 }
 
 impl BackupVerifier {
-    /// Feeds the next bytes of the backup.
+    /// Verifies the next bytes of the backup.
     ///
     /// # Errors
-    /// If the backup is invalid or corrupt.
+    /// Fails if the backup is invalid or corrupt.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
         self.read(bytes, |_, _| Ok(()))
     }
@@ -240,7 +240,7 @@ impl BackupVerifier {
         }
     }
 
-    /// Feeds the next bytes, and calls `on_chunk` with the number and data of each complete chunk.
+    /// Parses the next bytes of the backup, and calls `on_chunk` with the number and data of each complete chunk.
     fn read(
         &mut self,
         bytes: &[u8],

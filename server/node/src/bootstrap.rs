@@ -22,9 +22,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The store index before the first client write. A fresh single-member etcd starts here because its own
-/// records (peer URLs, name and client URLs, cluster version) use the earlier indexes, and client test suites
-/// rely on it.
+/// The v2 store index before the first client write. Client test suites expect the value of a fresh
+/// single-member etcd, which spends three indexes on its own records (peer URLs, name and client URLs,
+/// cluster version).
 pub(crate) const INITIAL_STORE_INDEX: u64 = 3;
 
 /// Maximum tick length, so that TTLs expire promptly even with a long heartbeat interval.
@@ -240,7 +240,7 @@ fn peer_url(config: &NodeConfig, address: SocketAddr) -> String {
     crate::listen::address_to_url(address, config.tls.peer_listen)
 }
 
-/// The attributes this member publishes. The ID is filled in once the data directory is open.
+/// This member's name and URLs for the member list. Its ID is filled in once the data directory is open.
 pub(crate) fn local_member_attributes(
     config: &NodeConfig,
     client_urls: &[String],

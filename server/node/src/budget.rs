@@ -46,14 +46,14 @@ pub(crate) struct MemoryShares {
     pub(crate) keys: u64,
     /// Memory for the v2 event history.
     pub(crate) history: usize,
-    /// Memory for the Raft log entries between two snapshots. The log may use as much again for entries
-    /// retained for slow followers, and for entries appended while a snapshot is written.
+    /// Memory for the Raft log entries between two snapshots. Beyond this, the log may use the same amount
+    /// for entries retained for slow followers, and for entries appended while a snapshot is written.
     pub(crate) log: u64,
-    /// Memory for old store versions that readers keep alive. These may also use whatever is free of the
-    /// memory for keys.
+    /// Memory for old store versions that readers keep alive. Old versions may also use the unused part of `keys`.
     pinned: u64,
     pub(crate) connections: usize,
-    /// Size of each of the two memory pools for large request bodies (incremental and fallback).
+    /// Size of each of the two memory pools for large request bodies: one is reserved as bytes arrive, and
+    /// the other is used when the first runs out.
     requests: usize,
     /// Size of each of the two memory pools for pending writes (small and large). Chosen so that the pending
     /// writes of three members fit within the leader's limit on uncommitted entries.
@@ -64,7 +64,7 @@ pub(crate) struct MemoryShares {
 }
 
 impl MemoryShares {
-    /// Raising the v3 quota also raises the keys' share of memory.
+    /// Divides `memory` bytes among the server's components. A larger v3 storage `quota` gives more memory to the keys.
     pub(crate) fn new(memory: u64, quota: u64) -> MemoryShares {
         let part = |divisor: u64| usize::try_from(memory / divisor).unwrap_or(usize::MAX);
         MemoryShares {
@@ -88,7 +88,8 @@ pub(crate) struct MemoryBudget {
     /// Memory pool for large request bodies, reserved incrementally as bytes arrive. Requests never wait for
     /// this pool; they fall back to `uploads`.
     arrived: Pool,
-    /// Fallback pool: reserves the entire remainder of a request body when the incremental pool is exhausted.
+    /// Fallback memory pool for large request bodies. When `arrived` is exhausted, a request reserves the
+    /// whole rest of its body here.
     uploads: Pool,
     pub(crate) small_writes: Pool,
     pub(crate) large_writes: Pool,

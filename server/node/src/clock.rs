@@ -4,8 +4,8 @@ use berth_replica::Millis;
 use berth_store::View;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Changes in the estimated offset between cluster time and the local clock are ignored below this size, so
-/// that the key expiration times shown to clients do not jitter with scheduling delays.
+/// Minimum change for updating the estimated offset between the local clock and cluster time (the replicated
+/// clock for TTLs). Keeps the expiration times shown to clients from jittering with scheduling delays.
 const MIN_CLOCK_OFFSET_CHANGE_MS: i64 = 20;
 
 /// Only wall clock jumps larger than this shift the key expiration times shown to clients. Gradual adjustment
@@ -42,18 +42,19 @@ pub(crate) fn unix_time_ms() -> i64 {
     }
 }
 
-/// If an applied state's timestamp is more than this behind the locally estimated cluster time (the
-/// replicated clock for TTLs), either the member is catching up or that clock was paused.
+/// How far an applied entry's timestamp may trail the local estimate of cluster time (the replicated clock
+/// for TTLs). A larger gap means that the member is catching up or that cluster time was paused.
 const LAG_THRESHOLD_MS: i64 = 2_000;
 
-/// If the timestamps of applied states stay behind the local estimate for this long, assume that cluster time
-/// (the replicated clock for TTLs) was paused.
+/// If applied entries' timestamps trail the local estimate of cluster time (the replicated clock for TTLs)
+/// for this long, assume that cluster time was paused.
 const PAUSE_DETECTION_WINDOW_MS: Millis = 5_000;
 
-/// Offsets between the local clocks and cluster time, which drives lease expiry. Used only for rendering responses.
+/// Offsets between the local clocks and cluster time (the replicated clock for TTLs). Used only to show TTLs
+/// and expiration times in responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClockOffsets {
-    /// A lower bound on cluster time minus monotonic time.
+    /// A lower bound on cluster time (the replicated clock for TTLs) minus local monotonic time, in milliseconds.
     cluster: i64,
     /// Wall clock minus monotonic time.
     wall: i64,
@@ -67,7 +68,7 @@ impl ClockOffsets {
         }
     }
 
-    /// Offsets that make cluster time equal Unix time.
+    /// Zero offsets, so that cluster time (the replicated clock for TTLs) equals Unix time.
     #[cfg(test)]
     pub(crate) fn zero() -> ClockOffsets {
         ClockOffsets { cluster: 0, wall: 0 }
@@ -103,14 +104,15 @@ impl ClockOffsets {
     }
 }
 
-/// Estimates the cluster time offset from the timestamps of applied states.
+/// Estimates the offset between the local clock and cluster time (the replicated clock for TTLs) from the
+/// timestamps of applied entries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClockOffsetEstimator {
     pub(crate) offsets: ClockOffsets,
-    /// The cluster time of the newest state.
+    /// The latest observed value of cluster time (the replicated clock for TTLs), in milliseconds.
     newest_ms: u64,
-    /// When the timestamps of applied states first fell behind the estimated cluster time, and the largest
-    /// clock offset observed since then.
+    /// Set while applied entries' timestamps trail the local estimate of cluster time (the replicated clock
+    /// for TTLs): when that began, and the largest clock offset observed since.
     behind: Option<(Millis, i64)>,
 }
 
@@ -123,7 +125,8 @@ impl ClockOffsetEstimator {
         }
     }
 
-    /// Updates the estimate from a state's cluster time, which was stamped no later than `now`.
+    /// Updates the local estimate of cluster time (the replicated clock for TTLs) from the store's timestamp
+    /// `cluster_ms`, taken no later than `now`.
     pub(crate) fn observe(&mut self, cluster_ms: u64, now: Millis) {
         if cluster_ms == self.newest_ms {
             return;
@@ -175,18 +178,20 @@ mod tests {
     fn expiration_shifts_after_time_pause_but_not_during_catch_up() {
         let mut times = ClockOffsetEstimator::new(ClockOffsets::new(100_000, 0));
         let shown = times.offsets.to_wall_ms(200_000);
-        // The member was offline and is catching up.
+        // Simulate a member catching up after being offline. The old timestamps it applies must not shift the
+        // expiration time.
         for old in 1..50 {
             times.observe(101_000 + old, 60_000 + old);
         }
         times.observe(161_000, 61_000);
         assert_eq!(times.offsets.to_wall_ms(200_000), shown);
-        // Cluster time was paused for an hour.
+        // Simulate a one-hour pause of cluster time (the replicated clock for TTLs).
         for (cluster_ms, now) in [(162_000, 3_662_000), (165_000, 3_665_000), (168_000, 3_668_000)] {
             times.observe(cluster_ms, now);
         }
         assert_eq!(times.offsets.to_wall_ms(200_000), shown + 3_600_000);
-        // The leader knows at once that cluster time is paused, so the expiration shifts without delay.
+        // The leader knows at once when the replicated TTL clock is paused, so the expiration time it shows
+        // shifts without delay.
         times.offsets.observe_paused(168_000, 4_668_000);
         assert_eq!(times.offsets.to_wall_ms(200_000), shown + 4_600_000);
     }

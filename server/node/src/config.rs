@@ -82,7 +82,7 @@ pub struct HostsSettings {
 /// The shared secrets that authenticate hosts. Several are valid during CA rotation.
 #[derive(Clone, Default)]
 pub struct AcceptedHostKeys {
-    /// The currently valid keys.
+    /// The secret keys that container hosts may currently authenticate with.
     pub accepted: Vec<String>,
     /// Number of credential revocations so far. Each one closes all host and peer connections.
     pub revocations: u64,
@@ -94,7 +94,7 @@ impl std::fmt::Debug for AcceptedHostKeys {
     }
 }
 
-/// Resolves to a content type and body, or `None` if not found.
+/// A future that yields the content type and body of a `/berth/hosts/` response, or `None` for an unknown path.
 pub type HostInfoFuture<'a> = Pin<Box<dyn Future<Output = Option<(&'static str, Vec<u8>)>> + Send + 'a>>;
 
 /// Provides host information to the web UI.
@@ -185,7 +185,7 @@ pub struct V3Limits {
 }
 
 impl V3Limits {
-    /// The largest request that fits in a log entry along with a user name.
+    /// The largest v3 request that fits in one Raft log entry, leaving space for the caller's user name.
     pub const MAX_REQUEST_BYTES: usize = berth_replica::MAX_ENTRY_BYTES - (1 << 10);
 
     /// etcd's defaults, with the quota capped at a quarter of `memory` because the keyspace is held in memory.
@@ -203,7 +203,8 @@ impl V3Limits {
 /// How much v3 history is retained if no client compacts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// Retain one hour of history; only five minutes once it uses half the storage quota, and less when out of space.
+    /// Retain one hour of history, five minutes once the history uses half the storage quota, and less if the
+    /// quota is exhausted.
     Adaptive,
     /// Retain history for this duration.
     Periodic(Duration),
@@ -248,7 +249,7 @@ impl InitialCluster {
     /// Parses `NAME=URL[,NAME=URL..]`. Repeating a name gives that member several URLs.
     ///
     /// # Errors
-    /// An entry is not of the form `NAME=URL`.
+    /// Fails if an entry is not of the form `NAME=URL`.
     pub fn parse(text: &str) -> Result<Vec<InitialMember>, BootstrapError> {
         let mut members: Vec<InitialMember> = Vec::new();
         for part in text.split(',') {
@@ -272,15 +273,15 @@ impl InitialCluster {
 /// A log level accepted by `/config/local/log`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogLevel {
-    /// `CRITICAL` and `ERROR`.
+    /// etcd's `CRITICAL` and `ERROR` levels.
     Error,
-    /// `WARNING`.
+    /// etcd's `WARNING` level.
     Warn,
-    /// `NOTICE` and `INFO`.
+    /// etcd's `NOTICE` and `INFO` levels.
     Info,
-    /// `DEBUG`.
+    /// etcd's `DEBUG` level.
     Debug,
-    /// `TRACE`.
+    /// etcd's `TRACE` level.
     Trace,
 }
 
@@ -289,7 +290,7 @@ pub enum LogLevel {
 pub struct LogLevelCallback(Arc<dyn Fn(LogLevel) -> bool + Send + Sync>);
 
 impl LogLevelCallback {
-    /// Wraps a callback that returns whether it succeeded.
+    /// Wraps a callback that sets the log level and returns whether it succeeded.
     pub fn new(set: impl Fn(LogLevel) -> bool + Send + Sync + 'static) -> LogLevelCallback {
         LogLevelCallback(Arc::new(set))
     }

@@ -103,7 +103,8 @@ pub(crate) struct Disk {
     data_dir: PathBuf,
     /// Set after an error: the on-disk state is unknown, so nothing more is written.
     stopped: bool,
-    /// Dropped last, so that the directory stays locked until the log's thread has exited.
+    /// The data directory's lock file. Dropped last, so that the lock is held until the WAL's background
+    /// thread has exited.
     _lock: File,
 }
 
@@ -153,7 +154,8 @@ impl Disk {
                 member: origin.identity.member,
                 cluster,
             }),
-            // The initial members define the log's starting membership until a snapshot replaces the log.
+            // Keep the initial members: replaying the log starts from that membership until a snapshot
+            // replaces the log.
             initial_members: origin.initial_members.clone(),
             joins: origin.joined,
             token: None,
@@ -181,8 +183,8 @@ impl Disk {
         let (mut log, replay) = Log::open(&log_dir, &options, origin.is_none(), Arc::clone(&metrics))?;
         let origin = match origin {
             Some(origin) => origin,
-            // An interrupted first start may leave an empty log. With a non-empty log, a new identity would
-            // violate the member's earlier votes and acknowledgements.
+            // Create a new member identity only if the log is empty, as after an interrupted first start.
+            // Otherwise it would be inconsistent with the votes and acknowledgements made under the old one.
             None if replay.is_empty() && snapshots.newest_first().is_empty() => {
                 MemberBootstrapInfo::create(&identity_path, new_member)?
             }
@@ -231,8 +233,8 @@ impl Disk {
         })
     }
 
-    /// Schedules removal of segments that only hold entries up to `through`, except those needed by the older
-    /// of the two snapshots.
+    /// Schedules removal of WAL segments that only hold entries up to index `through`, except those needed to
+    /// recover from the older of the two retained snapshots.
     pub(crate) fn compact(&mut self, through: u64) -> Result<(), DiskError> {
         self.stop_on_error(|disk| disk.log.compact(through, disk.snapshots.first_log_index_to_keep()))
     }
@@ -247,7 +249,8 @@ impl Disk {
         self.log.free_space()
     }
 
-    /// Whether the log, even if it cannot grow, has space for small writes in addition to those in flight.
+    /// Whether the WAL has enough preallocated space left for small writes, beyond those in flight, even if
+    /// the disk is full.
     pub(crate) fn has_reserved_wal_space(&self) -> bool {
         self.log.has_reserved_space()
     }

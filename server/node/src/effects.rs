@@ -1,4 +1,5 @@
-//! Executes the replica's effects: WAL writes, replies, watch events, publishing the view, and snapshots.
+//! Performs the actions (effects) that the Raft replica requests: WAL writes, replies, watch events,
+//! snapshots, and making new state visible to readers.
 
 use crate::background_drop::{MAX_INLINE_DROP_KEYS, drop_in_background};
 use crate::clock::ClockOffsetEstimator;
@@ -25,8 +26,8 @@ use tokio::sync::oneshot;
 /// Nice value of the snapshot thread. It gets a tenth of the CPU time of a competing thread.
 const SNAPSHOT_NICENESS: i32 = 10;
 
-/// The store index and Raft status that readers can see, compared to decide whether a new state must be
-/// published. Unapplied proposals do not change it.
+/// The store index and Raft status visible to request handlers. When they change, the event loop publishes a
+/// new read-only copy of the state. Unapplied proposals do not change them.
 #[derive(PartialEq)]
 struct PublishedStateVersion {
     index: u64,
@@ -59,7 +60,7 @@ pub(crate) struct Effects {
     /// Quorum reads awaiting a reply. The replica limits their number.
     pub(crate) reads: HashMap<RequestId, oneshot::Sender<Result<Millis, ReplyError>>>,
     times: ClockOffsetEstimator,
-    /// The version of the last published state.
+    /// The store index and Raft status last made visible to request handlers.
     published: PublishedStateVersion,
     /// The keyspace last passed to the v3 watches.
     watched_keyspace: Arc<Keyspace>,
@@ -122,7 +123,8 @@ impl Effects {
         self.disk.has_reserved_wal_space()
     }
 
-    /// Publishes the state to readers. Must run before any reply that reflects it.
+    /// Makes the current store and Raft status visible to request handlers. Must run before replying to
+    /// writes, so that clients can read their own writes.
     pub(crate) fn publish(&mut self, replica: &Replica, now: Millis) {
         let (budget, store) = (&self.shared.budget, replica.store());
         budget
@@ -148,7 +150,8 @@ impl Effects {
         free_store_after_mass_delete(&before.view, &self.shared);
     }
 
-    /// Advances the v3 watches to the published keyspace, including changes compacted in the same batch.
+    /// Passes the new changes in `keyspace` to the v3 watches, including changes that a compaction in
+    /// `effects` has already removed from it.
     pub(crate) fn notify_v3_watches(&mut self, effects: &[Effect], keyspace: &Arc<Keyspace>) {
         if Arc::ptr_eq(&self.watched_keyspace, keyspace) {
             return;
@@ -162,7 +165,8 @@ impl Effects {
         self.watched_keyspace = Arc::clone(keyspace);
     }
 
-    /// Updates the clock offsets after a wall clock jump or while cluster time is paused.
+    /// Updates the clock offsets used to show key expiration times, after a wall clock jump or while the
+    /// replicated TTL clock is paused.
     pub(crate) fn tick(&mut self, paused_time: Option<u64>, now: Millis) {
         let times = &mut self.times.offsets;
         let before = *times;
@@ -275,7 +279,7 @@ impl Effects {
         tracing::debug!(outcome = ?reply.outcome, "membership change finished");
         self.internal_change.take_if(|id| *id == reply.id);
         if let Some(reply_tx) = self.changes.remove(&reply.id) {
-            // The client may have disconnected.
+            // Ignore a send error: the client may have disconnected.
             drop(reply_tx.send(self.membership_change_outcome(reply.outcome)));
         }
     }
@@ -296,8 +300,9 @@ impl Effects {
         }
     }
 
-    /// Marks the data directory as removed from the cluster and exits. A host's process keeps running
-    /// instead: it also runs the container engine, and replaces its store itself.
+    /// Records in the data directory that this member was removed from the cluster, then exits the process.
+    /// On a container host the process keeps running, because it also runs the container engine, and replaces
+    /// the store itself.
     fn handle_removal(&mut self) {
         if let Err(error) = self.disk.mark_removed() {
             tracing::error!(error = %chain(&error), "cannot record the removal in the data directory");
@@ -337,7 +342,8 @@ impl Effects {
     }
 
     fn take_snapshot(&mut self, mark: SnapshotMeta, store: Box<Store>) {
-        // The replica requests one snapshot at a time, so the previous thread has finished.
+        // Joining the previous snapshot thread does not block: the replica requests a new snapshot only after
+        // the last one is done.
         self.join_snapshot();
         let snapshots = self.disk.snapshots();
         let requests = self.requests.clone();
@@ -357,7 +363,7 @@ impl Effects {
             }
             free_store_after_mass_delete(&store.view(), &shared);
             let saved = result.is_ok();
-            // The event loop may already have stopped.
+            // Ignore a send error: the event loop may already have stopped.
             drop(requests.send(Request::SnapshotDone { index, saved }));
         };
         match std::thread::Builder::new().name("snapshot".to_owned()).spawn(save) {
@@ -378,8 +384,8 @@ impl Effects {
     }
 }
 
-/// After a mass delete, frees the previous version of the store on a background thread. Does nothing unless
-/// it has many more keys than the current version.
+/// After a mass delete, frees the old store version `before` on a background thread. Does nothing unless
+/// `before` has many more keys than the current version.
 fn free_store_after_mass_delete(before: &View, shared: &SharedNodeState) {
     if before.len() > shared.published.load().view.len() + MAX_INLINE_DROP_KEYS {
         let before = before.clone();

@@ -95,7 +95,7 @@ pub enum BootstrapError {
     /// An `--initial-cluster` entry is not `NAME=URL`.
     #[error("--initial-cluster: {part:?} is not NAME=URL")]
     InvalidEntry {
-        /// The invalid entry.
+        /// The `--initial-cluster` entry that is not `NAME=URL`.
         part: String,
     },
     /// A peer URL is malformed.
@@ -135,7 +135,7 @@ pub enum BootstrapError {
     /// None of the listed members responded.
     #[error("--initial-cluster-state existing: no cluster member responded: {errors}")]
     Unreachable {
-        /// The error for each member.
+        /// Why each listed member could not be reached.
         errors: String,
     },
     /// `--initial-cluster` lists no other member to join through.
@@ -158,7 +158,7 @@ pub enum BootstrapError {
         listed: usize,
         /// The actual number of members.
         found: usize,
-        /// The actual members, in `--initial-cluster` syntax.
+        /// The running cluster's members, in `--initial-cluster` syntax.
         list: String,
     },
     /// A member in `--initial-cluster` is not in the cluster.
@@ -238,7 +238,7 @@ pub enum BootstrapError {
     Srv {
         /// The domain given in `--discovery-srv`.
         domain: String,
-        /// The missing record or the resolver error.
+        /// Why the DNS SRV lookup failed: a missing record or a resolver error.
         reason: String,
     },
     /// No SRV record matches this member.
@@ -272,8 +272,8 @@ fn in_use_by_suffix(holder: Option<&str>) -> String {
     holder.map_or_else(String::new, |holder| format!(": in use by {holder}"))
 }
 
-/// The message shown before a data directory error. Corruption is permanent, so the data must come from other
-/// members or a backup.
+/// The message prefix for an error opening the data directory. For corruption, which is permanent, it advises
+/// recovering from other members or a backup.
 fn open_error_context(error: &DiskError) -> &'static str {
     if matches!(error, DiskError::InUse { .. }) {
         "--data-dir"

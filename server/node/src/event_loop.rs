@@ -65,15 +65,15 @@ pub(crate) struct EventLoopConfig {
     pub(crate) limits: Limits,
     pub(crate) clients: ClientLimits,
     pub(crate) clock: Clock,
-    /// Used to create the member on first start.
+    /// The identity and initial cluster to write to the data directory on first start.
     pub(crate) new_member: NewMember,
-    /// The attributes this member publishes.
+    /// This member's name and URLs, as published in the member list.
     pub(crate) local_member: Member,
     /// TLS settings for peers with HTTPS URLs.
     pub(crate) tls: Option<Arc<Tls>>,
     /// The runtime for peer connections.
     pub(crate) runtime: tokio::runtime::Handle,
-    /// While set, learners are promoted only so as to keep the voter count odd.
+    /// While this flag is true, learners are promoted only if the number of voters ends up odd.
     pub(crate) odd_voters: Option<Arc<AtomicBool>>,
 }
 
@@ -91,7 +91,7 @@ pub(crate) async fn start(setup: EventLoopConfig) -> Result<RunningEventLoop, No
     let run = move || {
         match EventLoop::open(setup) {
             Ok((mut event_loop, handle)) => {
-                // Do not run if the caller is gone, since nothing could stop the loop.
+                // Run the event loop only if the caller received its handle; without one, nothing could stop the loop.
                 if ready.send(Ok(handle)).is_ok() {
                     event_loop.run();
                 }
@@ -99,7 +99,7 @@ pub(crate) async fn start(setup: EventLoopConfig) -> Result<RunningEventLoop, No
             }
             Err(error) => drop(ready.send(Err(error))),
         }
-        // The receiver may have been dropped.
+        // Signal that the event loop has stopped. Ignore a send error: the receiver may have been dropped.
         let _ = stopped_tx.send(());
     };
     std::thread::Builder::new()
@@ -123,21 +123,23 @@ struct EventLoop {
     next_id: u64,
     pending_writes: PendingWrites,
     forwarded_writes: ForwardedWrites,
-    /// A leadership transfer, to a given member or to any, to start once the queued writes are proposed.
+    /// A requested leadership transfer, started once the queued writes are proposed. `Some(None)` means any
+    /// member may take over.
     pending_transfer: Option<Option<u64>>,
     /// Whether there is a reachable leader that accepts proposals.
     has_leader: bool,
-    /// The last term in which this member, as leader, ensured that the cluster's initial entries exist.
+    /// The last term in which this member, as leader, ensured that the log entries that initialize a new
+    /// cluster were proposed.
     initialized_term: u64,
     /// The learner whose promotion was last proposed.
     last_promoted: u64,
-    /// While set, learners are promoted only so as to keep the voter count odd.
+    /// While this flag is true, learners are promoted only if the number of voters ends up odd.
     odd_voters: Option<Arc<AtomicBool>>,
     /// Whether the WAL has disk space to grow.
     free_space: FreeSpace,
     /// When this member last tried to transfer leadership because its disk was full.
     last_transfer_at: Millis,
-    /// The target of the last disk-full leadership transfer.
+    /// The member to which this one last tried to transfer leadership because its own disk was full.
     last_transfer_target: u64,
     /// This member remains leader despite a full disk, because no other member has space.
     leads_with_full_disk: bool,
@@ -146,7 +148,7 @@ struct EventLoop {
     expiry_enabled: bool,
 }
 
-/// The current size of a batch.
+/// The number and total size of the requests collected in one event loop iteration.
 #[derive(Default)]
 struct Batch {
     requests: usize,
@@ -226,7 +228,8 @@ impl EventLoop {
         Ok((event_loop, handle))
     }
 
-    /// Elects the single member and, if the keyspace is empty, writes the initial entries that precede client writes.
+    /// Starts a single-member cluster: elects this member and, if the store is empty, writes no-op entries so
+    /// that the store index starts where etcd's does.
     fn bootstrap(&mut self) -> Result<(), NodeError> {
         for _ in 0..MAX_BOOTSTRAP_ITERATIONS {
             self.step();
@@ -248,7 +251,7 @@ impl EventLoop {
         Err(NodeError::NoLeader)
     }
 
-    /// Advances the store index with no-op entries.
+    /// Proposes no-op commands to raise the v2 store index from `from` to `to`.
     fn advance_store_index(&mut self, from: u64, to: u64) {
         for _ in from..to {
             let id = self.next_request_id();
@@ -276,15 +279,15 @@ impl EventLoop {
             if self.shutdown_stage() >= stage::CLOSING_WATCHES {
                 self.effects.hub.shutdown();
                 self.effects.shared.v3.set_serving_state(ServingState::Stopped);
-                // Dropping the pending writes tells their clients that the member is shutting down.
+                // Dropping the pending writes closes their reply channels, which their clients see as a shutdown error.
                 drop(self.pending_writes.take());
             }
             self.step();
         }
     }
 
-    /// Releases the disk. The request channel is dropped first, because the snapshot thread may be blocked
-    /// sending on it.
+    /// Closes the data directory. The request channel is dropped first, because the snapshot thread may be
+    /// blocked sending on it.
     fn finish(self) {
         let EventLoop {
             replica,
@@ -378,7 +381,8 @@ impl EventLoop {
                 if self.free_space.accepts_maintenance_writes() || self.replica.status().role != Role::Leader {
                     self.forwarded_writes.add(message, now);
                 } else {
-                    // The remaining WAL space is reserved for writes that were already accepted.
+                    // Drop the forwarded write: the remaining WAL space is reserved for writes that were
+                    // already accepted.
                     tracing::debug!(from = message.from, "a forwarded write was dropped: the disk is full");
                 }
             } else if self.lacks_wal_space_for(&message) {
@@ -419,7 +423,7 @@ impl EventLoop {
             Request::Watch { request, reply_tx } => self.effects.hub.open(request, reply_tx),
             Request::Snapshot { reply_tx } => {
                 let status = self.replica.status();
-                // The requester may be gone.
+                // Ignore a send error: the task that asked for the snapshot may have been cancelled.
                 let _ = reply_tx.send(StateSnapshot {
                     store: self.replica.store().clone(),
                     applied: status.applied,
@@ -445,7 +449,7 @@ impl EventLoop {
         }
     }
 
-    /// The member state reported to open v3 streams.
+    /// Whether this member is serving, leaderless or stopped. Open v3 streams use this to decide when to end.
     fn serving_state(&self, now: Millis) -> ServingState {
         let cluster = self.effects.peers.cluster();
         let timed_out = now.saturating_sub(cluster.leader_changed_at())

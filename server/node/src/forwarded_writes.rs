@@ -17,14 +17,14 @@ const TRANSFER_TIMEOUT_MS: Millis = 2_000;
 
 pub(crate) struct ForwardedWrites {
     buffered: VecDeque<(Millis, Message)>,
-    /// How long proposals are buffered; by then their clients have timed out.
+    /// How long a forwarded proposal stays buffered. After that, its client has timed out anyway.
     timeout: Millis,
     /// Deadline of the leadership transfer in progress, if any.
     transfer_deadline: Option<Millis>,
 }
 
 impl ForwardedWrites {
-    /// `timeout` is the request timeout for writes.
+    /// Creates an empty buffer whose proposals expire after `timeout`, the request timeout for writes.
     pub(crate) fn new(timeout: Millis) -> ForwardedWrites {
         ForwardedWrites {
             buffered: VecDeque::new(),

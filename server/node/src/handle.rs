@@ -30,7 +30,7 @@ pub(crate) enum AdmissionError {
     StaleData,
     /// The disk has no space for more entries.
     DiskFull,
-    /// The keys have used up their share of the memory.
+    /// The stored keys and values have reached their memory limit.
     MemoryFull,
     /// Too many requests or request bytes are already queued.
     Overloaded,
@@ -48,7 +48,7 @@ pub(crate) struct Handle {
     pub(crate) clock: Clock,
     free_space: FreeSpace,
     pub(crate) metrics: Arc<DiskMetrics>,
-    /// Held while the v2 event history is being trimmed.
+    /// Lock that lets only one task at a time trim the v2 event history.
     trimming: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -73,7 +73,7 @@ impl Handle {
         }
     }
 
-    /// The state as of the last batch. Includes every acknowledged write.
+    /// The latest read-only copy of the store and Raft status. Includes every acknowledged write.
     pub(crate) fn latest_state(&self) -> Arc<PublishedState> {
         self.shared.published.load_full()
     }
@@ -83,7 +83,7 @@ impl Handle {
         self.free_space.is_available()
     }
 
-    /// Fails if this member must not serve its data to clients.
+    /// Fails if this member's data is known to be stale, as after a restore while its old cluster kept running.
     pub(crate) fn check_serves_clients(&self) -> Result<(), AdmissionError> {
         if self.cluster.serves_clients() {
             Ok(())
@@ -117,17 +117,17 @@ impl Handle {
         }
     }
 
-    /// A member whose version may not support this command and could crash on it. If there is one, the
-    /// command must not be proposed.
+    /// Names a member whose Berth version may not support this command and could crash on it. If there is
+    /// one, the command must not be proposed.
     pub(crate) fn incompatible_member(&self, kind: &Kind) -> Option<String> {
         let confirmed_level = self.shared.published.load().level;
         self.cluster
             .member_below_feature_level(kind.feature_level(), confirmed_level)
     }
 
-    /// Waits until the published state contains every write acknowledged by any member before this call.
+    /// Waits until local reads see every write that any member acknowledged before this call.
     pub(crate) async fn quorum_read(&self) -> Result<Result<(), ReplyError>, AdmissionError> {
-        // State is published before writes are acknowledged, so a single member's published state is always current.
+        // A sole voter needs no quorum round trip: it makes each write visible to readers before acknowledging it.
         if self.shared.published.load().status.can_read_locally() {
             return Ok(Ok(()));
         }
@@ -165,7 +165,8 @@ impl Handle {
     /// Advances the event loop's shutdown stage.
     pub(crate) fn advance_shutdown(&self, stage: u8) {
         self.shared.stage.fetch_max(stage, Ordering::Relaxed);
-        // If the queue is full the loop is already awake, and a stopped loop needs no wakeup.
+        // Ignore a failed wakeup: if the queue is full the event loop is already awake, and if it is closed
+        // the loop has stopped.
         drop(self.requests.try_send(Request::Wake));
     }
 

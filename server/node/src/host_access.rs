@@ -11,7 +11,7 @@ use tokio::sync::watch;
 /// How often an open peer connection checks whether its host was removed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The directory with the cluster's records.
+/// The v2 directory that holds the container cluster's shared state.
 pub(crate) fn cluster_directory() -> Key {
     Key::parse(DIRECTORY).expect("the constant is a valid key")
 }
@@ -47,7 +47,8 @@ impl HostAccess {
         }
     }
 
-    /// Closes host connections after each revocation, ending watches opened with a revoked key.
+    /// Closes the container hosts' client connections whenever their credentials are revoked, ending watches
+    /// opened with a revoked key.
     pub(crate) async fn close_revoked_clients(self) {
         loop {
             self.wait_for_revocation().await;

@@ -88,7 +88,7 @@ fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) {
         out.extend_from_slice(&bytes[start..at]);
         match (short, length) {
             (Some(letter), _) => out.extend_from_slice(&[b'\\', letter]),
-            // U+2028 and U+2029 end a line in JavaScript.
+            // Escape U+2028 and U+2029, because JavaScript treats them as line terminators.
             (None, 3) => {
                 out.extend_from_slice(b"\\u202");
                 out.push(HEX_DIGITS[usize::from(bytes[at + 2] & 0xf)]);

@@ -10,8 +10,8 @@ use time::format_description::well_known::Rfc3339;
 /// Estimated size of a small response, excluding values.
 const BASE_CAPACITY: usize = 256;
 
-/// If a response fits in this size even with every byte escaped, that worst case is used as its length
-/// estimate, which avoids scanning the values.
+/// Up to this size, a response's length is estimated by assuming that every byte needs JSON escaping, which
+/// avoids scanning the values.
 const MAX_ROUGH_ESTIMATE_BYTES: usize = 128 << 10;
 
 /// Estimated length of [`render_get_response`].
@@ -23,7 +23,7 @@ pub(crate) fn get_response_len(node: &NodeView) -> usize {
     estimate_json_len(|len| subtree_len(node, len))
 }
 
-/// Estimated length of [`render_event`] or [`render_transaction`].
+/// Estimated length in bytes of the JSON that [`render_event`] or [`render_transaction`] renders for these events.
 pub(crate) fn estimate_events_json_len(events: &[Arc<Event>]) -> usize {
     let nodes = || events.iter().flat_map(|event| event.prev.iter().chain([&event.node]));
     estimate_json_len(|len| {
@@ -146,8 +146,8 @@ pub(crate) fn render_error(error: &StoreError) -> Vec<u8> {
     json::write_string(&mut out, error.message().as_bytes());
     if !error.cause.is_empty() {
         out.extend_from_slice(br#","cause":"#);
-        // Invalid UTF-8 was already replaced by U+FFFD. Turn it back into an invalid byte so that it is
-        // escaped as in etcd.
+        // Invalid UTF-8 in the error's cause was already replaced by U+FFFD. Turn that back into an invalid
+        // byte, so that the JSON encoder escapes it as etcd does.
         let parts = error.cause.split(char::REPLACEMENT_CHARACTER);
         let cause = parts.map(str::as_bytes).collect::<Vec<_>>().join(&u8::MAX);
         json::write_string(&mut out, &cause);

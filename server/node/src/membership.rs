@@ -24,7 +24,7 @@ pub(crate) enum MembershipChange {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum ChangeOutcome {
     Made,
-    /// Definitely not applied; may be retried later or on another member.
+    /// The change was definitely not applied, and may be retried later or on another member.
     Again,
     /// Rejected: no such member.
     Unknown,
@@ -71,7 +71,8 @@ impl MembershipChange {
     /// Converts the request into the change that the leader proposes; `None` for a leadership transfer.
     pub(crate) fn into_proposal(self, members: &[Member]) -> Result<Option<RaftMembershipChange>, ChangeOutcome> {
         let same = |one: &String, other: &String| one.trim_end_matches('/') == other.trim_end_matches('/');
-        // Check URL conflicts here, because the replicated state lacks a member's URLs until it has published them.
+        // Check for duplicate peer URLs before proposing: the replicated member list, which is checked later,
+        // may not contain all members' URLs yet.
         let ensure_unused = |id: u64, urls: &[String]| {
             let mut others = members.iter().filter(|member| member.id != id);
             let taken = others.any(|member| {

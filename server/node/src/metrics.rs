@@ -46,7 +46,7 @@ pub(crate) struct Metrics {
     pub(crate) healthy: AtomicU64,
     /// Failed `/health` checks, by reason.
     pub(crate) unhealthy: [AtomicU64; UNHEALTHY_REASONS.len()],
-    /// Backups started.
+    /// Number of backups started.
     pub(crate) backups: AtomicU64,
     /// Leader changes observed.
     pub(crate) leader_changes: AtomicU64,

@@ -63,13 +63,14 @@ impl Node {
         crate::disk::Disk::has_member(data_dir)
     }
 
-    /// Starts a node; when it returns, clients are served. It must run in a Tokio runtime.
+    /// Starts a node and returns once it is serving clients. Must be called in a Tokio runtime.
     ///
-    /// With `force_new_cluster`, the member first leaves its cluster. This fails while a quorum is reachable,
-    /// or if it was done before and the cluster has grown since, so a leftover flag cannot evict members.
+    /// With `force_new_cluster`, the member first becomes a single-member cluster. So that a leftover flag
+    /// cannot evict members, this fails while a quorum is reachable, or if the flag was applied before and
+    /// the cluster has grown since.
     ///
     /// # Errors
-    /// An address is in use, the data directory is locked or corrupt, or a thread cannot be spawned.
+    /// Fails if an address is in use, the data directory is locked or corrupt, or a thread cannot be spawned.
     pub async fn start(mut config: NodeConfig) -> Result<Node, NodeError> {
         let clock = Clock::new();
         let loaded = tls_setup::load(&config)?;

@@ -88,13 +88,13 @@ pub(crate) struct Cluster {
     pub(crate) timeouts: Timeouts,
     /// TLS settings for peers with HTTPS URLs.
     pub(crate) tls: Option<Arc<Tls>>,
-    /// Whether peer URLs follow the addresses that members advertise. Otherwise only bootstrap and explicit
-    /// membership changes set them.
+    /// Whether a member's peer URLs are updated automatically when it advertises new ones. Otherwise only
+    /// bootstrap and explicit membership changes set them.
     dynamic_addresses: bool,
     /// This member's name and URLs, as configured by its command-line flags.
     local_member: Member,
     membership: ArcSwap<Membership>,
-    /// Removed members that are no longer needed to commit their own removal. Their connections are rejected.
+    /// IDs of members whose removal is final: no quorum depends on them any more. Their connections are rejected.
     released: Mutex<BTreeSet<u64>>,
     /// Limits concurrent membership changes being forwarded to the leader.
     change_permits: Semaphore,
@@ -195,8 +195,9 @@ impl Cluster {
         members
     }
 
-    /// The member list for clients. The leader publishes a member's client URLs a few ticks after it starts.
-    /// Until then, use those from its handshake, so that clients do not drop the endpoint.
+    /// The member list as shown to clients. A newly started member's client URLs take a few ticks to be
+    /// replicated; until then, the URLs from its peer handshake are shown, so that clients do not drop that
+    /// endpoint.
     pub(crate) fn members_for_clients(&self) -> Vec<Member> {
         let mut members = self.members();
         let handshakes = locked(&self.handshakes);
@@ -244,7 +245,7 @@ impl Cluster {
         }
     }
 
-    /// Marks a removed member as no longer needed to commit its own removal. Its next connection is rejected
+    /// Marks a member's removal as final: no quorum depends on it any more. Its next connection is rejected
     /// with a "removed" error.
     pub(crate) fn mark_removal_final(&self, id: u64) {
         locked(&self.released).insert(id);
@@ -279,8 +280,9 @@ impl Cluster {
             urls.retain(|url| !reported.contains(url));
             urls.splice(..0, reported.iter().cloned());
         }
-        // This member now has the peer's old address, so addresses were swapped, possibly with a third
-        // member. Neither can reach the other to report it, so try all members' addresses.
+        // If this member now has the peer's old address, addresses were swapped, possibly with a third
+        // member. Neither side can reach the other to announce its new address, so try the addresses of all
+        // members.
         if self.dynamic_addresses
             && urls
                 .first()
@@ -292,7 +294,7 @@ impl Cluster {
         urls
     }
 
-    /// Fills in attributes missing from the replicated state, using the bootstrap configuration.
+    /// Returns `member` with any missing name or URLs filled in from the bootstrap configuration.
     fn fill_attributes(&self, member: &Member) -> Member {
         let mut member = member.clone();
         let own = std::slice::from_ref(&self.local_member);
@@ -314,7 +316,8 @@ impl Cluster {
         member
     }
 
-    /// A member whose self-reported attributes are not in the replicated state yet. Called only on the leader.
+    /// Finds a member whose self-reported name or URLs are not in the replicated member list yet. Called only
+    /// on the leader.
     pub(crate) fn member_with_unpublished_attributes(&self) -> Option<Member> {
         let membership = self.membership.load();
         let handshakes = locked(&self.handshakes);
@@ -337,7 +340,8 @@ impl Cluster {
                         wanted.peer_urls.clone_from(&reported.peer_urls);
                     }
                 } else if self.dynamic_addresses && !reported.peer_urls.is_empty() {
-                    // Another member's address can be reused only after that member has reported its new one.
+                    // If the reported address still belongs to another member, take it over only after that
+                    // member has reported a new address.
                     let mut others = membership.members.values().filter(|other| other.id != reported.id);
                     let holder =
                         others.find(|other| other.peer_urls.iter().any(|url| reported.peer_urls.contains(url)));
@@ -351,9 +355,9 @@ impl Cluster {
                     };
                     match holder {
                         None => wanted.peer_urls.clone_from(&reported.peer_urls),
-                        // Two members that swapped addresses would each wait forever for the other to give up
-                        // its URL. Publish the new URL with a trailing slash, which passes the uniqueness
-                        // check and frees the old URL.
+                        // Peer URLs must be unique, so two members that swapped addresses would wait forever
+                        // for each other's old URL. Break the deadlock by publishing the new URL with a
+                        // trailing slash, which counts as distinct and frees the old URL.
                         Some(holder) if has_moved(holder) => {
                             wanted.peer_urls = reported.peer_urls.iter().map(|url| format!("{url}/")).collect();
                         }
@@ -364,8 +368,9 @@ impl Cluster {
             })
     }
 
-    /// A member that may not support this feature level: it runs an older version, or has not connected since
-    /// this member started and the log does not prove that all members support it.
+    /// Names a member that may not support feature level (command set version) `level`. A member's level
+    /// comes from its last handshake or, without one, from `confirmed_level`, which the log proves for all
+    /// members.
     pub(crate) fn member_below_feature_level(&self, level: u16, confirmed_level: u16) -> Option<String> {
         let handshakes = locked(&self.handshakes);
         let supports = |id| {

@@ -18,7 +18,7 @@ pub(crate) struct PendingWrites {
 }
 
 impl PendingWrites {
-    /// `timeout` is how long a write waits for a leader.
+    /// Creates an empty queue in which each write waits up to `timeout` for a leader.
     pub(crate) fn new(timeout: Millis) -> PendingWrites {
         PendingWrites {
             waiting: VecDeque::new(),

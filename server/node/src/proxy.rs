@@ -51,7 +51,7 @@ pub struct ProxyConfig {
     pub tls: ProxyTls,
     /// Initial client URLs of members; the rest are discovered through them.
     pub endpoints: Vec<String>,
-    /// Members known only by their peer URLs.
+    /// The members from `--initial-cluster`. Only their peer URLs are known, not their client URLs.
     pub initial_cluster: Vec<InitialMember>,
     /// DNS SRV settings for discovering members.
     pub discovery_srv: Option<SrvDiscovery>,
@@ -91,7 +91,7 @@ pub struct Proxy {
     addrs: Vec<SocketAddr>,
     /// Set once at shutdown: connections then close after their current request.
     draining: watch::Sender<bool>,
-    /// Closed when the last server task exits.
+    /// Channel that closes when the last server task exits, so that shutdown can wait for them all.
     alive: mpsc::Receiver<()>,
     tracking: tokio::task::JoinHandle<()>,
 }
@@ -100,7 +100,7 @@ impl Proxy {
     /// Starts the proxy and returns once it is serving clients. Must be called in a Tokio runtime.
     ///
     /// # Errors
-    /// An address is in use, a certificate is unusable, or the SRV lookup fails.
+    /// Fails if an address is in use, a certificate is unusable, or the SRV lookup fails.
     pub async fn start(config: ProxyConfig) -> Result<Proxy, NodeError> {
         let settings = &config.tls.clients;
         tls::validate_settings(Port::Clients, settings, !config.listen_tls.is_empty())?;
@@ -113,7 +113,7 @@ impl Proxy {
         let addrs = listeners.iter().filter_map(BoundListener::address).collect();
         let gateway = Arc::new(Gateway::new(Arc::clone(&members), &config));
         let (draining, watched) = watch::channel(false);
-        // Nothing is sent on this channel; it only signals that all senders were dropped.
+        // Nothing is sent on this channel. Each server task holds a sender, so the channel closes when all have exited.
         let (alive_sender, alive) = mpsc::channel(1);
         let connection_slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         for (listener, secure) in listeners.into_iter().map(BoundListener::into_parts) {
@@ -226,7 +226,7 @@ async fn serve(
         accepted = tls.accept(socket) => accepted,
         _ = draining.wait_for(|draining| *draining) => return,
     };
-    // A failed handshake has already been reported to the client and logged.
+    // Ignore a failed TLS handshake: it has already been logged and reported to the client.
     if let Ok(stream) = accepted {
         Box::pin(serve_stream(stream, client, gateway, draining)).await;
     }
@@ -280,7 +280,7 @@ async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin>(
 /// Sets `TCP_NODELAY`, and enables keepalive and `TCP_USER_TIMEOUT` to detect dead peers.
 fn configure_socket(socket: &TcpStream, keepalive_idle: Duration, user_timeout_ms: Option<u32>) -> std::io::Result<()> {
     use rustix::net::sockopt;
-    // Small responses are written in full, so Nagle's algorithm would only add latency.
+    // Disable Nagle's algorithm: small responses are written at once, so it would only add latency.
     socket.set_nodelay(true)?;
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, keepalive_idle)?;

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{mpsc, oneshot};
 
-/// Estimated copy-on-write cost of one change while a reader holds the old version.
+/// Estimated bytes that one write copies in the copy-on-write store while a reader holds the old version.
 const COPY_BYTES_PER_CHANGE: u64 = 1 << 10;
 
 /// A request to the event loop.
@@ -26,8 +26,8 @@ const COPY_BYTES_PER_CHANGE: u64 = 1 << 10;
 pub(crate) enum Request {
     /// A write, which gets exactly one reply.
     Propose { command: Command, reply_tx: PendingReply },
-    /// A linearizable read barrier: after the reply, the published view is current. With a lease query, the
-    /// reply is the lease's remaining time.
+    /// A linearizable read barrier: after the reply, local reads see all acknowledged writes. With a lease
+    /// `query`, the reply is the lease's remaining time.
     QuorumRead {
         query: Option<LeaseQuery>,
         reply_tx: oneshot::Sender<Result<Millis, ReplyError>>,
@@ -70,7 +70,7 @@ impl PendingReply {
     }
 
     pub(crate) fn send(self, reply: Reply) {
-        // The client may have disconnected.
+        // Ignore a send error: the client may have disconnected.
         drop(self.sender.send(reply));
     }
 }
@@ -94,7 +94,7 @@ pub(crate) fn value_bytes(command: &Command) -> usize {
     command.kind.puts().map(|put| put.value.len()).sum()
 }
 
-/// The state as of one log entry; cheap to take and to keep.
+/// A copy-on-write clone of the store as of one applied log entry; cheap to create and to keep.
 #[derive(Debug)]
 pub(crate) struct StateSnapshot {
     pub(crate) store: Store,
@@ -106,7 +106,7 @@ pub(crate) struct StateSnapshot {
 /// The result of opening a watch.
 #[derive(Debug)]
 pub(crate) enum WatchResponse {
-    /// The watch is open. The indexes and term are as of its start.
+    /// The watch was opened at this store index, applied Raft index and term.
     Open {
         index: u64,
         applied: u64,
@@ -121,20 +121,22 @@ pub(crate) enum WatchResponse {
     ShuttingDown,
 }
 
-/// The state published to readers after each batch.
+/// A read-only copy of the store and Raft status, which the event loop publishes to request handlers after
+/// each batch of requests.
 #[derive(Debug)]
 pub(crate) struct PublishedState {
     pub(crate) view: View,
     pub(crate) status: Status,
-    /// The feature level that the log proves all members to support; see [`berth_replica::Replica::level`].
+    /// The command set version that all members are known to support, based on committed entries; see
+    /// [`berth_replica::Replica::level`].
     pub(crate) level: u16,
     pub(crate) times: ClockOffsets,
 }
 
-/// The node's shutdown stages, which only advance.
+/// The phases of node shutdown, in order. A node never returns to an earlier phase.
 pub(crate) mod stage {
     pub(crate) const SERVING: u8 = 0;
-    /// Watches must be closed.
+    /// Shutdown has begun: the event loop must close all watches.
     pub(crate) const CLOSING_WATCHES: u8 = 1;
     /// The event loop must exit after draining its queue.
     pub(crate) const STOPPING: u8 = 2;
@@ -216,14 +218,14 @@ pub(crate) enum WatchPayload {
 pub(crate) struct RenderedEvent {
     pub(crate) event: Arc<Event>,
     pub(crate) times: ClockOffsets,
-    /// Number of watchers notified of this event, and of the previous one.
+    /// Number of watchers notified of this event; `previous_receivers` is the same count for the preceding event.
     pub(crate) receivers: AtomicU32,
     pub(crate) previous_receivers: u32,
-    /// The rendered JSON, counted towards the memory limit for slow readers until sent. The event itself is
-    /// shared with the history.
+    /// The event's JSON, counted towards the memory limit for slow readers until sent. `event` is not
+    /// counted, since the v2 event history shares it.
     pub(crate) text: OnceLock<Bytes>,
-    /// Counts the event's values towards the memory limit for slow readers once it is queued behind other
-    /// events, since it may then outlive its entry in the history.
+    /// Guard that counts the event's values towards the memory limit for slow readers. Set once the event
+    /// waits behind others in a watcher's queue, since it may then outlive the v2 event history's copy.
     pub(crate) queued: OnceLock<EventMemoryGuard>,
     pub(crate) backlog: Arc<SlowReaderBacklog>,
 }
@@ -290,7 +292,7 @@ pub(crate) struct WatchReceiver {
 
 impl Drop for WatchReceiver {
     fn drop(&mut self) {
-        // No wakeup is needed: the event loop checks this list on every iteration, at least once per tick.
+        // No need to wake the event loop: it checks for closed watches on every iteration, at least once per tick.
         self.shared.closed_watches().push(self.id);
     }
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 /// Maximum batching delay for events with many watchers.
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(200);
 
-/// Sending events to watchers may take one part in this many of the time, leaving the rest for writes.
-/// Otherwise each write would wait until the previous event had been sent to every watcher, and events would
-/// never be batched.
+/// Sending events to watchers may use at most `1 / FAN_OUT_TIME_DIVISOR` of the time, leaving the rest for
+/// writes. Otherwise each write would wait until the previous event had been sent to every watcher, and
+/// events would never be batched.
 const FAN_OUT_TIME_DIVISOR: u32 = 3;
 
 /// Moving average of the time per socket write, in nanoseconds. Per-write overhead dominates, so events are
@@ -26,10 +26,10 @@ impl Default for EventSendTimeAverage {
 impl EventSendTimeAverage {
     /// Cap on one measured socket write time, because a write blocked by a slow reader is not representative.
     const MAX_SAMPLE_NANOS: u64 = 100_000;
-    /// Smoothing of the moving average of write times: each new sample is weighted by one over this value.
+    /// Each new sample has a weight of `1 / SMOOTHING_DIVISOR` in the moving average of socket write times.
     const SMOOTHING_DIVISOR: u64 = 64;
 
-    /// Records the duration of one write.
+    /// Adds the duration of one socket write to a watcher to the moving average.
     pub(crate) fn record(&self, took: Duration) {
         let nanos = u64::try_from(took.as_nanos())
             .unwrap_or(u64::MAX)
@@ -41,7 +41,7 @@ impl EventSendTimeAverage {
         self.0.store(average, Ordering::Relaxed);
     }
 
-    /// The batching delay for events with `readers` watchers.
+    /// How long to collect further events before sending them together, when each goes to `readers` watchers.
     pub(crate) fn batch_delay(&self, readers: u32) -> Duration {
         let cost = Duration::from_nanos(self.0.load(Ordering::Relaxed));
         MAX_BATCH_DELAY.min(cost * FAN_OUT_TIME_DIVISOR * readers)

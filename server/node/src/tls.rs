@@ -84,7 +84,7 @@ pub(crate) enum Setting {
 }
 
 impl Port {
-    /// The flag of a setting.
+    /// The command-line flag that configures `setting` for this port.
     pub(crate) fn flag(self, setting: Setting) -> &'static str {
         match (self, setting) {
             (Port::Clients, Setting::Cert) => "--cert-file",

@@ -53,7 +53,7 @@ impl WatchNotifier {
     }
 }
 
-/// A watch's stream notifier and its ID within that stream.
+/// Who owns a watch: the notifier that wakes its gRPC stream, and the watch ID within that stream.
 pub(crate) type WatchOwner = (Arc<WatchNotifier>, i64);
 
 #[derive(Debug)]
@@ -84,12 +84,12 @@ impl V3Shared {
         self.watches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The encoder that all streams share, unless another thread is using it.
+    /// Locks the watch event encoder that all streams share; `None` if another thread is using it.
     pub(crate) fn try_lock_event_encoder(&self) -> Option<MutexGuard<'_, EventEncoder>> {
         self.encoder.try_lock().ok()
     }
 
-    /// Dispatches changes up to this already published keyspace to the watches.
+    /// Notifies the watches of the new changes in `keyspace`, which must already be visible to reads.
     pub(crate) fn notify_watches(&self, keyspace: &Arc<Keyspace>) {
         self.watches().advance(keyspace, |(notifier, id)| notifier.notify(*id));
     }

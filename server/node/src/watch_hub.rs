@@ -16,8 +16,8 @@ use tokio::sync::{mpsc, oneshot};
 /// Overflow ends the stream, and the client resumes from its last index.
 const STREAM_BUFFER_EVENTS: usize = MAX_QUEUED_REQUESTS;
 
-/// While the slow-reader backlog is full, a stream with this many queued events is closed. An active reader
-/// is rarely this far behind.
+/// While the memory limit for slow readers is exceeded, a streaming watch with this many queued events is
+/// closed. A client that is still reading is rarely this far behind.
 const LAG_THRESHOLD_EVENTS: usize = 8;
 
 struct Watcher {
@@ -30,7 +30,7 @@ struct Watcher {
 struct ProgressSubscription {
     id: WatchId,
     seconds: NonZeroU64,
-    /// A long poll, which ends with its first notification.
+    /// Whether the watch is a long poll, which ends with its first notification.
     is_poll: bool,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct WatchHub {
     rendered: Option<Arc<RenderedEvent>>,
     /// The watches that asked for progress notifications. Entries of closed watches are removed within a second.
     progress: Vec<ProgressSubscription>,
-    /// The clock second of the last round of progress notifications.
+    /// When progress notifications were last sent, in whole seconds of monotonic time.
     last_progress_second: u64,
     next_id: u64,
     is_shut_down: bool,
@@ -117,7 +117,7 @@ impl WatchHub {
         }
     }
 
-    /// Removes a watch, sending `response` if it was still opening.
+    /// Removes a watch. If its client is still waiting for the watch to open, replies with `response`.
     pub(crate) fn remove_watch(&mut self, id: WatchId, response: WatchResponse) {
         if let Some(watcher) = self.open.remove(&id)
             && let Some((reply_tx, _)) = watcher.opening
@@ -143,7 +143,8 @@ impl WatchHub {
         let queued = watcher.events.max_capacity() - watcher.events.capacity();
         let lags = queued >= LAG_THRESHOLD_EVENTS;
         if let Some(before) = before.as_ref().filter(|_| lags) {
-            // Render the event so that it counts toward the backlog even if no other watcher has rendered it.
+            // For a lagging watcher, render the last delivered event's JSON now, so that it counts towards
+            // the memory limit for slow readers even if no other watcher has rendered it.
             drop(before.to_json());
         }
         let same = before.filter(|rendered| Arc::ptr_eq(&rendered.event, &event));
@@ -193,7 +194,7 @@ impl WatchHub {
             let Some(watcher) = open.get(&subscription.id) else {
                 return false;
             };
-            // Skip watches that are still opening: the replica has not searched their history yet.
+            // Skip watches that the replica has not confirmed yet: past events may still be due to them.
             if watcher.opening.is_none() && second / subscription.seconds != before / subscription.seconds {
                 // Drop the progress notification if the channel is full: the watcher has events to read anyway.
                 drop(watcher.events.try_send(WatchNotice {

@@ -12,9 +12,9 @@ use prost::bytes::Bytes;
 pub enum EntryType {
     /// Data for the state machine.
     EntryNormal = 0,
-    /// A [`ConfChange`].
+    /// The entry's data is an encoded [`ConfChange`].
     EntryConfChange = 1,
-    /// A [`ConfChangeV2`].
+    /// The entry's data is an encoded [`ConfChangeV2`].
     EntryConfChangeV2 = 2,
 }
 
@@ -71,7 +71,7 @@ pub enum ConfChangeType {
 /// A Raft log entry.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct Entry {
-    /// An [`EntryType`].
+    /// The kind of entry, as an [`EntryType`] value.
     #[prost(enumeration = "EntryType", tag = "1")]
     pub entry_type: i32,
     /// The term in which the entry was created.
@@ -123,7 +123,7 @@ pub struct Snapshot {
 /// A Raft message between members.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct Message {
-    /// A [`MessageType`].
+    /// The kind of message, as a [`MessageType`] value.
     #[prost(enumeration = "MessageType", tag = "1")]
     pub msg_type: i32,
     /// ID of the receiving member.
@@ -210,7 +210,7 @@ pub struct ConfState {
 /// A legacy single-member configuration change, superseded by [`ConfChangeV2`].
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct ConfChange {
-    /// A [`ConfChangeType`].
+    /// The kind of change, as a [`ConfChangeType`] value.
     #[prost(enumeration = "ConfChangeType", tag = "2")]
     pub change_type: i32,
     /// The member's ID.
@@ -227,7 +227,7 @@ pub struct ConfChange {
 /// One member's change within a [`ConfChangeV2`].
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct ConfChangeSingle {
-    /// A [`ConfChangeType`].
+    /// The kind of change, as a [`ConfChangeType`] value.
     #[prost(enumeration = "ConfChangeType", tag = "1")]
     pub change_type: i32,
     /// The member's ID.
@@ -238,7 +238,7 @@ pub struct ConfChangeSingle {
 /// A configuration change for any number of members.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct ConfChangeV2 {
-    /// A [`ConfChangeTransition`].
+    /// How the change uses joint consensus, as a [`ConfChangeTransition`] value.
     #[prost(enumeration = "ConfChangeTransition", tag = "1")]
     pub transition: i32,
     /// The changes. An empty list leaves joint consensus.
@@ -274,7 +274,7 @@ macro_rules! accessors {
         #[doc = concat!("The field `", stringify!($field), "`.")]
         ///
         /// # Panics
-        /// If the enum value is unknown. Validate messages from the network first.
+        /// Panics if the field holds an unknown enum value, so validate messages from the network first.
         #[inline]
         #[must_use]
         pub fn $get(&self) -> $type {

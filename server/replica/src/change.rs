@@ -17,7 +17,7 @@ pub(crate) struct ChangeValidationContext<'a> {
     /// Whether a member was active within the last election timeout.
     pub(crate) alive: &'a dyn Fn(u64) -> bool,
     pub(crate) leader: u64,
-    /// Percentage of the leader's log that a learner needs for promotion.
+    /// Percentage of the leader's log that a learner must have replicated before it can be promoted.
     pub(crate) promotion_percent: u64,
 }
 
@@ -149,7 +149,8 @@ fn to_conf_change(change: &RaftMembershipChange) -> ConfChangeV2 {
             single(ConfChangeType::AddNode, *new),
             single(ConfChangeType::RemoveNode, *old),
         ],
-        // Raft treats node ID 0 as a no-op, so the entry is only ordered with the other configuration changes.
+        // Updating a member's name or URLs changes no voters. Encode it as adding node 0, which Raft treats
+        // as a no-op but still orders with other configuration changes.
         RaftMembershipChange::Update(_) => vec![single(ConfChangeType::AddNode, 0)],
     };
     ConfChangeV2 {
@@ -176,7 +177,7 @@ pub(crate) fn encode(origin: ProposalId, change: &RaftMembershipChange, membersh
     }
 }
 
-/// The entry that leaves joint consensus.
+/// Builds the empty configuration change entry that makes Raft leave joint consensus.
 pub(crate) fn leave_joint_consensus_entry() -> Entry {
     Entry {
         entry_type: EntryType::EntryConfChangeV2 as i32,
@@ -226,8 +227,8 @@ pub(crate) fn decode(entry: &Entry) -> Result<ConfEntry, CodecError> {
     })
 }
 
-/// The membership change in a log entry, for external log readers. `None` for other or undecodable entries;
-/// `Some(None)` if it leaves joint consensus.
+/// Decodes the membership change in a log entry. Returns `None` if the entry is not a valid membership
+/// change, and `Some(None)` for the entry that leaves joint consensus.
 pub fn decode_membership_change(entry: &Entry) -> Option<Option<RaftMembershipChange>> {
     if entry::is_normal(entry) {
         return None;

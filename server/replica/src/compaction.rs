@@ -2,7 +2,8 @@
 
 use crate::config::Limits;
 
-/// Up to this keyspace size, a due snapshot is taken at once; a larger keyspace also waits for enough log bytes.
+/// Up to this keyspace size, the number of applied entries is enough to trigger a snapshot. A larger keyspace
+/// also requires a minimum number of log bytes.
 const SMALL_KEYSPACE_BYTES: u64 = 1 << 20;
 
 /// Where the entries since the last snapshot are stored.
@@ -15,9 +16,9 @@ pub(crate) enum LogStorage {
 }
 
 impl LogStorage {
-    /// Entry bytes required before a large v3 keyspace is snapshotted. Snapshots are written in full, so this
-    /// keeps write amplification to a small factor instead of thousands. A small entry counts as about twice
-    /// its on-disk size.
+    /// How many bytes of log entries must accumulate before a v3 keyspace of `state_bytes` is snapshotted.
+    /// Snapshots are written in full, so scaling with their size keeps write amplification to a small factor
+    /// instead of thousands. A small entry counts as about twice its on-disk size.
     pub(crate) fn snapshot_threshold(self, state_bytes: u64) -> u64 {
         match self {
             _ if state_bytes <= SMALL_KEYSPACE_BYTES => 0,
@@ -33,9 +34,9 @@ pub(crate) struct SnapshotScheduler {
     max_bytes: u64,
     /// Index of the latest snapshot, whether saved or failed.
     last: u64,
-    /// Bytes applied since the last snapshot started.
+    /// Total size in bytes of the log entries applied since the last snapshot started.
     bytes: u64,
-    /// Bytes applied since the member started.
+    /// Total size in bytes of the log entries applied since the member started.
     pub(crate) total_bytes: u64,
     /// Index of the snapshot being written.
     writing: Option<u64>,
@@ -63,8 +64,8 @@ impl SnapshotScheduler {
         self.writing.map_or(0, |_| self.bytes)
     }
 
-    /// Starts a snapshot at `applied` if one is due: after enough entries totaling at least `min_bytes`, or
-    /// once the log exceeds its byte limit.
+    /// Returns whether a snapshot at index `applied` is due, and if so marks it as started. One is due after
+    /// `entry_interval` entries totaling at least `min_bytes`, or once the log exceeds its byte limit.
     pub(crate) fn start_if_due(&mut self, applied: u64, min_bytes: u64) -> bool {
         let many = applied >= self.last.saturating_add(self.entry_interval) && self.bytes >= min_bytes;
         let large = applied > self.last && self.bytes > self.max_bytes;
@@ -91,12 +92,13 @@ impl SnapshotScheduler {
     }
 }
 
-/// The last index to compact in a multi-member cluster once the snapshot at `snapshot` is durable. Members
-/// retain `catch_up` entries for returning peers; a leader retains all that its slowest follower lacks,
-/// including entries appended during a snapshot transfer. Entries up to `min_index` are always compacted.
+/// The last log index to discard once the snapshot at index `snapshot` is durable, in a multi-member cluster.
+/// Followers keep `catch_up` entries for peers that reconnect. A leader keeps all that its `slowest` follower
+/// lacks, including entries appended during a snapshot transfer. Entries up to `min_index` are always
+/// discarded.
 pub(crate) fn compaction_index(snapshot: u64, slowest: Option<u64>, min_index: u64, catch_up: u64) -> u64 {
     let wanted = match slowest {
-        // Retain half of the catch-up entries even if all followers are current, in case one restarts now.
+        // Keep at least `catch_up / 2` entries even if all followers are up to date, in case one is about to restart.
         Some(matched) => matched.min(snapshot.saturating_sub(catch_up / 2)),
         None => snapshot.saturating_sub(catch_up),
     };

@@ -11,9 +11,9 @@ pub struct ReplicaConfig {
     /// This member's ID: nonzero, and one of `voters` unless that is empty. An ID is never reused in a
     /// cluster, nor used with a data directory that has lost its data.
     pub id: u64,
-    /// The initial voters when bootstrapping a cluster. Always empty for a member that is added later: it
-    /// learns the membership from the leader, and until then its driver asks the peers whether it has been
-    /// removed. Once a snapshot exists, the snapshot's membership takes precedence.
+    /// The initial voters when bootstrapping a cluster; ignored once a snapshot provides the membership.
+    /// Empty for a member added later, which learns the membership from the leader. Until then, the code
+    /// running the replica asks the peers whether the member has been removed.
     pub voters: Vec<u64>,
     /// Unique to each start of this member (random in the node, derived from the seed in the simulator), so
     /// that responses to requests from before a restart are not mistaken for current ones.
@@ -37,8 +37,9 @@ pub struct Limits {
     pub snapshot_count: u64,
     /// Entries retained before the snapshot index, so that a returning member can catch up without a snapshot.
     pub catch_up_entries: u64,
-    /// Maximum bytes of log entries retained for a lagging member, and applied between two snapshots. A
-    /// member that is sent a snapshot catches up if at most this much is written during the transfer.
+    /// Byte limit both for the log entries applied between two snapshots and for those retained for a lagging
+    /// member. A member that receives a snapshot can catch up if at most this much is written during the
+    /// transfer.
     pub log_bytes: u64,
     /// Maximum pending proposals; more are rejected with [`crate::ReplyError::Overloaded`].
     pub max_pending: usize,

@@ -1,4 +1,4 @@
-//! Effects: the actions that a replica asks its driver to perform.
+//! Effects: the actions, such as disk writes and sending messages, that a replica asks its caller to perform.
 
 use crate::error::{ChangeError, FatalError, ReplyError};
 use crate::input::{Millis, RequestId};
@@ -8,8 +8,8 @@ use raft::StateRole;
 use raft::eraftpb::{Entry, HardState, Message};
 use std::sync::Arc;
 
-/// An action for the driver. Effects are executed in the order returned; `Persist`s may run in the background
-/// as long as they stay in order relative to each other.
+/// An action, such as I/O, that the replica asks its caller to perform. Effects are executed in the order
+/// returned; `Persist`s may run in the background as long as they stay in order relative to each other.
 #[derive(Debug)]
 pub enum Effect {
     /// Write to the WAL, then send [`Persist::send_after`], then report [`crate::Input::Persisted`].
@@ -28,12 +28,14 @@ pub enum Effect {
     },
     /// The reply to an [`crate::Input::Propose`]; exactly one per proposal.
     Reply(Reply),
-    /// The quorum read may now be served from [`crate::Replica::view`] (the view after this batch of effects).
+    /// The quorum read is confirmed, and may be served from [`crate::Replica::view`] as it is after this
+    /// batch of effects.
     ReadReady {
         /// The ID of the [`crate::Input::QuorumRead`].
         id: RequestId,
     },
-    /// Like `ReadReady`, for a lease read. If the lease exists in the view, any requested renewal succeeded.
+    /// Like `ReadReady`, for a lease renewal or remaining-TTL query. If the lease still exists in the store,
+    /// any requested renewal succeeded.
     LeaseReady {
         /// The ID of the [`crate::Input::LeaseRead`].
         id: RequestId,
@@ -41,14 +43,14 @@ pub enum Effect {
         /// after the leader handled this read.
         left_ms: Millis,
     },
-    /// The v3 keyspace just before a compaction, so that up-to-date watches can read their events before
-    /// moving on to the compacted state. The driver then frees it off the hot path.
+    /// The v3 keyspace just before a compaction, so that up-to-date watches can still read the events that
+    /// the compaction removes. The caller then frees it off the hot path.
     PreCompactionKeyspace(Arc<Keyspace>),
     /// The quorum read could not be confirmed in time.
     ReadFailed {
         /// The ID of the [`crate::Input::QuorumRead`].
         id: RequestId,
-        /// The cause of the failure.
+        /// Why the quorum read failed.
         error: ReplyError,
     },
     /// The watch is open. Matching events from the history follow as `Notify` in the same batch.
@@ -76,7 +78,7 @@ pub enum Effect {
     WatchCleared {
         /// The closed watch.
         watch: WatchId,
-        /// The oldest index of the history.
+        /// The oldest index still in the v2 event history.
         oldest: u64,
         /// The index from which the watch asked to start.
         requested: u64,
@@ -91,7 +93,7 @@ pub enum Effect {
         /// A cheap clone of the store, to be written as the snapshot.
         store: Box<Store>,
     },
-    /// The log up to and including this index is no longer needed by the replica (the driver may keep it longer).
+    /// The replica no longer needs the log up to and including `through`, so it may be deleted from disk, now or later.
     Compact {
         /// The last index that may be discarded.
         through: u64,
@@ -107,18 +109,17 @@ pub enum Effect {
     ChangeReply(ChangeReply),
     /// The membership changed; read it from [`crate::Replica::membership`].
     MembershipChanged,
-    /// Notify a removed member of its removal, so that it receives [`crate::Input::Removed`]. The
-    /// notification may be lost and is repeated. Only a leader emits this, in response to a message from that
-    /// member. A removed member that knows no current leader relies on its driver, which has the other
-    /// members' addresses.
+    /// Tell a removed member of its removal, so that it receives [`crate::Input::Removed`]. Only a leader
+    /// emits this, whenever that member sends it a message, so a lost notification is repeated. If the
+    /// removed member knows no leader, the code running its replica must contact the other members.
     NotifyRemoved {
         /// The removed member.
         to: u64,
     },
-    /// This member was permanently removed and its peers no longer need it. The replica accepts no further
-    /// input: the driver logs the reason and exits.
+    /// This member was permanently removed and its peers no longer need it for a quorum. The replica accepts
+    /// no further input; its caller logs the reason and exits.
     Removed,
-    /// Unrecoverable error. The replica accepts no further input: the driver logs the reason and exits.
+    /// Unrecoverable error. The replica accepts no further input; its caller logs the reason and exits.
     Fatal(FatalError),
 }
 
@@ -160,8 +161,8 @@ pub struct Reply {
 pub struct ChangeReply {
     /// The ID of the [`crate::Input::ChangeMembers`].
     pub id: RequestId,
-    /// Whether the change was applied. A replacement succeeds on entering joint consensus, which is then left
-    /// automatically.
+    /// Whether the membership change was applied. Replacing a member counts as applied once Raft enters joint
+    /// consensus, which it then leaves automatically.
     pub outcome: Result<(), ChangeError>,
 }
 
@@ -176,8 +177,8 @@ pub struct SnapshotMeta {
     pub voters: Vec<u64>,
     /// The full membership at the snapshot's index. Empty in snapshots from older versions, which record only `voters`.
     pub membership: Membership,
-    /// The highest [`berth_store::Kind::level`] committed up to the snapshot's index; all members support it.
-    /// 0 in snapshots from older versions.
+    /// The highest command set version ([`berth_store::Kind::level`]) committed up to the snapshot's index;
+    /// all members support it. 0 in snapshots from older releases.
     pub level: u16,
 }
 

@@ -7,7 +7,8 @@ use raft::eraftpb::{Entry, EntryType};
 
 pub(crate) const PROPOSAL_ID_BYTES: usize = 16;
 
-/// Identifies a request: the proposing member's incarnation and a sequence number unique within it.
+/// Identifies the request behind a log entry: an ID unique to each start of the proposing member
+/// (`incarnation`), and a sequence number within that run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ProposalId {
     pub(crate) incarnation: u64,
@@ -37,7 +38,8 @@ fn read_big_endian_u64(bytes: &[u8]) -> u64 {
 
 /// Encodes an entry to propose. Raft assigns its term and index.
 pub(crate) fn encode(origin: ProposalId, command: &Command) -> Entry {
-    // Command and origin share one exact-size allocation, because the log retains it.
+    // Put the command and its request ID (`origin`) in one exact-size allocation, to save memory while the
+    // log retains the entry.
     let mut data = Bytes::from([command.encode().as_slice(), &origin.encode()].concat());
     Entry {
         context: data.split_off(data.len() - PROPOSAL_ID_BYTES),

@@ -7,8 +7,8 @@
 
 use crate::input::Millis;
 
-/// Counts the ticks since the last applied command during which a follower had a leader. Uses ticks because a
-/// follower's clock may jump.
+/// Measures how long a follower has kept hearing from a leader since the last applied command. Counts Raft
+/// ticks rather than time, because a follower's clock may jump.
 #[derive(Default)]
 pub(crate) struct TicksWithLeader {
     confirmed: u64,
@@ -21,7 +21,8 @@ impl TicksWithLeader {
         self.unconfirmed += 1;
     }
 
-    /// Records a message from the leader. A gap of `election_ticks` or more counts as leaderless time.
+    /// Called for each message from the leader. Counts the ticks since the previous one as time with a
+    /// leader, unless they reach the election timeout (`election_ticks`).
     pub(crate) fn on_leader_message(&mut self, election_ticks: u64) {
         let unconfirmed = std::mem::take(&mut self.unconfirmed);
         if unconfirmed < election_ticks {
@@ -43,7 +44,7 @@ pub(crate) struct ClusterClock {
     anchor: Option<(u64, Millis)>,
     /// The local time at which the clock was paused.
     paused_at: Option<Millis>,
-    /// Whether an expiry has been proposed but not yet applied.
+    /// Whether a command that expires overdue keys has been proposed but not yet applied.
     proposed: bool,
 }
 
@@ -56,14 +57,15 @@ impl ClusterClock {
         };
     }
 
-    /// Starts the clock on becoming leader, `elapsed` milliseconds after cluster time was `replicated`.
+    /// Starts the cluster clock when this member becomes leader, at the last applied cluster time
+    /// (`replicated`) plus the `elapsed` milliseconds since then.
     pub(crate) fn start(&mut self, replicated: u64, elapsed: Millis, now: Millis) {
         if elapsed > 0 && self.paused_at.is_none() {
             self.anchor = Some((replicated + elapsed, now));
         }
     }
 
-    /// Pauses or resumes the clock.
+    /// Pauses or resumes cluster time. No keys expire while it is paused.
     pub(crate) fn set_paused(&mut self, paused: bool, now: Millis) {
         if paused {
             self.paused_at.get_or_insert(now);
@@ -74,14 +76,15 @@ impl ClusterClock {
         }
     }
 
-    /// The leader's cluster time if the clock is paused; `replicated` is the last applied value.
+    /// Returns the cluster time at which the clock is paused, or `None` if it is running. `replicated` is the
+    /// cluster time of the last applied entry.
     pub(crate) fn paused_time(&self, replicated: u64) -> Option<u64> {
         let held = self.paused_at?;
         let anchored = self.anchor.map(|(base, since)| base + held.saturating_sub(since));
         Some(anchored.map_or(replicated, |at| at.max(replicated)))
     }
 
-    /// The leader's current cluster time; `replicated` is the last applied value.
+    /// Returns the current cluster time on the leader; `replicated` is the cluster time of the last applied entry.
     pub(crate) fn now(&mut self, replicated: u64, now: Millis) -> u64 {
         let now = self.paused_at.unwrap_or(now);
         let (base, since) = *self.anchor.get_or_insert((replicated, now));
@@ -94,8 +97,8 @@ impl ClusterClock {
         elapsed
     }
 
-    /// Returns the cluster time for an expiry proposal if a key is due and no such proposal is in flight, and
-    /// marks it as in flight.
+    /// Returns the cluster time to propose for expiring keys, and records that this proposal is in flight.
+    /// `None` if no key is past its deadline or such a proposal is already in flight.
     pub(crate) fn start_expiry(&mut self, deadline: Option<u64>, replicated: u64, now: Millis) -> Option<u64> {
         let deadline = deadline.filter(|_| self.paused_at.is_none())?;
         let cluster = self.now(replicated, now);
@@ -106,7 +109,7 @@ impl ClusterClock {
         Some(cluster)
     }
 
-    /// Called when the proposed expiry was applied or rejected.
+    /// Allows the next key expiry proposal. Called once the previous one has been applied or rejected.
     pub(crate) fn finish_expiry(&mut self) {
         self.proposed = false;
     }
@@ -147,7 +150,7 @@ mod tests {
         assert_eq!(clock.start_expiry(Some(10), 5_000, 9_000), None);
         clock.set_paused(false, 10_000);
         assert_eq!((clock.now(5_000, 10_100), clock.paused_time(5_000)), (6_100, None));
-        // Another member was leader in between.
+        // Lose leadership while paused, then regain it after another leader has advanced the cluster time.
         clock.set_paused(true, 20_000);
         clock.stop();
         assert_eq!(

@@ -6,12 +6,12 @@
 use crate::entry::ProposalId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum sender incarnations tracked per term; a member adds one only by restarting. Proposals from further
-/// senders are dropped until the next term.
+/// Maximum number of senders tracked per term for deduplication; a restarted member counts as a new sender.
+/// Proposals from further senders are dropped until the next term.
 const MAX_SENDERS: usize = 1_024;
 
-/// Number of sequence numbers remembered per sender, which limits how far forwarded proposals can be
-/// reordered. An older proposal is dropped and its request times out.
+/// How many recent proposal sequence numbers are remembered per follower to detect duplicates. A forwarded
+/// proposal that arrives further out of order than this is dropped, and its request times out.
 const DEDUP_WINDOW_SIZE: usize = 4_096;
 
 #[derive(Default)]
@@ -27,12 +27,12 @@ struct DedupWindow {
 }
 
 impl ForwardDedup {
-    /// Resets the state for a new term.
+    /// Forgets all forwarded proposals seen so far. Called when a new term starts.
     pub(crate) fn clear(&mut self) {
         self.senders.clear();
     }
 
-    /// Records the proposal; returns whether it is new.
+    /// Records a proposal forwarded by a follower. Returns `false` if it must be dropped as a possible duplicate.
     pub(crate) fn accept(&mut self, origin: ProposalId) -> bool {
         if self.senders.len() >= MAX_SENDERS && !self.senders.contains_key(&origin.incarnation) {
             return false;

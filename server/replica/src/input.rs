@@ -26,7 +26,7 @@ pub enum Input {
     Snapshot {
         /// The `MsgSnapshot` message.
         message: Message,
-        /// The restored snapshot.
+        /// The store state decoded from the received snapshot data.
         store: Box<Store>,
     },
     /// A write. Produces exactly one [`crate::Effect::Reply`].
@@ -40,7 +40,7 @@ pub enum Input {
     ChangeMembers {
         /// Request ID, echoed in the reply; shares the ID space with writes.
         id: RequestId,
-        /// The requested change.
+        /// The membership change to propose.
         change: RaftMembershipChange,
     },
     /// Transfers leadership if this member is the leader, for example before shutdown.
@@ -53,7 +53,7 @@ pub enum Input {
     /// A peer rejected this member's message because this member was permanently removed. The driver must
     /// verify that the rejection came from a member.
     Removed {
-        /// The member that reported the removal.
+        /// ID of the peer that notified this member of its removal from the cluster.
         by: u64,
     },
     /// A linearizable read. Produces exactly one [`crate::Effect::ReadReady`] or [`crate::Effect::ReadFailed`].
@@ -67,7 +67,7 @@ pub enum Input {
     LeaseRead {
         /// Request ID, echoed in the reply.
         id: RequestId,
-        /// The renewal or TTL query.
+        /// The v3 lease to look up, and whether to renew it or only read its remaining TTL.
         query: LeaseQuery,
     },
     /// Opens a watch. Scanning the history and registering the watch are atomic, so no event is missed.
@@ -91,7 +91,7 @@ pub enum Input {
     },
     /// Forwarded proposals that were definitely never sent to the leader; they are proposed again.
     Repropose {
-        /// The entries of the unsent `MsgPropose`.
+        /// The entries to propose again, from a `MsgPropose` that could not be sent to the leader.
         entries: Vec<Entry>,
     },
     /// The `Persist` with this number and all earlier ones are on disk (synced, if requested).
@@ -106,14 +106,14 @@ pub enum Input {
     },
     /// The snapshot could not be written; the next one is tried after another `snapshot_count` entries.
     SnapshotFailed {
-        /// The snapshot's index.
+        /// The log index of the snapshot that could not be written.
         index: u64,
     },
-    /// Whether lease renewals can be written, both here and on the leader; true by default. While they cannot
-    /// (a disk is full), this member pauses cluster time, so leases do not expire and later resume with their
-    /// remaining TTL.
+    /// Reports whether lease renewals can be written to disk on both this member and the leader (initially
+    /// true). While a full disk prevents that, this member pauses cluster time, so that leases keep their
+    /// remaining TTL instead of expiring.
     Renewals {
-        /// Whether renewals can be written.
+        /// Whether lease renewals can currently be written to disk.
         possible: bool,
     },
     /// The outcome of an [`crate::Effect::SendSnapshot`]. Must always be reported, even if the connection is
@@ -121,7 +121,7 @@ pub enum Input {
     SnapshotSent {
         /// ID of the member that the snapshot was sent to.
         to: u64,
-        /// The index of the snapshot.
+        /// The log index of the snapshot that was sent.
         index: u64,
         /// Whether the snapshot was delivered.
         delivered: bool,

@@ -16,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// writes are not starved.
 const MAX_EXPIRIES_PER_ENTRY: usize = 100;
 
-/// Maximum ReadIndex rounds waiting for an expiry to be applied. Further rounds are dropped, and their senders retry.
+/// Maximum number of ReadIndex requests deferred until a proposed lease expiry is applied. Further requests
+/// are dropped, and their senders retry.
 const MAX_DEFERRED_READ_REQUESTS: usize = 1_024;
 
 /// Size of an encoded lease query: the lease ID, then the renew flag (in the request) or the remaining
@@ -32,7 +33,7 @@ pub struct LeaseQuery {
     pub renews: bool,
 }
 
-/// Encodes the lease queries of a ReadIndex round.
+/// Encodes lease renewals and TTL queries for sending to the leader in a `MsgReadIndex`.
 pub(crate) fn encode(queries: impl Iterator<Item = LeaseQuery>) -> Vec<u8> {
     let fields = queries.flat_map(|query| [query.lease.cast_unsigned(), query.renews.into()]);
     fields.flat_map(u64::to_be_bytes).collect()
@@ -53,7 +54,8 @@ struct LeaseDeadline {
 
 #[derive(Default)]
 pub(crate) struct Leases {
-    /// Elapsed milliseconds during which this member was able to receive renewals.
+    /// The clock for lease deadlines, in milliseconds. It counts only time during which this leader could
+    /// receive renewals.
     clock: Millis,
     deadlines: BTreeMap<i64, LeaseDeadline>,
     by_time: BTreeSet<(Millis, i64)>,
@@ -63,12 +65,12 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    /// Advances the lease clock.
+    /// Advances the clock against which lease deadlines are measured.
     pub(crate) fn advance_clock(&mut self, millis: Millis) {
         self.clock += millis;
     }
 
-    /// Clears all state when this member loses leadership.
+    /// Discards all lease deadlines and deferred requests. Called when this member loses leadership.
     pub(crate) fn stop(&mut self) {
         *self = Leases::default();
     }
@@ -80,7 +82,7 @@ impl Leases {
         }
     }
 
-    /// Updates the deadline after a command that may have granted or revoked this lease.
+    /// Starts or stops tracking the expiry deadline of lease `id`, after a command that may have granted or revoked it.
     pub(crate) fn sync_lease(&mut self, id: i64, store: &Store) {
         let lease = store.v3().lease(id);
         let tracked = self.deadlines.get(&id).copied();
@@ -98,8 +100,8 @@ impl Leases {
         }
     }
 
-    /// Applies the renewals among a round's lease queries. Returns the encoded TTLs, or `None` if the round
-    /// must wait for a proposed expiry.
+    /// Executes the lease renewals and TTL queries from a `MsgReadIndex`. Returns the encoded remaining TTLs,
+    /// or `None` if the request must wait because one of its leases has an expiry proposal pending.
     pub(crate) fn handle_queries(&mut self, queries: &[u8]) -> Option<Vec<u8>> {
         let mut ttls = Vec::with_capacity(queries.len());
         let mut must_wait = false;
@@ -120,15 +122,15 @@ impl Leases {
         (!must_wait).then_some(ttls)
     }
 
-    /// Defers a ReadIndex round until the proposed expiries are applied.
+    /// Holds back a `MsgReadIndex` until the pending lease expiry proposal is applied.
     pub(crate) fn defer_read_index(&mut self, round: Message) {
         if self.waiting.len() < MAX_DEFERRED_READ_REQUESTS {
             self.waiting.push(round);
         }
     }
 
-    /// Returns the leases to expire now, each as its ID and the serial number of its grant, and marks their
-    /// expiry as proposed.
+    /// Returns the overdue leases and marks their expiry as proposed. Each is a lease ID and a serial number
+    /// that distinguishes grants of the same ID.
     pub(crate) fn start_expiry(&mut self) -> Vec<(i64, u64)> {
         if !self.expiring.is_empty() {
             return Vec::new();
@@ -139,7 +141,8 @@ impl Leases {
         self.expiring.iter().filter_map(serial).collect()
     }
 
-    /// Called when the proposed expiries were applied or rejected. Returns the deferred ReadIndex rounds.
+    /// Marks the pending lease expiry proposal as finished (applied or rejected). Returns the `MsgReadIndex`
+    /// messages that were deferred until then.
     pub(crate) fn finish_expiry(&mut self) -> Vec<Message> {
         self.expiring.clear();
         std::mem::take(&mut self.waiting)

@@ -25,7 +25,7 @@ pub(crate) struct Log {
     entries: VecDeque<Entry>,
     /// The snapshot to send to members that are too far behind.
     latest: Option<(SnapshotMeta, Store)>,
-    /// Raft requested a snapshot and none was recent enough.
+    /// Set when Raft asks for a snapshot to send and no existing one is recent enough.
     snapshot_requested: Cell<bool>,
 }
 
@@ -76,7 +76,7 @@ impl Log {
         Ok((log, snapshot))
     }
 
-    /// The membership that Raft starts from.
+    /// The cluster membership with which Raft is initialized at startup.
     pub(crate) fn membership(&self) -> &Membership {
         &self.membership
     }
@@ -142,7 +142,7 @@ impl Log {
         self.base.0
     }
 
-    /// Returns and clears the flag that Raft is waiting for a snapshot.
+    /// Returns whether Raft has asked for a snapshot that is not available yet, and clears that flag.
     pub(crate) fn take_snapshot_request(&self) -> bool {
         self.snapshot_requested.take()
     }
@@ -161,15 +161,15 @@ pub(crate) fn entry_memory_size(entry: &Entry) -> u64 {
     ENTRY_OVERHEAD_BYTES + (entry.data.len() + entry.context.len()) as u64
 }
 
-/// A lower bound on the commit index: the index of the second-to-last membership change, since a leader
-/// appends a change only after applying the previous one. This keeps a restarted member from campaigning with
-/// a membership that is two changes old.
+/// Infers a lower bound on the commit index: the second-to-last membership change must be committed, since a
+/// leader appends a change only after applying the previous one. This keeps a restarted member from
+/// campaigning with a membership that is two changes old.
 fn implied_commit_index(entries: &VecDeque<Entry>) -> u64 {
     let changes = entries.iter().rev().filter(|entry| !entry::is_normal(entry));
     changes.map(|entry| entry.index).nth(1).unwrap_or(0)
 }
 
-/// The distance between two in-memory entry indexes.
+/// `to - from` for two log indexes, as a saturating `usize` offset into the in-memory entries.
 fn index_distance(from: u64, to: u64) -> usize {
     usize::try_from(to.saturating_sub(from)).unwrap_or(usize::MAX)
 }

@@ -20,7 +20,7 @@ struct Waiter {
 
 /// The pending proposals resolved by applying a log index.
 pub(crate) struct ResolvedProposals {
-    /// The pending proposal that was just applied.
+    /// The request ID of the proposal whose log entry was just applied, if it was pending.
     pub(crate) applied: Option<RequestId>,
     /// The proposal that was appended at this index but overwritten by another leader's entry.
     pub(crate) superseded: Option<RequestId>,
@@ -31,7 +31,7 @@ impl PendingProposals {
         self.waiting.len()
     }
 
-    /// Adds a waiter and returns the sequence number for its entry.
+    /// Registers a request as pending until `deadline`. Returns the sequence number that identifies its log entry.
     pub(crate) fn add(&mut self, id: RequestId, deadline: Millis) -> u64 {
         let sequence = self.next;
         self.next += 1;
@@ -44,8 +44,8 @@ impl PendingProposals {
         self.waiting.contains_key(&sequence)
     }
 
-    /// Records the proposal's index in the local log. An older proposal at the same index was truncated here
-    /// but may survive in another member's log, so it stays pending.
+    /// Records the local log index of a proposal. An older proposal that had this index stays pending: it was
+    /// truncated from the local log but may survive in another member's.
     pub(crate) fn set_index(&mut self, sequence: u64, index: u64) {
         self.by_index.insert(index, sequence);
     }
@@ -55,8 +55,8 @@ impl PendingProposals {
         self.waiting.remove(&sequence).map(|waiter| waiter.id)
     }
 
-    /// Resolves proposals once the entry at `index` is applied; `own` is the entry's sequence number if this
-    /// incarnation proposed it.
+    /// Removes and returns the proposals that applying the entry at `index` completes or supersedes. `own` is
+    /// the entry's sequence number if this member proposed it since its last start.
     pub(crate) fn resolve(&mut self, index: u64, own: Option<u64>) -> ResolvedProposals {
         let overwritten = self.by_index.remove(&index).filter(|sequence| own != Some(*sequence));
         ResolvedProposals {
@@ -65,7 +65,8 @@ impl PendingProposals {
         }
     }
 
-    /// Removes and returns the proposals at or before the index of an installed snapshot.
+    /// Removes and returns the pending proposals with a log index up to `index`. Called after installing a
+    /// snapshot that covers them.
     pub(crate) fn drain_through(&mut self, index: u64) -> Vec<RequestId> {
         let beyond = self.by_index.split_off(&(index + 1));
         let skipped = std::mem::replace(&mut self.by_index, beyond);

@@ -1,12 +1,13 @@
-//! Quorum reads via ReadIndex: reads are batched into rounds, and a lost round is retried with a new request context.
+//! Quorum reads via Raft's ReadIndex. A batch of reads shares one ReadIndex request (a round); an unanswered
+//! round is retried with a new request context.
 
 use crate::entry::ProposalId;
 use crate::input::{Millis, RequestId};
 use crate::leases::{self, LeaseQuery};
 use std::collections::BTreeMap;
 
-/// Ticks before a ReadIndex round is retried. Raft drops a round silently if there is no leader, or the
-/// leader is new in its term or has changed.
+/// Ticks to wait before retrying a ReadIndex request. Raft silently drops such a request if there is no
+/// leader, the leader changes, or the leader has not yet committed an entry in its term.
 const RETRY_TICKS: u64 = 4;
 
 pub(crate) struct PendingReads {
@@ -23,16 +24,17 @@ pub(crate) struct PendingReads {
 struct PendingRead {
     id: RequestId,
     deadline: Millis,
-    /// The lease query, for a lease read.
+    /// The v3 lease renewal or TTL query that this read carries; `None` for an ordinary read.
     query: Option<LeaseQuery>,
-    /// The remaining TTL reported by the leader.
+    /// For a lease renewal or TTL query: the lease's remaining TTL, as reported by the leader.
     left_ms: Millis,
 }
 
 struct ReadIndexRound {
     tick: u64,
     reads: Vec<PendingRead>,
-    /// IDs of the lease reads, in query order. Some may have timed out since.
+    /// Request IDs of the lease renewals and TTL queries in this ReadIndex request, in the order sent. Some
+    /// may have timed out since.
     lease_reads: Vec<RequestId>,
 }
 
@@ -63,7 +65,8 @@ impl PendingReads {
         });
     }
 
-    /// Starts a ReadIndex round for all queued reads, if any. Returns its request context and encoded lease queries.
+    /// Batches all queued reads into one ReadIndex request. Returns its request context and the reads'
+    /// encoded lease queries; `None` if no read is queued.
     pub(crate) fn start_round(&mut self) -> Option<(Vec<u8>, Vec<u8>)> {
         if self.queued.is_empty() {
             return None;
@@ -85,7 +88,7 @@ impl PendingReads {
         Some((origin.encode(), queries))
     }
 
-    /// Records the TTLs that the leader returned for a round's lease queries.
+    /// Stores the lease TTLs that the leader returned for the ReadIndex request identified by `context`.
     pub(crate) fn set_ttls(&mut self, context: &[u8], ttls: impl Iterator<Item = Millis>) {
         let Some(round) = self
             .parse_round_number(context)
@@ -101,14 +104,15 @@ impl PendingReads {
         }
     }
 
-    /// Extracts the round number from a ReadIndex request context, if this member created the context since
-    /// its last start.
+    /// Extracts a ReadIndex request's sequence number from its context; `None` unless this member sent that
+    /// request since its last start.
     fn parse_round_number(&self, context: &[u8]) -> Option<u64> {
         let origin = ProposalId::decode(context).ok()?;
         (origin.incarnation == self.incarnation).then_some(origin.sequence)
     }
 
-    /// The quorum confirmed a round: its reads may be served once `index` is applied.
+    /// Records that a quorum confirmed the ReadIndex request `context`; its reads may be served once `index`
+    /// is applied.
     pub(crate) fn confirm(&mut self, context: &[u8], index: u64) {
         if let Some(round) = self
             .parse_round_number(context)
@@ -129,7 +133,8 @@ impl PendingReads {
         ready.map(|read| (read.id, read.query.map(|_| read.left_ms))).collect()
     }
 
-    /// Handles a tick: requeues the reads of lost rounds, and removes and returns the reads that timed out.
+    /// Called on each tick: requeues reads whose ReadIndex request got no response in time, and removes and
+    /// returns the reads that timed out.
     pub(crate) fn tick(&mut self, now: Millis) -> Vec<RequestId> {
         self.ticks += 1;
         while let Some(oldest) = self.in_flight.first_entry() {

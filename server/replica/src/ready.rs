@@ -41,25 +41,28 @@ pub(crate) struct Consensus {
     node: RawNode<Log>,
     seed: u64,
     min_election_ticks: usize,
-    /// The latest hard state not yet included in a `Persist`.
+    /// The latest Raft hard state, if it has not yet been included in a disk write (`Persist`).
     unsaved: Option<HardState>,
     /// Sequence numbers of the last WAL write (`Persist`) issued and of the last one acknowledged.
     written: u64,
     persisted: u64,
     /// Index and data of a received snapshot, held until Raft accepts or rejects its `MsgSnapshot`.
     incoming: Option<(u64, Box<Store>)>,
-    /// The received snapshot being written; it replaces the state once its `Persist` is acknowledged.
+    /// A snapshot from the leader that is being written to disk. It replaces the store once that write (a
+    /// `Persist`) is acknowledged.
     installing: Option<(u64, SnapshotMeta, Box<Store>)>,
     /// The membership as of the applied index.
     membership: Membership,
-    /// The last membership change: its index, and the number of the `Persist` that makes its commit durable.
+    /// The log index of the last membership change. The next field is the sequence number of the disk write
+    /// (`Persist`) that makes its commit durable.
     conf_change_index: u64,
     conf_change_persist: u64,
-    /// The number of the `Persist` that makes the current term durable, and that term.
+    /// A pair: the sequence number of the disk write (`Persist`) that makes the current term durable, and that term.
     term_persist: (u64, u64),
-    /// Set while the leader's process is down and no new leader is known.
+    /// The schedule for campaigning before the election timeout. Set while the leader's process is down and
+    /// no new leader is known.
     fast_election: Option<FastElection>,
-    /// The recovered log has not been applied yet.
+    /// True from startup until the log recovered from disk has been applied.
     recovering: bool,
 }
 
@@ -80,7 +83,7 @@ impl Consensus {
             return Err(ReplicaError::NotAVoter { id: config.id });
         }
         let applied = log.first_index().map_err(ReplicaError::Raft)? - 1;
-        // Discard raft-rs's logging; our own log events cover it.
+        // Discard raft-rs's log output; Berth logs the relevant events itself.
         let silent = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&raft_config(config.id, applied, &config.limits), log, &silent);
         let mut consensus = Consensus {
@@ -107,9 +110,9 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// Called once the recovered log is applied; returns true if the member became leader. raft-rs does not
-    /// campaign until all committed membership changes are applied, so a sole voter with such entries cannot
-    /// campaign at startup.
+    /// Lets a sole voter campaign once its recovered log is applied; returns true if it became leader. It may
+    /// be unable to do so at startup, because raft-rs does not campaign until all committed membership
+    /// changes are applied.
     pub(crate) fn finish_recovery(&mut self) -> bool {
         let recovering = std::mem::take(&mut self.recovering);
         if !recovering || !self.is_sole_voter() || self.is_leader() || !self.may_campaign() {
@@ -163,9 +166,9 @@ impl Consensus {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// Ticks Raft, except in two cases. While a received snapshot is being written, campaigning would make
-    /// raft-rs read discarded entries after the applied index and panic; this member's vote would wait for
-    /// the snapshot anyway. While a sole voter's log is being written, it would win immediately and raft-rs
+    /// Ticks Raft, unless campaigning would be unsafe. That is so while a received snapshot is being written:
+    /// raft-rs would read discarded entries and panic (and this member's vote would wait for the snapshot
+    /// anyway). It is also so while a sole voter's log is being written: it would win at once, and raft-rs
     /// would treat the log as durable.
     pub(crate) fn tick(&mut self) {
         if self.may_campaign() {
@@ -209,7 +212,7 @@ impl Consensus {
         validate::check_peer_message(message, &receiver)
     }
 
-    /// Steps a validated message. If Raft rejects it, it is dropped: the sender retries where needed.
+    /// Passes a validated message to Raft. A message that Raft rejects is dropped; the sender retries where needed.
     pub(crate) fn step(&mut self, message: Message) {
         let is_notice = self.is_commit_only_append(&message);
         if let Err(error) = self.node.step(message) {
@@ -237,8 +240,8 @@ impl Consensus {
             && message.commit > raft.raft_log.committed
     }
 
-    /// Steps a validated snapshot message and holds its data until Raft decides. If Raft rejects it, the
-    /// snapshot from an earlier message in the same batch is kept.
+    /// Passes a validated `MsgSnapshot` to Raft and keeps its data (`store`) for installation. If Raft
+    /// rejects it, any snapshot data from an earlier message in the same batch is kept instead.
     pub(crate) fn step_snapshot(&mut self, message: Message, store: Box<Store>) {
         let index = snapshot_index(&message);
         let earlier = self.incoming.replace((index, store));
@@ -320,9 +323,9 @@ impl Consensus {
         if self.persisted < self.term_persist.0 {
             self.defer_until_persisted(&mut send, &mut after);
         }
-        // Sync the commit index of a membership change, so that this member cannot revert to the old
-        // membership after a restart. A removed member may be needed until the others have durably committed
-        // its removal, so it is notified only then.
+        // When a membership change commits, sync the commit index so that a restart cannot revert to the old
+        // membership. A removed member is asked to stop only after the others have done this, because they
+        // may need its vote until then.
         let changes = committed.iter().any(|entry| !entry::is_normal(entry));
         if changes {
             self.conf_change_index = committed.last().map_or(self.conf_change_index, |entry| entry.index);
@@ -344,7 +347,8 @@ impl Consensus {
         } else {
             send.append(&mut after);
             if idle {
-                // This Ready needs no disk write; acknowledge it, or raft-rs would keep its record forever.
+                // This `Ready` needs no disk write, but report it as persisted anyway, or raft-rs would track
+                // it forever.
                 self.node.on_persist_ready(number);
             }
             None
@@ -357,12 +361,13 @@ impl Consensus {
         }))
     }
 
-    /// Defers messages until the term is durable. A sole voter becomes leader before that; if learners saw
-    /// the term, it could crash and lead the same term again with a different log.
+    /// Holds back outgoing messages until the current term is on disk. A sole voter becomes leader before
+    /// then; after a crash it could reuse a term that learners have already seen, with a different log.
     fn defer_until_persisted(&mut self, send: &mut Vec<Message>, after: &mut Vec<Message>) {
         for message in send.drain(..) {
             if message.get_msg_type() == MessageType::MsgSnapshot {
-                // Snapshot data cannot be attached to a `Persist`; report a failure so that Raft retries.
+                // A snapshot message cannot be deferred, because a `Persist` cannot carry its data. Report
+                // the transfer as failed so that Raft retries.
                 self.report_snapshot(message.to, snapshot_index(&message), false);
             } else {
                 after.push(message);
@@ -391,7 +396,8 @@ impl Consensus {
         forwards.for_each(|message| message.term = term);
     }
 
-    /// Acknowledges a `Persist`. Returns the snapshot to install, if the write included one.
+    /// Records that the disk write (`Persist`) with this sequence number is durable. Returns the snapshot to
+    /// install, if the write included one.
     pub(crate) fn on_persisted(&mut self, number: u64) -> Option<(SnapshotMeta, Box<Store>)> {
         if number > self.written || number <= self.persisted {
             return None;
@@ -411,7 +417,7 @@ impl Consensus {
         self.set_seeded_election_timeout();
     }
 
-    /// Whether there are no other voters or learners.
+    /// Whether this member is the only one in the cluster: there are no other voters or learners.
     pub(crate) fn is_only_member(&self) -> bool {
         self.membership.members.len() == 1 && self.is_sole_voter()
     }
@@ -424,7 +430,8 @@ impl Consensus {
         }
         let raft = &self.node.raft;
         let others = raft.prs().iter().filter(|(id, _)| **id != raft.id);
-        // A follower with a snapshot in flight counts as alive, since the driver always reports the transfer's outcome.
+        // Treat a follower as alive while a snapshot is being sent to it. This cannot last forever, because
+        // the I/O driver always reports the transfer's outcome.
         let alive = others.filter(|(id, progress)| progress.pending_snapshot > 0 || is_active(**id));
         let slowest = alive.map(|(_, progress)| self.replication_resume_index(progress)).min();
         let budget_index = self.log().compaction_index_for_budget(limits.log_bytes);
@@ -441,8 +448,8 @@ impl Consensus {
         } else if progress.pending_snapshot > 0 {
             progress.pending_snapshot
         } else {
-            // The follower is being probed, possibly after a snapshot it has just received; otherwise it gets
-            // the next snapshot.
+            // Raft is still probing the follower's log position. It resumes from the probed index, which may
+            // be that of a snapshot it just received, or else from the latest snapshot.
             let saved = self.log().latest_snapshot().map_or(base, |(meta, _)| meta.index);
             let probed = progress.next_idx - 1;
             if probed < base { saved } else { saved.min(probed) }
@@ -467,7 +474,8 @@ fn raft_config(id: u64, applied: u64, limits: &Limits) -> Config {
         check_quorum: true,
         pre_vote: true,
         read_only_option: ReadOnlyOption::Safe,
-        // A follower that replies to forwarded writes needs to learn of the commit promptly.
+        // Broadcast new commit indexes at once: a follower can reply to a write that it forwarded only after
+        // learning of the commit.
         skip_bcast_commit: false,
         batch_append: true,
         max_uncommitted_size: MAX_UNCOMMITTED_BYTES,

@@ -15,19 +15,20 @@ use crate::validate::DropReason;
 use raft::eraftpb::{Entry, Message, MessageType};
 use std::collections::BTreeMap;
 
-/// Sequence number for a ReadIndex probe whose response is ignored; real read rounds never reach it.
+/// Reserved sequence number for the dummy ReadIndex requests that probe peers; their responses are ignored.
+/// Real reads never count this high.
 const PROBE_SEQUENCE: u64 = u64::MAX;
 
 #[derive(Default)]
 pub(crate) struct Reconfiguration {
-    /// Membership changes awaiting a reply.
+    /// Proposed membership changes whose requesters have not been sent a reply yet.
     pending: PendingProposals,
     ticks: u64,
     /// The tick of the last message from each peer.
     last_contact: BTreeMap<u64, u64>,
     /// The tick at which each removed member was last notified; at most one entry per removed member.
     notified: BTreeMap<u64, u64>,
-    /// The tick of the last message from a leader, or of the last probe for one.
+    /// The tick at which this member last heard from a leader, or last probed its peers to find one.
     last_leader_contact: u64,
 }
 
@@ -38,7 +39,8 @@ impl Reconfiguration {
 }
 
 impl Replica {
-    /// Whether this member has been removed; its vote may still be needed.
+    /// Whether this member has been removed from the cluster. It keeps running for now, because its vote may
+    /// still be needed.
     pub(crate) fn is_removed(&self) -> bool {
         self.membership().removed.contains(&self.config.id)
     }
@@ -125,8 +127,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Resolves pending changes once the entry at `index` is applied; `own` is its sequence number if this
-    /// incarnation proposed it.
+    /// Replies to the pending membership changes that applying the entry at `index` completes or supersedes.
+    /// `own` is the entry's sequence number if this member proposed it since its last start.
     pub(crate) fn resolve_pending_changes(&mut self, index: u64, own: Option<u64>) {
         if self.changes.pending.len() == 0 {
             return;
@@ -140,8 +142,8 @@ impl Replica {
         }
     }
 
-    /// After installing a snapshot, reports a possible membership change and fails the pending changes that
-    /// the snapshot skipped.
+    /// After a snapshot is installed, signals that the membership may have changed. Pending membership
+    /// changes up to `index` fail with `OutcomeUnknown`, because the snapshot replaced their entries.
     pub(crate) fn resolve_skipped_changes(&mut self, index: u64) {
         self.effects.push(Effect::MembershipChanged);
         for id in self.changes.pending.drain_through(index) {
@@ -166,8 +168,8 @@ impl Replica {
         }
     }
 
-    /// Probes all peers. A member without a leader may have been removed, or may no longer be needed; the
-    /// probe prompts the leader to notify it. The probe is a dummy `MsgReadIndex`, because that does not
+    /// Sends a probe to all peers, because a member that hears from no leader may have been removed; the
+    /// probe prompts the leader to tell it to stop. The probe is a dummy `MsgReadIndex`, which does not
     /// affect the term.
     fn probe_peers(&mut self) {
         let own = self.config.id;
@@ -215,7 +217,8 @@ impl Replica {
         }
     }
 
-    /// Handles a dropped message. If the sender has been removed, notifies it, at most once per election timeout.
+    /// Called when a peer's message fails validation. If the peer was removed from the cluster, sends it a
+    /// removal notice, at most once per election timeout.
     pub(crate) fn on_message_dropped(&mut self, from: u64, reason: Option<DropReason>) {
         if reason != Some(DropReason::Removed) || !self.consensus.may_notify_removed() {
             return;
@@ -228,7 +231,8 @@ impl Replica {
         }
     }
 
-    /// Handles this member's final removal: fails all pending requests and stops the replica.
+    /// Handles the notice that this member was removed from the cluster: fails all pending requests and stops
+    /// the replica.
     pub(crate) fn on_removed(&mut self, by: u64) {
         tracing::warn!(by, "this member was removed from the cluster");
         for id in self.pending.expire(Millis::MAX) {

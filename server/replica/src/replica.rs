@@ -37,7 +37,7 @@ use berth_store::{ApplyOutcome, Command, Kind, Store, StoreError, V3Write, View}
 use raft::eraftpb::{Entry, Message, MessageType};
 use std::sync::Arc;
 
-/// Sequence number of the replica's internal proposals; client requests never reach it.
+/// Reserved sequence number for proposals that the replica makes itself. Client requests never count this high.
 const INTERNAL_PROPOSAL_SEQUENCE: u64 = u64::MAX;
 
 /// One member: the keyspace, the Raft log, and the pending requests and watches.
@@ -58,11 +58,11 @@ pub struct Replica {
     clock: ClusterClock,
     pub(crate) ticks_with_leader: TicksWithLeader,
     leases: Leases,
-    /// ReadIndex rounds that were deferred for a lease expiry and can now proceed.
+    /// `MsgReadIndex` messages that were waiting for a lease expiry to be applied and can now be processed.
     released_rounds: Vec<Message>,
     forwards: ForwardDedup,
     snapshots: SnapshotScheduler,
-    /// The leader and term last reported.
+    /// The leader ID and term of the last `Effect::LeaderChanged`.
     reported: (u64, u64),
     /// The term in which this member is leader; `clock`, `leases` and `forwards` are valid for this term only.
     leader_term: Option<u64>,
@@ -174,8 +174,8 @@ impl Replica {
                 self.consensus.report_snapshot(to, index, delivered);
             }
             Input::PeerDown { peer } => {
-                // Forward already queued proposals to the old leader first; the driver hands back any that
-                // cannot be sent.
+                // Forward the queued proposals before Raft forgets the leader, so that they are not rejected.
+                // The I/O driver returns any that it cannot send, for a retry.
                 self.propose_batch();
                 self.consensus.on_peer_down(peer, self.now);
             }
@@ -215,8 +215,8 @@ impl Replica {
         self.consensus.status(self.applied)
     }
 
-    /// The highest [`berth_store::Kind::level`] that all members support, including unreachable ones, as
-    /// implied by the applied entries.
+    /// The highest feature level (command set version, [`berth_store::Kind::level`]) that the applied entries
+    /// prove all members to support, including unreachable ones.
     pub fn feature_level(&self) -> u16 {
         self.level
     }
@@ -302,9 +302,9 @@ impl Replica {
             self.released_rounds.clear();
             let ticks_with_leader = std::mem::take(&mut self.ticks_with_leader);
             if leader_term.is_some() {
-                // Add the time elapsed under the old leader only if all entries but the new term's empty one
-                // are applied. Otherwise an unapplied entry may have just started a TTL, which would be cut
-                // short.
+                // Advance cluster time by the time spent under the previous leader, but only if all entries
+                // except this term's initial empty one are applied. An unapplied entry may set a TTL, which
+                // the jump would shorten.
                 if self.status().last <= self.applied + 1 {
                     let elapsed = ticks_with_leader.min_elapsed_ms(self.config.limits.tick_ms);
                     self.clock.start(self.store.cluster_ms(), elapsed, self.now);
@@ -335,7 +335,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Proposes an expiry if a key is due; returns true if it did.
+    /// On the leader, proposes a command that removes expired v2 keys, if there are any. Returns true if it did.
     fn propose_expiry(&mut self) -> bool {
         if self.leader_term.is_none() {
             return false;

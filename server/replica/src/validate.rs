@@ -12,7 +12,8 @@ use raft::eraftpb::{EntryType, Message, MessageType};
 /// Maximum accepted term increase. Elections never cause a larger jump, and accepting one could overflow the term.
 const MAX_TERM_JUMP: u64 = 1 << 20;
 
-/// Message contexts come from this crate or from Raft (the campaign type), and are all shorter than this.
+/// Maximum length of a Raft message's `context` field. Every valid context, whether set by this crate or by
+/// Raft (the campaign type), is shorter.
 const MAX_CONTEXT_BYTES: usize = 32;
 
 /// The receiver's state that a message is validated against.
@@ -25,7 +26,7 @@ pub(crate) struct ReceiverState<'a> {
     pub(crate) is_leader: bool,
     /// The current leader, or 0 if unknown.
     pub(crate) leader: u64,
-    /// Whether Raft can campaign now without panicking.
+    /// Whether this member can safely start an election now; raft-rs would panic while a snapshot is being installed.
     pub(crate) may_campaign: bool,
     pub(crate) membership: &'a Membership,
 }
@@ -100,9 +101,9 @@ fn require(condition: bool, otherwise: DropReason) -> Result<(), DropReason> {
     if condition { Ok(()) } else { Err(otherwise) }
 }
 
-/// An unknown sender may be a newly added member, which this member must follow or vote for to learn of the
-/// addition; so only its leader messages and vote requests are accepted. A removed member may only transfer
-/// its leadership.
+/// Checks that the sender may send this message type. An unknown sender may send only leader messages and
+/// vote requests: it may be a new member that this one must follow or vote for to learn of its addition. A
+/// removed member may only transfer its leadership.
 fn check_sender(kind: MessageType, from: u64, receiver: &ReceiverState<'_>) -> Result<(), DropReason> {
     let is_transfer = kind == MessageType::MsgTimeoutNow && from == receiver.leader;
     require(
@@ -121,7 +122,7 @@ fn check_sender(kind: MessageType, from: u64, receiver: &ReceiverState<'_>) -> R
     require(is_transfer || allowed, DropReason::Address)
 }
 
-/// Raft treats term 0 as a local message; from a peer, only `MsgReadIndex` has no term.
+/// Validates a peer message's term. Only `MsgReadIndex` may have term 0, because Raft treats such messages as local.
 fn check_term(kind: MessageType, message: &Message, receiver: &ReceiverState<'_>) -> Result<(), DropReason> {
     if kind == MessageType::MsgReadIndex {
         return require(message.term == 0, DropReason::Term);
@@ -131,7 +132,8 @@ fn check_term(kind: MessageType, message: &Message, receiver: &ReceiverState<'_>
 }
 
 fn check_append(message: &Message, receiver: &ReceiverState<'_>) -> Result<(), DropReason> {
-    // Raft reports term 0 for indexes beyond its log, so a `log_term` of 0 would falsely match.
+    // Allow `log_term` 0 only at index 0: Raft reports term 0 for indexes beyond its log, so it would falsely
+    // match there.
     require((message.index == 0) == (message.log_term == 0), DropReason::Index)?;
     let mut term = message.log_term.max(1);
     let mut index = message.index;
@@ -142,8 +144,9 @@ fn check_append(message: &Message, receiver: &ReceiverState<'_>) -> Result<(), D
         index = entry.index;
         term = entry.term;
     }
-    // Every later leader has the locally committed entries, so the entry preceding its append cannot have an
-    // older term. Raft would search for such a term before the start of the log.
+    // Reject an append whose preceding entry is at or after the local commit index but has an older term than
+    // the committed entry. No valid leader sends one, and Raft would search for that term past the start of
+    // the log.
     let committed = receiver.log.term(receiver.commit).unwrap_or(0);
     let behind = message.index >= receiver.commit && message.log_term < committed;
     require(message.term < receiver.term || !behind, DropReason::Index)

@@ -3,7 +3,7 @@
 use crate::effect::Effect;
 use berth_store::{ApplyOutcome, Key, RegisterOutcome, Store, WatchId, Watches};
 
-/// The applied index and term reported in responses.
+/// The applied Raft index and the term that are reported in watch responses.
 #[derive(Clone, Copy)]
 pub(crate) struct AppliedPosition {
     pub(crate) applied: u64,
@@ -65,8 +65,8 @@ impl WatchTable {
         }));
     }
 
-    /// After a snapshot is installed, sends each watch its events since `previous_index`, or clears the watch
-    /// if they are no longer in the history.
+    /// After a snapshot is installed, sends each watch the events it missed since `previous_index`. If they
+    /// are no longer in the event history, the watch ends with a "history cleared" error.
     pub(crate) fn catch_up(&mut self, previous_index: u64, store: &Store, effects: &mut Vec<Effect>) {
         for (id, outcome) in self.open.catch_up(previous_index, store) {
             self.push_events(id, outcome, store, effects);

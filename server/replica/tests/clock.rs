@@ -72,7 +72,7 @@ impl Cluster {
         cluster
     }
 
-    /// Steps an input; disk writes complete immediately.
+    /// Passes an input to member `id` and executes the resulting effects. Disk writes complete immediately.
     fn step(&mut self, id: u64, input: Input) {
         let Some(machine) = self.machines.get_mut(&id) else {
             return;
@@ -144,7 +144,7 @@ impl Cluster {
     }
 }
 
-/// Clock behaviour during a run.
+/// How the members' simulated clocks behave during a test.
 #[derive(Clone, Copy, PartialEq)]
 enum ClockMode {
     /// All clocks show the simulated time.
@@ -233,7 +233,7 @@ fn keys_expire_on_time_under_a_stable_leader() {
     }
 }
 
-/// Control for the previous test: expiry on all members follows the leader's clock.
+/// Key expiry on all members follows the leader's clock, so freezing that clock stops it.
 #[test]
 fn keys_do_not_expire_while_the_leader_clock_is_frozen() {
     let mut cluster = Cluster::new(2, |id| id << 30);
@@ -383,7 +383,8 @@ fn lease_with_a_proposed_expiry_is_not_reported_as_renewed() {
     (0..LEASE_TTL_TICKS).for_each(|_| cluster.tick());
     cluster.true_ms += TICK_MS;
     cluster.step(leader, Input::Tick);
-    // Delay the expiry entry, but not the heartbeats that confirm a ReadIndex round.
+    // Hold back the messages that replicate the lease expiry, but deliver the heartbeats that confirm the
+    // renewals' ReadIndex requests.
     let slow = std::mem::take(&mut cluster.in_flight);
     assert!(slow.iter().any(|message| !message.entries.is_empty()));
     cluster.renew_lease(follower);

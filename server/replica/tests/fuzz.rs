@@ -308,7 +308,7 @@ fn mutated_messages_never_cause_a_panic() {
         let messages = cluster.step_member(at, message_to_input(message));
         responses += messages.len() as u64;
         if rng.one_in(8) {
-            // Deliver some of the responses and advance time.
+            // Occasionally deliver the member's responses to its peers, and occasionally advance time.
             cluster.deliver_messages(messages);
         }
         if rng.one_in(16) {
@@ -390,7 +390,8 @@ fn entry_and_message_size_limits_are_enforced() {
             ..Message::default()
         })
     };
-    // Measure the encoding overhead just below the limit, where it is the same as at the limit.
+    // Compute the payload sizes that encode to exactly the size limits. The encoding overhead is measured 64
+    // bytes below each limit, where it is the same.
     let largest_entry = 2 * MAX_ENTRY_BYTES - 64 - entry(MAX_ENTRY_BYTES - 64).len();
     let largest_message = 2 * MAX_MESSAGE_BYTES - 64 - message(MAX_MESSAGE_BYTES - 64).len();
     for (delta, accepted) in [(-1, true), (0, true), (1, false)] {

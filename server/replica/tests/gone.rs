@@ -68,7 +68,7 @@ impl Members {
                 if self.now.is_multiple_of(Limits::default().tick_ms) {
                     self.step(id, Input::Tick);
                 } else if self.replicas[at].next_wakeup().is_some_and(|due| due <= self.now) {
-                    // A no-op input, just to trigger a flush.
+                    // Send a no-op input (there is no peer 0) so that the replica runs its due timer.
                     self.step(id, Input::PeerDown { peer: 0 });
                 }
             }
@@ -152,7 +152,8 @@ fn write_queued_before_the_leader_down_report_is_not_rejected() {
     follower.queue(write, members.now);
     follower.queue(Input::PeerDown { peer: leader }, members.now);
     let effects = follower.flush(members.now);
-    // The write is forwarded to the old leader; the driver sees that it cannot be sent and hands it back.
+    // The write must stay pending: it is forwarded to the dead leader, and the I/O driver will return it for
+    // a retry when sending fails.
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Reply(_))));
     assert_eq!(follower.pending_requests(), 1);
 }

@@ -187,7 +187,8 @@ fn restart_infers_that_all_changes_but_the_last_are_committed() {
         ..Default::default()
     }];
     entries.extend([first, second].into_iter().flatten().flat_map(|write| write.entries));
-    // Use two voters, so that the member cannot elect itself and commit all the entries.
+    // Restart with two voters; a sole voter would elect itself and commit all entries, hiding which ones
+    // recovery treats as committed.
     let recovered = Recovered {
         entries,
         ..Recovered::default()
@@ -225,7 +226,7 @@ fn removed_member_fails_pending_requests_and_stops() {
     let mut follower = new_replica(2, &[1, 2, 3], Recovered::default());
     let put = Put::file(Key::parse("/a").expect("a key"), b"x".to_vec());
     let id = RequestId(1);
-    // Queue the requests in the same batch as the removal, so that they have not been rejected yet.
+    // Queue the requests in the same batch as the removal notice, so that they are still pending when it is handled.
     follower.queue(
         Input::Propose {
             id,
@@ -247,8 +248,8 @@ fn removed_member_fails_pending_requests_and_stops() {
     assert!(follower.step(Input::Tick, 0).is_empty());
 }
 
-/// A committed command proves that all members support its feature level. The level must survive a restart
-/// and reach a member that only receives a snapshot.
+/// Committing a command raises the cluster's feature level (the command set that all members support) to that
+/// command's level. The level must survive a restart and reach a member that only receives a snapshot.
 #[test]
 fn feature_level_tracks_committed_commands_and_is_stored_in_snapshots() {
     let limits = Limits {

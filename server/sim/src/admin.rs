@@ -25,7 +25,7 @@ pub(crate) struct Admin {
     prng: Prng,
     gap_us: u64,
     next: u64,
-    /// Requests awaiting a reply.
+    /// Membership change requests that await a reply, by request ID.
     pending: BTreeMap<u64, PendingChange>,
     /// IDs of members whose addition was definitely rejected.
     pub(crate) rejected: Vec<u64>,
@@ -36,7 +36,8 @@ struct PendingChange {
     /// The member that the request was sent to.
     member: u64,
     change: RaftMembershipChange,
-    /// The learner's last synced index and the leader's applied index at the time of the request.
+    /// The learner's last synced log index when the change was requested. The next field is the leader's
+    /// applied index at that time.
     learner_index: u64,
     leader_index: u64,
 }
@@ -53,7 +54,7 @@ impl Admin {
         }
     }
 
-    /// Whether a request to this member is pending.
+    /// Whether a membership change request sent to `member` is still pending.
     pub(crate) fn has_pending_request_to(&self, member: u64) -> bool {
         self.pending.values().any(|request| request.member == member)
     }
@@ -206,7 +207,7 @@ impl World {
         let RaftMembershipChange::AddLearner(meta) = change else {
             return;
         };
-        // An addition without peer URLs is a deliberately invalid request, not a new member.
+        // Ignore an `AddLearner` without peer URLs: the simulator sends it as a deliberately invalid request.
         if meta.peer_urls.is_empty() {
             return;
         }
@@ -268,7 +269,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that rejected members were never added and that removed members were notified.
+    /// Checks that members whose addition was rejected never joined, and that removed members were notified
+    /// of their removal.
     pub(crate) fn check_members(&self) -> CheckResult {
         let membership = self.oracle.membership();
         require(!membership.is_joint(), Invariant::Membership, || {
@@ -282,8 +284,9 @@ impl World {
         for member in &self.members {
             let id = member.id;
             let Some(replica) = &member.replica else { continue };
-            // Only the leader notifies a removed member. A member removed before it applied its own addition,
-            // or before the leader was added, cannot contact the leader.
+            // A removed member must have stopped only if it knows the current leader, since only the leader
+            // sends removal notices. It does not if it was removed before applying its own addition, or
+            // before the leader joined.
             let has_leader = |status: &Status| replica.membership().members.contains_key(&status.leader);
             let knows_leader = self.member_statuses().iter().any(has_leader);
             require(

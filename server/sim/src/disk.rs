@@ -58,7 +58,7 @@ impl OpenWal {
                 self.spares.push_back(spare);
                 Ok(())
             }
-            // Preallocation is retried later.
+            // A full disk is not fatal here: preallocating the spare segment is retried later.
             Err(DiskError::NoSpace) => Ok(()),
             Err(error) => Err(error),
         }
@@ -105,7 +105,7 @@ pub(crate) struct Disk {
     /// The simulated time at which all queued writes complete; a new write starts only then.
     busy_until: u64,
     segment_bytes: u64,
-    /// Whether the member is initialized; from then on a missing WAL is corruption.
+    /// Whether the member's storage has been initialized. If so, recovery treats a missing WAL as corruption.
     initialized: bool,
     bit_flip: Option<BitFlip>,
     /// Whether recovery detected corruption and refused to start.
@@ -155,7 +155,8 @@ impl Disk {
         self.busy_until
     }
 
-    /// Completes the oldest queued write; returns its number and the messages to send after it.
+    /// Completes the oldest queued disk write. Returns its sequence number and the Raft messages that were
+    /// waiting for it.
     pub(crate) fn complete_oldest_write(&mut self) -> Result<Option<(u64, Vec<Message>)>, DiskError> {
         let Some(mut persist) = self.queue.pop_front() else {
             return Ok(None);
@@ -265,7 +266,7 @@ impl Disk {
 
     /// Crashes the member at a random point during its in-flight writes.
     pub(crate) fn crash(&mut self, prng: &mut Prng, mode: CrashMode) {
-        // Bias the crash towards the oldest write: before it, after it, or after its sync.
+        // Half of the time, crash around the oldest queued write: before it, after it, or after its sync.
         let steps = if prng.flip_coin() { 3 } else { MAX_FILE_OPS_BEFORE_CRASH };
         self.files.0.borrow_mut().power_loss_countdown = Some(prng.below(steps));
         self.files.0.borrow_mut().error_countdown = None;
@@ -311,7 +312,7 @@ impl Disk {
         Ok(recovered)
     }
 
-    /// Returns and clears the flag that recovery detected corruption.
+    /// Returns whether recovery detected disk corruption, and clears that flag.
     pub(crate) fn take_corruption_detected(&mut self) -> bool {
         std::mem::take(&mut self.corruption_detected)
     }

@@ -10,10 +10,10 @@ use berth_replica::{
 };
 use berth_store::{Command, Kind, Store};
 
-/// An intermittent planted bug triggers once in this many opportunities.
+/// An intermittent injected bug triggers with a probability of one in this number.
 const INJECTED_BUG_ONE_IN: u64 = 40;
 
-/// Maximum time that an unsent forwarded write waits for a new leader.
+/// Maximum delay before a write that could not be forwarded to the leader is proposed again.
 const MAX_REPROPOSE_DELAY_US: u64 = 4_000_000;
 
 /// Duration of a write without a sync.
@@ -121,7 +121,7 @@ impl World {
             self.schedule(0, at, SimEvent::WrittenEarly { generation, number });
         }
         let usual = self.disk_prng.long_tailed_duration(self.faults.sync_us);
-        // A write without a sync costs only a syscall.
+        // Only synced writes incur the simulated disk latency; an unsynced write costs just a syscall.
         let duration = if persist.must_sync {
             usual * self.members[at].slowness
         } else {
@@ -236,7 +236,7 @@ impl World {
         Ok(())
     }
 
-    /// Schedules a forwarded write that was definitely not sent to be proposed again.
+    /// Schedules a retry of a proposal whose forwarding message to the leader was definitely never sent.
     fn schedule_repropose(&mut self, at: usize, message: &Message) {
         self.record_coverage("forwarded writes returned");
         let (generation, entries) = (self.members[at].generation, message.entries.clone());

@@ -1,4 +1,5 @@
-//! Which faults a seed gets: a random subset with random rates, so that no fault always hides another.
+//! Chooses the faults for a simulation seed. Each seed enables a random subset at random rates, so that one
+//! fault does not always mask the effects of another.
 
 use crate::prng::{PROBABILITY_SCALE, Prng};
 use crate::reduction::Reduction;
@@ -41,7 +42,7 @@ pub enum Fault {
 /// Maximum extra duration of a snapshot transfer on a slow network.
 const SLOWEST_TRANSFER_US: u64 = 4_000_000;
 
-/// Faults that apply to any cluster, and faults that need more than one member.
+/// Faults that apply to a cluster of any size. Those in `MULTI_MEMBER_FAULTS` need more than one member.
 const ANY_CLUSTER_SIZE_FAULTS: [Fault; 8] = [
     Fault::Crash,
     Fault::CrashMidway,
@@ -63,7 +64,7 @@ const MULTI_MEMBER_FAULTS: [Fault; 7] = [
 ];
 
 impl Fault {
-    /// All faults.
+    /// Iterates over every `Fault` variant.
     pub fn all() -> impl Iterator<Item = Fault> {
         ANY_CLUSTER_SIZE_FAULTS.into_iter().chain(MULTI_MEMBER_FAULTS)
     }
@@ -116,9 +117,9 @@ pub(crate) struct FaultConfig {
     pub(crate) recovery_cut: u64,
     /// Maximum clock drift in parts per million.
     pub(crate) drift_ppm: u64,
-    /// Whether inputs are queued and flushed in batches.
+    /// Whether a member handles several inputs before its effects are flushed, instead of one at a time.
     pub(crate) batching: bool,
-    /// One sync covers all writes that wait for it.
+    /// Whether the disk uses group commit: a single sync completes all queued writes.
     pub(crate) group_commit: bool,
     /// The size of a log segment: small, so that a run sees many.
     pub(crate) segment_bytes: u64,
@@ -153,7 +154,8 @@ impl FaultConfig {
             segment_bytes: 1 << prng.between(11, 14),
             load_us: prng.between(12_000_000, 40_000_000),
         };
-        // This random value is drawn last, so that it does not change the other faults that a seed produces.
+        // Draw the snapshot transfer delay last, so that it does not shift the random values that determine a
+        // seed's other faults.
         if prng.chance(PROBABILITY_SCALE / 4) {
             faults.extra_transfer_us = prng.between(500_000, SLOWEST_TRANSFER_US);
         }
@@ -161,8 +163,8 @@ impl FaultConfig {
         faults
     }
 
-    /// Removes faults and load to minimize a failing run. Called after all random values are drawn, so that
-    /// the remaining faults are unchanged.
+    /// Disables the faults and client load that `reduction` excludes, to minimize a failing run. Called after
+    /// all random values are drawn, so that the remaining faults are unchanged.
     fn reduce(&mut self, reduction: &Reduction) {
         self.load_us = self.load_us.min(reduction.load_us.unwrap_or(u64::MAX));
         for rate in &reduction.disabled_faults {
@@ -200,7 +202,7 @@ pub enum RandomFault {
 }
 
 impl RandomFault {
-    /// All probabilistic faults.
+    /// Every `RandomFault` variant.
     pub const ALL: [RandomFault; 7] = [
         RandomFault::Drop,
         RandomFault::Duplicate,

@@ -7,7 +7,7 @@ use crate::world::World;
 use berth_replica::{Role, Status};
 
 impl Request {
-    /// Whether the request got a result from the keyspace.
+    /// Whether the store executed this request and returned a result.
     pub(crate) fn is_completed(&self) -> bool {
         matches!(self.outcome, RequestOutcome::Completed(..))
     }
@@ -26,16 +26,16 @@ impl World {
             member.disk.inject_error_after(None);
         }
         self.trace.record(self.now, "calm", &[]);
-        // If the outcome of adding a member was unknown, the committed log decides.
+        // Let new members start if their addition was committed, even if the request's outcome was unknown.
         for member in &mut self.members {
             member.awaiting_add &= !self.oracle.membership().contains(member.id);
         }
         self.start_all_members()
     }
 
-    /// The time by which all after-effects of faults are over: slow disk writes, delayed duplicate messages
-    /// (one from a dead leader postpones its followers' election), and slow snapshot transfers that a member
-    /// is waiting for.
+    /// The simulated time by which all lingering effects of faults have ended: slow disk writes, slow
+    /// snapshot transfers, and delayed duplicate messages (which postpone an election if they come from a
+    /// dead leader).
     pub(crate) fn quiescent_at(&self) -> u64 {
         let busy = self.members.iter().map(|member| member.disk.busy_until());
         let behind = self.members.iter().map(|member| member.clock_behind_until);
@@ -53,7 +53,7 @@ impl World {
             }
             let mut own = vec![self.workload.add_liveness_probe(id, self.now)];
             own.extend(self.workload.add_reads_of_all_keys(id, self.now));
-            // Stay within the smallest limit on pending requests.
+            // Send few enough requests to stay within the lowest pending-request limit that a run can have.
             for request in own.iter().take(self.limits.max_reads.min(6)) {
                 self.send_request(at, *request);
                 probes.push(*request);
@@ -193,7 +193,8 @@ impl World {
     }
 }
 
-/// The coverage counter name for the outcome of a request on the keys that are written together in one transaction.
+/// The coverage report's label for the outcome of a request on the key group (a lease and its attached keys,
+/// written in one transaction).
 fn key_group_coverage_label(request: &Request) -> Option<&'static str> {
     let done = matches!(request.outcome, RequestOutcome::Completed(_, CallResult::Done { .. }));
     if matches!(request.call, ClientCall::Group { .. }) && request.is_completed() {

@@ -1,4 +1,4 @@
-//! Simulates planted WAL reader bugs by rewriting invalid records so that the real reader accepts them.
+//! Simulates injected bugs in the WAL reader by rewriting invalid records so that the real reader accepts them.
 
 use berth_replica::wal::{HEADER_BYTES, Header, Kind, RECORD_ALIGNMENT, Record, RecordPosition, write_record};
 

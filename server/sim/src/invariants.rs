@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-/// A member's membership is compared in full once per this many observations, and whenever it may have changed.
+/// Every this many checks, a member's view of the cluster membership is compared in full rather than only by
+/// ID. It is also compared in full whenever it may have changed.
 const FULL_MEMBERSHIP_CHECK_EVERY: u64 = 32;
 
 /// Rounding tolerance: clocks are read in whole milliseconds, once or twice per leader change.
@@ -73,7 +74,7 @@ pub enum Invariant {
     Convergence,
     /// Violation: the code panicked.
     Panic,
-    /// Not a violation: the run stopped at the requested event.
+    /// Not a violation: the run was stopped on purpose after the requested number of events.
     Stopped,
 }
 
@@ -150,7 +151,7 @@ pub(crate) struct ObservedMemberState<'a> {
     pub(crate) membership_unchanged: bool,
 }
 
-/// The expected state after a committed entry.
+/// The state that every member's store must have after applying a given committed entry.
 #[derive(Clone, Copy, Debug)]
 struct ExpectedState {
     term: u64,
@@ -166,11 +167,12 @@ struct MemberProgress {
     term: u64,
     commit: u64,
     applied: u64,
-    /// The index up to which the member's log has been verified.
+    /// The index up to which this member's log has been compared with the committed history.
     compared: u64,
     durable_term: u64,
     durable_commit: u64,
-    /// The log index of the membership last compared against, and the number of observations.
+    /// The log index of the expected membership that this member's was last compared with. `observations`
+    /// counts the checks.
     membership_index: Option<u64>,
     observations: u64,
 }
@@ -191,7 +193,7 @@ fn same_member_ids_and_roles(one: &Membership, other: &Membership) -> bool {
         && one.learners_next == other.learners_next
 }
 
-/// The start time and TTL of a write with a TTL. Each write has a unique value, which serves as the lookup key.
+/// When a written key's TTL started, and how long it is. Looked up by the written value, which is unique per write.
 #[derive(Clone, Copy, Debug)]
 struct RecordedTtl {
     since_us: u64,
@@ -209,7 +211,7 @@ pub(crate) struct Oracle {
     /// The highest feature level of any committed command.
     level: u16,
     events: Vec<Arc<Event>>,
-    /// The log index at which each value was committed.
+    /// Maps each write's unique value to the log index at which it was committed.
     values: BTreeMap<u64, u64>,
     leases: BTreeMap<u64, RecordedTtl>,
     drift_ppm: u64,
@@ -296,7 +298,8 @@ impl Oracle {
         let (member, applied) = (observation.status.id, observation.status.applied);
         let (step, expected) = self.history.membership_at(applied).unzip();
         let progress = self.progress.entry(member).or_default();
-        // Names and URLs are costly to compare and rarely change, so compare only IDs between full comparisons.
+        // Usually compare only member IDs. Names and URLs are costly to compare and rarely change, so they
+        // are checked only periodically.
         progress.observations += 1;
         if progress.membership_index == step
             && !progress.observations.is_multiple_of(FULL_MEMBERSHIP_CHECK_EVERY)
@@ -353,8 +356,8 @@ impl Oracle {
     }
 
     fn check_progress(&mut self, status: &Status, durable_term: u64) -> CheckResult {
-        // A sole voter becomes leader before its term is durable, but no peer sees that, so after a crash the
-        // term does not count.
+        // Record a term's leader only once the term is on disk. A sole voter becomes leader earlier, but no
+        // peer sees that, and a crash may undo it.
         if status.role == Role::Leader && durable_term >= status.term {
             let leader = *self.leaders.entry(status.term).or_insert(status.id);
             require(leader == status.id, Invariant::OneLeader, || {
@@ -428,7 +431,7 @@ impl Oracle {
         })
     }
 
-    /// Records the next entry when it is first seen as committed.
+    /// Adds a log entry to the reference history, the first time any member reports it as committed.
     fn record_committed_entry(&mut self, entry: &Entry, now_us: u64) -> CheckResult {
         require(
             entry.index == self.last_committed_index() + 1,
@@ -589,8 +592,8 @@ impl Oracle {
         }
     }
 
-    /// The committed event with this store index. It is looked up by position, since indexes are checked for
-    /// gaps when events are recorded.
+    /// Returns the committed event with this store index. Indexes start at 1 and have no gaps, so the index
+    /// gives the position in `events`.
     pub(crate) fn event(&self, index: u64) -> Option<&Arc<Event>> {
         self.events.get(usize::try_from(index.checked_sub(1)?).ok()?)
     }

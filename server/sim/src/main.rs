@@ -18,7 +18,7 @@ const USAGE: &str = "usage: berth-sim (--seed S | --seeds A..B) [--members N] [-
 [--no-shrink] [--until EVENT] [--load-us T] [--only-faults A,B,...] [--quiet RATE] [--thin N] [--no-watches] [--no-ambush] [--no-endings] [--no-holds] \
 [--threads N] [--keep-going] [--coverage] | --zoo [--plant NAME]";
 
-/// Each planted bug must be detected within this many seeds.
+/// The simulator must detect each deliberately injected bug within this many seeds.
 const MAX_SEEDS_PER_BUG: u64 = 2_000;
 
 /// Number of seeds between progress lines.
@@ -37,7 +37,7 @@ struct Arguments {
     trace: bool,
     churn: bool,
     v3: bool,
-    /// Enables membership churn in every other group of four seeds.
+    /// Enables random membership changes for half of the seeds, switching on or off every four seeds.
     mix: bool,
     plant: Option<PlantedBug>,
     reduction: Reduction,
@@ -210,8 +210,9 @@ fn report_failure(arguments: &Arguments, options: &Options, outcome: &Outcome) {
     }
 }
 
-/// Checks that every planted bug (or the given one) is detected and that every invariant is violated by at
-/// least one. Does not work in release builds, which abort on the panics that reveal some of the bugs.
+/// Checks that the simulator detects every injectable bug (or just `only`), and that every invariant is
+/// violated by at least one bug. Does not work in release builds: some bugs are detected by catching a panic,
+/// which aborts there.
 fn check_planted_bugs(only: Option<PlantedBug>) -> ExitCode {
     let (mut missed, mut all) = (0, 0);
     let mut unbroken: BTreeSet<String> = Invariant::ALL

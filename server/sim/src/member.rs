@@ -35,12 +35,12 @@ impl Clock {
         clock_ms * 1_000 * NOMINAL_CLOCK_RATE_PPM / self.rate.max(1)
     }
 
-    /// Sets the clock back.
+    /// Sets this simulated member's clock back by `millis`.
     pub(crate) fn set_back(&mut self, millis: u64) {
         self.offset_ms = self.offset_ms.saturating_sub(millis);
     }
 
-    /// Planted bug: sets the clock ahead.
+    /// Sets this simulated member's clock ahead by `millis`. Used to inject a bug.
     pub(crate) fn jump_ahead(&mut self, millis: u64) {
         self.offset_ms += millis;
     }
@@ -49,7 +49,7 @@ impl Clock {
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) id: u64,
-    /// `None` while the member is down.
+    /// The member's running state machine; `None` while the member is down.
     pub(crate) replica: Option<Replica>,
     /// Incremented on each start, so that events scheduled before a restart are discarded.
     pub(crate) generation: u64,
@@ -59,18 +59,19 @@ pub(crate) struct Member {
     pub(crate) clock: Clock,
     /// The member is paused until this time.
     pub(crate) paused_until: u64,
-    /// The time at which the clock has caught up after being set back.
+    /// After an injected backward jump of this member's clock, the simulated time at which the clock has
+    /// caught up again.
     pub(crate) clock_behind_until: u64,
     pub(crate) flush_due: bool,
-    /// The member crashes after this many more effects.
+    /// If set, the member crashes after executing this many more effects (such as disk writes and message sends).
     pub(crate) crash_countdown: Option<u64>,
     /// Whether the member crashes when its next write is due to complete.
     pub(crate) crash_on_write: bool,
-    /// Whether the replica was notified that renewals cannot be written.
+    /// Whether the replica has paused key expiry because a full disk prevents writing lease renewals.
     pub(crate) expiry_paused: bool,
     /// The disk's slowdown factor.
     pub(crate) slowness: u64,
-    /// Requests accepted since the last start that await a reply.
+    /// IDs of the requests that this member has accepted since it last started and has not yet replied to.
     pub(crate) pending: BTreeSet<u64>,
     /// The term and leader at the time each pending write was accepted.
     pub(crate) leadership_at_proposal: BTreeMap<u64, (u64, u64)>,
@@ -80,7 +81,8 @@ pub(crate) struct Member {
     pub(crate) snapshot_transfers: BTreeMap<u64, u64>,
     /// Whether this is one of the initial members.
     pub(crate) is_initial: bool,
-    /// Keeps the member from starting until its addition has, or may have, succeeded.
+    /// Whether this new member must wait to start until the request that adds it to the cluster has succeeded
+    /// or has an unknown outcome.
     pub(crate) awaiting_add: bool,
     /// Whether the member has learned of its removal and never restarts.
     pub(crate) retired: bool,
@@ -112,7 +114,7 @@ impl Member {
         }
     }
 
-    /// A member that is to be added.
+    /// Creates a member that is not in the initial cluster and waits to be added to it.
     pub(crate) fn joining(id: u64, disk: Disk) -> Member {
         Member {
             is_initial: false,
@@ -135,7 +137,8 @@ impl Member {
         self.replica.as_mut().filter(|_| self.generation == generation)
     }
 
-    /// Counts one effect towards a scheduled crash; returns true if the member must crash now.
+    /// Called before each replica effect is executed. Decrements `crash_countdown`, and returns true if the
+    /// member must crash now.
     pub(crate) fn should_crash(&mut self) -> bool {
         match &mut self.crash_countdown {
             Some(0) => true,

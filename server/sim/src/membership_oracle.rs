@@ -5,7 +5,7 @@ use crate::invariants::{CheckResult, Invariant, require};
 use berth_replica::{Membership, RaftMembershipChange};
 use std::collections::BTreeSet;
 
-/// All memberships so far.
+/// The history of cluster memberships during a simulation run.
 #[derive(Debug, Default)]
 pub(crate) struct MembershipHistory {
     /// Each membership with the index of the entry that produced it, starting with the initial membership.
@@ -42,15 +42,16 @@ impl MembershipHistory {
         self.used_ids.contains(&id)
     }
 
-    /// Whether the members that have an entry form a quorum. Either of the last two memberships before the
-    /// entry counts, because a leader may commit a change together with the entries after it.
+    /// Whether the members that have the log entry at `index` form a quorum in either of the last two
+    /// memberships before it. Both count because a leader may commit a membership change together with the
+    /// entries after it.
     pub(crate) fn is_quorum(&self, index: u64, has_entry: impl Fn(u64) -> bool) -> bool {
         let before = self.steps.partition_point(|(at, _)| *at < index);
         let in_force = &self.steps[before.saturating_sub(2)..before];
         in_force.iter().any(|(_, membership)| membership.is_quorum(&has_entry))
     }
 
-    /// Applies a committed membership change; `None` leaves joint consensus.
+    /// Applies a committed membership change. A `change` of `None` stands for the entry that ends joint consensus.
     pub(crate) fn commit(&mut self, index: u64, change: Option<RaftMembershipChange>) -> CheckResult {
         let mut membership = self.newest().cloned().unwrap_or_default();
         let joint = membership.is_joint();

@@ -6,7 +6,7 @@ use berth_replica::{Entry, HardState, Membership, Persist, Recovered, SnapshotMe
 use berth_store::Store;
 use std::collections::{BTreeMap, VecDeque};
 
-/// A log and its base snapshot.
+/// A model of a member's Raft storage: its snapshot, log entries and hard state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogState {
     pub(crate) snapshot: Option<(SnapshotMeta, Store)>,
@@ -79,8 +79,8 @@ impl LogState {
             .entries
             .front()
             .map_or(self.snapshot_index() + 1, |entry| entry.index);
-        // Recovery fell back to a snapshot older than the model's compaction point, along with the entries
-        // after it. Like all entries, those are checked against the committed history.
+        // Detect whether recovery used a snapshot older than the model's first entry. The extra entries that
+        // it recovered are skipped here; like all entries, they are checked against the committed history.
         let fell_back = first > index + 1 && recovered.first().is_some_and(|entry| entry.index < first);
         let fits = fell_back || meta.is_none_or(|meta| self.matches_snapshot(meta));
         let expected = self.entries.iter().filter(|entry| fits && entry.index > index);
@@ -97,22 +97,23 @@ struct UnsyncedWrite {
     hard_state: Option<HardState>,
 }
 
-/// The disk state that must survive a crash, and the writes that may.
+/// A reference model of a member's disk: the synced state, which must survive a crash, and the unsynced
+/// writes, which may or may not.
 #[derive(Debug, Default)]
 pub(crate) struct DiskModel {
-    /// The state that must survive a crash.
+    /// The log state that has been synced to disk and so must survive a crash.
     pub(crate) synced: LogState,
-    /// Other hard states that may be on disk. Recovery adjusts the hard state to the snapshot, so the model
-    /// could not determine which one survived.
+    /// Alternative Raft hard states that may be on disk. Recovery raises the term and commit index to the
+    /// snapshot's, which can hide which write survived a crash.
     ambiguous_hard_states: Vec<HardState>,
     /// Writes that a crash may lose, oldest first.
     unsynced: VecDeque<UnsyncedWrite>,
-    /// Metadata and digest of every snapshot ever started.
+    /// The metadata and store digest of every snapshot that the member ever began to write, by log position.
     snapshots: BTreeMap<LogPosition, (SnapshotMeta, u64)>,
 }
 
 impl DiskModel {
-    /// Records the start of a write.
+    /// Records a WAL write that has been issued but is not yet synced.
     pub(crate) fn begin_write(&mut self, persist: &Persist) {
         if let Some((meta, store)) = &persist.snapshot {
             self.begin_snapshot(meta, store);
@@ -151,8 +152,8 @@ impl DiskModel {
         }
     }
 
-    /// Checks that the recovered state is the synced state plus some prefix of the unsynced writes, then
-    /// adopts it. Set `older_snapshot` if the newest snapshot may be corrupt.
+    /// Checks that the state recovered from disk equals the synced state plus some prefix of the unsynced
+    /// writes, then makes it the model's state. Set `older_snapshot` if the newest snapshot may be corrupt.
     pub(crate) fn check_recovery(
         &mut self,
         recovered: &Recovered,
@@ -189,7 +190,8 @@ impl DiskModel {
         Ok(())
     }
 
-    /// All states, built from `state` plus a prefix of the unsynced writes, that match the recovered state.
+    /// Applies each prefix of the unsynced writes to `state`, and returns the results that match what the
+    /// member recovered.
     fn matching_states(&self, mut state: LogState, recovered: &Recovered, segment_bytes: u64) -> Vec<LogState> {
         let mut possible = Vec::new();
         if matches_recovered(&state, recovered) {
@@ -213,13 +215,15 @@ impl DiskModel {
 
     fn adopt_recovered_state(&mut self, mut state: LogState, recovered: &Recovered) {
         self.unsynced.clear();
-        // If the modelled log does not reach the snapshot, the log was reset or older entries were recovered.
+        // If the model's log does not match the recovered snapshot, take over the recovered log: recovery
+        // either reset the log or restored older entries.
         if let Some((meta, _)) = recovered
             .snapshot
             .as_ref()
             .filter(|(meta, _)| !state.matches_snapshot(meta))
         {
-            // The recovered entries start right after the snapshot, which a later recovery may fall back to.
+            // If the recovered entries start right after the snapshot, record it as the start of the log: a
+            // later recovery may fall back to this snapshot.
             if recovered
                 .entries
                 .first()
@@ -229,15 +233,15 @@ impl DiskModel {
             }
             state.entries = recovered.entries.iter().cloned().collect();
             state.hard_state.clone_from(&recovered.hard_state);
-            // Recovery wrote the hard state along with a snapshot record, so the model now knows which hard
-            // state is on disk.
+            // Recovery rewrote the hard state when it appended a snapshot record, so discard the other
+            // candidates for the on-disk hard state.
             self.ambiguous_hard_states.clear();
         }
         state.snapshot.clone_from(&recovered.snapshot);
         self.synced = state;
     }
 
-    /// Mutable access to the snapshots' metadata, for planted bugs.
+    /// Mutable access to the snapshots' metadata, so that injected bugs can corrupt it.
     pub(crate) fn snapshot_metas(&mut self) -> impl Iterator<Item = &mut SnapshotMeta> {
         self.snapshots.values_mut().map(|(meta, _)| meta)
     }
@@ -248,13 +252,13 @@ impl DiskModel {
     }
 }
 
-/// Planted bug: clears a snapshot's membership.
+/// Erases the membership from a snapshot's metadata. Used to inject a bug.
 pub(crate) fn clear_membership(meta: &mut SnapshotMeta) {
     meta.voters.clear();
     meta.membership = Membership::default();
 }
 
-/// Whether `state` matches the recovered state.
+/// Whether the model's expected log `state` equals what the member recovered from its disk.
 fn matches_recovered(state: &LogState, recovered: &Recovered) -> bool {
     let meta = recovered.snapshot.as_ref().map(|(meta, _)| meta);
     let (index, term) = meta.map_or((0, 0), |meta| (meta.index, meta.term));
@@ -267,8 +271,8 @@ fn matches_recovered(state: &LogState, recovered: &Recovered) -> bool {
     recovered.hard_state == hard_state && state.suffix_equals(meta, &recovered.entries)
 }
 
-/// Whether the recovered state matches a prefix of a write that exceeds a segment and so was split into
-/// batches: term and vote first, commit index last.
+/// Whether the recovered state matches a partly completed `write`. This applies to writes larger than a WAL
+/// segment, which are split into batches with the term and vote first and the commit index last.
 fn matches_partial_write(
     state: &mut LogState,
     write: &UnsyncedWrite,

@@ -19,7 +19,8 @@ const MAX_SLOWDOWN_DURATION_US: u64 = 3_000_000;
 const MAX_DISK_SLOWDOWN_FACTOR: u64 = 30;
 /// Maximum file operations before an injected disk error.
 const MAX_FILE_OPS_BEFORE_ERROR: u64 = 40;
-/// Maximum effects that a member executes before a scheduled crash.
+/// Once a crash is scheduled, the member executes at most this many more effects (such as disk writes and
+/// message sends).
 const MAX_EFFECTS_BEFORE_CRASH: u64 = 60;
 
 impl World {
@@ -52,7 +53,8 @@ impl World {
         }
     }
 
-    /// Records the request's TTL, if any, in the oracle.
+    /// Passes the TTL of request `id`, if any, to the invariant checker (`Oracle`), so that it can verify
+    /// when the key expires.
     fn record_ttl(&mut self, id: u64) {
         let call = self.workload.request(id).map(|request| request.call);
         if let Some(call) = call
@@ -142,7 +144,7 @@ impl World {
         let Some(id) = self.watches.pick_member_watch(self.members[at].id, draw) else {
             return Ok(());
         };
-        // An unflushed batch may still produce events for the watch.
+        // Do not close the watch while the member may have unprocessed inputs, which could still produce events for it.
         if self.members[at].flush_due || self.members[at].paused_until > self.now || self.faults.batching {
             return Ok(());
         }
@@ -173,7 +175,7 @@ impl World {
         self.record_coverage(fault.label());
         match fault {
             Fault::Crash if self.fault_prng.flip_coin() => self.crash_member(at),
-            // Crash during the next write.
+            // Otherwise delay the member's crash until its next disk write.
             Fault::Crash => self.members[at].crash_on_write = true,
             Fault::CrashMidway => {
                 self.members[at].crash_countdown = Some(self.fault_prng.below(MAX_EFFECTS_BEFORE_CRASH))

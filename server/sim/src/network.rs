@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 /// Maximum delay of a duplicate message; long enough to span elections and restarts.
 const MAX_DUPLICATE_DELAY_US: u64 = 6_000_000;
 
-/// Extra latency of a clogged link: longer than an election timeout, so later messages overtake.
+/// Extra latency on a congested link. It exceeds the election timeout, and messages sent after the fault
+/// overtake the delayed ones.
 const CLOGGED_LINK_DELAY_US: u64 = 2_500_000;
 
-/// Typical duration of a snapshot transfer without faults; short enough that even the slowest finishes before
-/// a dependent request times out.
+/// Typical duration of a snapshot transfer without faults. Short enough that even the slowest one ends before
+/// a client request that waits for it times out.
 const HEALTHY_TRANSFER_US: u64 = 8_000;
 
 /// The outcome of a snapshot transfer.
@@ -19,7 +20,8 @@ const HEALTHY_TRANSFER_US: u64 = 8_000;
 pub(crate) struct SnapshotTransfer {
     /// The delay until the snapshot arrives; `None` if it is lost.
     pub(crate) arrival: Option<u64>,
-    /// The delay until the sender gets the result, and whether that result is success.
+    /// The delay until the sender learns the outcome of the snapshot transfer, and whether it is reported as
+    /// successful.
     pub(crate) report: (u64, bool),
 }
 
@@ -89,7 +91,8 @@ impl Network {
         let duration = self.extra_transfer_us + self.prng.long_tailed_duration(self.transfer_us);
         let back = self.prng.long_tailed_duration(self.delay_us);
         let cut = self.prng.chance(self.transfer_loss) || self.is_link_blocked(from, to);
-        // The connection can also break after all data has arrived; the sender then still sees a failure.
+        // Sometimes deliver the snapshot although the sender sees a failure, as when the connection breaks
+        // after all data has arrived.
         let arrives = !cut || !self.is_link_blocked(from, to) && self.prng.chance(PROBABILITY_SCALE / 4);
         SnapshotTransfer {
             arrival: arrives.then_some(duration),

@@ -10,7 +10,7 @@ const MAX_DETECTION_DELAY_US: u64 = 20_000;
 /// Maximum interval between false reports that the leader is down.
 const MAX_FALSE_ALARM_INTERVAL_US: u64 = 4_000_000;
 
-/// The peer-down detection settings of one seed.
+/// Whether and how members are notified of a peer's crash in one simulation run.
 #[derive(Debug)]
 pub(crate) struct PeerDownReports {
     prng: Prng,
@@ -77,7 +77,7 @@ impl World {
         self.schedule(delay, at, SimEvent::PeerDown { generation, peer });
     }
 
-    /// Schedules the wakeup that the replica requested, if any.
+    /// Schedules a timer event for the time given by the replica's `next_wakeup`, if any.
     pub(crate) fn schedule_wakeup(&mut self, at: usize) {
         let member = &self.members[at];
         let due = member.replica.as_ref().and_then(|replica| replica.next_wakeup());

@@ -1,5 +1,5 @@
-//! Planted bugs: mistakes that a real driver, disk or WAL reader could make, injected to prove that the
-//! simulator detects them.
+//! Deliberately injected ("planted") bugs, which prove that the simulator detects the mistakes that a real
+//! I/O driver, disk or WAL reader could make.
 
 use crate::invariants::Invariant;
 
@@ -58,7 +58,8 @@ pub enum PlantedBug {
     VoteNotWritten,
     /// Injected bug: entries that replace others are not written.
     TruncationNotWritten,
-    /// Injected bug: the log is compacted up to the newest snapshot, although the older one may be needed.
+    /// Injected bug: the log is compacted up to the newest snapshot, although recovery may have to fall back
+    /// to the previous snapshot.
     LogCutTooFar,
     /// Injected bug: a torn batch is accepted as far as it was written.
     TornTailAccepted,
@@ -82,12 +83,12 @@ pub enum PlantedBug {
     SnapshotReportedEarly,
     /// Injected bug: vote responses are lost.
     VotesLost,
-    /// Injected bug: one member gets no log entries after the faults stop, which is masked by the leader
-    /// serving its clients.
+    /// Injected bug: one member receives no log entries after fault injection ends. Its clients do not
+    /// notice, because the leader serves their requests.
     MemberHidden,
     /// Injected bug: some messages are truncated in transit without detection.
     FrameShort,
-    /// Injected bug: the driver panics when a certain member leads.
+    /// Injected bug: the simulated I/O driver panics when one specific member becomes leader.
     DriverPanics,
     /// Injected bug: almost no log is retained for lagging members.
     LogKeptShort,
@@ -102,7 +103,7 @@ pub enum PlantedBug {
 }
 
 impl PlantedBug {
-    /// Bugs in the driver and the network.
+    /// The injected bugs in the network and in the driver (the code that performs a replica's I/O).
     pub const DRIVER_BUGS: [PlantedBug; 12] = [
         PlantedBug::SendBeforeSync,
         PlantedBug::PersistedBeforeSync,
@@ -118,7 +119,7 @@ impl PlantedBug {
         PlantedBug::FrameUnchecked,
     ];
 
-    /// Bugs that need membership changes.
+    /// The injected bugs that can only be triggered in runs with membership changes.
     pub const MEMBERSHIP_BUGS: [PlantedBug; 4] = [
         PlantedBug::PromoteEarly,
         PlantedBug::RemovedRestarts,
@@ -126,7 +127,7 @@ impl PlantedBug {
         PlantedBug::RosterLost,
     ];
 
-    /// Storage bugs.
+    /// The injected bugs in WAL and snapshot storage.
     pub const STORAGE_BUGS: [PlantedBug; 12] = [
         PlantedBug::SyncForgotten,
         PlantedBug::SyncErrorIgnored,
@@ -142,7 +143,7 @@ impl PlantedBug {
         PlantedBug::ChecksumUnchecked,
     ];
 
-    /// Bugs that exercise invariants which no other bug violates.
+    /// Injected bugs whose purpose is to trigger the invariant checks that no other injected bug triggers.
     pub const INVARIANT_COVERAGE_BUGS: [PlantedBug; 14] = [
         PlantedBug::RefusalTakenForVote,
         PlantedBug::VoteGivenTwice,
@@ -160,7 +161,7 @@ impl PlantedBug {
         PlantedBug::LevelLost,
     ];
 
-    /// Bugs in the v3 API.
+    /// The injected bugs that affect the v3 API.
     pub const V3_BUGS: [PlantedBug; 4] = [
         PlantedBug::V3ReadWithoutQuorum,
         PlantedBug::V3RenewalNotNoted,
@@ -168,7 +169,7 @@ impl PlantedBug {
         PlantedBug::V3ProgressEarly,
     ];
 
-    /// All planted bugs.
+    /// Iterates over all bugs that the simulator can inject.
     pub fn all() -> impl Iterator<Item = PlantedBug> {
         PlantedBug::DRIVER_BUGS
             .into_iter()
@@ -178,7 +179,7 @@ impl PlantedBug {
             .chain(PlantedBug::V3_BUGS)
     }
 
-    /// The invariant that must detect this bug; `None` if any will do.
+    /// The invariant that this injected bug is expected to violate; `None` if any violation counts as detecting it.
     pub fn expected_invariant(self) -> Option<Invariant> {
         let pairs = [
             (PlantedBug::FrameUnchecked, Invariant::CommittedPrefix),
@@ -210,17 +211,17 @@ impl PlantedBug {
         self.expected_invariant().is_none_or(|expected| expected == invariant)
     }
 
-    /// Parses a bug from its `Debug` name.
+    /// Looks up an injected bug by its variant name.
     pub fn from_name(name: &str) -> Option<PlantedBug> {
         PlantedBug::all().find(|plant| format!("{plant:?}") == name)
     }
 
-    /// Whether the bug affects only v3 clients.
+    /// Whether this injected bug can only be detected in runs with v3 clients.
     pub fn needs_v3(self) -> bool {
         PlantedBug::V3_BUGS.contains(&self)
     }
 
-    /// Whether the bug needs membership changes.
+    /// Whether this injected bug can only be triggered in runs with membership changes.
     pub fn needs_churn(self) -> bool {
         PlantedBug::MEMBERSHIP_BUGS.contains(&self)
     }

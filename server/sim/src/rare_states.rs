@@ -76,7 +76,7 @@ impl World {
         }
     }
 
-    /// Records coverage for a member that is about to crash.
+    /// Counts, for the coverage report, the notable states that a member is in as it crashes, such as being the leader.
     pub(crate) fn record_crash_coverage(&mut self, at: usize) {
         if self.is_leader(at) {
             self.record_coverage("crash of a leader");
@@ -93,14 +93,14 @@ impl World {
         }
     }
 
-    /// Records coverage for the writes torn by a crash.
+    /// Adds the partial (torn) disk writes left by a member's crash to the simulator's coverage counters.
     pub(crate) fn record_torn_write_coverage(&mut self, at: usize) {
         for (label, times) in self.members[at].disk.take_torn_writes() {
             *self.coverage.entry(label).or_default() += times;
         }
     }
 
-    /// Records coverage for a requested membership change.
+    /// Counts, for the coverage report, requests that ask the leader to remove itself.
     pub(crate) fn record_change_request_coverage(&mut self, at: usize, change: &RaftMembershipChange) {
         if self.is_leader(at)
             && *change
@@ -112,7 +112,8 @@ impl World {
         }
     }
 
-    /// Records coverage for an applied membership change.
+    /// Counts, for the coverage report, membership changes applied in notable conditions, such as during a
+    /// network fault.
     pub(crate) fn record_applied_change_coverage(&mut self, change: &RaftMembershipChange) {
         match change {
             RaftMembershipChange::Promote { .. } | RaftMembershipChange::Replace { .. } if self.network.has_fault() => {
@@ -129,7 +130,7 @@ impl World {
         }
     }
 
-    /// Records coverage if the leader changed between proposing a write and replying to it.
+    /// Counts, for the coverage report, a write during which the leader changed between proposal and reply.
     pub(crate) fn record_write_reply_coverage(&mut self, at: usize, at_proposal: Option<(u64, u64)>) {
         let now = self.term_and_leader(at);
         if at_proposal.is_some_and(|(term, leader)| leader != 0 && term < now.0 && leader != now.1) {

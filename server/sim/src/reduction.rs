@@ -7,23 +7,24 @@ use std::fmt;
 /// The parts of a simulation run to disable when minimizing a failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reduction {
-    /// When load and faults stop, in microseconds of virtual time.
+    /// The simulated time, in microseconds, at which client requests and fault injection stop.
     pub load_us: Option<u64>,
-    /// Inject only these fault rounds, counted from 0.
+    /// If set, only these of the run's scheduled faults are injected, identified by zero-based position in
+    /// the schedule.
     pub only_faults: Option<Vec<u64>>,
     /// Probabilistic faults to disable.
     pub disabled_faults: Vec<RandomFault>,
-    /// Send only every Nth request; 0 and 1 send all.
+    /// Shrinks a failing run by sending only every Nth client request; 0 and 1 send all.
     pub request_stride: u64,
     /// Disables watches.
     pub no_watches: bool,
     /// Disables the requests that write a group of keys in one transaction.
     pub no_groups: bool,
-    /// Disables targeted faults, which trigger on rare states.
+    /// Disables the faults that are injected only when the cluster reaches specific rare states.
     pub no_targeted_faults: bool,
-    /// Disables peer-down reports.
+    /// Stops the simulator from reporting to members that a peer's process has died (`Input::PeerDown`).
     pub no_peer_down: bool,
-    /// Keeps expiry running even while a full disk prevents renewals.
+    /// Disables the pausing of key expiry while a full disk prevents lease renewals.
     pub no_expiry_pause: bool,
     /// Stops the simulation after this many events, without reporting a pass or a failure.
     pub until: Option<u64>,

@@ -12,7 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// A healed cluster must elect a leader within this time: two maximum election timeouts plus some message delays.
 const ELECTION_DEADLINE_US: u64 = 5_000_000;
-/// If at least this many terms passed with split votes, the election deadline is doubled.
+/// The number of terms lost to split votes after which the simulator doubles the time allowed for electing a leader.
 const SPLIT_VOTE_TERM_THRESHOLD: u64 = 2;
 /// A healed cluster must complete a write or read within this time.
 const RESPONSE_TIMEOUT_US: u64 = 1_500_000;
@@ -41,17 +41,17 @@ pub struct Options {
 /// The result of a simulation run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The hash of the trace.
+    /// A hash of all events in the run, used to check that runs are deterministic.
     pub hash: u64,
-    /// The number of trace events.
+    /// The number of simulation events recorded in the run's trace.
     pub events: u64,
     /// How many entries were committed.
     pub committed: u64,
-    /// The number of fault rounds, including skipped ones.
+    /// How many times a fault was due to be injected during the run, including those that were skipped.
     pub fault_rounds: u64,
-    /// Hit counts by coverage label.
+    /// How many times the run reached each tracked situation, keyed by its label in the coverage report.
     pub coverage: BTreeMap<&'static str, u64>,
-    /// The trace, if it was asked for.
+    /// Human-readable lines describing the run's events; empty unless tracing was enabled.
     pub trace: Vec<String>,
     /// The first invariant violation.
     pub failure: Option<Failure>,
@@ -177,12 +177,13 @@ fn check_liveness(world: &mut World) -> CheckResult {
     let before = world.highest_term();
     world.run_until(quiet + ELECTION_DEADLINE_US)?;
     if world.check_elected().is_err() && world.highest_term() >= before + SPLIT_VOTE_TERM_THRESHOLD {
-        // The elections ended in split votes.
+        // Several terms passed without a leader, which indicates split votes, so allow twice the time.
         world.record_coverage("elections split");
         world.run_until(quiet + 2 * ELECTION_DEADLINE_US)?;
     }
     world.check_elected()?;
-    // Requests from the fault phase may still fill the pending queues.
+    // Wait for requests sent during fault injection to time out, because they may still fill the members'
+    // request queues.
     let request_timeout = world.limits.request_timeout_ms * 1_000 * 11 / 10;
     let drained_at = quiet + ELECTION_DEADLINE_US.max(request_timeout).max(KEY_EXPIRY_WAIT_US);
     world.run_until(drained_at.max(world.now))?;

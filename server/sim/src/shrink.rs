@@ -4,7 +4,8 @@ use crate::faults::RandomFault;
 use crate::reduction::Reduction;
 use crate::run::{Failure, Options, Outcome, run};
 
-/// Maximum runs per failure. They take a few minutes, and more would gain little.
+/// Maximum number of simulation runs spent on shrinking one failure. They take a few minutes, and more would
+/// gain little.
 const MAX_RUNS: u64 = 160;
 
 /// The state of shrinking a failing run.
@@ -37,7 +38,8 @@ pub fn shrink(options: &Options, outcome: &Outcome) -> Option<(Options, Failure)
 }
 
 impl Shrinker {
-    /// Tries a further reduction and keeps it if the same invariant is still violated.
+    /// Reruns the simulation with more of it disabled by `change`, and keeps the smaller run if it still
+    /// violates the same invariant.
     fn try_reduction(&mut self, change: impl FnOnce(&mut Reduction)) -> bool {
         if self.runs == MAX_RUNS {
             return false;
@@ -56,7 +58,8 @@ impl Shrinker {
         true
     }
 
-    /// Shortens the load phase: first to the time of the failure, then by bisection.
+    /// Shortens the period in which clients send requests: first cuts it off at the time of the failure, then
+    /// bisects for the shortest one that still fails.
     fn shorten_load(&mut self) {
         let at_us = self.failure.at_us;
         self.try_reduction(|reduction| {
@@ -74,7 +77,8 @@ impl Shrinker {
         }
     }
 
-    /// Removes ranges of faults, halving the range length down to single faults.
+    /// Removes the faults that the failure does not need: tries dropping runs of consecutive faults, halving
+    /// the run length down to one.
     fn drop_faults(&mut self) {
         let all = self.best.reduction.only_faults.clone();
         let mut kept: Vec<u64> = all.unwrap_or_else(|| (0..self.fault_rounds).collect());

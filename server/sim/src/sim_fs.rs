@@ -75,18 +75,18 @@ impl CrashMode {
     }
 }
 
-/// Planted bugs: which syncs are skipped.
+/// Selects which syncs the simulated file system skips, to inject durability bugs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SkippedSyncs {
-    /// Skip syncs of WAL appends.
+    /// Injected bug: WAL appends are not synced.
     pub(crate) segments: bool,
-    /// Skip syncs of preallocated segments.
+    /// Injected bug: preallocated WAL segments are not synced.
     pub(crate) temp_segments: bool,
-    /// Skip syncs of snapshots.
+    /// Injected bug: snapshot files are not synced.
     pub(crate) snapshots: bool,
-    /// Skip directory syncs.
+    /// Injected bug: directories are not synced.
     pub(crate) directories: bool,
-    /// Ignore sync errors.
+    /// Injected bug: a failed sync is reported as successful.
     pub(crate) errors: bool,
 }
 
@@ -97,13 +97,13 @@ struct UnsyncedWrite {
     bytes: Vec<u8>,
 }
 
-/// How a crash tore a write.
+/// Which part of an unsynced write survived a simulated crash.
 enum TornWriteKind {
     /// The write survived completely or not at all.
     Not,
-    /// The write survived up to this byte.
+    /// Only the bytes before this offset of the write survived the crash.
     After(usize),
-    /// Only some sectors survived.
+    /// Only some of the write's disk sectors survived the crash.
     Sectors,
 }
 
@@ -162,7 +162,7 @@ pub(crate) struct DiskContent {
     salts: Prng,
     /// Counts of the writes torn by crashes.
     pub(crate) torn_writes: TornWrites,
-    /// Whether some writes are torn exactly at a record boundary.
+    /// Whether simulated crashes sometimes cut off a write exactly at the end of a WAL record.
     pub(crate) tear_at_boundaries: bool,
 }
 
@@ -235,7 +235,7 @@ impl DiskContent {
         let ignore_errors = self.skipped_syncs.errors;
         let content = self.file_content_mut(file)?;
         if step == Err(DiskError::Io) {
-            // The kernel reports an fsync error once and drops the dirty pages.
+            // Discard the unsynced writes, as Linux does: it reports an fsync error once and drops the dirty pages.
             content.unsynced.clear();
             return if ignore_errors { Ok(()) } else { step };
         }
@@ -297,7 +297,8 @@ impl DiskContent {
         self.files.retain(|file, _| names.values().any(|named| named == file));
     }
 
-    /// Picks the sequence number of a random unsynced operation.
+    /// For `CrashMode::KeepPrefix`, picks the unsynced file operation at which the crash occurs, and returns
+    /// its sequence number.
     fn pick_crash_point(&self, mode: CrashMode, prng: &mut Prng) -> u64 {
         if mode != CrashMode::KeepPrefix {
             return 0;
@@ -328,7 +329,7 @@ impl DiskContent {
         }
     }
 
-    /// Planted bug: replaces a file's contents.
+    /// Replaces a file's contents, both visible and durable. Used to inject a bug.
     pub(crate) fn overwrite_file(&mut self, path: &Path, bytes: Vec<u8>) {
         let content = self.names.get(path).and_then(|file| self.files.get_mut(file));
         if let Some(content) = content {
@@ -337,7 +338,7 @@ impl DiskContent {
         }
     }
 
-    /// Planted bug: erases the disk.
+    /// Erases all files on the disk. Used to inject a bug.
     pub(crate) fn wipe(&mut self) {
         self.files.clear();
         self.names.clear();

@@ -91,8 +91,8 @@ impl World {
         self.step(at, Input::SnapshotSaved { index })
     }
 
-    /// Checks that the sender of a delivered snapshot still has all entries after it. `position` is the term
-    /// in which it was sent and its index.
+    /// Checks that a member that sent a snapshot still has all log entries after it on delivery. `position`
+    /// is (the sender's term when sending, the snapshot's index).
     pub(crate) fn check_log_retained_after_snapshot(
         &self,
         at: usize,
@@ -106,7 +106,7 @@ impl World {
             return Ok(());
         };
         if sender.snapshot_transfers.get(&to) != Some(&self.now) {
-            // A newer snapshot has been sent since.
+            // Skip the check: this member has since sent a newer snapshot to the same receiver.
             return Ok(());
         }
         let status = replica.status();
@@ -115,7 +115,7 @@ impl World {
         let (Some(first), Some(receiver), true) = (sender.log.entries.front(), receiver, still_leader) else {
             return Ok(());
         };
-        // The receiver may have advanced past the snapshot.
+        // The receiver's log may already extend past the snapshot, in which case it needs only later entries.
         let has = index.max(receiver.log.last_index());
         require(first.index <= has + 1, Invariant::Outrun, || {
             format!(

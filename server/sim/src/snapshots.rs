@@ -15,8 +15,8 @@ const SNAPSHOT_DIR: &str = "snapshots";
 /// Size of a placeholder snapshot file: several sectors, so that it can be torn.
 const SNAPSHOT_FILE_BYTES: usize = 1_200;
 
-/// Number of store states kept in memory, since simulated snapshot files only refer to them. Large enough for
-/// the two retained snapshots plus any that are started and abandoned in the meantime.
+/// Maximum number of store states kept in memory to back the simulated snapshot files, which hold only a
+/// reference. Enough for the two retained snapshots plus any abandoned ones.
 const MAX_CACHED_STATES: usize = 64;
 
 #[derive(Debug)]
@@ -85,12 +85,12 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    /// The first log index to retain.
+    /// The first log index that must be kept so that recovery can use any retained snapshot.
     pub(crate) fn first_index_to_keep(&self) -> u64 {
         self.retained.borrow().first_index_to_keep()
     }
 
-    /// Mutable access to the snapshots' metadata, for planted bugs.
+    /// Mutable access to the snapshots' metadata, so that injected bugs can corrupt it.
     pub(crate) fn snapshot_metas(&mut self) -> impl Iterator<Item = &mut SnapshotMeta> {
         self.states.get_mut().values_mut().map(|(meta, _)| meta)
     }
@@ -146,7 +146,7 @@ fn snapshot_path(position: LogPosition) -> PathBuf {
     Path::new(SNAPSHOT_DIR).join(RetainedSnapshots::format_name(position))
 }
 
-/// The contents of a placeholder snapshot file, all derived from its number.
+/// Generates deterministic filler bytes for the simulated snapshot file with this `number`.
 fn placeholder_bytes(number: u64) -> Vec<u8> {
     let values = (0..).map(|at| if at == 0 { number } else { mix64(number ^ at << 32) });
     values.flat_map(u64::to_le_bytes).take(SNAPSHOT_FILE_BYTES).collect()

@@ -1,12 +1,12 @@
-//! The coverage table of the simulated seeds.
+//! The simulator's coverage report: a table of how many seeds reached each tracked state.
 
 use berth_sim::{Fault, RARE_STATES};
 use std::collections::BTreeMap;
 
-/// A state reached by fewer than one in this many seeds is marked as rare.
+/// The coverage report marks a state as rare if fewer than one in this many seeds reach it.
 const RARE_STATE_ONE_IN_SEEDS: u64 = 100;
 
-/// For each coverage label: the number of seeds that hit it, and the total hits.
+/// Coverage totals across runs: for each tracked state, how many seeds reached it and how often it occurred.
 #[derive(Default)]
 pub(crate) struct Coverage {
     total_seeds: u64,
@@ -23,7 +23,7 @@ impl Coverage {
         }
     }
 
-    /// The table rows: faults, then rare states, then all other labels.
+    /// Formats the rows of the coverage report: faults first, then rare states, then all other counters.
     pub(crate) fn lines(&self) -> Vec<String> {
         let faults = Fault::all().map(Fault::label);
         let named: Vec<&str> = faults.chain(RARE_STATES).collect();

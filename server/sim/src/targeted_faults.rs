@@ -9,11 +9,13 @@ use berth_replica::RaftMembershipChange;
 
 /// Maximum backward clock jump.
 const MAX_CLOCK_REWIND_MS: u64 = 3_000;
-/// Maximum effects that a member executes before a scheduled crash.
+/// Once a crash is scheduled, the member executes at most this many more effects (such as disk writes and
+/// message sends).
 const MAX_EFFECTS_BEFORE_CRASH: u64 = 8;
-/// One in this many WAL batches is torn.
+/// One in this many WAL batch writes is interrupted by a simulated crash.
 const TORN_BATCH_ONE_IN: u64 = 60;
-/// The number of writes sent through a member that cannot receive from the leader, and the maximum delay of each.
+/// For the one-way partition fault: how many writes are sent to a member that cannot hear the leader, and the
+/// maximum delay before each.
 const ONE_WAY_PARTITION_WRITES: u64 = 6;
 const ONE_WAY_WRITE_DELAY_US: u64 = 400_000;
 /// Maximum interval between the targeted faults that are injected on a timer instead of in a particular cluster state.
@@ -40,7 +42,7 @@ pub(crate) enum TargetedFault {
     OneWayWrites,
     /// The leader's disk is full for a while.
     LeaderDisk,
-    /// A clock is set back.
+    /// Set a random member's clock back.
     Clock,
 }
 
@@ -57,7 +59,7 @@ const ALL_TARGETED_FAULTS: [TargetedFault; 10] = [
     TargetedFault::Clock,
 ];
 
-/// The targeted faults enabled for one seed.
+/// The targeted faults (those injected in specific rare states) that are enabled for one simulation run.
 #[derive(Debug)]
 pub(crate) struct TargetedFaults {
     prng: Prng,
@@ -76,7 +78,8 @@ impl TargetedFaults {
         }
     }
 
-    /// Randomly decides whether to inject this fault now that its trigger state has occurred.
+    /// Called when the cluster state that `fault` targets is reached. Returns true one time in three if the
+    /// fault is enabled.
     fn should_inject(&mut self, fault: TargetedFault) -> bool {
         self.enabled.contains(&fault) && self.prng.chance(PROBABILITY_SCALE / 3)
     }
@@ -94,7 +97,7 @@ impl World {
         !self.faults_stopped && self.targeted_faults.should_inject(fault)
     }
 
-    /// Injects the targeted faults that run on a timer instead of in a particular cluster state.
+    /// Injects the timer-driven `TargetedFault`s. The others are triggered by a particular cluster state.
     pub(crate) fn inject_periodic_faults(&mut self) {
         if self.faults_stopped {
             return;
@@ -122,7 +125,8 @@ impl World {
         }
     }
 
-    /// When a network fault starts, may send writes through a member that cannot receive from the leader.
+    /// Called when a network fault starts. Randomly sends writes to a member that can reach the leader but
+    /// cannot receive from it.
     pub(crate) fn inject_on_network_fault(&mut self) {
         let Some(leader) = (0..self.members.len()).find(|at| self.is_leader(*at)) else {
             return;
@@ -142,7 +146,7 @@ impl World {
         }
     }
 
-    /// May schedule a crash when a member is about to write several log entries.
+    /// Called before a member writes log entries. If there are several, randomly schedules a crash during that write.
     pub(crate) fn inject_on_wal_batch(&mut self, at: usize, entries: usize) {
         let due = entries > 1 && self.targeted_faults.enabled.contains(&TargetedFault::Batch);
         if due && !self.faults_stopped && self.targeted_faults.prng.below(TORN_BATCH_ONE_IN) == 0 {
@@ -150,7 +154,8 @@ impl World {
         }
     }
 
-    /// May schedule a crash or open a watch when a member is about to write a received snapshot.
+    /// Called just before a member writes a snapshot received from the leader: randomly schedules a crash, a
+    /// new watch, or both.
     pub(crate) fn inject_on_snapshot_install(&mut self, at: usize) {
         if self.should_inject(TargetedFault::Install) {
             self.members[at].crash_on_write = true;
@@ -160,14 +165,15 @@ impl World {
         }
     }
 
-    /// May schedule a crash when a member is about to save a local snapshot.
+    /// Called before a member saves a snapshot of its own store. Randomly schedules a crash shortly afterwards.
     pub(crate) fn inject_on_snapshot_save(&mut self, at: usize) {
         if self.should_inject(TargetedFault::Saving) {
             self.members[at].crash_countdown = Some(self.targeted_faults.prng.below(MAX_EFFECTS_BEFORE_CRASH));
         }
     }
 
-    /// May inject a crash or partition when an applied membership change enters joint consensus.
+    /// Called after a member applies a membership change. If it is now in joint consensus, randomly injects a
+    /// crash or a partition.
     pub(crate) fn inject_on_membership_change(&mut self, at: usize) {
         let replica = self.members[at].replica.as_ref();
         if !replica.is_some_and(|replica| replica.membership().is_joint()) || !self.should_inject(TargetedFault::Joint)
@@ -181,7 +187,7 @@ impl World {
         }
     }
 
-    /// May inject a network fault when a member's promotion or removal is requested.
+    /// Called when a membership change is requested. For a promotion or removal, randomly injects a network fault.
     pub(crate) fn inject_on_change_request(&mut self, change: &RaftMembershipChange) {
         match change {
             RaftMembershipChange::Promote { .. } | RaftMembershipChange::Replace { .. } => {

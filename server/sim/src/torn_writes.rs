@@ -8,10 +8,11 @@ use std::path::Path;
 const LENGTH_OFFSET: usize = 8;
 const FLAGS_OFFSET: usize = 20;
 
-/// Torn write counts by coverage label.
+/// How many writes were cut off by simulated crashes, keyed by a label that says where the cut fell.
 pub(crate) type TornWrites = BTreeMap<&'static str, u64>;
 
-/// The coverage label for a write of which only the first `kept` bytes survived; `None` if it is not torn.
+/// The coverage report's label for a write of which only the first `kept` bytes survived a crash; `None` if
+/// all or none survived.
 pub(crate) fn truncated_write_label(path: Option<&Path>, bytes: &[u8], kept: usize) -> Option<&'static str> {
     if kept == 0 || kept >= bytes.len() {
         return None;
@@ -24,7 +25,7 @@ pub(crate) fn truncated_write_label(path: Option<&Path>, bytes: &[u8], kept: usi
     }
 }
 
-/// The coverage label for a write of which only some sectors survived.
+/// The coverage report's label for a write to `path` of which only some disk sectors survived a crash.
 pub(crate) fn lost_sectors_label(path: Option<&Path>) -> &'static str {
     match path {
         Some(path) if path.ends_with(TEMP_SEGMENT_NAME) => "torn: sectors of a temporary segment",
@@ -51,7 +52,7 @@ pub(crate) fn last_complete_record_end(bytes: &[u8], kept: usize) -> usize {
     found.unwrap_or(kept)
 }
 
-/// The coverage label for a WAL batch torn after `kept` bytes.
+/// Names the place where a crash cut off a WAL batch write after `kept` bytes, for the coverage report.
 fn torn_batch_label(bytes: &[u8], kept: usize) -> &'static str {
     let mut at = 0;
     while at < bytes.len() {

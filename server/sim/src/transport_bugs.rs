@@ -1,11 +1,11 @@
-//! Planted bugs in the peer transport.
+//! Bugs deliberately injected into the peer transport, to check that the simulator detects them.
 
 use crate::plant::PlantedBug;
 use crate::world::World;
 use berth_replica::{Message, MessageType};
 
 impl World {
-    /// Returns a corrupted version of an outgoing message if a planted bug applies.
+    /// Returns a corrupted copy of an outgoing Raft message if the run's injected bug affects it.
     pub(crate) fn corrupt_outgoing(&self, message: &Message) -> Option<Message> {
         let refused = message.get_msg_type() == MessageType::MsgRequestVoteResponse && message.reject;
         (refused && self.is_bug_planted(PlantedBug::VoteGivenTwice)).then(|| Message {
@@ -14,7 +14,7 @@ impl World {
         })
     }
 
-    /// Applies planted bugs to an incoming message; `None` drops it.
+    /// Applies the run's injected bug to an incoming Raft message. Returns `None` if the bug drops the message.
     pub(crate) fn corrupt_incoming(&self, mut message: Message) -> Option<Message> {
         if self.plant.is_none() {
             return Some(message);
@@ -27,7 +27,7 @@ impl World {
         (!vote || !self.is_bug_planted(PlantedBug::VotesLost)).then_some(message)
     }
 
-    /// Whether a planted bug keeps entries from reaching this member.
+    /// Whether the run's injected bug prevents log entries from reaching member `id`.
     pub(crate) fn are_entries_withheld_from(&self, id: u64) -> bool {
         self.faults_stopped
             && self.is_bug_planted(PlantedBug::MemberHidden)

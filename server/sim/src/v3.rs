@@ -24,25 +24,26 @@ use std::sync::Arc;
 const FIRST_V3_REQUEST_ID: u64 = 1 << 50;
 /// The number of keys that the clients contend for.
 const KEY_COUNT: u64 = 3;
-/// Maximum interval between requests.
+/// Maximum interval between the simulated v3 clients' requests.
 const MAX_REQUEST_INTERVAL_US: u64 = 60_000;
-/// The lease TTL, and how many of the newest leases are renewed; chosen so that some renewals arrive just
-/// before expiry.
+/// The TTL of the simulated v3 leases, and how many of the newest leases the clients keep renewing. Chosen so
+/// that some renewals arrive just before expiry.
 const LEASE_TTL_US: u64 = 1_000_000;
 const RENEWED_LEASE_COUNT: u64 = 6;
-/// Rounding tolerance: clocks are read in whole milliseconds, at the end of a batch.
+/// Tolerance for timing checks, because members read their clocks in whole milliseconds and only after a
+/// batch of inputs.
 const CLOCK_ROUNDING_TOLERANCE_US: u64 = 5_000;
 
 #[derive(Clone, Copy, Debug)]
 enum ClientOp {
-    /// The key operation at this index of the history.
+    /// A read or write of a key, identified by its position in the recorded call history.
     Key(usize),
     Grant(u64),
     Renew(u64),
     Compact(i64),
 }
 
-/// A member's watch, valid until the member restarts.
+/// A simulated v3 watch on one member; valid until that member restarts.
 #[derive(Debug)]
 struct Watcher {
     generation: u64,
@@ -55,7 +56,7 @@ struct Watcher {
 pub(crate) struct V3Clients {
     prng: Prng,
     record: ClientRecording,
-    /// All operations, with their send times.
+    /// Every request that the v3 clients have sent, with the simulated time of sending.
     ops: Vec<(ClientOp, u64)>,
     /// The last `mod_revision` that the clients saw for each key.
     mod_revisions: BTreeMap<u64, i64>,
@@ -192,7 +193,7 @@ impl World {
         self.step(at, Input::Propose { id, command })
     }
 
-    /// Consumes an effect if it is a reply to a v3 client.
+    /// Handles `effect` if it is a reply to a simulated v3 client; otherwise returns `None`.
     pub(crate) fn handle_v3_reply(&mut self, at: usize, effect: &Effect) -> Option<()> {
         let (id, reply) = if let Effect::Reply(reply) = effect {
             (reply.id, Some(&reply.outcome))
@@ -238,8 +239,8 @@ impl World {
         Some(())
     }
 
-    /// Advances a member's watch to the state after a batch, as the node does. The client reads only
-    /// occasionally until the faults stop, then reads everything.
+    /// Updates a member's simulated v3 watch after a batch of effects, as the real server does. The watch
+    /// client reads only occasionally while faults are injected, and reads everything afterwards.
     pub(crate) fn advance_v3_watch(&mut self, at: usize, effects: &[Effect]) {
         let member = &self.members[at];
         let (Some(clients), Some(replica)) = (&mut self.v3, &member.replica) else {
@@ -300,7 +301,8 @@ impl World {
         }
     }
 
-    /// Checks the history, treating the committed entries as an additional watcher that misses nothing.
+    /// Checks the recorded v3 client history. The committed changes are added to it as if from an extra
+    /// watcher that saw every event.
     pub(crate) fn check_v3(&mut self) -> CheckResult {
         let Some(clients) = &mut self.v3 else {
             return Ok(());

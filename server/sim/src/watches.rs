@@ -12,7 +12,7 @@ pub(crate) struct Watch {
     pub(crate) recursive: bool,
     pub(crate) stream: bool,
     pub(crate) since: Option<u64>,
-    /// Once the watch is open: the first index not yet delivered or skipped.
+    /// The next store index from which this watch expects events; `None` until the watch is open.
     next: Option<u64>,
 }
 
@@ -125,8 +125,8 @@ impl WatchTracker {
         Ok(())
     }
 
-    /// Checks a watch that was closed because `requested` is no longer in the history; all earlier events
-    /// must have been delivered.
+    /// Checks a watch that was closed because index `requested` has left the event history. It must have
+    /// received all its events before that index.
     pub(crate) fn check_cleared_watch(
         &mut self,
         id: WatchId,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// Maximum TTL that clients request, in seconds.
 pub(crate) const MAX_TTL: u64 = 3;
 
-/// The key group: a lease key, and the keys written in the same transaction.
+/// The keys that `ClientCall::Group` writes in one transaction: one that acts as a lease, and two attached to it.
 pub(crate) const GROUP_LEASE_KEY: &str = "/g/lease";
 pub(crate) const GROUP_ATTACHED_KEYS: [&str; 2] = ["/g/a", "/g/b"];
 
@@ -29,15 +29,16 @@ pub(crate) struct Request {
 pub(crate) enum ClientCall {
     /// A register operation with an optional TTL; reads are quorum reads.
     Call(Call, Option<u64>),
-    /// Creates an in-order key, named after the index.
+    /// Creates a v2 in-order key (`POST` to a directory), whose name is the store index.
     InOrder(u64),
-    /// Deletes the directory recursively.
+    /// Recursively deletes the directory named by the request's key.
     RemoveAll,
-    /// Writes a lease key and two attached keys in one transaction; with `fails`, one of the writes is rejected.
+    /// A transaction that writes a key acting as a lease and two keys attached to it. If `fails` is set, its
+    /// last write has a condition that never holds.
     Group { value: u64, ttl: u64, fails: bool },
-    /// Renews the lease shared by the keys that `Group` writes in one transaction.
+    /// Renews the lease to which all keys written by `ClientCall::Group` are attached.
     RenewGroup,
-    /// Deletes the lease shared by the keys that `Group` writes in one transaction.
+    /// Deletes the lease to which all keys written by `ClientCall::Group` are attached.
     DeleteGroup,
 }
 
@@ -50,7 +51,7 @@ pub(crate) enum RequestOutcome {
     Rejected,
     /// The request may or may not have been applied.
     Unknown,
-    /// The time and result of the keyspace's response.
+    /// The store executed the request; holds the time of the response and its result.
     Completed(u64, CallResult),
 }
 
@@ -58,14 +59,15 @@ pub(crate) enum RequestOutcome {
 #[derive(Debug)]
 pub(crate) struct Workload {
     prng: Prng,
-    /// A separate PRNG, so that disabling group writes does not affect other requests.
+    /// The PRNG for `ClientCall::Group` transactions. It is separate so that disabling them does not change
+    /// the other requests.
     group_prng: Prng,
     keys: u64,
     lease_keys: u64,
     next_value: u64,
     next_group: u64,
     pub(crate) gap_us: u64,
-    /// The size of occasional request bursts, which fill the bounded queues.
+    /// The number of requests in an occasional burst, meant to fill the replica's bounded queues.
     burst: u64,
     requests: Vec<Request>,
     /// The last value and index that any client saw for each key, used to build conditions that can succeed.
@@ -106,7 +108,7 @@ impl Workload {
         self.requests.get(usize::try_from(id).ok()?)
     }
 
-    /// Planted bug: duplicates a request.
+    /// Records a copy of request `id`, for an injected bug that sends it twice. Returns the copy's ID.
     pub(crate) fn duplicate_request(&mut self, id: u64) -> u64 {
         if let Some(request) = self.request(id).cloned() {
             self.requests.push(Request {
@@ -136,7 +138,8 @@ impl Workload {
         self.add(member, key, call, now_us)
     }
 
-    /// Generates a plain write of a shared key without using the PRNG.
+    /// Generates an unconditional write of one of the clients' shared keys. Draws no random numbers, so the
+    /// PRNG's sequence is unaffected.
     pub(crate) fn add_unconditional_write(&mut self, member: u64, now_us: u64) -> u64 {
         let value = self.next_unique_value();
         let key = key(&format!("/k/{}", value % self.keys));
@@ -258,7 +261,7 @@ impl Workload {
 }
 
 impl ClientCall {
-    /// The unique value that the operation writes.
+    /// The value that this client call writes, if any. No two calls write the same value.
     pub(crate) fn value(&self) -> Option<u64> {
         match self {
             ClientCall::InOrder(value)
@@ -328,8 +331,9 @@ impl ClientCall {
     }
 }
 
-/// Builds the transaction that writes a lease key and its attached keys. The attached keys' values get a
-/// letter prefix, so that only the lease key holds the number that identifies this write.
+/// Builds a transaction that writes a key acting as a lease, and two keys attached to it. The attached keys'
+/// values are prefixed with `g`, so that only the lease key holds the unique number that identifies this
+/// write.
 fn key_group_transaction(value: u64, ttl: u64, fails: bool) -> Kind {
     let lease = Put::file(key(GROUP_LEASE_KEY), encode_value(value)).with_ttl(ttl);
     let member = |path| Put {
@@ -338,7 +342,7 @@ fn key_group_transaction(value: u64, ttl: u64, fails: bool) -> Kind {
     };
     let [first, last] = GROUP_ATTACHED_KEYS.map(member);
     let last = if fails {
-        // This compare always fails: an attached key can never have index 1.
+        // Make the transaction fail: this key is always written after its lease key, so its index is never 1.
         Kind::CompareAndSwap(last, to_store_condition(Compare::Index(1)))
     } else {
         Kind::Set(last)
@@ -390,7 +394,7 @@ pub(crate) fn outcome_from_event(event: &Event, now_us: u64) -> RequestOutcome {
     RequestOutcome::Completed(now_us, CallResult::Done { modified, prev })
 }
 
-/// Maps a node to a read result.
+/// Converts the node returned by a v2 read into a result for the linearizability checker.
 pub(crate) fn node_to_read_result(node: Option<&NodeView>) -> CallResult {
     node.and_then(|node| to_register_value(node.value.as_ref(), node.modified))
         .map_or(CallResult::Missing, CallResult::Found)
@@ -422,7 +426,8 @@ pub(crate) fn build_key_histories(requests: &[Request], events: &[Arc<Event>]) -
             RequestOutcome::Rejected => continue,
             RequestOutcome::Completed(returned_at, result) => (returned_at, result),
             RequestOutcome::Pending | RequestOutcome::Unknown => match request.call.value() {
-                // If the write has an event, that gives its result; otherwise it had no effect.
+                // The client saw no result, so take it from the write's committed event. Without such an
+                // event, the write had no effect.
                 Some(value) => match by_value
                     .get(&value)
                     .map(|event| outcome_from_event(event, NEVER_RETURNED))
@@ -470,8 +475,8 @@ fn add_unobserved_removals(
         let (invoke, call) = if event.action == Action::Expire {
             (0, Call::Expire)
         } else {
-            // A delete that no client requested gets the impossible start time `NEVER`, so that the
-            // linearizability checker flags it.
+            // Date the delete from the earliest delete request with an unknown outcome. If there is none, use
+            // `NEVER`, which makes the linearizability check fail.
             (
                 unknown_deletes.get(&event.node.key).copied().unwrap_or(NEVER_RETURNED),
                 Call::Delete,
@@ -488,7 +493,7 @@ fn add_unobserved_removals(
     }
 }
 
-/// Random limits, low enough to be reached in a short run.
+/// Picks random replica limits (such as snapshot interval and queue sizes), low enough to be reached in a short run.
 pub(crate) fn random_limits(prng: &mut Prng) -> Limits {
     Limits {
         snapshot_count: prng.between(8, 300),
@@ -501,7 +506,7 @@ pub(crate) fn random_limits(prng: &mut Prng) -> Limits {
 }
 
 pub(crate) fn key(path: &str) -> Key {
-    // All paths here are short constants plus a number, so they are valid keys.
+    // The fallback is never used: the simulator's paths are short constants plus a number, and so always valid.
     Key::parse(path).unwrap_or_else(|_| Key::root())
 }
 

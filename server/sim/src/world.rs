@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 const MAX_BATCH_DELAY_US: u64 = 2_000;
 /// Maximum latency of a client request to a member.
 pub(crate) const MAX_REQUEST_LATENCY_US: u64 = 3_000;
-/// Log size limit under the `LogKeptShort` planted bug: about ten entries.
+/// The log size limit when the `LogKeptShort` bug is injected: about ten entries.
 const SHORT_LOG_BUG_LIMIT_BYTES: u64 = 3_000;
 
 /// A scheduled event. An event with a `generation` is discarded if the member has restarted since.
@@ -50,7 +50,7 @@ pub(crate) enum SimEvent {
         generation: u64,
         to: u64,
         delivered: bool,
-        /// The term of the sender, and the index of the snapshot.
+        /// The sender's Raft term when it sent the snapshot, and the snapshot's log index.
         position: (u64, u64),
     },
     Repropose {
@@ -75,7 +75,7 @@ pub(crate) enum SimEvent {
         generation: u64,
         number: u64,
     },
-    /// Planted bug: reports a snapshot as saved before it is written.
+    /// Injected bug: tells the replica that its snapshot is saved before it has been written.
     SnapshotReported {
         generation: u64,
         index: u64,
@@ -100,7 +100,7 @@ pub(crate) enum SimEvent {
     Removed {
         by: u64,
     },
-    /// This and the following events are not tied to a member.
+    /// The simulated administrator takes its next action. This variant and those below do not target a specific member.
     Admin,
     Clients,
     V3Clients,
@@ -108,7 +108,7 @@ pub(crate) enum SimEvent {
     TargetedFault,
     FalseAlarm,
     NetworkHeals,
-    /// A client opens a watch on the event's member.
+    /// A client opens a watch on the member for which this simulation event is scheduled.
     OpenWatch,
 }
 
@@ -159,7 +159,8 @@ pub(crate) struct World {
     churn: bool,
     pub(crate) coverage: BTreeMap<&'static str, u64>,
     pub(crate) disk_prng: Prng,
-    /// The PRNG of the current fault round. Each round has its own, so that skipping one does not affect the others.
+    /// The PRNG for the fault currently being injected. Each scheduled fault gets its own, so that skipping
+    /// one does not change the others.
     pub(crate) fault_prng: Prng,
     pub(crate) fault_rounds: u64,
     pub(crate) targeted_faults: TargetedFaults,
@@ -270,7 +271,8 @@ impl World {
         }));
     }
 
-    /// The time of the last scheduled message, snapshot delivery, snapshot report or re-proposal.
+    /// The simulated time at which the last in-flight network event is due: a message, a snapshot, a
+    /// snapshot's send report or a retried proposal.
     pub(crate) fn last_message_arrival_time(&self) -> u64 {
         let messages = self.queue.iter().filter(|next| {
             matches!(
@@ -386,7 +388,7 @@ impl World {
         }
     }
 
-    /// Handles events that change the environment without giving any member an input.
+    /// Handles simulation events that are not inputs to a replica, such as the end of a slow-disk or full-disk fault.
     fn handle_environment_event(&mut self, at: usize, event: &SimEvent) {
         if matches!(event, SimEvent::SlowDiskEnds) {
             self.members[at].slowness = 1;
@@ -427,7 +429,8 @@ impl World {
         let decoded = decode_message(bytes);
         if damaged {
             self.record_coverage("damaged messages");
-            // An undecodable message is detected even without a checksum.
+            // Drop the corrupt message, as a checksum would. If the injected bug skips checksums, drop it
+            // only if it cannot be decoded.
             if !self.is_bug_planted(PlantedBug::FrameUnchecked) || decoded.is_err() {
                 return Ok(());
             }
@@ -449,7 +452,8 @@ impl World {
         self.step(at, Input::Message(message))
     }
 
-    /// Randomly reports an undelivered message to its sender, at most once per tick.
+    /// Randomly reports to `sender` that `peer` is unreachable after a message was not delivered, at most
+    /// once per tick.
     fn report_unreachable(&mut self, sender: u64, peer: u64) {
         let Some(at) = self.members.iter().position(|member| member.id == sender) else {
             return;
@@ -516,7 +520,7 @@ impl World {
                 self.members[at].log.write(snapshot, &persist.entries, hard_state);
             }
         }
-        // Inputs batched together with the member's removal are never processed.
+        // Skip the checks if the member has just been removed: it never processes the other inputs in that batch.
         if !effects.iter().any(|effect| matches!(effect, Effect::Removed)) {
             self.check_member_invariants(at, membership_unchanged)?;
             self.advance_v3_watch(at, &effects);
@@ -525,7 +529,7 @@ impl World {
             if self.members[at].should_crash() {
                 self.crash_member(at);
             }
-            // An effect may also have stopped the member.
+            // Skip the remaining effects if the member is down, from the crash above or from an earlier effect.
             if !self.members[at].is_up() {
                 return Ok(());
             }

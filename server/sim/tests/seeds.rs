@@ -1,4 +1,5 @@
-//! Simulator tests: seeds pass, planted bugs are detected, failures shrink, and runs are deterministic.
+//! Simulator tests: seeded runs violate no invariant, injected bugs are detected, failing runs can be
+//! minimized, and runs are deterministic.
 
 use berth_sim::{Failure, Invariant, Options, Outcome, PlantedBug, Reduction, run, shrink};
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ const CHURN_SEEDS: u64 = 60;
 const V3_SEEDS: u64 = 32;
 const FULL_RUN_SEED_MULTIPLIER: u64 = 3;
 
-/// Each planted bug must be detected within this many seeds.
+/// The simulator must detect each deliberately injected bug within this many seeds.
 const MAX_SEEDS_PER_BUG: u64 = 2_000;
 
 /// Seeds known to detect these injected bugs; they are tried first. If they stop working after a simulator
@@ -27,14 +28,15 @@ const KNOWN_BUG_DETECTING_SEEDS: [(PlantedBug, u64); 7] = [
     (PlantedBug::SnapshotAltered, 12),
 ];
 
-/// Regression seeds, with cluster sizes: an election during a snapshot install; recovery rejecting a
-/// compacted log that started with an overwritten entry; the newest snapshot corrupted after log compaction.
+/// (seed, cluster size) pairs for regression tests. They cover an election during a snapshot install,
+/// recovery of a compacted log that starts with an overwritten entry, and corruption of the newest snapshot
+/// after log compaction.
 const REGRESSION_SEEDS: [(u64, u64); 6] = [(3_938, 5), (26_766, 5), (463, 3), (968, 3), (897, 1), (178, 5)];
 
-/// Regression seeds with membership churn: a sole voter leading before its log was durable; a batch
-/// containing a removal notice; removed members notified too early; a leader removing itself while it had the
-/// longest log; learners seeing a sole voter's term before it was durable; a large write torn midway;
-/// snapshots from two leaders in one batch; a sole voter briefly leading in a term that was never persisted.
+/// (seed, cluster size) pairs for regression tests with membership changes. They cover: a sole voter leading
+/// before its log or term is on disk, or learners seeing that term; a removal notice batched with other
+/// inputs; removed members notified too early; a leader with the longest log removing itself; a crash in the
+/// middle of a large write; snapshots from two leaders in one input batch.
 const CHURN_REGRESSION_SEEDS: [(u64, u64); 12] = [
     (16, 3),
     (408, 3),
@@ -50,9 +52,9 @@ const CHURN_REGRESSION_SEEDS: [(u64, u64); 12] = [
     (42_189, 1),
 ];
 
-/// Regression seeds with targeted faults: a request to a learner whose snapshot was still in flight; a commit
-/// index hidden from the disk model by a snapshot until that was corrupted; three split votes in a row
-/// between two voters.
+/// (seed, cluster size) pairs for regression tests with targeted faults. They cover: a request to a learner
+/// that is still receiving its snapshot; a snapshot that masks the WAL's commit index until the snapshot is
+/// corrupted; three consecutive split votes between two voters.
 const TARGETED_REGRESSION_SEEDS: [(u64, u64); 3] = [(3_017_180, 3), (29_780, 3), (5_004_693, 1)];
 
 #[expect(
@@ -203,7 +205,8 @@ fn invariants_hold_with_membership_churn() {
 
 #[test]
 fn regression_seeds_pass() {
-    // Disable the simulator features that these seeds were recorded without.
+    // Disable the simulator features that were off when these seeds were recorded, so that they reproduce the
+    // same runs.
     let as_recorded = |(seed, members, churn): (u64, u64, bool)| Options {
         reduction: Reduction {
             no_groups: true,
@@ -289,7 +292,7 @@ fn stopping_early_gives_a_prefix_of_the_full_trace() {
     assert!(whole.trace.starts_with(&half.trace));
 }
 
-/// Finds a seed that detects the planted bug.
+/// Searches for a seed with which the simulator detects the injected bug `plant`.
 fn find_detecting_seed(plant: PlantedBug) -> Option<(Options, Outcome)> {
     let known = KNOWN_BUG_DETECTING_SEEDS.iter().filter(|(bug, _)| *bug == plant);
     known

@@ -56,12 +56,12 @@ pub struct ApplyOutcome {
 }
 
 impl ApplyOutcome {
-    /// The one event of a write, or the first of a transaction.
+    /// The first event that the command produced. A single write has only one; a transaction may have more.
     pub fn event(&self) -> Option<&Arc<Event>> {
         self.events.first()
     }
 
-    /// The nodes as they were just before the event with this index, if it removed more than one node.
+    /// The key tree as it was just before the event at `index`; `None` unless that event removed more than one node.
     pub(crate) fn tree_before_removal(&self, index: u64) -> Option<&Tree> {
         self.removals.iter().find(|(at, _)| *at == index).map(|(_, tree)| tree)
     }
@@ -73,7 +73,7 @@ impl Store {
         Store::default()
     }
 
-    /// The index of the last change.
+    /// The v2 store index: the index of the most recent change.
     pub fn index(&self) -> u64 {
         self.index
     }
@@ -83,7 +83,8 @@ impl Store {
         self.cluster_ms
     }
 
-    /// The next expiry deadline in cluster time milliseconds; 0 if a node's lease has already ended.
+    /// The cluster time, in milliseconds, at which the next key expires; 0 if a key is still attached to an
+    /// expired or revoked lease.
     pub fn next_deadline(&self) -> Option<u64> {
         self.leases
             .next_key_to_expire()
@@ -91,8 +92,9 @@ impl Store {
             .or_else(|| self.deadlines.earliest())
     }
 
-    /// The highest feature level ([`Kind::feature_level`]) evident from the stored data. A lower bound: an applied
-    /// command may have needed a higher level without leaving any data behind.
+    /// The highest feature level (command set version, see [`Kind::feature_level`]) that the stored data
+    /// requires. This is a lower bound: a higher-level command may have been applied without leaving any
+    /// data.
     pub fn feature_level(&self) -> u16 {
         if self.v3.token_key.is_some() {
             TXN_LIMITS_FEATURE_LEVEL
@@ -105,17 +107,17 @@ impl Store {
         }
     }
 
-    /// Bytes of keys and values that may be retained only by the v2 event history.
+    /// Estimates the bytes of keys and values that stay in memory only because the v2 event history refers to them.
     pub fn history_bytes(&self) -> usize {
         self.history.memory_bytes()
     }
 
-    /// Counters of writes.
+    /// The counts of v2 write operations applied so far.
     pub fn stats(&self) -> Stats {
         self.stats
     }
 
-    /// Users and roles.
+    /// The store's current users and roles.
     pub fn auth(&self) -> &Auth {
         &self.auth
     }
@@ -239,7 +241,7 @@ impl Store {
         }
     }
 
-    /// The expiry deadline of a write with its own TTL instead of a lease.
+    /// The expiry deadline computed from a put's TTL; `None` if it has no TTL or is attached to a lease.
     pub(crate) fn deadline(&self, put: &Put) -> Option<u64> {
         put.ttl
             .filter(|_| put.lease.is_none())

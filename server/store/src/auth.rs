@@ -207,7 +207,7 @@ impl Auth {
         !self.initialized
     }
 
-    /// The stored user, for password verification.
+    /// Looks up a user exactly as stored, without implicit roles. Used for password verification.
     pub fn user(&self, name: &str) -> Option<&Arc<User>> {
         self.users.get(name)
     }

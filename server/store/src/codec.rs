@@ -11,7 +11,7 @@ pub enum CodecError {
     /// The input continues after the last field.
     #[error("{bytes} bytes too many")]
     Trailing {
-        /// The number of trailing bytes.
+        /// The number of unexpected bytes left after decoding.
         bytes: usize,
     },
     /// The input exceeds the size limit.
@@ -22,25 +22,25 @@ pub enum CodecError {
         /// The size limit that was exceeded, in bytes.
         limit: usize,
     },
-    /// Written by another, probably newer, version.
+    /// The input has an unknown format version, probably because a newer Berth release wrote it.
     #[error("unknown format version {version}")]
     Version {
-        /// The unsupported version.
+        /// The unsupported format version found in the input.
         version: u64,
     },
     /// An unknown record tag.
     #[error("unknown tag {tag}")]
     Tag {
-        /// The unknown tag.
+        /// The unrecognized record type tag found in the input.
         tag: u8,
     },
     /// Unknown flag bits are set.
     #[error("unknown flags {flags:#x}")]
     Flags {
-        /// The flags byte.
+        /// The decoded flags byte, including the unknown bits.
         flags: u8,
     },
-    /// A number of more than 64 bits.
+    /// An encoded integer does not fit in 64 bits.
     #[error("number out of range")]
     Number,
     /// Text that is not UTF-8.
@@ -49,7 +49,7 @@ pub enum CodecError {
     /// Not a protobuf message of the expected type.
     #[error("a message cannot be read")]
     Message,
-    /// An invalid key.
+    /// The decoded bytes are not a valid v2 key.
     #[error(transparent)]
     Key(#[from] KeyError),
 }

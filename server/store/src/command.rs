@@ -12,7 +12,7 @@ pub(crate) use codec::{read_condition, read_key_write, write_condition, write_ki
 /// Maximum size of an encoded command. The HTTP body limit is far lower.
 pub const MAX_COMMAND_BYTES: usize = 16 << 20;
 
-/// The feature level that all versions support; see [`Kind::feature_level`].
+/// The lowest feature level (command set version), which every Berth release supports; see [`Kind::feature_level`].
 pub const BASE_FEATURE_LEVEL: u16 = 1;
 
 /// The feature level that introduced transactions and keys attached to a lease.
@@ -21,7 +21,8 @@ pub(crate) const TRANSACTION_FEATURE_LEVEL: u16 = 2;
 /// The feature level that introduced the v3 API.
 pub const V3_FEATURE_LEVEL: u16 = 3;
 
-/// The feature level that introduced transactions with limits and the auth token key.
+/// The feature level (command set version) that introduced cost-limited v3 transactions and the signing key
+/// for auth tokens.
 pub const TXN_LIMITS_FEATURE_LEVEL: u16 = 4;
 
 /// A replicated command.
@@ -44,7 +45,8 @@ pub enum Kind {
     Update(Put),
     /// Updates a file if the condition holds; `dir` is ignored.
     CompareAndSwap(Put, Condition),
-    /// Creates a child of the key, named after the index of this write; `refresh` is ignored.
+    /// Creates a key in the given directory, named after this write's store index (a v2 in-order key).
+    /// `refresh` is ignored.
     CreateInOrder(Put),
     /// Deletes a key.
     Delete {
@@ -64,8 +66,8 @@ pub enum Kind {
     },
     /// Advances cluster time to `cluster_ms` and expires up to [`crate::EXPIRIES_PER_TICK`] due nodes.
     Tick,
-    /// Increments the store index without a visible event, to mirror the index that another implementation
-    /// uses up for an internal write.
+    /// A no-op write that increments the store index without a visible event. Used to push large events out
+    /// of the fixed-length event history.
     Bump,
     /// Changes users and roles.
     Auth(AuthChange),
@@ -75,12 +77,12 @@ pub enum Kind {
     V3(V3Command),
 }
 
-/// The parameters of a write.
+/// The parameters of a v2 command that creates or updates a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Put {
     /// The key to write.
     pub key: Key,
-    /// The value of a file; empty is the same as absent.
+    /// The value to store in a non-directory key. An empty value is equivalent to giving none.
     pub value: Value,
     /// Whether to write a directory instead of a file.
     pub dir: bool,
@@ -88,7 +90,8 @@ pub struct Put {
     pub ttl: Option<u64>,
     /// Refreshes the TTL only: keeps the value and notifies no watchers.
     pub refresh: bool,
-    /// A lease key whose lifetime this key shares instead of having its own TTL. Not supported by early versions.
+    /// Another key to use as this key's lease: this key then expires with it instead of having its own TTL.
+    /// Early Berth releases do not support this.
     pub lease: Option<Key>,
 }
 
@@ -136,9 +139,9 @@ impl Put {
 }
 
 impl Kind {
-    /// The feature level: the peer protocol version that introduced this command. Older members exit on such
-    /// a log entry, so it is proposed only when all members are known to support that version. A committed
-    /// command is proof of that support.
+    /// The command's feature level: the peer protocol version that introduced it. A member with an older
+    /// version would exit on this log entry, so the command is proposed only when all members are known to
+    /// support it. Its commit therefore proves that they do.
     pub fn feature_level(&self) -> u16 {
         let is_leased = self.single_put().is_some_and(|put| put.lease.is_some());
         if let Kind::V3(command) = self {
@@ -238,7 +241,7 @@ impl Command {
         }
     }
 
-    /// A command that increments the index.
+    /// Creates a no-op command that only increments the store index.
     pub fn bump_index() -> Command {
         Kind::Bump.into()
     }

@@ -7,7 +7,7 @@ use std::fmt;
 pub struct StoreError {
     /// The numeric `errorCode` of the v2 error response.
     pub code: u16,
-    /// `cause`: the key, or the comparison that failed.
+    /// The `cause` field of a v2 error response: the affected key, or the comparison that failed.
     pub cause: String,
     /// The store index at the time of the error.
     pub index: u64,
@@ -31,7 +31,8 @@ pub mod code {
     pub const DIRECTORY_NOT_EMPTY: u16 = 108;
     /// Credentials are missing or wrong.
     pub const UNAUTHORIZED: u16 = 110;
-    /// An invalid change to users or roles. The `AUTH_` codes are internal: the API returns only their cause.
+    /// An invalid change to users or roles. The `AUTH_` error codes are internal: API responses contain only
+    /// the error's `cause` text.
     pub const AUTH_INVALID: u16 = 1_400;
     /// A forbidden change to users or roles.
     pub const AUTH_FORBIDDEN: u16 = 1_403;
@@ -45,7 +46,7 @@ pub mod code {
     pub const TTL_NOT_A_NUMBER: u16 = 202;
     /// `prevIndex` or `waitIndex` is not a number.
     pub const INDEX_NOT_A_NUMBER: u16 = 203;
-    /// A parameter has no valid value.
+    /// A request parameter has an invalid value.
     pub const INVALID_FIELD: u16 = 209;
     /// The request's URL-encoded form cannot be parsed.
     pub const INVALID_FORM: u16 = 210;
@@ -59,7 +60,8 @@ pub mod code {
     pub const LEADER_ELECTION: u16 = 301;
     /// A member's version does not support the request and would exit on applying it. Not part of etcd's API.
     pub const UNSUPPORTED_BY_MEMBER: u16 = 302;
-    /// A watch was closed because the state was replaced.
+    /// etcd's error for a watch that was closed because the store's state was replaced during recovery. Berth
+    /// never returns it.
     pub const WATCHER_CLEARED: u16 = 400;
     /// The requested index is no longer in the event history.
     pub const EVENT_INDEX_CLEARED: u16 = 401;
@@ -106,7 +108,7 @@ pub fn message(code: u16) -> &'static str {
 }
 
 impl StoreError {
-    /// An error with its cause.
+    /// Creates an error from a v2 error code, its `cause` text and the current store index.
     pub fn new(code: u16, cause: impl fmt::Display, index: u64) -> StoreError {
         StoreError {
             code,
@@ -115,7 +117,7 @@ impl StoreError {
         }
     }
 
-    /// The error of a watch that asks for events older than `oldest`.
+    /// Creates the error for a watch that starts before `oldest`, the first index still in the event history.
     pub fn history_cleared(oldest: u64, requested: u64, index: u64) -> StoreError {
         let cause = format!("the requested history has been cleared [{oldest}/{requested}]");
         StoreError {

@@ -19,8 +19,9 @@ pub(crate) struct History {
     bytes: usize,
 }
 
-/// Estimates the memory retained by an event. Only one value is counted: the new value is either still in the
-/// tree or the previous value of a later event, unless its directory was removed.
+/// Estimates the memory that keeping an event in the history costs. Only the larger of its old and new values
+/// is counted, because the new value is shared with the key tree or a later event (unless its directory was
+/// removed).
 fn retained_bytes(event: &Event) -> usize {
     let values = [Some(&event.node), event.prev.as_ref()]
         .map(|node| node.and_then(|node| node.value.as_deref()).map_or(0, <[u8]>::len));
@@ -28,7 +29,8 @@ fn retained_bytes(event: &Event) -> usize {
 }
 
 impl History {
-    /// Rebuilds a history from its slots, newest index and hash.
+    /// Rebuilds the event history from its slots (one optional event per store index), the newest store index
+    /// and the running hash of all events.
     pub(crate) fn from_slots(slots: VecDeque<Option<Arc<Event>>>, newest: u64, hash: u64) -> History {
         let bytes = slots.iter().flatten().map(|event| retained_bytes(event)).sum();
         History {

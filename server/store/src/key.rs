@@ -14,7 +14,7 @@ pub const MAX_DEPTH: usize = 128;
 /// The value of a v2 key.
 pub type Value = Arc<[u8]>;
 
-/// An absolute path without empty, `.` or `..` components and without a slash at the end; the root is `/`.
+/// A v2 key: an absolute path with no empty, `.` or `..` components and no trailing slash. The root is `/`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Arc<[u8]>);
 
@@ -24,13 +24,13 @@ pub enum KeyError {
     /// Longer than [`MAX_KEY_BYTES`].
     #[error("key of {bytes} bytes is longer than {MAX_KEY_BYTES}")]
     TooLong {
-        /// The key's length.
+        /// The length of the rejected key in bytes.
         bytes: usize,
     },
     /// More components than [`MAX_DEPTH`].
     #[error("key has {components} components, more than {MAX_DEPTH}")]
     TooDeep {
-        /// The number of components.
+        /// The number of path components in the rejected key.
         components: usize,
     },
     /// Not in the canonical form that [`Key::parse`] produces.
@@ -45,7 +45,7 @@ impl Key {
         if path.len() > MAX_KEY_BYTES {
             return Err(KeyError::TooLong { bytes: path.len() });
         }
-        // Most paths are clean already.
+        // Fast path: most paths are already normalized, with no empty, `.` or `..` components.
         if let Some((b'/', names)) = path.split_first() {
             let mut components = 0;
             let mut names = names.split(|byte| *byte == b'/').inspect(|_| components += 1);
@@ -81,7 +81,8 @@ impl Key {
         Ok(Key(bytes.into()))
     }
 
-    /// Validates bytes that must already be canonical. The limits allow for the suffix of an in-order key.
+    /// Creates a key from a path that must already be normalized. The size limits allow for the extra
+    /// `/<index>` suffix of a v2 in-order key.
     pub(crate) fn from_canonical(bytes: &[u8]) -> Result<Key, KeyError> {
         if bytes == b"/" {
             return Ok(Key::root());
@@ -138,7 +139,7 @@ impl Key {
         Key(Arc::from(&self.0[..length]))
     }
 
-    /// The in-order child key created by the write with this index.
+    /// Builds the key that a v2 in-order create (`POST`) adds to this directory: `index`, zero-padded to 20 digits.
     pub(crate) fn in_order_child(&self, index: u64) -> Key {
         let parent = if self.is_root() { &[] } else { self.as_bytes() };
         let mut bytes = Vec::with_capacity(parent.len() + IN_ORDER_SUFFIX_BYTES);
@@ -147,7 +148,7 @@ impl Key {
         Key(bytes.into())
     }
 
-    /// The end offset of each proper ancestor except the root, longest first.
+    /// The byte length of each ancestor directory's path, from the parent upwards, excluding the root.
     pub(crate) fn ancestor_path_lengths(&self) -> impl Iterator<Item = usize> + '_ {
         self.0
             .iter()
@@ -158,7 +159,7 @@ impl Key {
             .map(|(at, _)| at)
     }
 
-    /// The end offset of the component after offset `end`, which is 0 or at a slash.
+    /// The byte offset at which the next path component ends. `end` is the offset of the slash before that component.
     pub(crate) fn next_component_end(&self, end: usize) -> usize {
         let rest = &self.0[end + 1..];
         rest.iter()

@@ -1,5 +1,5 @@
-//! v2 leases: keys whose lifetime other keys share. Attached keys are indexed by lease, so renewing takes one
-//! write and ending a lease removes all its keys.
+//! Leases for the v2 API. A lease is an ordinary key to which other keys are attached so that they expire
+//! with it. One write to the lease key renews them all, and removing it removes them all.
 
 use crate::apply::Store;
 use crate::command::Put;
@@ -12,15 +12,16 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::ops::Bound;
 
-/// Identifies a lease while keys are attached to it: the index of the write that attached the first. A lease
-/// key that is deleted and recreated gets a new number.
+/// The ID of a v2 lease while keys are attached to it: the store index of the write that attached the first
+/// key. If the key that represents the lease is deleted and recreated, the lease gets a new ID.
 pub(crate) type LeaseNumber = NonZeroU64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lease {
-    /// The lease key; `None` once it is removed, which makes all attached keys due for expiry.
+    /// The v2 key that represents this lease. `None` once that key is removed, which makes all attached keys
+    /// due for expiry.
     pub(crate) key: Option<Key>,
-    /// When the lease expires or ended, in milliseconds of cluster time.
+    /// When the lease expires, or when it was revoked, in milliseconds of cluster time.
     pub(crate) deadline: Option<u64>,
 }
 
@@ -28,9 +29,9 @@ pub(crate) struct Lease {
 #[derive(Clone, Default)]
 pub(crate) struct Leases {
     by_number: OrdMap<LeaseNumber, Lease>,
-    /// Leases whose key still exists.
+    /// Active v2 leases, indexed by the key that represents each lease.
     by_key: OrdMap<Key, LeaseNumber>,
-    /// Leases whose key has been removed.
+    /// Revoked v2 leases: the key that represented each of them has been removed.
     revoked: OrdSet<LeaseNumber>,
     attached: OrdSet<(LeaseNumber, Key)>,
 }
@@ -54,7 +55,7 @@ impl Leases {
         }
     }
 
-    /// The first key attached to a lease that has ended.
+    /// The next key to delete because the lease it is attached to has expired or been revoked.
     pub(crate) fn next_key_to_expire(&self) -> Option<&Key> {
         self.first_attached_key(*self.revoked.get_min()?)
     }
@@ -69,7 +70,8 @@ impl Leases {
         self.by_key.contains_key(key)
     }
 
-    /// Returns the number of the lease at `key`, registering it if no key is attached yet.
+    /// Returns the ID of the lease that `key` represents. If it is not a lease yet, registers it with the ID
+    /// `new_number`.
     fn get_or_register(&mut self, key: &Key, deadline: Option<u64>, new_number: LeaseNumber) -> LeaseNumber {
         if let Some(number) = self.by_key.get(key) {
             return *number;
@@ -104,7 +106,8 @@ impl Leases {
         }
     }
 
-    /// Called when a key is written: if it is a lease, updates the deadline of its attached keys.
+    /// Called when `key` is written: if it represents a lease, sets that lease's deadline, which applies to
+    /// all attached keys.
     pub(crate) fn renew(&mut self, key: &Key, deadline: Option<u64>) {
         if let Some(number) = self.by_key.get(key) {
             let key = Some(key.clone());
@@ -112,7 +115,7 @@ impl Leases {
         }
     }
 
-    /// Called when a key is removed: if it was a lease, its attached keys become due for expiry.
+    /// Called when `key` is removed: if it represented a lease, revokes that lease so that its attached keys expire.
     pub(crate) fn revoke(&mut self, key: &Key, now: u64) {
         if let Some(number) = self.by_key.remove(key) {
             let planned = self.by_number.get(&number).and_then(|lease| lease.deadline);
@@ -122,7 +125,7 @@ impl Leases {
         }
     }
 
-    /// Revokes all leases whose key is below a directory.
+    /// Revokes every lease that is represented by a key under `directory`.
     pub(crate) fn revoke_below(&mut self, directory: &Key, now: u64) {
         let (from, to) = descendant_range(directory.as_bytes());
         let range = (Bound::Included(from.as_slice()), Bound::Excluded(to.as_slice()));
@@ -147,12 +150,12 @@ impl Leases {
         is_new && self.by_number.insert(number, lease).is_none()
     }
 
-    /// Whether there is such a lease.
+    /// Whether a lease with this ID exists.
     pub(crate) fn contains(&self, number: LeaseNumber) -> bool {
         self.by_number.contains_key(&number)
     }
 
-    /// Mixes all leases into the hash. Attachments are hashed with the nodes.
+    /// Mixes all leases into `hash`. Which keys are attached to them is covered by those keys' own hashes.
     pub(crate) fn mix_into_hash(&self, mut hash: u64) -> u64 {
         for (number, lease) in &self.by_number {
             hash = mix(hash, number.get());
@@ -164,7 +167,8 @@ impl Leases {
 }
 
 impl Store {
-    /// Whether every lease has an attached key, and the key of every live lease exists.
+    /// Whether every lease has at least one attached key, and the key that represents each unrevoked lease
+    /// exists in the tree.
     pub(crate) fn leases_are_consistent(&self) -> bool {
         self.leases.by_number.iter().all(|(number, lease)| {
             let exists = lease.key.as_ref().is_none_or(|key| self.tree.contains(key));

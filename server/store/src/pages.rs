@@ -103,7 +103,8 @@ impl PagedNodeMap {
         let page = self.pages.entry(first).or_default();
         let old = page.insert(key.clone(), (Arc::new(node), hash));
         if page.nodes.len() > MAX_PAGE_NODES {
-            // Sequential inserts, as when restoring a snapshot, leave full pages and never move existing nodes.
+            // When appending at the end, split off only the new node. Sorted inserts, as in a snapshot
+            // restore, then leave pages full and move no existing nodes.
             let appends = is_last && page.nodes.get_max().is_some_and(|(last, _)| last == key);
             let upper = page.split_off(if appends { 1 } else { MAX_PAGE_NODES / 2 });
             self.pages.extend(upper);

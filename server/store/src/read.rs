@@ -66,7 +66,7 @@ impl NodeView {
 }
 
 impl View {
-    /// Splits the view's nodes into small chunks, so that the caller can free them incrementally.
+    /// Splits this view's key tree into small chunks, so that the caller can free the memory incrementally.
     pub fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
         self.tree.into_chunks()
     }
@@ -101,12 +101,12 @@ impl View {
         self.cluster_ms
     }
 
-    /// Counters of writes.
+    /// The counts of v2 write operations at the time this view was taken.
     pub fn stats(&self) -> Stats {
         self.stats
     }
 
-    /// Users and roles.
+    /// The users and roles at the time this view was taken.
     pub fn auth(&self) -> &Auth {
         &self.auth
     }
@@ -221,7 +221,8 @@ impl View {
             for (key, node) in self.tree.nodes_between(&from, &to) {
                 let name = &key.as_bytes()[start..];
                 if let Some(end) = name.iter().position(|byte| *byte == b'/') {
-                    // This key is in a child's subtree: seek past the subtree.
+                    // This key is not a direct child but lies inside a subdirectory, so skip all keys of that
+                    // subdirectory.
                     from = descendant_range(&key.as_bytes()[..start + end]).1;
                     continue 'seek;
                 }

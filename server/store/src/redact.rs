@@ -21,7 +21,8 @@ impl Store {
                 .any(|event| is_event_in_directory(event, directory))
     }
 
-    /// Removes the token signing key and a directory's events. Their indexes remain in the history as empty slots.
+    /// Removes secrets: the auth token signing key, and all history events for keys under `directory`. Each
+    /// removed event leaves an empty slot at its index.
     pub fn redact_secrets(&mut self, directory: &Key) {
         self.v3.token_key = None;
         let slots = self

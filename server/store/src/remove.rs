@@ -25,7 +25,7 @@ impl Store {
 
     pub(crate) fn compare_and_delete(&mut self, key: &Key, condition: &Condition) -> Result<ApplyOutcome, StoreError> {
         if key.is_root() {
-            // etcd returns this particular error without a key.
+            // Match etcd, which leaves the error's `cause` empty for a compare-and-delete of the root.
             return self.reject(code::NOT_A_FILE, "");
         }
         let node = self.get_existing_node(key)?;
@@ -38,13 +38,14 @@ impl Store {
         Ok(applied)
     }
 
-    /// The next key to expire: first keys whose lease has ended, then keys past their own deadline, earliest first.
+    /// The next key to expire. Keys of expired or revoked leases come first, then keys past their own TTL,
+    /// earliest deadline first.
     fn next_key_to_expire(&self) -> Option<Key> {
         let attached = self.leases.next_key_to_expire().cloned();
         attached.or_else(|| self.deadlines.first_expired_key(self.cluster_ms))
     }
 
-    /// Removes due keys in deadline order, including the keys attached to an expired lease.
+    /// Removes expired keys in deadline order, including the keys attached to an expired lease.
     pub(crate) fn expire_due_keys(&mut self) -> ApplyOutcome {
         let mut applied = ApplyOutcome::default();
         while applied.events.len() < EXPIRIES_PER_TICK {

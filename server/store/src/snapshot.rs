@@ -31,14 +31,15 @@ pub const CHUNK_BYTES: usize = 8 << 10;
 /// The base snapshot format version. Unknown versions are rejected.
 const SNAPSHOT_VERSION: u64 = 1;
 
-/// Added to the version if users and roles follow the header. A store that never had any uses the older
-/// format, which older members can read.
+/// Flag added to the snapshot's format version if the snapshot contains users and roles. It is omitted if the
+/// store never had any, so that older Berth releases can read the snapshot.
 const VERSION_FLAG_AUTH: u64 = 1;
 
-/// Added to the version if there are leases; lease records follow, and each node includes its lease number.
+/// Flag added to the snapshot's format version if there are v2 leases. The snapshot then has lease records,
+/// and each node includes its lease number.
 const VERSION_FLAG_LEASES: u64 = 2;
 
-/// Added to the version if v3 records follow.
+/// Flag added to the snapshot's format version if the snapshot contains v3 records.
 const VERSION_FLAG_V3: u64 = 4;
 
 /// Maximum record size when reading: an event with two values of the maximum command size.
@@ -54,7 +55,7 @@ pub enum SnapshotError {
     /// A chunk is missing, duplicated or out of order.
     #[error("snapshot chunk {expected} is missing or out of order")]
     Sequence {
-        /// The expected sequence number.
+        /// The sequence number that the next snapshot chunk should have had.
         expected: u64,
     },
     /// A record cannot be decoded.
@@ -63,28 +64,28 @@ pub enum SnapshotError {
     /// Records are not in the order header, nodes, history, end.
     #[error("snapshot record {tag} is out of order")]
     Order {
-        /// The record's tag.
+        /// The type tag of the record that is out of order.
         tag: u8,
     },
-    /// The header is inconsistent.
+    /// The snapshot's header record has inconsistent values.
     #[error("snapshot header is not valid")]
     Header,
     /// A node is invalid or out of order.
     #[error("snapshot node {key} is not valid")]
     Node {
-        /// The node's key.
+        /// The key of the invalid node in the snapshot.
         key: Key,
     },
     /// The users or roles are invalid.
     #[error("snapshot of users and roles is not valid")]
     Auth,
-    /// The leases are invalid.
+    /// The snapshot's v2 lease records are invalid.
     #[error("snapshot of leases is not valid")]
     Leases,
     /// The v3 keys or leases are invalid.
     #[error("snapshot of v3 is not valid")]
     V3(#[from] berth_mvcc::InvalidKeyspace),
-    /// An event does not match its history slot.
+    /// A history event in the snapshot is not valid for its position in the event history.
     #[error("snapshot event {index} is not valid")]
     Event {
         /// The store index that the history event should have had.
@@ -103,9 +104,9 @@ const TAG_NODE: u8 = 2;
 const TAG_EVENT: u8 = 3;
 const TAG_NO_EVENT: u8 = 4;
 const TAG_END: u8 = 5;
-// Tags 6 to 8 are used for users and roles.
+// Record tags 6 to 8 are taken by the user and role records in `auth/codec.rs`.
 const TAG_LEASE: u8 = 9;
-// Tags 10 to 15 are used for v3.
+// Record tags 10 to 15 are taken by the v3 records in `v3/snapshot.rs`.
 
 const FLAG_DIR: u8 = 1;
 const FLAG_VALUE: u8 = 2;
@@ -170,7 +171,7 @@ impl SnapshotChunks {
                 records.push(&encode_header_record(store));
                 SnapshotSection::Auth
             }
-            // Write all auth records at once; their total size is limited.
+            // Write all user and role records in one step, which is safe because `MAX_AUTH_BYTES` limits their size.
             SnapshotSection::Auth => {
                 auth_records(store).for_each(|record| records.push(&record));
                 SnapshotSection::V3(v3::RecordCursor::Header)
@@ -254,7 +255,8 @@ fn encode_lease_record(number: LeaseNumber, lease: &Lease) -> Vec<u8> {
     out.finish()
 }
 
-/// Reads a lease record. A live lease's deadline comes from its key's node.
+/// Decodes a v2 lease record. Only a revoked lease stores its deadline; an active one takes it from the key
+/// that represents it.
 fn read_lease(from: &mut Reader<'_>) -> Result<(u64, Lease), CodecError> {
     let number = from.varint()?;
     let (mut key, mut deadline) = (None, None);
@@ -575,8 +577,8 @@ impl Restorer {
     fn restore_history_slot(&mut self, event: Option<Event>) -> Result<(), SnapshotError> {
         let slots = self.header.as_ref().map_or(0, |header| header.slots);
         let left = slots.saturating_sub(self.slots.len());
-        // The event history ends at the store's current index, so count back by the slots still to be read to
-        // get this slot's index.
+        // Compute this history entry's store index. The history ends at the store's current index, so count
+        // back by the number of entries still to be read.
         let index = (self.store.index + 1).saturating_sub(left as u64);
         if left == 0 || event.as_ref().is_some_and(|event| event.index != index) {
             return Err(SnapshotError::Event { index });

@@ -4,7 +4,7 @@
 /// Success and failure counts of an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutcomeCounts {
-    /// Successful operations.
+    /// The number of operations that succeeded.
     pub success: u64,
     /// Failed operations.
     pub fail: u64,
@@ -20,7 +20,7 @@ impl OutcomeCounts {
     }
 }
 
-/// Counters by action.
+/// Counters of v2 store operations, by type of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Counts of `set` operations.

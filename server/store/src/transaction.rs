@@ -7,7 +7,8 @@ use crate::error::{StoreError, code};
 use crate::key::{Key, Value};
 use std::sync::Arc;
 
-/// Conditions and writes. The conditions are evaluated before the first write.
+/// A v2 transaction: writes that are applied atomically if all conditions hold. The conditions are evaluated
+/// before the first write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
     /// The conditions that must all hold for the writes to be applied.
@@ -21,9 +22,10 @@ pub struct Transaction {
 pub struct Precondition {
     /// The key to check.
     pub key: Key,
-    /// Whether the key must exist; `None` is no condition. With `Some(false)`, `condition` is ignored.
+    /// Whether the key must exist (`Some(true)`) or must not (`Some(false)`, which ignores `condition`);
+    /// `None` allows both.
     pub exists: Option<bool>,
-    /// The required value and index. Only files have a value.
+    /// The value and `modifiedIndex` that the key must have. Directories have no value to compare.
     pub condition: Condition,
 }
 
@@ -34,7 +36,8 @@ impl Store {
             self.check_precondition(requirement)
                 .map_err(|error| add_key_to_error(&requirement.key, error))?;
         }
-        // Move the large history out, which the writes do not need, so that the rollback copy is cheap.
+        // Take the large event history out of the store so that cloning the store for rollback is cheap. The
+        // writes do not need it.
         let history = std::mem::take(&mut self.history);
         let before = self.clone();
         let mut all = ApplyOutcome::default();
@@ -122,7 +125,7 @@ pub(crate) fn write_transaction(out: &mut Writer, transaction: &Transaction) {
     }
 }
 
-/// Reads a transaction. The counts are untrusted, so nothing is preallocated.
+/// Decodes a transaction. The encoded list lengths are untrusted, so no memory is preallocated from them.
 pub(crate) fn read_transaction(from: &mut Reader<'_>) -> Result<Transaction, CodecError> {
     let mut transaction = Transaction::default();
     for _ in 0..from.varint()? {

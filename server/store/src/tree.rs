@@ -38,7 +38,7 @@ impl Node {
             None => mix(hash, 0),
         };
         hash = mix_optional(mix(mix(hash, self.created), self.modified), self.deadline);
-        // Without a lease, the hash matches the one that older versions compute.
+        // Mix in the lease only if there is one, so that other nodes hash the same as in older Berth versions.
         self.lease.map_or(hash, |lease| mix(hash, lease.get()))
     }
 }

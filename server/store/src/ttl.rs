@@ -23,9 +23,8 @@ impl Deadlines {
         self.0.get_min().map(|(deadline, _)| *deadline)
     }
 
-    /// The first key whose deadline is strictly before `now`, with ties in key order. Both the TTL's start
-    /// and `now` are truncated to milliseconds, so a key may not have expired yet when `now` equals its
-    /// deadline.
+    /// The key with the earliest deadline (ties in key order), if that is strictly before `now`. Equality is
+    /// not enough: times are truncated to milliseconds, so the full TTL may not have elapsed.
     pub(crate) fn first_expired_key(&self, now: u64) -> Option<Key> {
         let (deadline, key) = self.0.get_min()?;
         (*deadline < now).then(|| key.clone())

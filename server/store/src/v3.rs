@@ -19,11 +19,11 @@ use std::sync::Arc;
 
 /// Approximate memory overhead of a compare or a write, excluding its data.
 const OPERATION_OVERHEAD_BYTES: usize = 256;
-/// Approximate memory cost of a range read inside a write transaction: its result keeps alive the parts of
-/// the copy-on-write map that the next write replaces.
+/// Approximate memory cost of a range read inside a write transaction. The result references nodes of the
+/// copy-on-write key map, which then cannot be freed when the next write replaces them.
 pub const RANGE_READ_OVERHEAD_BYTES: usize = 4 << 10;
 
-/// A v3 write and its caller.
+/// A v3 write operation and the identity of the client that requested it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V3Command {
     /// The caller whose permissions are checked.
@@ -40,7 +40,7 @@ pub enum V3Write {
     /// A transaction with limits on its [`berth_mvcc::TxnCost`]. The limits are in the log entry, so that all
     /// members reach the same result.
     LimitedTxn {
-        /// The transaction to apply within the limits.
+        /// The transaction to apply, subject to the limits in this variant's other fields.
         txn: TxnRequest,
         /// The maximum work that the transaction may do, in the steps counted by [`berth_mvcc::TxnCost`].
         max_steps: u64,
@@ -60,7 +60,7 @@ pub enum V3Write {
     },
     /// Revokes a lease.
     Revoke(i64),
-    /// Revokes expired leases, each identified by its ID and the serial number of its grant.
+    /// Revokes expired leases. Each is given as its ID and a serial number that distinguishes grants of the same ID.
     Expire(Vec<(i64, u64)>),
     /// Marks a member that is about to be added as a learner that only a client can promote.
     MarkManualLearner(u64),
@@ -81,7 +81,7 @@ impl std::fmt::Debug for TokenKey {
 /// The result of a v3 command.
 #[derive(Clone, Debug)]
 pub struct V3Applied {
-    /// The revision after the command.
+    /// The v3 keyspace revision after the command was applied.
     pub revision: i64,
     /// The error, or the outcome of a transaction; `Ok(None)` for other commands.
     pub outcome: Result<Option<TxnOutcome>, Error>,
@@ -158,7 +158,7 @@ impl Store {
         self.v3.manual_learners.contains(&id)
     }
 
-    /// Whether there is any v3 state. Without it, snapshots use the format of older versions.
+    /// Whether the store has any v3 state. If not, snapshots are written in the format that pre-v3 Berth versions read.
     pub(crate) fn has_v3(&self) -> bool {
         !self.v3.keyspace.is_in_initial_state()
             || !self.v3.manual_learners.is_empty()

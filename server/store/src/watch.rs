@@ -24,7 +24,7 @@ struct Watch {
     key: Key,
     recursive: bool,
     stream: bool,
-    /// Events below this index are skipped.
+    /// The first store index for which this watch receives events.
     since: u64,
 }
 
@@ -36,7 +36,7 @@ pub enum RegisterOutcome {
     FromHistory(Vec<Arc<Event>>),
     /// The watch is open and has no events yet.
     Waiting,
-    /// The watch is not open: the requested index is no longer in the history. See
+    /// The watch was rejected because its start index is no longer in the event history. See
     /// [`crate::StoreError::history_cleared`].
     Cleared {
         /// The oldest index in the history.
@@ -46,19 +46,19 @@ pub enum RegisterOutcome {
     },
 }
 
-/// An event for a watch.
+/// A store event to be delivered to one watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchNotification {
     /// The watch to notify.
     pub watch: WatchId,
-    /// The event to deliver.
+    /// The store event to send to the watcher.
     pub event: Arc<Event>,
-    /// The watch is closed with this event.
+    /// Whether this is the watch's final event, after which it is closed.
     pub last: bool,
 }
 
 impl Watches {
-    /// Creates an empty registry.
+    /// Creates a watch registry with no open watches.
     pub fn new() -> Watches {
         Watches::default()
     }
@@ -187,8 +187,8 @@ impl Watches {
         }
     }
 
-    /// The open watches that match an event, ordered by ID. `before` is the tree before a directory removal:
-    /// watches on keys that existed in it are notified too.
+    /// The IDs of the open watches that match `event`. If it removes a directory, `before` is the key tree
+    /// before the removal, and watches on the keys removed with it match too.
     fn matches(&self, event: &Event, before: Option<&Tree>) -> BTreeSet<WatchId> {
         let mut matched = BTreeSet::new();
         if event.refresh {
@@ -224,7 +224,8 @@ impl Watch {
             && (*key == self.key || self.recursive && self.key.is_ancestor_of(key) && !is_hidden(&self.key, key))
     }
 
-    /// Like `matches`, for events from the history, where the contents of a removed directory are no longer known.
+    /// Like `matches`, for an event replayed from the history. Removal of any ancestor directory also
+    /// matches, because it is no longer known whether it contained the watched key.
     fn matches_historical(&self, event: &Event) -> bool {
         self.matches(event)
             || event.index >= self.since && event.removes_directory() && event.node.key.is_ancestor_of(&self.key)

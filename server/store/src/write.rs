@@ -98,7 +98,7 @@ impl Store {
             prev: old.as_ref().map(|old| self.build_event_node(key, old)),
             refresh,
         };
-        // The response to a directory update shows the new index, but the directory keeps its old one.
+        // Updating a directory does not change its stored `modifiedIndex`, although the response shows the new index.
         if let (Action::Update, true, Some(old)) = (action, node.is_dir(), &old) {
             node.modified = old.modified;
         }
@@ -181,7 +181,8 @@ impl Store {
     }
 }
 
-/// Truncates a value for an error message, since many small requests can fail on one large value at once.
+/// Truncates a value for an error message. Otherwise many small failing requests could each copy one large
+/// value into their errors.
 fn truncate_for_error(value: &[u8]) -> String {
     const MAX_ERROR_VALUE_BYTES: usize = 1 << 10;
     if value.len() <= MAX_ERROR_VALUE_BYTES {

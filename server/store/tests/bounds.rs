@@ -27,7 +27,7 @@ fn one_tick_expires_a_bounded_number_of_nodes() {
         let put = Put::file(key(&format!("/k{number}")), &b""[..]).with_ttl(1);
         store.apply(&Kind::Set(put).into()).unwrap();
     }
-    // A key has not yet expired in the millisecond of its deadline.
+    // Keys expire only after their deadline, so a tick exactly at the deadline removes nothing.
     let early = store.apply(&Command::tick(1000)).unwrap();
     assert_eq!((early.events.len(), early.more_due), (0, false));
     let first = store.apply(&Command::tick(1001)).unwrap();

@@ -89,7 +89,7 @@ struct World {
     cluster_ms: u64,
     watches: Watches,
     names: Vec<String>,
-    /// The transaction being built since `BEGIN`.
+    /// The transaction opened by a `BEGIN` line in the test table, which collects the following requests.
     open: Option<Transaction>,
 }
 

@@ -269,7 +269,8 @@ fn limits_in_an_entry_are_enforced_and_entries_without_limits_still_apply() {
         apply(&mut store, V3Write::SetTokenKey(TokenKey([byte; 32]))).unwrap();
     }
     for mut store in [restore(store.snapshot_chunks()).unwrap(), store] {
-        // All versions share one copy of the value, so that a store filled by `ignore_value` puts can still restart.
+        // All versions of the key must share one allocation for the value. Otherwise a store filled by
+        // `ignore_value` puts could run out of memory on restart.
         let values: Vec<_> = store
             .v3()
             .versions()

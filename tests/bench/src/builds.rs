@@ -108,7 +108,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let mut engine = Engine::start(&berth, &scratch, &[]);
     let ours = BenchTarget::new("berth", client.clone(), engine.socket(), &scratch)?;
     let measured = std::thread::scope(|scope| {
-        // Starting dockerd moves the calling thread into a new network namespace.
+        // Use a separate thread, because starting dockerd moves the calling thread into a new network namespace.
         let measuring = scope.spawn(|| {
             let dockerd = Dockerd::start(&scratch);
             let theirs = BenchTarget::new("docker", client.clone(), dockerd.socket(), &scratch)?;

@@ -10,7 +10,7 @@ use berth_harness::{Berth, Cluster, EtcdCluster, Scratch, reference_version, req
 use crate::load::{TABLE_HEADER, comparison_row, create_benchmark_key, measure_best_of_two_runs, measurement_seconds};
 use crate::stats::print_table;
 
-/// Members of each cluster.
+/// The number of members in each benchmarked cluster.
 const MEMBER_COUNT: usize = 3;
 /// The connection counts to measure.
 const CONNECTION_COUNTS: [u32; 2] = [64, 256];

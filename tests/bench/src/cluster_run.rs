@@ -17,9 +17,9 @@ use crate::stats::{configured_rounds, cpu_seconds, median, parse_env_var, print_
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of hosts in the large cluster.
 const LARGE_CLUSTER_HOST_COUNT: u8 = 100;
-/// The number of requests for the scheduler to place.
+/// The number of container placement requests in the scheduler benchmark.
 const PLACEMENT_REQUEST_COUNT: usize = 10_000;
-/// Seconds of idle time to measure; long enough for every host to check its status at least once.
+/// How many seconds to measure the idle cluster's CPU usage; long enough to include every host's periodic status check.
 const IDLE_SECONDS: u64 = 60;
 
 pub(crate) fn run() -> anyhow::Result<()> {
@@ -192,8 +192,8 @@ fn measure_large_cluster(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String
         });
         response.is_ok_and(|response| response.json()["state"] == "StateLeader")
     };
-    // A host that only proxies the store could also appear to be the leader, but the store members are the
-    // oldest hosts, so the search finds the real leader first.
+    // Search from the oldest host. Hosts that merely proxy to the store may also report `StateLeader`, but
+    // the real members are the oldest hosts and so are checked first.
     let leader = (0..count).find(is_leader).context("no host leads the store")?;
     let processes = [leader, count - 1].map(|at| hosts.process(at).id());
     let before = processes.map(cpu_seconds);

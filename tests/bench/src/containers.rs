@@ -23,8 +23,8 @@ pub(crate) fn configured_rounds() -> usize {
     stats::configured_rounds(DEFAULT_MEASURED_ROUNDS)
 }
 
-/// The pause before each start in the isolated measurement. Back-to-back starts see kernel locks held and
-/// caches warmed by the previous start, unlike on a real host.
+/// The pause before each container start when measuring starts in isolation. Without it, the previous start's
+/// kernel locks and warm caches would make the timing unrealistic.
 const PAUSE_BETWEEN_STARTS: Duration = Duration::from_millis(150);
 
 /// The container subnet, large enough for all rounds: an address is reusable only after the kernel has torn

@@ -1,5 +1,5 @@
-//! Measures the cost of making a create durable before responding, sequentially and concurrently, compared
-//! with one disk flush.
+//! Measures the latency of container creation, which syncs to disk before responding, for sequential and
+//! concurrent requests. Compares it with a single disk flush.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -12,7 +12,7 @@ use crate::containers::{Daemon, configured_rounds};
 use crate::stats::{median, print_table};
 
 const CONCURRENT_CREATES: usize = 50;
-/// The approximate size of a container record.
+/// The approximate size of the metadata that the engine writes to disk for one container.
 const RECORD_BYTES: usize = 5 * 1024;
 
 /// The median milliseconds for one write and `fdatasync` to a preallocated file.
@@ -42,7 +42,7 @@ fn time_container_create(daemon: &Daemon) -> anyhow::Result<(String, f64)> {
     Ok((created["Id"].as_str().context("no id")?.to_owned(), time))
 }
 
-/// Milliseconds per create, sequential and concurrent.
+/// Measures the milliseconds per container creation, first sequentially and then concurrently.
 fn measure_creates(daemon: &Daemon) -> anyhow::Result<[f64; 2]> {
     let sequential = (0..configured_rounds())
         .map(|_| time_container_create(daemon))

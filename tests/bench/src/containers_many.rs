@@ -17,7 +17,7 @@ const BURST_SIZE: usize = 100;
 const BURST_ROUNDS: usize = 5;
 /// The number of containers running during the memory measurement.
 const IDLE_CONTAINERS: usize = 50;
-/// Maximum polls for an exec process to exit after it has closed its output.
+/// How many times to poll for an exec process's exit status after its output has closed.
 const MAX_EXIT_POLLS: u32 = 10_000;
 /// The timeout for one request during a burst.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -93,7 +93,8 @@ impl Daemon {
         let body = r#"{"Cmd":["true"],"AttachStdout":true}"#;
         let created = self.request_with_long_timeout("POST", &format!("/v1.41/containers/{id}/exec"), body, 201)?;
         let exec = created["Id"].as_str().context("no id")?.to_owned();
-        // The response ends when the process exits, but Docker may record the exit slightly later.
+        // This request returns when the exec process exits, but Docker may record the exit slightly later, so
+        // poll for it afterwards.
         self.request_with_long_timeout("POST", &format!("/v1.41/exec/{exec}/start"), "{}", 200)?;
         for _ in 0..MAX_EXIT_POLLS {
             let inspected = self.request_with_long_timeout("GET", &format!("/v1.41/exec/{exec}/json"), "", 200)?;
@@ -155,7 +156,7 @@ pub(crate) struct ProcessMatcher {
 
 /// Measures each daemon and prints a table. The order is Berth, Docker, then both again with a network.
 pub(crate) fn run(daemons: &[Daemon], matchers: &[ProcessMatcher]) -> anyhow::Result<()> {
-    // Measure memory before the bursts, which leave a daemon with excess memory.
+    // Measure memory first, because the bursts of container starts below inflate a daemon's memory use.
     let mut overhead = Vec::new();
     for (daemon, matcher) in daemons.iter().zip(matchers) {
         overhead.push(memory_per_container(daemon, &matcher.path, matcher.process)?);

@@ -17,7 +17,8 @@ const LOG_BYTES: usize = 32 << 20;
 const LOG_LINE: &str = "a line of a log as programs write them: time, level, place, and what has happened to it";
 /// Bytes sent through the published port.
 const PORT_TRANSFER_BYTES: usize = 1 << 30;
-/// Interleaved transfers per daemon. A single result depends heavily on where the kernel schedules the two endpoints.
+/// Number of transfers through a published port per daemon, alternating between daemons. Several are needed
+/// because throughput depends heavily on which CPUs run the sender and the receiver.
 const PORT_TRANSFER_ROUNDS: usize = 9;
 /// Bytes per read or write call.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -82,7 +83,7 @@ fn measure_port_throughput(daemon: &Daemon) -> anyhow::Result<f64> {
         }
         Ok(())
     });
-    // If the server did not start, report its own error, which is more specific.
+    // If the server thread never starts listening, return its error, which is more specific than the timeout.
     if listening.recv_timeout(TIMEOUT).is_err() {
         server.join().expect("it does not panic")?;
         anyhow::bail!("no server inside of the container");

@@ -20,14 +20,14 @@ use crate::stats::{configured_rounds, print_table};
 const CONTAINER_START_STOP_ROUNDS: usize = 200;
 /// How many times each cluster's leader is killed.
 const LEADER_KILL_COUNT: usize = 20;
-/// The number of registered names.
+/// The number of service names registered for the DNS lookup benchmarks.
 const DNS_NAME_COUNT: u16 = 10_000;
 /// Lookups per member and protocol.
 const LOOKUP_COUNT: usize = 10_000;
 const MEMBER_COUNT: usize = 3;
 /// The DNS poll interval, which leaves CPU time for the container's start.
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
-/// How long to wait for a name before failing.
+/// How long to wait for a service name to appear in or vanish from DNS before the benchmark fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn run() -> anyhow::Result<()> {
@@ -75,7 +75,7 @@ fn time_until_dns_update(
     std::thread::scope(|scope| {
         let started = Instant::now();
         let request = scope.spawn(request);
-        // The server returns an error until it has loaded its names.
+        // Keep polling on errors: the DNS server returns them until it has loaded its records.
         while name_resolves(&socket, &question).ok() != Some(should_resolve) {
             ensure!(
                 started.elapsed() < TIMEOUT,

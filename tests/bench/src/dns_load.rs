@@ -27,7 +27,7 @@ const NXDOMAIN: u8 = 3;
 
 /// Encodes a DNS query for the A record of `NAME.berth`.
 pub(crate) fn encode_dns_query(name: &str) -> Vec<u8> {
-    // Header: id, recursion desired, one question.
+    // DNS header: query ID 7, the recursion desired flag, and a question count of 1.
     let mut bytes = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in [name, "berth"] {
         bytes.extend(u8::try_from(label.len()));
@@ -92,7 +92,7 @@ pub(crate) fn run_dns_load(server: SocketAddr, process: u32, questions: &[Vec<u8
     })
 }
 
-/// Runs one client. Returns the number of responses and of lost queries.
+/// Sends DNS queries to `server` from one socket. Returns the number of responses and of lost queries.
 fn run_client(server: SocketAddr, questions: &[Vec<u8>], from: usize) -> anyhow::Result<(f64, usize)> {
     let socket = connect_udp_socket(server)?;
     let mut next = questions.iter().cycle().skip(from).take(MAX_QUERIES);

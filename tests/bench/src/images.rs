@@ -13,7 +13,7 @@ use crate::stats::{configured_rounds, median, print_table};
 
 /// Number of times each image operation is measured.
 const MEASURED_ROUNDS: usize = 3;
-/// The image's layer count and the size of each layer, which is filled with files from this machine.
+/// The number of layers in the benchmark image, and the size of each. Layers are filled with files from this machine.
 const LAYER_COUNT: usize = 12;
 const LAYER_BYTES: u64 = 25 << 20;
 /// The size of the disk that both daemons use. Its backing file is sparse.
@@ -90,7 +90,7 @@ fn run_tool(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
 /// Starts a registry at low CPU priority, since it would normally run on another host.
 fn start_low_priority_registry(scratch: &Scratch) -> anyhow::Result<Registry> {
     let start = || {
-        // The priority applies only to this thread and its child processes.
+        // On Linux this lowers the CPU priority of only this thread and the registry process that it spawns.
         rustix::process::setpriority_process(None, REGISTRY_PRIORITY)?;
         Ok(Registry::start(scratch))
     };
@@ -175,8 +175,8 @@ pub(crate) fn run() -> anyhow::Result<()> {
         configured_rounds(MEASURED_ROUNDS),
         reference_version("dockerd")
     );
-    // Use a fresh disk like a new host's: on one that discards blocks on every delete, both daemons would
-    // stall for minutes.
+    // Use a fresh disk image: if the host's file system discards (TRIMs) blocks on every delete, Berth and
+    // dockerd would both stall on it for minutes.
     let host = Scratch::new();
     let disk = Disk::new(host.join("image"), host.join("disk"), DISK_MEBIBYTES);
     let scratch = Scratch::new_in(&host.join("disk"));

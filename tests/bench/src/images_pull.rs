@@ -12,8 +12,9 @@ use anyhow::ensure;
 use crate::containers::Daemon;
 use crate::stats::median;
 
-/// How long to measure baseline starts: about as long as a pull. The kernel cleans up after each container
-/// asynchronously, so the first starts in a series are the fastest.
+/// How long to measure container starts without a concurrent pull. About as long as a pull, for a fair
+/// comparison: the first starts in a series are the fastest, because the kernel cleans up containers
+/// asynchronously.
 const BASELINE_DURATION: Duration = Duration::from_secs(10);
 
 /// Minimum size for a blob in the OCI layout to be treated as an image layer.

@@ -16,7 +16,7 @@ pub(crate) fn measurement_seconds() -> u32 {
     parse_env_var("BERTH_BENCH_SECONDS").unwrap_or(DEFAULT_DURATION_SECS)
 }
 
-/// The default value size.
+/// The default size of the values that the benchmark writes.
 const VALUE_BYTES: usize = 64;
 
 /// The column headings of the result table.
@@ -117,8 +117,8 @@ pub(crate) fn create_benchmark_key(address: SocketAddr) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the same load on both servers alternately, twice, and keeps each one's better run, because machine
-/// speed drifts.
+/// Runs the same workload twice on each of Berth and etcd, alternating, and keeps each server's faster run to
+/// offset drift in machine speed.
 pub(crate) fn measure_best_of_two_runs(
     sides: [(SocketAddr, &[u32]); 2],
     operation: (&str, &str),
@@ -127,7 +127,7 @@ pub(crate) fn measure_best_of_two_runs(
 ) -> anyhow::Result<[LoadResult; 2]> {
     let once = || -> anyhow::Result<[LoadResult; 2]> {
         let [ours, theirs] = sides;
-        // Run etcd first, so that Berth does not benefit from a cold machine.
+        // Run etcd first, so that any advantage of starting on an idle machine goes to etcd rather than Berth.
         let theirs = run_wrk(theirs.0, theirs.1, operation, connections, directory)?;
         let ours = run_wrk(ours.0, ours.1, operation, connections, directory)?;
         Ok([ours, theirs])

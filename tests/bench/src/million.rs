@@ -23,8 +23,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval between background requests of each kind.
 const BACKGROUND_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Clients that share each kind of background request. A single client would fall ever further behind once
-/// requests take longer than [`BACKGROUND_INTERVAL`].
+/// The number of concurrent clients that send each kind of background request. A single client would fall
+/// ever further behind once requests take longer than [`BACKGROUND_INTERVAL`].
 const BACKGROUND_CLIENTS: u32 = 16;
 
 /// The minimum measurement time. A request that finishes sooner is repeated or, if it cannot be repeated,
@@ -34,7 +34,7 @@ const MEASUREMENT_WINDOW: Duration = Duration::from_secs(10);
 /// The size of the large value, slightly below the store's limit.
 const LARGE_VALUE_BYTES: usize = 1 << 20;
 
-/// The pause between large writes in the case that must not saturate the members.
+/// The pause between large writes in the paced scenario, which must not saturate the cluster.
 const LARGE_WRITE_PAUSE: Duration = Duration::from_millis(200);
 
 /// The background clients' requests: method, target and body.
@@ -43,7 +43,8 @@ const BACKGROUND_REQUESTS: [(&str, &str, &str); 2] = [
     ("GET", "/v2/keys/other?quorum=true", ""),
 ];
 
-/// Prints the rates of the imports, then a row for each large request.
+/// Runs the million-key benchmark: prints the key import rates, then a table row of timings for each kind of
+/// large request.
 pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
     let keys = parse_env_var("BERTH_BENCH_KEYS").unwrap_or(DEFAULT_KEY_COUNT);
     let scratch = Scratch::new();
@@ -124,7 +125,7 @@ fn measure_large_requests(berth: &Berth, cluster: &Cluster, scratch: &Scratch) -
     let leader = cluster.client(cluster.leader());
     let send = |method: &str, target: &str, body: &str| send_request(leader, (method, target, body)).map(drop);
     let (backups, value) = (Cell::new(0), format!("value={}", "x".repeat(LARGE_VALUE_BYTES)));
-    // Keep the backup files until the end, because deleting one would also load the disk.
+    // Write each backup to a new file and keep it, because deleting files would add disk load to the measurement.
     let take_backup = || {
         let file = scratch.join(&format!("backup-{}", backups.replace(backups.get() + 1)));
         run_berth(berth, leader, &["backup", &file.to_string_lossy()])
@@ -192,7 +193,8 @@ fn measure_under_load(
     })
 }
 
-/// Repeats the request with `pause` between runs until the window ends; with no pause given, sends it once.
+/// Repeats `request` for `MEASUREMENT_WINDOW`, waiting `pause` between runs. If `pause` is `None`, sends it
+/// once and waits out the window.
 fn repeat_for_measurement_window(pause: Option<Duration>, request: RequestFn<'_>) -> anyhow::Result<f64> {
     let (end, mut slowest) = (Instant::now() + MEASUREMENT_WINDOW, Duration::ZERO);
     loop {

@@ -14,7 +14,7 @@ use crate::stats::{cpu_seconds, print_table};
 const CONTAINERS_PER_HOST: usize = 100;
 /// The lease TTL in seconds, longer than the benchmark runs.
 const LEASE_TTL_SECS: u64 = 3600;
-/// How often an engine renews its lease with the default TTL.
+/// How often a container engine renews its host lease in the store when the default TTL is used.
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// The simulated clock skew between two hosts.
 const CLOCK_SKEW: Duration = Duration::from_micros(500);
@@ -34,7 +34,8 @@ fn send_transaction(member: SocketAddr, writes: &[Value]) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Registers the names through one member, host by host.
+/// Registers service names and addresses through the store member at `member`, in one batch per simulated
+/// host, each with its own lease.
 pub(crate) fn register_service_names(member: SocketAddr, names: &[(String, Ipv4Addr)]) -> anyhow::Result<()> {
     for (host, names) in names.chunks(CONTAINERS_PER_HOST).enumerate() {
         let lease = host_lease_key(host);
@@ -75,7 +76,7 @@ impl Members {
         Ok((used() - before) / started.elapsed().as_secs_f64() * 100.0)
     }
 
-    /// The idle CPU usage, and the additional usage from `hosts` hosts renewing their leases.
+    /// Measures the store members' CPU usage when idle, and the extra usage when `hosts` hosts renew their leases.
     fn idle_and_renewal_cpu(&self, hosts: usize) -> anyhow::Result<[f64; 2]> {
         let idle = self.cpu_percent(|started| {
             wait_until(started + RENEW_INTERVAL);
@@ -98,7 +99,8 @@ impl Members {
         Ok([idle, renewing - idle])
     }
 
-    /// Renews the hosts' leases. Hosts renew on whole seconds of their slightly skewed clocks.
+    /// Renews the leases of `hosts` almost simultaneously, like real hosts, which renew on whole seconds of
+    /// their slightly skewed clocks.
     fn renew_host_leases(&self, hosts: &[usize]) -> anyhow::Result<()> {
         let body = format!("ttl={LEASE_TTL_SECS}&refresh=true&prevValue=own");
         thread::scope(|scope| {

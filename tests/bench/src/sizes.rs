@@ -21,11 +21,12 @@ const NETWORK_COUNTS: [usize; 3] = [10, 100, 500];
 const KEY_COUNTS: [u32; 3] = [10_000, 50_000, 250_000];
 const LOG_MEGABYTES: [usize; 3] = [20, 100, 500];
 
-/// How many of the last operations at each size are measured.
+/// The number of operations timed at each data size; only the last ones are used.
 const SAMPLES_PER_SIZE: usize = 20;
 const CONTAINER_START_SAMPLES: usize = 100;
 
-/// Address ranges for 1,000 containers and 500 networks. This process has its own network namespace.
+/// IP ranges large enough for 1,000 containers and 500 networks. They cannot clash with the host's, because
+/// this process has its own network namespace.
 const SUBNET: &str = "10.238.0.0/16";
 const NETWORK_ADDRESS_POOL: &str = "base=10.240.0.0/14,size=24";
 
@@ -75,7 +76,8 @@ fn import_app_image(berth: &Berth, engine: &Engine, scratch: &Scratch) {
         .ok();
 }
 
-/// Measures starting a registered container while many others run, and an engine boot that restarts them all.
+/// Measures how long it takes to start a container (with service registration) while many others run, and for
+/// a restarted engine to start them all again.
 fn measure_container_scaling(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     let scratch = Scratch::new();
     let store = Store::start(berth, &scratch);
@@ -246,8 +248,8 @@ fn measure_log_scaling(berth: &Berth) -> anyhow::Result<Vec<String>> {
         for _ in 0..SAMPLES_PER_SIZE / 4 {
             times.push(time_in_millis(|| {
                 let last = run(&["logs", "--since", "1s", &name]);
-                // The marker text `last` is appended to a log line that has no newline, so check only the end
-                // of the output.
+                // Check only the end of the output: the container's final message, `last`, continues an
+                // earlier unterminated log line.
                 ensure!(
                     last.trim_end().ends_with("last") && last.len() < 2000,
                     "{} bytes",

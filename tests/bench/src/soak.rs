@@ -26,7 +26,8 @@ const FAULT_DURATION: Duration = Duration::from_secs(4);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum run time: each third of the run must include a fault of each kind.
 const MIN_MINUTES: u64 = 3;
-/// Writes per snapshot; low, so that the logs reach their steady-state length early.
+/// The number of writes between Raft snapshots. Kept low so that the members' logs reach their steady-state
+/// length early.
 const WRITES_PER_SNAPSHOT: &str = "5000";
 
 /// Allowed growth of all members' memory from the middle third of the run to the last. Covers a snapshot
@@ -107,7 +108,8 @@ fn peak_resource_usage(samples: &[UsageSample], from: Duration, to: Duration) ->
 
 /// Injects a fault into one member, then recovers it.
 fn inject_fault(cluster: &mut Cluster, number: usize) -> String {
-    // Each kind of fault rotates through the leader and the followers.
+    // Move to the next victim after all three kinds of fault, so that each kind hits the leader and the
+    // followers in turn.
     let leader = cluster.leader();
     let victim = (leader + number / 3) % MEMBER_COUNT;
     let role = if victim == leader { "the leader" } else { "a follower" };

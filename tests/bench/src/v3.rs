@@ -21,7 +21,7 @@ use crate::stats::{
 const CONNECTION_COUNT: &str = "64";
 const PUT_VALUE: [u8; 64] = [b'v'; 64];
 const KEY_COUNT: usize = 100_000;
-/// Rounds per load; the best one is reported.
+/// How many times each workload is run; the best result is reported.
 const ROUNDS_PER_WORKLOAD: usize = 5;
 /// How many times the leader is killed, and the timeout for one write before trying the next member.
 const LEADER_KILL_COUNT: usize = 9;
@@ -56,14 +56,15 @@ struct BenchmarkedServer {
     others: Vec<f64>,
 }
 
-/// A function that runs one round of a workload. Its first result is the throughput per second, which decides
-/// the best round.
+/// A function that runs a benchmark workload once and returns its measurements. The first is the throughput
+/// per second, by which the best run is chosen.
 type WorkloadFn = fn(&SingleMember) -> anyhow::Result<Vec<f64>>;
 
 const WORKLOADS: [WorkloadFn; 3] = [measure_range_requests, measure_put_requests, measure_watch_events];
 
 impl BenchmarkedServer {
-    /// Takes the measurements that do not depend on machine speed, and starts members for the rest.
+    /// Measures a server's memory use, which does not depend on machine speed, and starts the instances for
+    /// its load benchmarks.
     fn new(name: String, start: impl Fn(Scratch) -> SingleMember, downtime: f64) -> anyhow::Result<BenchmarkedServer> {
         let code = mapped_executable_files(start(Scratch::new()).process)?;
         code.iter().try_for_each(|path| drop_page_cache(path))?;
@@ -112,7 +113,8 @@ pub(crate) fn run() -> anyhow::Result<()> {
         start,
         measure_etcd_failover()?,
     )?);
-    // Interleave the servers, because a shared machine's speed varies from minute to minute.
+    // Alternate between Berth and etcd in every round for a fair comparison, because a shared machine's speed
+    // varies from minute to minute.
     for (at, load) in WORKLOADS.iter().enumerate() {
         for _ in 0..configured_rounds(ROUNDS_PER_WORKLOAD) {
             for (member, best) in all.iter_mut().map(|contender| &mut contender.loaded[at]) {

@@ -48,7 +48,7 @@ pub enum Call {
     Expire,
 }
 
-/// The condition of a swap or a deletion.
+/// The condition of a compare-and-swap or compare-and-delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compare {
     /// The key must have this value.
@@ -66,14 +66,14 @@ pub enum CallResult {
     Missing,
     /// A successful write or delete.
     Done {
-        /// The index of the change.
+        /// The `modifiedIndex` that the store assigned to this write or delete.
         modified: u64,
-        /// The previous value.
+        /// The key's value before the operation, if it existed.
         prev: Option<RegisterValue>,
     },
     /// The condition did not hold.
     CompareFailed,
-    /// The key already existed.
+    /// A create failed because the key already existed.
     Exists,
 }
 
@@ -93,7 +93,7 @@ pub struct Op {
 /// The result of the linearizability check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Some order of the operations explains every response.
+    /// The history is linearizable: some sequential order of its operations is consistent with every response.
     Linearizable,
     /// No order explains all responses.
     Violation,
@@ -150,7 +150,8 @@ impl Op {
 /// A doubly linked list of operations not yet linearized. Removed entries must be restored in reverse order
 /// (dancing links).
 struct OpList {
-    /// Each operation's links. The last entry is the sentinel, which precedes the first operation and follows the last.
+    /// For each operation, the index of the next one in the list. The extra last element is the sentinel that
+    /// joins the list's two ends.
     next: Vec<usize>,
     previous: Vec<usize>,
 }
@@ -199,13 +200,13 @@ struct Search {
     ops: Vec<Op>,
     by_return: OpList,
     by_invocation: OpList,
-    /// Acknowledged changes not yet linearized, by change index.
+    /// Acknowledged writes that are not yet linearized, ordered by their store index.
     by_change: OpList,
     /// The number of operations with a response that are not yet linearized.
     remaining: usize,
     linearized: Vec<bool>,
-    /// A hash of the linearized set: the XOR of its operations' hashes. A collision is very unlikely, and
-    /// could only cause a false violation, never a false pass.
+    /// Identifies the set of operations linearized so far: the XOR of their hashes. A collision is very
+    /// unlikely, and could only cause a false violation, never a false pass.
     linearized_hash: u128,
     /// Scratch buffer for the operations that could be linearized next.
     candidates: Vec<usize>,
@@ -214,13 +215,13 @@ struct Search {
 
 struct SearchFrame {
     state: RegisterState,
-    /// The next operation to try.
+    /// The next candidate operation to linearize at this level of the backtracking search.
     next: usize,
-    /// The operation that was linearized to reach this frame.
+    /// The operation that was added to the linearization at this level of the backtracking search.
     linearized: Option<usize>,
 }
 
-/// An operation's 128-bit contribution to the set hash.
+/// Hashes an operation's index to 128 bits. The XOR of these hashes identifies a set of linearized operations.
 fn op_hash(op: usize) -> u128 {
     let op = op as u64;
     u128::from(mix64(op + 0x9e37_79b9_7f4a_7c15)) << 64 | u128::from(mix64(!op))
@@ -251,7 +252,8 @@ impl Search {
         Verdict::Undecided
     }
 
-    /// Linearizes the next viable candidate; `None` if all have been tried.
+    /// Extends the linearization with the next untried operation that is valid at `frame`; `None` if all have
+    /// been tried.
     fn try_next_candidate(&mut self, frame: &mut SearchFrame) -> Option<SearchFrame> {
         let first_to_return = self.by_return.iter().next()?;
         let latest = self.ops[first_to_return].returned_at;
@@ -274,7 +276,8 @@ impl Search {
             return self.linearize(at, frame.state);
         }
         let first = frame.next;
-        // Changes must be linearized in index order.
+        // Writes must be linearized in the order of their store indexes, so only the lowest remaining one is
+        // a candidate.
         let next_change = self.by_change.iter().next().and_then(|op| self.ops[op].change_index());
         for at in candidates.iter().copied().filter(|at| *at >= first) {
             let op = self.ops[at];
@@ -303,7 +306,8 @@ impl Search {
         candidates.iter().copied().find(changes_nothing)
     }
 
-    /// Linearizes an operation; `None` if the resulting search state was already visited.
+    /// Appends the operation `at` to the candidate linearization; `None` if the search has already visited
+    /// the resulting state.
     fn linearize(&mut self, at: usize, state: RegisterState) -> Option<SearchFrame> {
         self.toggle_linearized(at);
         if self.visited.insert((self.linearized_hash, state)) {

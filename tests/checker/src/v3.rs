@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Bit that turns a numeric key into its paired key. One transaction always writes or deletes both keys of a pair.
+/// Test keys are numbers and come in pairs that differ only in this bit. One transaction always writes or
+/// deletes both keys of a pair.
 pub const PAIRED_KEY_BIT: u64 = 1 << 62;
 
-/// Marks a key as attached to the lease whose id is in the remaining bits. It is written once, and deleted
-/// only when that lease expires.
+/// Bit that marks a numeric test key as attached to a lease, whose ID is in the remaining bits. Such a key is
+/// written once, and deleted only when that lease expires.
 pub const LEASED_KEY_BIT: u64 = 1 << 61;
 
 /// The value of a key and its `mod_revision`.
@@ -28,26 +29,27 @@ pub enum Call {
 /// The outcome of a call, as seen by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallOutcome {
-    /// No response, or an ambiguous one.
+    /// The call may or may not have taken effect: it got no response, or an ambiguous one.
     Unknown,
     /// The call certainly had no effect.
     Rejected,
-    /// The key's state at this revision. For a swap, this means that the comparison failed.
+    /// The revision that was read and the key's state at it. For a compare-and-swap, this outcome means that
+    /// the comparison failed.
     Found(i64, Option<ValueAndRevision>),
-    /// The swap succeeded, leaving the store at this revision.
+    /// The compare-and-swap succeeded; holds the store's revision after it.
     Swapped(i64),
 }
 
 /// A recorded call. Times may use any unit that is consistent across the recording.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordedCall {
-    /// The target key.
+    /// The key that the call read or wrote.
     pub key: u64,
     /// The operation that the client requested.
     pub call: Call,
     /// When the request was sent.
     pub sent: u64,
-    /// When the response arrived.
+    /// The time at which the client received the call's response.
     pub returned_at: u64,
     /// The outcome of the call.
     pub outcome: CallOutcome,
@@ -71,10 +73,10 @@ pub struct Event {
 /// One response of a watch on all keys.
 #[derive(Clone, Debug)]
 pub struct RecordedWatchResponse {
-    /// When the response arrived.
+    /// The time at which the client received this watch response.
     pub at: u64,
-    /// The first revision that the watch client still expected. It had either received earlier revisions,
-    /// from any member, or not requested them.
+    /// The next revision that the watch client expected before this response. It had already received the
+    /// earlier ones (from any member) or had not requested them.
     pub from: i64,
     /// The revision in the response header, after which the client would resume.
     pub through: i64,
@@ -98,7 +100,8 @@ pub struct ClientRecording {
 /// The categories of guarantees that are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// Events are ordered, unique, atomic, reliable, resumable and bookmarkable, and have the correct `prev_kv`.
+    /// etcd's documented watch guarantees (ordered, unique, atomic, reliable, resumable, bookmarkable), plus
+    /// a correct `prev_kv` in each event.
     Watch,
     /// The history contains every acknowledged write, and no write that was not requested.
     History,

@@ -12,8 +12,8 @@ use berth_harness::run;
 
 use super::{BUILD_TIMEOUT, scratch_file};
 
-/// Placeholder recorded when a builder's result differs from the others. A developer must replace it with the
-/// reason for the difference.
+/// Placeholder written to a case file when Berth or BuildKit builds a case differently than expected. A
+/// developer must replace it with the reason for the difference.
 pub(super) const MISSING_REASON_PLACEHOLDER: &str = "not explained";
 
 /// Errors that need no Dockerfile line number, because the Dockerfile is missing or the problem is outside it.
@@ -22,7 +22,7 @@ const ERRORS_WITHOUT_LINE: [&str; 5] = [
     ".dockerignore",
     "build target",
     "is a directory",
-    // A client-side error, raised before the context is uploaded.
+    // The Docker CLI reports this error itself, before it uploads the build context.
     "context: ",
 ];
 
@@ -187,7 +187,7 @@ impl Case {
             .collect()
     }
 
-    /// The expected result for a builder.
+    /// The result expected when `builder` builds this case.
     pub(super) fn expected(&self, builder: Builder) -> &str {
         let berth = self.berth.as_ref().map_or(self.dockerd.as_str(), |(_, result)| result);
         match builder {
@@ -207,7 +207,7 @@ impl Case {
             || after.any(is_number)
     }
 
-    /// Records a builder's result.
+    /// Stores `result` as this case's expected result for `builder`.
     pub(super) fn record(&mut self, builder: Builder, result: String) {
         let slot = match builder {
             Builder::Dockerd => {

@@ -29,7 +29,7 @@ const SERVED_FILES: [(&str, &str, &str); 4] = [
 pub(crate) struct Server(SocketAddr);
 
 impl Server {
-    /// Listens in the calling thread's network namespace. `extra_files` are served in addition to `FILES`.
+    /// Starts the HTTP server in the calling thread's network namespace. It serves `FILES` and `extra_files`.
     pub(crate) fn start(extra_files: Vec<(String, Vec<u8>)>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();

@@ -61,7 +61,7 @@ impl Berth {
     }
 }
 
-/// The value after `name=` in the ready line of a server's log.
+/// Extracts the value of `name=` from the log line in which a server reports that it is ready.
 fn ready_line_field(log: &str, name: &str) -> Option<String> {
     let line = log
         .lines()
@@ -236,7 +236,7 @@ impl Engine {
         let extra_flags: Vec<String> = extra_flags.iter().chain(split).map(|flag| (*flag).to_owned()).collect();
         let path = scratch.path().to_path_buf();
         let process = Self::spawn(berth, &path, &name, &subnet, &extra_flags);
-        // Construct the value before waiting, so that `Drop` cleans up after an engine that never becomes ready.
+        // Construct the `Engine` before waiting for readiness, so that its `Drop` cleans up if the wait panics.
         let mut engine = Self {
             berth: berth.clone(),
             scratch_path: path,

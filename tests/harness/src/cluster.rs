@@ -252,7 +252,8 @@ impl Cluster {
         index
     }
 
-    /// Builds the `--initial-cluster` value, filling in the name of the unstarted member `new`.
+    /// Builds the `--initial-cluster` value from the member list of member `via`. Member `new` has not
+    /// started and is listed without a name, so its name is filled in.
     #[must_use]
     pub fn initial_cluster(&self, via: usize, new: usize) -> String {
         let listed = self.request_json(via, "GET", "/v2/members", "").json();
@@ -267,7 +268,7 @@ impl Cluster {
         pairs.collect::<Vec<_>>().join(",")
     }
 
-    /// Starts a prepared member with `--initial-cluster-state existing`.
+    /// Starts a member set up by `prepare_member`, joining it to the cluster with `--initial-cluster-state existing`.
     pub fn start_joining(&mut self, index: usize, initial: &str, extra_flags: &[&str]) {
         let flags = ["--initial-cluster", initial, "--initial-cluster-state", "existing"];
         let flags = flags.iter().chain(extra_flags);

@@ -143,8 +143,8 @@ impl Disk {
             let unmounted = run(Command::new("umount").arg(&self.mount_point), COMMAND_TIMEOUT);
             (unmounted.code == 0).then_some(())
         });
-        // Exiting mount namespaces may hold the mount a little longer; remounting now would reuse the
-        // shut-down file system.
+        // Wait for the loop device to be released. Mount namespaces that are being torn down may still hold
+        // the old mount, and mounting now would reuse that dead file system instance.
         until("the loop device to be released", COMMAND_TIMEOUT, || {
             let devices = run(
                 Command::new("losetup").arg("-j").arg(self.current_image()),

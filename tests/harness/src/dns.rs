@@ -144,7 +144,8 @@ impl Drop for TestDnsServer {
 #[must_use]
 pub fn srv_zone(name: &str, ports: &[u16]) -> Zone {
     let mut zone = Zone::new();
-    // Use `localhost` because members and clients resolve the target with the system resolver.
+    // Point the SRV records at `localhost`, because their target is resolved by the system resolver, not by
+    // this test server.
     let records = ports.iter().map(|port| encode_srv_record(*port, "localhost."));
     zone.insert((name.to_owned(), TYPE_SRV), records.collect());
     zone.insert(("localhost".to_owned(), TYPE_A), vec![vec![127, 0, 0, 1]]);

@@ -107,7 +107,7 @@ fn find_docker_binaries() -> Vec<(PathBuf, String)> {
         }
         let version_text = version_output(&program);
         let version = version_text.split_whitespace().nth(2).unwrap_or_default();
-        // Debian adds its own suffix to the version.
+        // Strip the `+...` suffix that Debian adds to the version.
         let version = version.trim_end_matches(',').split('+').next().unwrap_or_default();
         if !version.is_empty() && installed.iter().all(|(_, other)| other != version) {
             installed.push((program, version.to_owned()));

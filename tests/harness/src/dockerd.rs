@@ -22,7 +22,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Serializes the tests that use an existing daemon, because they share its state.
 static IS_LOCKED: AtomicBool = AtomicBool::new(false);
 
-/// Timeout for acquiring the daemon lock; long enough for all other tests to run first.
+/// Timeout for getting exclusive use of the shared dockerd; long enough for all other tests to use it first.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A guard that gives one test exclusive use of the shared daemon.
@@ -192,7 +192,7 @@ impl Drop for Dockerd {
         for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
             let command = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
             let name = entry.file_name().to_string_lossy().parse::<i32>();
-            // The daemon's containerd and shims have its directory in their arguments.
+            // Also kill dockerd's containerd and shims, recognized by dockerd's directory in their command lines.
             if let Ok(id) = name
                 && String::from_utf8_lossy(&command).contains(&dir)
             {

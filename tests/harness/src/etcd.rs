@@ -48,7 +48,7 @@ impl Etcd {
             let response = crate::request(address, "GET", "/health", &[], b"").ok()?;
             response.text().contains("true").then_some(())
         });
-        // etcd's last startup write, the cluster version, happens shortly after it reports healthy.
+        // Wait for etcd's index to settle: it writes the cluster version shortly after it reports healthy.
         until("etcd's startup writes", START_TIMEOUT, || {
             let response = crate::request(address, "GET", "/v2/keys", &[], b"").ok()?;
             let index: u64 = response.header("x-etcd-index")?.parse().ok()?;

@@ -269,7 +269,8 @@ impl Drop for Hosts {
             }
             to_clean.push((u8::try_from(index).unwrap(), host.scratch.name()));
         }
-        // Running an engine with `--stop-containers` on the same data cleans up everything, even after a kill.
+        // Clean up each host, even a killed one, by briefly running an engine with `--stop-containers` on its
+        // data directory.
         for (index, resource_name) in to_clean.iter().cloned() {
             let scratch = &self.host(index).scratch;
             let _ = mount(
@@ -300,7 +301,7 @@ impl Drop for Hosts {
                 .arg("--socket")
                 .arg(scratch.join("berth.sock"));
             self.lan.on_host(index, || run(&mut command, COMMAND_TIMEOUT));
-            // Ignore errors: only some hosts have a tmpfs.
+            // Ignore unmount errors: only some hosts keep their data directory on a tmpfs.
             let _ = umount2(&scratch.join("data"), MntFlags::MNT_DETACH);
         }
         if !std::thread::panicking() {

@@ -51,7 +51,7 @@ impl Response {
 pub struct StreamingResponse {
     reader: BufReader<TcpStream>,
     chunked: bool,
-    /// The status and headers; the body is empty.
+    /// The response's status and headers. Its `body` field is empty, because the body is read from the stream.
     pub head: Response,
 }
 
@@ -188,7 +188,7 @@ pub struct Connection(TcpStream);
 
 impl Connection {
     /// # Panics
-    /// If the connection is refused.
+    /// Panics if the connection is refused.
     #[must_use]
     pub fn open(address: SocketAddr) -> Self {
         let socket = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT).unwrap();

@@ -113,7 +113,7 @@ impl Lan {
         (Some(self.host_netns(host)), address(CLIENT_PORT), address(PEER_PORT))
     }
 
-    /// The member endpoints of all hosts.
+    /// The (network namespace, client address, peer address) of each host's store member.
     #[must_use]
     pub fn member_endpoints(&self) -> Vec<(Option<String>, SocketAddr, SocketAddr)> {
         (0..self.hosts).map(|host| self.member_endpoint(host)).collect()

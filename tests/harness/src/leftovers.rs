@@ -46,7 +46,7 @@ impl LeakedResources {
     }
 
     /// # Panics
-    /// If any resource has leaked.
+    /// Panics if any host resource has leaked.
     pub fn expect_none(&self) {
         assert!(
             self.0.is_empty(),

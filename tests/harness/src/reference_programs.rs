@@ -17,14 +17,15 @@ const MOUNT_SCRIPT: &str = "mount --rbind /sys/fs/cgroup \"$0\" \
                       && { mount -t sysfs sysfs /sys 2>/dev/null && mount --move \"$0\" /sys/fs/cgroup || umount -l \"$0\"; }
                       mount --bind \"$0\" /usr && exec \"$@\"";
 
-/// Takes reference programs from a directory into which `tests/clients/debian13.sh --whole` has unpacked packages.
+/// Makes reference programs, such as etcd and dockerd, run from `dir` instead of the host.
+/// `tests/clients/debian13.sh --whole` unpacks their packages there.
 pub fn set_reference_root(dir: PathBuf) {
-    // If the package directory is already set, keep the first value.
+    // Only the first call sets `PACKAGE_ROOT`; later calls are ignored.
     let _ = PACKAGE_ROOT.set(dir);
 }
 
-/// Builds a command for a reference program, given its installed path. The wrapper uses `exec`, so the PID is
-/// the program's own.
+/// Builds a command that runs a reference program, such as etcd or dockerd, given its installed path. Any
+/// mount namespace wrapper ends in `exec`, so the child's PID is the program's.
 #[must_use]
 pub fn reference_command(program: impl AsRef<Path>) -> Command {
     let Some(dir) = PACKAGE_ROOT.get() else {

@@ -90,7 +90,8 @@ fn spawn_registry(config: &Path) -> Process {
 /// The behaviour that a registry proxy simulates.
 #[derive(Debug, Clone, Default)]
 pub struct ProxyRules {
-    /// Requires a bearer token, issued for this user and password, or to anyone if the inner value is `None`.
+    /// If `Some`, the proxy requires a bearer token. It issues tokens to the given (user, password), or to
+    /// anyone for `Some(None)`.
     pub token: Option<Option<(String, String)>>,
     /// Redirects blob downloads and uploads to another address of this host.
     pub redirects: bool,
@@ -252,7 +253,7 @@ fn handle_connection(
     if let Some(result) = respond_locally(&mut socket, &request, &rules) {
         return result;
     }
-    // Clients that use this as a forward proxy send absolute URLs.
+    // Strip the scheme and host: clients that use this server as an HTTP forward proxy send absolute URLs.
     let request_path = match request.path.strip_prefix("http://") {
         Some(url) => url.find('/').map_or("/", |slash| &url[slash..]),
         None => &request.path,

@@ -173,7 +173,7 @@ fn read_layer(path: &Path) -> FileTree {
         let kind = header.entry_type();
         let description = match (kind, link) {
             (EntryType::Symlink, Some(link)) => format!("-> {link}"),
-            // A hard link gets the description of its target.
+            // Describe a hard link exactly like the file that it links to.
             (EntryType::Link, Some(link)) => {
                 let link = format!("/{}", link.trim_start_matches("./").trim_matches('/'));
                 tree.get(&link).cloned().unwrap_or_else(|| format!("link to {link}"))

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 /// Minimum sleep between two checks of a condition.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Sleep at least this multiple of the last check's duration: many checks spawn a client, and other tests
-/// need CPU time too.
+/// Minimum sleep between polls, as a multiple of the time that the last poll took. This leaves CPU time for
+/// other tests, since many polls spawn a client process.
 const MIN_SLEEP_FACTOR: u32 = 2;
 
-/// Long waits poll less often: the sleep is the elapsed time divided by this, capped at [`MAX_SLEEP_FACTOR`]
-/// times the check's duration.
+/// Polling backoff: the sleep between checks is the time waited so far divided by this value, capped at
+/// [`MAX_SLEEP_FACTOR`] times the duration of one check.
 const BACKOFF_DIVISOR: u32 = 4;
 const MAX_SLEEP_FACTOR: u32 = 15;
-/// The cap on the sleep in [`eventually`], as a multiple of the check's duration.
+/// Maximum sleep between polls in [`eventually`], as a multiple of the time that one poll takes.
 const SLOW_POLL_MAX_SLEEP_FACTOR: u32 = 100;
 const MAX_BACKOFF: Duration = Duration::from_millis(700);
 

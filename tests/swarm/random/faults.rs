@@ -58,8 +58,8 @@ impl RandomClusterTest {
         }
     }
 
-    /// Whether a host knows the current address of another member, if there is one. Members that all change
-    /// address at once cannot find each other (`docs/CLUSTER.md`).
+    /// Whether the host knows the current address of another store member, or no other member exists. Members
+    /// that all change address at once cannot find each other (`docs/CLUSTER.md`).
     fn knows_current_member_address(&self, host_index: u8) -> bool {
         let rows = self.host_rows(host_index).unwrap_or_default();
         let is_member =

@@ -37,7 +37,8 @@ pub(super) fn watch_singletons(cgroups: &[String], is_done: &AtomicBool) {
             .flat_map(|one| singletons.iter().map(move |other| (one, other)))
         {
             if one.marker == other.marker && one.host < other.host {
-                // Scan again to confirm: a scan is not atomic, so one process may have exited before the other started.
+                // Confirm the duplicate with a second process scan. A scan is not atomic, so one instance may
+                // have exited before the other started.
                 let again = sleep_processes(cgroups);
                 assert!(
                     !(again.contains(one) && again.contains(other)),

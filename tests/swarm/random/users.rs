@@ -135,8 +135,8 @@ impl RandomClusterTest {
         }
     }
 
-    /// Joins a host. If the cluster still lists it (`is_listed`), an error saying that it has already joined
-    /// counts as success.
+    /// Joins a host to the cluster through host `via`. If the cluster still lists the host (`is_listed`), an
+    /// "already joined" error counts as success.
     pub(super) fn join(&mut self, host_index: u8, via: u8, is_listed: bool) {
         let up_output = self.run_unlogged_command(via, LOCAL_SOCKET, &["up"]);
         let Some(token) = up_output
@@ -147,7 +147,8 @@ impl RandomClusterTest {
         else {
             return;
         };
-        // `join` waits for any `leave` that is still running after its client timed out.
+        // An earlier `berth leave` may still be running on this host after its CLI timed out; `berth join`
+        // waits for it to finish.
         let joined = self.run_and_log_command(host_index, LOCAL_SOCKET, &["join", "--drop-keys", token]);
         if joined.code == 0 || is_listed && joined.stderr.contains("already") {
             self.departed.remove(&host_index);
@@ -157,7 +158,8 @@ impl RandomClusterTest {
     fn run_container(&mut self, host_index: u8) {
         let (name, is_single) = (format!("c{}", self.serial), self.random.u8(..3) == 0);
         let marker = 2 * self.serial + u32::from(is_single);
-        // A volume of a host that has left is unknown to the cluster, and its name is free.
+        // Reuse a volume only while no host has left: the cluster forgets a departed host's volumes, so the
+        // name could refer to a new one.
         let is_reused = self.random.bool() && self.departed.is_empty() && !self.volumes.is_empty();
         let volume = (self.random.u8(..3) == 0).then(|| {
             if is_reused {
@@ -205,7 +207,8 @@ impl RandomClusterTest {
 
     fn stop_or_remove(&mut self, host_index: u8, index: usize, arguments: &[&str], confirmed: ExpectedState) {
         let output = self.container_command(host_index, index, arguments, &[]);
-        // `rm -f` succeeds for a container that it cannot find, such as one of a host that has left.
+        // Check the output as well as the exit code: `rm -f` also exits with 0 if it cannot find the
+        // container, e.g. because its host has left.
         let is_confirmed = output.code == 0 && output.stderr.is_empty() && !output.stdout.is_empty();
         self.containers[index].expected = if is_confirmed {
             confirmed

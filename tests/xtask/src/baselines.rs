@@ -26,7 +26,8 @@ const BASELINE_PACKAGES: [&str; 8] = [
 /// How long the unpacked packages are reused before they are fetched again.
 const CACHE_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Commands that the package's install script would symlink to `NAME-nft`.
+/// Commands that the iptables package's install script would link to their nftables variants, e.g. `iptables`
+/// to `iptables-nft`.
 const NFT_ALTERNATIVES: [&str; 2] = ["iptables", "ip6tables"];
 
 /// Returns the directory with the unpacked packages, refreshing it if it is stale.

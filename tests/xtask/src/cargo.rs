@@ -65,7 +65,8 @@ pub(crate) fn run_build_command(arguments: &[&str], mut build: Command) -> anyho
     run_timed(arguments, &mut build)
 }
 
-/// Reads cargo's messages, and prints each diagnostic once: a crate and its unit tests have the same ones.
+/// Reads cargo's JSON messages and prints the compiler diagnostics. Skips duplicates, which arise because a
+/// crate is compiled again for its unit tests.
 fn read_messages(output: impl Read) -> Vec<Value> {
     let mut printed = BTreeSet::new();
     let lines = BufReader::new(output).lines().map_while(Result::ok);

@@ -36,11 +36,11 @@ const VM_TEST_CASES: [(&str, &[&str]); 4] = [
     ("archive", &["archive.sh"]),
 ];
 
-/// Additional test cases: the `berth machine` drivers that provision a stock system.
+/// The `berth machine` drivers to test. Each is a test case that provisions an unmodified Debian system.
 const MACHINE_DRIVERS: [&str; 2] = ["generic", "qemu"];
 
-/// Packages for the driver tests' disk, as in Debian's cloud images. debootstrap does not resolve
-/// `python3-cffi-backend` by itself.
+/// Packages that make the VM disk for the `berth machine` driver tests resemble Debian's cloud images.
+/// `python3-cffi-backend` is listed because debootstrap does not resolve that dependency.
 const CLOUD_IMAGE_PACKAGES: [&str; 6] = [
     "cloud-init",
     "python3-cffi-backend",

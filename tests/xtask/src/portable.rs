@@ -13,7 +13,7 @@ use crate::package::{capture_stdout, run_checked};
 /// The oldest supported glibc, as in Debian 10 and RHEL 8.
 const MIN_GLIBC: [u32; 2] = [2, 28];
 
-/// The build tools, installed with pip.
+/// The pip packages that provide zig and `cargo zigbuild`.
 const ZIGBUILD_PIP_PACKAGES: [&str; 2] = ["ziglang==0.17.1", "cargo-zigbuild==0.24.1"];
 
 /// Builds berth with the given cargo profile.

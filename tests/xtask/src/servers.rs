@@ -20,7 +20,8 @@ const EXTRACT_SCRIPT: &str = r#"for package in "$0"/archives/*.deb; do
     dpkg-deb --fsys-tarfile "$package" | tar -xp --keep-directory-symlink -C "$0"
 done"#;
 
-/// Unpacks the servers that are not installed, with their missing dependencies, and returns the directory.
+/// Unpacks the Debian packages in `SERVERS` that are not installed, with their missing dependencies. Returns
+/// the directory that holds their files.
 pub(crate) fn unpack(target: &Path) -> anyhow::Result<PathBuf> {
     let names = missing_packages(SERVERS);
     let dir = target.join("servers").join(names.join("+"));

@@ -94,7 +94,7 @@ fn copy_for_fast_startup(binary: &Path, to: &Path) -> std::io::Result<()> {
 fn path_with_docker(dir: &Path) -> anyhow::Result<OsString> {
     let mut dirs: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
     let docker = dirs.iter().map(|dir| dir.join("docker")).find(|path| path.exists());
-    // Do not copy a symlink: it may point to a launcher that depends on its location.
+    // Do not copy `docker` if it is a symlink: it may point to a launcher that only works from its own location.
     if let Some(docker) = docker.filter(|path| !path.is_symlink()) {
         fs::create_dir(dir)?;
         copy_for_fast_startup(&docker, &dir.join("docker"))?;

@@ -18,7 +18,7 @@ use crate::args::{ProxyArgs, StoreFlags};
 pub(super) enum FlagKind {
     /// A supported flag that takes a string value.
     Text,
-    /// A boolean flag: no value, or `=true` and the like.
+    /// A boolean flag, given as `--flag` or with a value, such as `--flag=true`.
     Bool,
     /// A flag that accepts only the listed values; the string explains why others are rejected.
     OneOf(&'static [&'static str], &'static str),
@@ -265,7 +265,7 @@ const ETCD_ONLY_FLAGS: &[(&str, FlagKind, &str)] = &[
     ("snapshot", IGNORED_LEGACY_BOOL_FLAG, ""),
     ("v", IGNORED_LEGACY_BOOL_FLAG, ""),
     ("vv", IGNORED_LEGACY_BOOL_FLAG, ""),
-    // Behaviour that is always on or not configurable in Berth.
+    // etcd flags for behaviour that is always on or not configurable in Berth.
     (
         "strict-reconfig-check",
         FlagKind::AlwaysOn("membership changes that could lose quorum are always rejected"),

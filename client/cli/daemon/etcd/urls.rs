@@ -30,7 +30,7 @@ const CLIENT_URL_FLAG_NAMES: UrlFlags = UrlFlags {
 };
 
 impl MemberUrls {
-    /// The client URLs.
+    /// Reads the listen and advertised client URLs from etcd's flags.
     pub(crate) fn for_clients(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<MemberUrls, FlagError> {
         let names = CLIENT_URL_FLAG_NAMES;
         let given = |name| parsed.get(name).is_some_and(|text| !text.is_empty());
@@ -50,7 +50,7 @@ impl MemberUrls {
         MemberUrls::read(parsed, &CLIENT_URL_FLAG_NAMES, DEFAULT_CLIENT_URLS, is_secure)
     }
 
-    /// The peer URLs.
+    /// Reads the listen and advertised peer URLs from etcd's flags.
     pub(crate) fn for_peers(parsed: &ParsedFlags, flags: &StoreFlags) -> Result<MemberUrls, FlagError> {
         let names = UrlFlags {
             listen: "listen-peer-urls",
@@ -89,8 +89,8 @@ impl MemberUrls {
         Ok(MemberUrls { listen, advertise })
     }
 
-    /// Whether `urls` match the advertised URLs. If those were not set explicitly, any of etcd's default peer
-    /// URLs matches.
+    /// Whether `urls` equal this member's advertised URLs. If no flag set the advertised URLs, any of etcd's
+    /// default peer URLs is accepted.
     pub(crate) fn matches_advertised(&self, urls: &[String], is_explicit: bool) -> bool {
         let plain = |urls: &[String]| {
             let mut plain: Vec<String> = urls

@@ -11,7 +11,7 @@ use berth_images::{PackMode, pack_directory, pack_text_file};
 
 use super::excluded_paths;
 
-/// A context directory and its excluded paths.
+/// A build context directory and the paths to exclude from it.
 type ContextDirectory = (PathBuf, Vec<Vec<u8>>);
 
 /// The named contexts sent in addition to the main build context.

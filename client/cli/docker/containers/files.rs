@@ -111,7 +111,7 @@ async fn copy_from_container(
         }
         Some(_) | None => {
             let (parent, target_name) = split_dir_and_name(target);
-            // Entries in the archive of `dir/.` are named `./...`.
+            // If the source is `dir/.`, the tar archive's top-level entry is named `.` instead of `dir`.
             let entry_name = if is_contents_path(&path) {
                 "."
             } else {
@@ -125,7 +125,7 @@ async fn copy_from_container(
         }
     };
     if unpack.rename.as_ref().is_some_and(|(entry_name, _)| entry_name == ".") {
-        // Create the target directory and unpack the contents into it.
+        // The source is `DIR/.`, so create the destination directory and unpack the contents into it.
         std::fs::create_dir(local_path)?;
         let into = Unpack {
             into: local_path.to_owned(),
@@ -141,7 +141,7 @@ async fn stat_existing(client: &EngineClient, name: &str, path: &str) -> Result<
     match client.stat(name, path).await? {
         Some(stat) => Ok(stat),
         None => {
-            // Distinguish a missing container from a missing path.
+            // Inspect the container first, so that a missing container is not reported as a missing path.
             client.inspect(name).await?;
             Err(usage_error(format!("{name}:{path}: no such file or directory")))
         }

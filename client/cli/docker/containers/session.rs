@@ -148,7 +148,7 @@ async fn forward_stdin(
         Ok(false)
     };
     if !matches!(copied, Ok(false)) {
-        // Ignore send errors: the session may already have ended.
+        // Ignore send errors: the attach or exec session may already have ended.
         let _ = detach_tx.send(copied.map(drop));
         return;
     }

@@ -8,7 +8,7 @@ use berth_wire::duration::nanoseconds;
 use super::{ClientEnvironment, FlagError, flag_error, mount, non_empty, parse_key_values};
 use crate::args::{ExtraRunArgs, RunArgs};
 
-/// Which streams a command line attaches to.
+/// Which of a container's standard streams `berth run` attaches to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AttachedStreams {
     pub(crate) stdin: bool,
@@ -61,7 +61,7 @@ pub(super) fn apply_to_container_config(
     Ok(())
 }
 
-/// Applies the additional flags to the `HostConfig`.
+/// Applies the `berth run` flags in `ExtraRunArgs`, such as logging options, to the `HostConfig`.
 pub(super) fn apply_to_host_config(host: &mut HostConfig, args: &ExtraRunArgs) -> Result<(), FlagError> {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
     host.log_config = build_log_config(args)?;

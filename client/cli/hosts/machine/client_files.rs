@@ -15,7 +15,7 @@ use super::show::engine_url;
 use crate::args::{MachineEnvArgs, UserShell};
 use crate::terminal::print;
 
-/// The client TLS files, in the order that they are fetched and written, so if `key.pem` exists, all do.
+/// File names of the Docker client's TLS credentials, in the order they are written: if `key.pem` exists, all do.
 const TLS_FILES: [&str; 3] = ["ca.pem", "cert.pem", "key.pem"];
 
 const DOCKER_ENV_VARS: [&str; 4] = [
@@ -25,7 +25,8 @@ const DOCKER_ENV_VARS: [&str; 4] = [
     "DOCKER_MACHINE_NAME",
 ];
 
-/// The certificate directory. Its name includes the host ID, because a machine name can be reused.
+/// The local directory with the Docker client certificates for a machine. Its name includes the host ID,
+/// because a machine name can be reused.
 pub(super) fn cert_dir(machine: &Machine) -> anyhow::Result<PathBuf> {
     let home = std::env::home_dir().context("this user has no home directory for certificates")?;
     let id: String = machine.host.chars().filter(char::is_ascii_hexdigit).take(12).collect();
@@ -110,7 +111,7 @@ pub(super) fn print_docker_env(machines: &Machines, args: &MachineEnvArgs) -> an
     ))?)
 }
 
-/// Shell commands that set the variables, or unset those without a value.
+/// Builds a shell script that exports the Docker client's environment variables, or unsets those without a value.
 fn env_script(shell: UserShell, values: [Option<&str>; 4], args: &str) -> String {
     let escaped = |value: &str, special_chars: &str| -> String {
         value
@@ -141,7 +142,7 @@ fn env_script(shell: UserShell, values: [Option<&str>; 4], args: &str) -> String
             UserShell::Fish => {
                 format!("# Run this command to configure your shell:\n# eval (berth machine env {args})\n")
             }
-            // Interactive tcsh does not support comments.
+            // Omit the usage comment for tcsh, which does not support comments in interactive mode.
             UserShell::Tcsh => String::new(),
         }
 }

@@ -119,7 +119,8 @@ impl Machines {
         }
         let host = host.context("the machine has joined, and does not list itself")?;
         machine.host = host;
-        // Write the machine record last: once it exists, `create` cannot be rerun.
+        // Register the machine in the cluster's store last, because after that a failed `create` can no
+        // longer be rerun.
         client_files::fetch_certificates(machine)?;
         Ok(self.engine.add_machine(machine).await?)
     }
@@ -152,7 +153,7 @@ fn new_generic_machine(args: &MachineCreateArgs) -> anyhow::Result<Machine> {
         key: file("--generic-ssh-key", &args.generic_ssh_key)?,
         config: file("--generic-ssh-config", &args.generic_ssh_config)?,
     };
-    // The address may be an alias from the ssh config.
+    // Get the real host name from `ssh -G`, because the given address may be an alias in the ssh config.
     let output = ssh(&access, &["-G"])
         .stdin(Stdio::null())
         .output()
@@ -175,7 +176,7 @@ fn new_generic_machine(args: &MachineCreateArgs) -> anyhow::Result<Machine> {
 pub(super) fn check_compatible(shell: &Shell<'_>) -> anyhow::Result<bool> {
     let name = &shell.machine.name;
     let described = shell.run_service_action(&["describe"])?;
-    // The login shell may print a banner first.
+    // Use only the last lines of output, because the login shell may print a banner first.
     let [.., system, processor, release, manager, package] = described.lines().collect::<Vec<_>>()[..] else {
         bail!("{name} returned unexpected system information: {described:?}");
     };
@@ -207,7 +208,7 @@ pub(super) fn check_compatible(shell: &Shell<'_>) -> anyhow::Result<bool> {
 fn render_config_file(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Result<String> {
     let mut table = Table::new();
     let mut add = |name: &str, value: &str| {
-        // Boolean flags must be TOML booleans, not strings.
+        // Write `true` and `false` as TOML booleans, because the config file does not accept strings for boolean flags.
         let value = value.parse::<bool>().map_or_else(|_| Value::from(value), Value::from);
         let all = match table.remove(name) {
             None => value,

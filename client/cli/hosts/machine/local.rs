@@ -23,7 +23,7 @@ pub(super) fn machine_directory(machine: &Machine) -> &str {
     machine.driver.home().map_or("", |(_, directory)| directory)
 }
 
-/// Runs the driver's script; the first argument is the action.
+/// Runs the shell script of the machine's driver (`local` or `qemu`); `args[0]` is the script's subcommand.
 pub(super) fn run_driver_script(machine: &Machine, args: &[&str]) -> anyhow::Result<String> {
     let (script, requirements) = if matches!(machine.driver, MachineDriver::Qemu { .. }) {
         (
@@ -58,7 +58,7 @@ pub(super) fn run_driver_script(machine: &Machine, args: &[&str]) -> anyhow::Res
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// Builds a new machine's record and creates its directory under `parent`.
+/// Builds the `Machine` description for a new machine on this host and creates its directory under `parent`.
 pub(super) async fn prepare_machine(machines: &Machines, name: &str, parent: &Path) -> anyhow::Result<Machine> {
     let is_here = |machine: &&Machine| {
         machine
@@ -106,7 +106,8 @@ pub(super) async fn prepare_machine(machines: &Machines, name: &str, parent: &Pa
 /// A separate data directory and cgroup parent for a local machine, which shares this host's file system and cgroups.
 pub(super) fn isolation_settings(machine: &Machine) -> [(&'static str, String); 2] {
     let directory = machine_directory(machine);
-    // The directory hash distinguishes same-named machines of two clusters on one host.
+    // Include a hash of the machine's directory in its cgroup name, because two clusters on one host may have
+    // machines of the same name.
     let sum = directory
         .bytes()
         .fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
@@ -147,7 +148,8 @@ pub(super) fn destroy(machine: &Machine) -> anyhow::Result<()> {
     if !Path::new(directory).exists() {
         return Ok(());
     }
-    // A killed machine leaves cgroups behind that only its engine can clean up, so boot it once more.
+    // Boot the machine and shut it down cleanly before deleting it: if it was killed, it left cgroups that
+    // only its own engine can remove.
     let cleared = if matches!(machine.driver, MachineDriver::Local { .. }) {
         power_on(machine).and_then(|()| shut_down(machine))
     } else {

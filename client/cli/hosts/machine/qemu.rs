@@ -1,5 +1,5 @@
-//! The `qemu` driver: a VM on this host, on the same bridge as local machines. cloud-init sets its name,
-//! address and keys; after that it is managed over ssh.
+//! The `qemu` driver: runs a machine as a VM on this host, on the same bridge as the `local` driver.
+//! cloud-init sets the VM's name, address and keys; after that it is managed over ssh.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ fn base_image_path(args: &MachineCreateArgs) -> anyhow::Result<String> {
     Ok(canonical.to_string_lossy().into_owned())
 }
 
-/// Builds a new VM's record and creates its empty directory.
+/// Builds the `Machine` description for a new VM and creates an empty directory for its files.
 pub(super) async fn prepare_vm(machines: &Machines, args: &MachineCreateArgs) -> anyhow::Result<Machine> {
     ensure!(
         cfg!(target_arch = "x86_64"),

@@ -38,7 +38,7 @@ pub(super) struct Shell<'a> {
 #[derive(Debug)]
 enum ShellTransport<'a> {
     Ssh(&'a SshAccess),
-    /// PID of the machine's init process.
+    /// Enter the namespaces of a local machine; holds the PID of its init process.
     Namespaces(String),
 }
 
@@ -164,7 +164,7 @@ impl<'a> Shell<'a> {
             .with_context(|| format!("cannot run {program}: is it installed?"))
     }
 
-    /// Runs one action of `service.sh` and returns its output.
+    /// Runs the `service.sh` management script on the machine with `argv`, and returns its stdout.
     pub(super) fn run_service_action(&self, argv: &[&str]) -> anyhow::Result<String> {
         self.checked_stdout(&self.run_script(argv, Stdio::null())?)
     }
@@ -191,7 +191,7 @@ impl<'a> Shell<'a> {
         })
     }
 
-    /// Runs an action that may drop the connection: `reboot` or `poweroff`.
+    /// Runs `reboot` or `poweroff` on the machine, tolerating a dropped ssh connection.
     pub(super) fn run_power_action(&self, action: &str) -> anyhow::Result<()> {
         // Check reachability first, or an unreachable machine would look like one that shut down before responding.
         self.run_service_action(&["describe"])?;

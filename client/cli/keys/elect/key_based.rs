@@ -23,7 +23,7 @@ pub(super) struct KeyBasedCandidate<'a> {
     name: &'a str,
     /// TTL of the election key, in seconds.
     ttl: u64,
-    /// This candidate created the election key, which may still exist.
+    /// Whether this candidate has won before, in which case its election key may still exist.
     has_led: Arc<AtomicBool>,
     /// Held while a request to create the election key is in flight.
     create_lock: Arc<Mutex<()>>,
@@ -41,8 +41,8 @@ impl<'a> KeyBasedCandidate<'a> {
         }
     }
 
-    /// Creates the election key. The request continues if the caller is cancelled, so that its outcome is
-    /// known before the key is deleted.
+    /// Creates the election key. The request completes even if this future is dropped, so that it cannot race
+    /// with deleting the key on resignation.
     async fn create_key(&self) -> Result<KeyAnswer, Failures> {
         let call = KeysCall::put(self.key).query("prevExist", false);
         let call = call.form("value", self.name).form("ttl", self.ttl);
@@ -61,7 +61,7 @@ impl<'a> KeyBasedCandidate<'a> {
 
     /// Tries to become the leader; `None` if another candidate leads.
     async fn try_become_leader(&self) -> Result<Option<Lease>, Failures> {
-        // The key from this candidate's previous term may not have expired yet.
+        // If this candidate was the leader before, its election key may still exist, so try renewing it first.
         if self.has_led.load(Ordering::Relaxed) {
             let sent = BootTime::now();
             if let RenewalResult::Done = self.renew(self.client).await {
@@ -76,7 +76,7 @@ impl<'a> KeyBasedCandidate<'a> {
         }
     }
 
-    /// Waits until the election key may have been deleted or expired.
+    /// Waits until leadership may be vacant, because the election key was deleted or has expired.
     async fn wait_for_vacancy(&self) -> Result<(), Failures> {
         let leader = self.client.send(&KeysCall::get(self.key, false, false, true)).await;
         let leader = match leader {

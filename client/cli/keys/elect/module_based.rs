@@ -1,4 +1,4 @@
-//! Election through the store's leader module: the server queues the candidates, and the first one leads.
+//! Leader election through the store's `/mod/v2/leader` API: the server queues the candidates, and the first one leads.
 
 use berth_sdk::{EtcdClient, Method, query_of};
 
@@ -7,21 +7,21 @@ use crate::exit::Failure;
 use crate::keys::store_module::{acquire, send_lock_api_request};
 use crate::lease::{Lease, RenewalResult};
 
-/// Key prefix of the leader module's queues.
+/// Key prefix under which the `/mod/v2/leader` API queues election candidates.
 const QUEUE_PREFIX: &str = "/_etcd/mod/lock/";
 
-/// The directory of an election's queue.
+/// The store directory in which the candidates for election `key` are queued.
 pub(super) fn queue_directory(key: &str) -> String {
     format!("{QUEUE_PREFIX}{}", key.trim_matches('/'))
 }
 
-/// A candidate, identified in the queue by its name.
+/// An election candidate that uses the `/mod/v2/leader` API, which identifies it by name.
 pub(super) struct LeaderApiCandidate<'a> {
     pub(super) client: &'a EtcdClient,
-    /// URL path of the election in the leader module.
+    /// URL path of the election, under `/mod/v2/leader`.
     pub(super) path: String,
     pub(super) name: &'a str,
-    /// TTL of the candidate's queue entry, in seconds.
+    /// Seconds after which the store drops this candidate from the election unless it renews.
     pub(super) ttl: u64,
 }
 
@@ -40,7 +40,8 @@ impl Candidate for LeaderApiCandidate<'_> {
     }
 
     async fn renew(&self, client: &EtcdClient) -> RenewalResult {
-        // `timeout=0`: if the queue entry has expired, another candidate leads, so fail instead of queueing again.
+        // Pass `timeout=0`, so that if our leadership has expired and another candidate leads, the renewal
+        // fails instead of waiting.
         let renewal = format!("{}&timeout=0", self.campaign_path());
         send_lock_api_request(client, Method::PUT, &renewal).await.into()
     }

@@ -36,7 +36,7 @@ impl FlagValues {
         self.0.get(name).is_some_and(|value| value == "true")
     }
 
-    /// The flag's value, unless empty.
+    /// The value of flag `name`; `None` if it is unset or empty.
     pub(super) fn string_value(&self, name: &str) -> Option<String> {
         self.0.get(name).filter(|value| !value.is_empty()).cloned()
     }
@@ -219,7 +219,8 @@ mod tests {
         for (line, expected) in [
             ("/a 2 --ttl 100", "--ttl 100 /a 2"),
             ("/a --ttl=100 2", "--ttl=100 /a 2"),
-            // As in etcdctl, the argument after a boolean flag is moved as if it were the flag's value.
+            // As in etcdctl, the argument after a boolean flag moves to the front with it, as if it were the
+            // flag's value.
             ("--in-order /q 2 --ttl 40", "--in-order /q --ttl 40 2"),
             ("--with -x /a 3", "--with -x /a 3"),
             ("/a -x", "/a -x"),

@@ -57,7 +57,8 @@ pub(super) async fn execute(invocation: Invocation, mut session: StoreSession, s
     if sync {
         session.sync_endpoints().await?;
     }
-    // etcdctl prints the endpoints twice here: once for its client and once for its auth API.
+    // Print the endpoints twice to match etcdctl's `--debug` output, which logs them for both its client and
+    // its auth API.
     session.log_endpoints();
     session.log_endpoints();
     match parsed_command {

@@ -94,7 +94,7 @@ async fn format_service_addresses(
     let files = files.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let mut services = endpoints_by_service(filter.directory, files, &EndpointOwners::default());
     let endpoints = services.remove(filter.service).unwrap_or_default();
-    // If the store is unreachable, keep the endpoints unfiltered.
+    // Filtering may need to read metadata from the store; if that fails, keep all endpoints.
     let matches = filter.matches(endpoints.clone()).await;
     let matches = matches.unwrap_or_else(|_| vec![true; endpoints.len()]);
     let mut addresses: Vec<&str> = Vec::new();

@@ -4,12 +4,13 @@ use berth_sdk::{Endpoint, Failures, SdkError, TlsProblem};
 
 use crate::exit::Failure;
 
-/// A failure as etcdctl prints it.
+/// Builds a failure with exit code `code` and etcdctl's `Error:` prefix.
 pub(super) fn etcdctl_error(code: u8, text: &str) -> Failure {
     Failure::new(code, anyhow::Error::msg(format!("Error:  {text}")))
 }
 
-/// Formats a failed request. Requests that etcd's client does not retry are reported without the per-member error list.
+/// Formats a request error like etcdctl. `once` marks requests that etcdctl does not retry, for which it
+/// prints a single error instead of one per member.
 pub(super) fn etcdctl_request_error(code: u8, failures: &Failures, once: bool) -> Failure {
     let errors = failures.errors();
     if let Some(store_error) = failures.refusal() {

@@ -18,14 +18,14 @@ use berth_discovery::endpoints;
 use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_discovery::follow::{Debounce, DirectoryWatcher, StoreBackoff};
 
-/// Print every version of the list, without debouncing.
+/// Disables debouncing, so that every change to the endpoint list is printed.
 const NO_DEBOUNCE: Debounce = Debounce {
     quiet: Duration::ZERO,
     max_delay: Duration::ZERO,
 };
 
-/// One registered port of a running container. The main key (`PORT-PROTOCOL`) sorts before those of further
-/// instances (`PORT-PROTOCOL.ID`).
+/// One registered port of a running container. The instance stored under the key `PORT-PROTOCOL` sorts before
+/// additional instances, stored under `PORT-PROTOCOL.ID`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct LookupEndpoint {
     /// The port inside the container.
@@ -37,7 +37,7 @@ struct LookupEndpoint {
     address: String,
 }
 
-/// A service lookup and its output format.
+/// The parameters of `berth lookup`: which service endpoints to find and how to print them.
 struct LookupQuery<'a> {
     session: &'a StoreSession,
     directory: String,
@@ -121,7 +121,7 @@ impl LookupQuery<'_> {
         endpoints
     }
 
-    /// Keeps the endpoints that pass the tag and reachability filter.
+    /// Filters a service's endpoints by tag and by reachability from this host.
     async fn apply_filter(&self, endpoints: Vec<LookupEndpoint>) -> Result<Vec<LookupEndpoint>, SdkError> {
         let candidates = endpoints.iter().map(|endpoint| endpoints::ServiceEndpoint {
             port: endpoint.port,
@@ -178,7 +178,7 @@ impl LookupQuery<'_> {
     }
 }
 
-/// One line per distinct address; a port may be registered for two protocols.
+/// Formats one line per distinct address. Duplicates occur when a port is registered for both TCP and UDP.
 fn address_lines(endpoints: &[LookupEndpoint]) -> String {
     let mut addresses: Vec<&str> = Vec::new();
     for endpoint in endpoints {
@@ -194,7 +194,8 @@ fn is_key_not_found(failure: &Failure) -> bool {
     error.and_then(SdkError::store_code) == Some(KEY_NOT_FOUND)
 }
 
-/// Parses a `PORT-PROTOCOL` or `PORT-PROTOCOL.ID` key; `None` for any other key.
+/// Builds a service endpoint from a key named `PORT-PROTOCOL` or `PORT-PROTOCOL.ID` and its value; `None` if
+/// either is malformed.
 fn endpoint_from_key(name: &str, address: &str) -> Option<LookupEndpoint> {
     let (port, protocol, container) = parse_endpoint_key(name)?;
     is_address(address).then(|| LookupEndpoint {

@@ -26,7 +26,7 @@ pub(crate) async fn run_member_command(session: &StoreSession, command: MemberCo
 async fn list(session: &StoreSession) -> Outcome {
     let client = session.client();
     let failed = |error| session.members_api_failure(error);
-    // etcdctl ignores the output format when listing members.
+    // Honour the output format only when invoked as `berth`: etcdctl ignores it when listing members.
     if session.style() == CliStyle::Berth && session.key_format() != &KeyFormat::Simple {
         let members = client.standings().await.map_err(failed)?;
         return print_member_statuses(members, session.key_format() == &KeyFormat::Json);
@@ -95,7 +95,7 @@ async fn add(session: &StoreSession, name: &str, peer_url: &str) -> Outcome {
     Ok(0)
 }
 
-/// The command that starts the new member.
+/// Builds the `berth store` command line with which the user can start a newly added member.
 fn new_member_command_line(name: &str, peer_url: &str, cluster: &str) -> String {
     let address = peer_url.split_once("://").map_or(peer_url, |(_, address)| address);
     format!(
@@ -217,7 +217,8 @@ async fn check_cluster_health(session: &StoreSession) -> Outcome {
     let cluster = session.client().cluster_id(None).await.ok().flatten();
     let mut healthy = 0;
     for member in &members {
-        // Hosts started with `berth up` all advertise 127.0.0.1, which reaches only the local member.
+        // Detect members with identical client URLs, which need a different health check: hosts started with
+        // `berth up` all advertise 127.0.0.1, which reaches only the local member.
         let shares_urls = members
             .iter()
             .any(|other| other.id != member.id && other.client_urls == member.client_urls);
@@ -240,7 +241,8 @@ async fn check_cluster_health(session: &StoreSession) -> Outcome {
     Ok(code)
 }
 
-/// Checks the health of another host's member through the local member. Older builds do not support this.
+/// Checks the health of a store member on another host, using the local member as a proxy. Older Berth
+/// versions do not support this.
 async fn remote_health_problem(session: &StoreSession, member: &Member) -> Option<&'static str> {
     let path = key_path("/berth/hosts", &format!("{}/health", member.name));
     let response = session.client().raw(Method::GET, &path, None).await.ok()?;
@@ -312,7 +314,7 @@ async fn check_member(session: &StoreSession, member: &Member, cluster: Option<&
     Ok(false)
 }
 
-/// The cluster ID that a URL reports, if it differs from ours.
+/// The cluster ID reported by the member at `url`, if it differs from the expected `cluster`.
 async fn mismatched_cluster_id(session: &StoreSession, url: &str, cluster: Option<&str>) -> Option<String> {
     let (endpoint, cluster) = (Endpoint::parse(url, None).ok()?, cluster?);
     let reported = session.client().cluster_id(Some(&endpoint)).await.ok()??;

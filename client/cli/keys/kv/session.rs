@@ -16,7 +16,7 @@ use crate::terminal::{eprint_line, print};
 /// Port used when an endpoint specifies none.
 const DEFAULT_PORT: u16 = 2379;
 
-/// Which CLI's conventions apply to messages, exit codes and endpoint selection.
+/// Whether messages, exit codes and endpoint selection follow `berth` or etcdctl conventions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CliStyle {
     /// Berth's own error messages and exit codes.
@@ -34,7 +34,7 @@ pub(crate) enum KeyFormat {
     Extended,
     /// Print the response as JSON.
     Json,
-    /// An unknown format name, which etcdctl reports only after sending the request.
+    /// An unknown output format. As in etcdctl, the error is reported only after the request has been sent.
     Unknown(String),
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct StoreSession {
 }
 
 impl StoreSession {
-    /// Opens a session with Berth's conventions.
+    /// Creates a store client from the flags, with `berth` rather than etcdctl error messages and exit codes.
     pub(crate) fn open(global: &GlobalFlags, store: &StoreClientFlags) -> Result<Self, Failure> {
         let key_format = match global.format {
             Format::Text => KeyFormat::Simple,
@@ -85,13 +85,14 @@ impl StoreSession {
         Self::new(connection, key_format, CliStyle::Berth)
     }
 
-    /// Opens a session with etcdctl's conventions. Call [`StoreSession::sync_endpoints`] next.
+    /// Creates a store client that behaves like etcdctl. Call [`Self::sync_endpoints`] next to fetch the
+    /// members' endpoints.
     pub(crate) fn for_etcdctl(connection: ConnectionConfig, key_format: KeyFormat) -> Result<Self, Failure> {
         Self::new(connection, key_format, CliStyle::Etcdctl)
     }
 
-    /// A copy that reuses connections, for commands that send one request per key and would otherwise exhaust
-    /// ephemeral ports.
+    /// Clones this session with HTTP keep-alive enabled, for commands that send one request per key and would
+    /// otherwise exhaust ephemeral ports.
     pub(crate) fn with_keep_alive(&self) -> Self {
         Self {
             client: self.client.clone().keeping_connections(),
@@ -166,7 +167,8 @@ impl StoreSession {
             Err(MembersError::Unanswered(failures)) if failures::never_connected(&failures) => {
                 return Err(failures::etcdctl_request_error(STORE_UNREACHABLE, &failures, false));
             }
-            // Keep the configured endpoints; the command itself will report any error.
+            // If the member list is unavailable, keep the configured endpoints; the command's own request
+            // will report any error.
             Err(MembersError::Unanswered(_) | MembersError::Refused { .. }) => {}
         }
         if self.debug {
@@ -212,8 +214,7 @@ impl StoreSession {
         self.send_with_timeout(call, false).await
     }
 
-    /// Like `send`, but formats errors as etcdctl does for requests that it never retries. Retry behaviour is
-    /// the same as for `send`.
+    /// Like `send`, including its retries, but reports errors in the format that etcdctl uses for non-retried requests.
     pub(crate) async fn send_with_brief_errors(&self, call: &KeysCall) -> Result<KeyAnswer, Failure> {
         self.send_with_timeout(call, true).await
     }
@@ -253,7 +254,7 @@ impl StoreSession {
         }
     }
 
-    /// Builds a usage error.
+    /// Builds a usage error in the style of `berth` or etcdctl, whichever was invoked.
     pub(crate) fn usage_error(&self, text: &str) -> Failure {
         match self.style {
             CliStyle::Berth => Failure::usage(text.to_owned()),

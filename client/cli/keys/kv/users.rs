@@ -20,7 +20,7 @@ pub(crate) async fn run_user_command(session: &StoreSession, command: UserComman
             if session.is_json() {
                 return print_json(&found);
             }
-            // etcdctl prefixes the list with one space per role.
+            // Match etcdctl's output, which pads the start of the role list with one space per role.
             let blanks = match session.style() {
                 CliStyle::Berth => String::new(),
                 CliStyle::Etcdctl => " ".repeat(found.roles.len()),
@@ -85,7 +85,8 @@ async fn update_user(session: &StoreSession, change: &UserChange) -> Result<(), 
     Ok(())
 }
 
-/// Fails if the user does not exist. Succeeds for a user that references a missing role.
+/// Fails if the user does not exist. Searches the user list, which works even if one of the user's roles has
+/// been deleted.
 async fn ensure_user_exists(session: &StoreSession, user: &str) -> Result<(), Failure> {
     let users = session.client().users().await;
     let users = users.map_err(|error| session.members_api_failure(error))?;
@@ -101,7 +102,7 @@ async fn add_user(session: &StoreSession, user_arg: &str) -> Outcome {
         Some((name, password)) => (name, Some(password.to_owned())),
         None => (user_arg, None),
     };
-    // etcdctl looks up the whole argument, including any `:password`.
+    // Match an etcdctl quirk: it checks whether the user exists under the whole `name:password` argument.
     let lookup_name = match session.style() {
         CliStyle::Berth => name,
         CliStyle::Etcdctl => user_arg,
@@ -125,7 +126,7 @@ async fn add_user(session: &StoreSession, user_arg: &str) -> Outcome {
     Ok(0)
 }
 
-/// Prompts for a password. etcdctl writes the prompt to stdout.
+/// Prompts for a password on stderr, or on stdout when emulating etcdctl.
 pub(crate) fn prompt_password(style: CliStyle, prompt: &str) -> Result<String, Failure> {
     match style {
         CliStyle::Berth => password::prompt(prompt, write_stderr),
@@ -184,7 +185,7 @@ pub(crate) async fn run_role_command(session: &StoreSession, command: RoleComman
     Ok(0)
 }
 
-/// When `role list` is rejected, etcdctl prints only the HTTP status.
+/// Converts a `role list` error. When emulating etcdctl, a rejection is reported with only its HTTP status.
 fn role_list_failure(session: &StoreSession, error: MembersError) -> Failure {
     match (session.style(), error) {
         (CliStyle::Etcdctl, MembersError::Refused { status, .. }) => {

@@ -28,7 +28,7 @@ enum WatchMode<'a> {
         recursive: bool,
         next: Option<u64>,
     },
-    /// Retries after errors and reports missed events.
+    /// A watch that resumes after errors and reports any missed events.
     Forever {
         events: Box<ResumableWatch>,
         retry: StoreBackoff,
@@ -101,7 +101,7 @@ pub(crate) async fn watch(session: &StoreSession, args: WatchArgs) -> Outcome {
             response = changes.next() => response?,
             signal = stop_signals.next() => return Ok(signal_exit_code(session, signal)),
         };
-        // etcdctl skips directory events in every output format.
+        // Skip directory events in every output format, as etcdctl does.
         if response.event.node.dir {
             continue;
         }

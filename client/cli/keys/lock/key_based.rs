@@ -1,4 +1,4 @@
-//! Locking on a store without the lock module, using in-order keys with a TTL as the wait queue.
+//! Locking on a store without the `/mod/v2/lock` API, using in-order keys with a TTL as the wait queue.
 
 use std::cell::{Cell, RefCell};
 
@@ -14,16 +14,16 @@ use crate::terminal::print_diagnostic;
 use berth_discovery::error_codes::KEY_NOT_FOUND;
 use berth_discovery::follow::StoreBackoff;
 
-/// A lock waiter, queued with an in-order key.
+/// A client that waits for a lock by creating an in-order key in the lock's directory.
 pub(super) struct KeyBasedLockQueue<'a> {
     client: &'a EtcdClient,
     /// The store directory that holds the lock's wait queue.
     directory: &'a str,
-    /// The value of our queue entry; unique to this process.
+    /// The value of this process's key in the lock's wait queue; unique to this process.
     name: String,
     /// TTL of our entry in the lock's wait queue, in seconds.
     ttl: u64,
-    /// The key of our queue entry.
+    /// The store key of this process's entry in the lock's wait queue.
     entry_key: RefCell<Option<String>>,
 }
 
@@ -38,7 +38,8 @@ impl<'a> KeyBasedLockQueue<'a> {
         }
     }
 
-    /// Lists the queue entries in order; empty if the directory does not exist.
+    /// Lists the lock's holder and waiters in order, with the store index of the read; empty if the lock's
+    /// directory does not exist.
     async fn list(&self) -> Result<(Vec<Node>, u64), Failures> {
         let call = KeysCall::get(self.directory, false, true, true);
         match self.client.send(&call).await {
@@ -48,9 +49,10 @@ impl<'a> KeyBasedLockQueue<'a> {
         }
     }
 
-    /// Returns the index of our queue entry, appending one if needed.
+    /// Adds this process to the lock's wait queue, unless it is already there. Returns its key's
+    /// `createdIndex` and lease.
     async fn enqueue(&self) -> Result<(u64, Lease), Failures> {
-        // An earlier request may have created the entry even though its response was lost.
+        // Look for our key first: an earlier request may have created it even though the response was lost.
         let (entries, _) = self.list().await?;
         let existing = entries.into_iter().find(|entry| self.is_own_entry(entry));
         let sent = BootTime::now();
@@ -71,7 +73,7 @@ impl<'a> KeyBasedLockQueue<'a> {
         entry.value.as_ref() == Some(&self.name)
     }
 
-    /// Waits until our entry is first in the queue. Returns false if the entry is gone.
+    /// Waits until our key is first in the lock's wait queue. Returns false if the key has expired or was deleted.
     async fn wait_until_first(&self, own_index: u64) -> Result<bool, Failures> {
         loop {
             let (entries, index) = self.list().await?;
@@ -85,14 +87,14 @@ impl<'a> KeyBasedLockQueue<'a> {
             };
             let call = KeysCall::watch(&before.key, false, Some(index + 1));
             match self.client.send(&call).await {
-                // An "event index cleared" error is harmless: the loop lists the queue again.
+                // Ignore etcd errors such as "event index cleared": the next iteration rereads the lock's wait queue.
                 Err(failures) if failures.refusal().is_none() => return Err(failures),
                 Ok(_) | Err(_) => {}
             }
         }
     }
 
-    /// Enqueues and waits for the lock; `None` if our queue entry was lost.
+    /// Joins the lock's wait queue and waits for the lock; `None` if our key expired or was deleted meanwhile.
     async fn wait(&self, retry: &mut StoreBackoff) -> Result<Option<HeldLock>, Failures> {
         let (own_index, lease) = self.enqueue().await?;
         retry.reset();

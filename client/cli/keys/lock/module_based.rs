@@ -10,7 +10,7 @@ use crate::lease::RenewalResult;
 /// A lock waiter, identified in the queue by a name unique to this process.
 pub(super) struct LockApiQueue<'a> {
     pub(super) client: &'a EtcdClient,
-    /// URL path of the lock in the lock module.
+    /// URL path of the lock, under `/mod/v2/lock`.
     pub(super) path: String,
     pub(super) name: String,
     /// TTL of our entry in the lock's wait queue, in seconds.

@@ -9,7 +9,8 @@ use crate::keys::kv::StoreSession;
 /// Maximum keys per batch, equal to the store's limit on writes per transaction.
 const MAX_BATCH_KEYS: usize = 100;
 
-/// Size of keys and values at which a batch is flushed, because applying it blocks other clients.
+/// Total size of keys and values at which an import batch is sent. Kept small, because applying a transaction
+/// blocks other clients.
 const MAX_BATCH_BYTES: usize = 64 * 1024;
 
 /// Keys to write, each with its input line number.
@@ -33,7 +34,8 @@ impl Batch {
         self.lines.len() >= MAX_BATCH_KEYS || self.bytes >= MAX_BATCH_BYTES
     }
 
-    /// Writes the keys and returns each line's result, stopping at the first whose outcome is unknown.
+    /// Writes the batch to the store and returns each input line's result. Stops at the first write whose
+    /// outcome is unknown, as after a timeout.
     pub(super) async fn write(
         self,
         session: StoreSession,
@@ -54,8 +56,8 @@ impl Batch {
                         LineImportResult::Indeterminate(error.into()),
                     )];
                 }
-                // The store does not support transactions, or rejected a key. Fall back to single writes to
-                // find out which.
+                // The store either does not support transactions or rejected one of the keys. Fall back to
+                // writing the keys one by one.
                 Err(_) => {}
             }
         }

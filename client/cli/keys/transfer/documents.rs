@@ -1,4 +1,4 @@
-//! Imports JSON that is not line-based: a v2 API response, or a pretty-printed response or export.
+//! Parses import files that are not JSON Lines: a saved v2 API response, or pretty-printed `berth export` output.
 
 use berth_wire::etcd::Node;
 use serde::Deserialize;
@@ -6,13 +6,14 @@ use serde::de::IgnoredAny;
 
 use super::{INPUT_FORMAT_HINT, describe_json_error};
 
-/// Size limit for a document, which is held in memory in full. The line format of `berth export` has no such limit.
+/// Size limit for an imported JSON document, which is read fully into memory. The JSON Lines format of
+/// `berth export` has no such limit.
 pub(super) const MAX_DOCUMENT_BYTES: u64 = 256 << 20;
 
-/// JSON fields that occur in a v2 response but never in an export line.
+/// JSON fields that distinguish a v2 API response from a line of `berth export` output.
 const RESPONSE_FIELDS: [&[u8]; 3] = [b"\"action\":", b"\"node\":", b"\"nodes\":"];
 
-/// A v2 API response, or a node with its children.
+/// A top-level JSON object in an import file: either a whole v2 API response or a bare v2 node with its children.
 #[derive(Debug, Deserialize)]
 #[serde(
     rename_all = "camelCase",
@@ -56,9 +57,9 @@ impl From<ResponseOrNode> for Node {
     }
 }
 
-/// Whether input with these first bytes must be parsed as a document rather than line by line.
+/// Detects from its first bytes whether an import file is a whole JSON document rather than one entry per line.
 pub(super) fn is_whole_json_document(first_bytes: &[u8]) -> bool {
-    // Windows editors may add a byte order mark.
+    // Strip a byte order mark, which Windows editors may add.
     let text = first_bytes
         .strip_prefix(b"\xef\xbb\xbf")
         .unwrap_or(first_bytes)
@@ -72,7 +73,7 @@ pub(super) fn is_whole_json_document(first_bytes: &[u8]) -> bool {
     }
 }
 
-/// Parses a document into a flat list of nodes, parents before children.
+/// Parses an imported JSON document into a flat list of v2 nodes, parents before children.
 pub(super) fn parse_nodes(text: &[u8]) -> Result<Vec<Node>, String> {
     let objects: Result<Vec<ResponseOrNode>, _> = if text.trim_ascii_start().starts_with(b"[") {
         serde_json::from_slice(text)
@@ -87,7 +88,7 @@ pub(super) fn parse_nodes(text: &[u8]) -> Result<Vec<Node>, String> {
     let mut found = Vec::new();
     while let Some(mut node) = waiting.pop() {
         waiting.extend(std::mem::take(&mut node.nodes).into_iter().rev());
-        // Skip the root: it always exists and has no key in responses.
+        // Skip the root directory: it always exists, and v2 API responses give it no key.
         if !(node.dir && node.key.trim_matches('/').is_empty()) {
             found.push(node);
         }

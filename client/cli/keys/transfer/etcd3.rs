@@ -35,11 +35,12 @@ const PAGE_BYTES: usize = 4 << 20;
 const MAX_TXN_OPS: usize = 128;
 const MAX_TXN_BYTES: usize = 1 << 20;
 
-/// Delay before reopening a broken watch, and the number of retries without an event after which the import fails.
+/// Delay before reopening a broken watch on the source etcd. The import fails after `MAX_WATCH_RETRIES`
+/// retries without an event.
 const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_WATCH_RETRIES: u32 = 30;
 
-/// New values by key; `None` means delete.
+/// Changes to apply to the target store: each key's new value, or `None` to delete it.
 type KeyChanges = BTreeMap<Bytes, Option<KeyValue>>;
 
 pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> Outcome {
@@ -63,7 +64,8 @@ struct EtcdMirror {
     source: SourceEtcd,
     target: EtcdClient,
     leases: LeaseMirror,
-    /// The source revision mirrored so far, or the one that the initial copy reads at.
+    /// The revision of the source etcd up to which changes have been copied. During the initial copy, the
+    /// revision being read.
     revision: i64,
 }
 
@@ -94,7 +96,7 @@ impl EtcdMirror {
         Ok(())
     }
 
-    /// Safety checks before the first write.
+    /// Checks the source etcd and the target store before the import writes anything.
     async fn preflight_check(&mut self) -> anyhow::Result<()> {
         let source_has_auth = self.source.log_in().await.context("cannot log in to etcd")?;
         let source_header = self.source.fetch_response_header().await?;
@@ -151,7 +153,8 @@ impl EtcdMirror {
         }
     }
 
-    /// Mirrors changes until a signal arrives, then catches up to etcd's revision at that time.
+    /// Copies changes from the source etcd until a shutdown signal arrives, then finishes copying those made
+    /// before the signal.
     async fn follow(&mut self, stop: &mut ShutdownSignals) -> anyhow::Result<()> {
         let (mut last, mut failures) = (i64::MAX, 0);
         let mut watch = None;
@@ -253,7 +256,7 @@ fn put_or_delete_op(key: Bytes, kv: Option<KeyValue>) -> RequestOp {
     }
 }
 
-/// A cheap range request, used to get a response header.
+/// A cheap range request, sent only for the cluster ID and revision in its response header.
 fn probe_request() -> RangeRequest {
     RangeRequest {
         key: Bytes::from_static(ALL_KEYS),

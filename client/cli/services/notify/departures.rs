@@ -23,7 +23,7 @@ pub(super) struct LostInstance {
     pub(super) reason: String,
 }
 
-/// Holds the previous registry snapshot, to diff against.
+/// Detects lost service instances by comparing each snapshot of the registration keys with the previous one.
 #[derive(Debug)]
 pub(super) struct LostInstanceTracker {
     directory: String,
@@ -43,7 +43,8 @@ impl LostInstanceTracker {
         }
     }
 
-    /// Stores the new snapshot and returns the instances that disappeared. The first call returns none.
+    /// Takes a new snapshot of the registration keys and returns the service instances that have disappeared
+    /// since the last one. The first call returns none.
     pub(super) fn update(&mut self, change: DirectorySnapshot) -> Vec<LostInstance> {
         let Some(old) = self.files.replace(change.files) else {
             return Vec::new();
@@ -68,8 +69,8 @@ impl LostInstanceTracker {
                     Some(known) => later
                         .iter()
                         .any(|found| found.id == known.id && found.state == STATE_HEALTHY),
-                    // Without an instance ID, treat the endpoint as restarted at a new address if the number
-                    // of endpoints on this port has not dropped.
+                    // With no instance ID to match on, assume that the instance only changed address if the
+                    // service still has as many endpoints on this port.
                     None => left >= count_same_port(endpoints, endpoint),
                 };
                 if has_moved {
@@ -96,7 +97,7 @@ impl LostInstanceTracker {
         gone.into_values().collect()
     }
 
-    /// The number of services in the last snapshot.
+    /// The number of services registered in the store when it was last read.
     pub(super) fn service_count(&self) -> usize {
         self.files
             .as_ref()
@@ -115,7 +116,8 @@ impl LostInstanceTracker {
         parse_instance_documents(&self.directory, files)
     }
 
-    /// Why an instance was deregistered, as its host recorded in the instance's metadata or latest change log entry.
+    /// Why a service instance was deregistered, according to its metadata in the store or else its latest
+    /// change log entry.
     fn reported_reason(&self, files: &KeyValueMap, service: &str, id: &str, documents: &[Instance]) -> Option<String> {
         let now = documents.iter().find(|instance| instance.id == id);
         if let Some(now) = now.filter(|now| !now.state.is_empty()) {
@@ -187,13 +189,13 @@ mod tests {
         let none: [&str; 0] = [];
         let two = [("web/80-tcp", "a:80"), ("web/80-tcp.1", "b:80"), ("db/1-tcp", "c:1")];
         assert_eq!(lost_instances_after_update(&mut tracker, &two, &[]), none);
-        // The second instance takes over the first one's key.
+        // Instance `a` disappears, and `b` takes over its key `web/80-tcp`.
         let one = [("web/80-tcp", "b:80"), ("db/1-tcp", "c:1")];
         assert_eq!(
             lost_instances_after_update(&mut tracker, &one, &[]),
             [r#"{"web": 1} a:80 its host has taken it out"#]
         );
-        // The instance restarts at another address.
+        // A restart at another address is not reported as a lost instance.
         let moved = [("web/80-tcp", "d:80"), ("db/1-tcp", "c:1")];
         assert_eq!(lost_instances_after_update(&mut tracker, &moved, &[]), none);
         assert_eq!(

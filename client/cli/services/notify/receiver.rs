@@ -1,4 +1,4 @@
-//! Delivers notices to the configured command and webhook URL, with a limited number of retries.
+//! Delivers notifications to the configured command and webhook URL, with a limited number of retries.
 
 use std::time::Duration;
 
@@ -26,8 +26,8 @@ enum NotificationTarget {
     Url(HookUrl),
 }
 
-/// Delivers batches in order until the channel closes. After a failure, a receiver's next payload includes
-/// the number of missed notices.
+/// Sends queued notifications to the command and webhook, in order, until the channel closes. After a failed
+/// delivery, the next notification to that destination says how many events it missed.
 pub(super) async fn deliver(args: NotifyArgs, mut queue: mpsc::Receiver<NotificationBatch>) {
     let command = args.command.map(NotificationTarget::Command);
     let receivers = command.into_iter().chain(args.url.map(NotificationTarget::Url));
@@ -46,7 +46,7 @@ pub(super) async fn deliver(args: NotifyArgs, mut queue: mpsc::Receiver<Notifica
 }
 
 impl NotificationTarget {
-    /// Delivers with retries, and returns the last error if all attempts fail.
+    /// Sends a notification with retries, and returns the last error if all attempts fail.
     async fn send_with_retries(&self, document: &str) -> Result<(), String> {
         let mut backoff = INITIAL_BACKOFF;
         for _ in 1..MAX_ATTEMPTS {

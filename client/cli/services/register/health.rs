@@ -19,9 +19,9 @@ const INITIAL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Health {
     pub(super) state: InstanceState,
-    /// Why the instance is excluded from discovery.
+    /// Why the service instance is not healthy, and so is excluded from service discovery.
     pub(super) reason: String,
-    /// Time of the last state change, in RFC 3339 format.
+    /// When the service's health status last changed, in RFC 3339 format.
     pub(super) since: String,
 }
 
@@ -32,7 +32,8 @@ impl Health {
     }
 }
 
-/// Checks one address forever and publishes health transitions. It is not healthy until a check has passed.
+/// Health-checks one service address in a loop and sends status changes to `health`. The service is not
+/// healthy until a check has passed.
 pub(super) async fn monitor(
     check: ServiceCheck,
     address: ServiceAddress,
@@ -71,7 +72,7 @@ pub(super) async fn monitor(
 }
 
 async fn check_once(check: &ServiceCheck, address: &ServiceAddress, limit: Duration) -> Result<(), String> {
-    // A service that listens on all addresses is reachable on loopback.
+    // If no host is configured, assume that the service listens on all addresses and check it on loopback.
     let host = address.host.as_deref().unwrap_or("127.0.0.1");
     let target = format!("{host}:{}", address.port);
     let timed_out = |_| format!("{target} did not respond within {limit:?}");

@@ -39,7 +39,7 @@ impl LocalRegistry {
         }
     }
 
-    /// Replaces the set of services. Unchanged instances continue without interruption.
+    /// Replaces the set of registered services. Unchanged instances stay registered and keep their health state.
     pub(super) fn replace(&mut self, services: Vec<ServiceFlags>) {
         let mut old = std::mem::take(&mut self.instances);
         for flags in services {
@@ -63,7 +63,7 @@ impl LocalRegistry {
                 let mut health = instance.health.clone();
                 let seen = health.borrow().clone();
                 changes.spawn(async move {
-                    // The health of an instance without checks never changes.
+                    // A closed channel means that the instance has no health check, so wait forever.
                     if health.wait_for(|health| *health != seen).await.is_err() {
                         std::future::pending::<()>().await;
                     }
@@ -119,7 +119,7 @@ impl RegisteredInstance {
     }
 }
 
-/// Builds a service's registration in the form the engine uses for containers.
+/// Builds a service discovery registration from the flags, in the same format as for a container.
 fn build_registration(id: &str, flags: &ServiceFlags, address: &ServiceAddress) -> Registration {
     let tags = flags.tag.iter().map(|tag| tag.replace(',', r"\,"));
     let tags = tags.collect::<Vec<_>>().join(",");
@@ -143,7 +143,8 @@ fn build_registration(id: &str, flags: &ServiceFlags, address: &ServiceAddress) 
     }
 }
 
-/// A container-style ID, stable for a given host and service, so that a restarted process reuses its keys.
+/// Derives a service instance ID, formatted like a container ID, from the host name, service name and
+/// address, so that a restarted process reuses its store keys.
 fn stable_instance_id(name: &str, address: &ServiceAddress) -> String {
     let host = nix::unistd::gethostname().unwrap_or_default();
     let part = |part: u8| {

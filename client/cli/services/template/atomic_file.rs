@@ -68,7 +68,7 @@ impl TempFile {
         let name = target
             .file_name()
             .ok_or_else(|| io::Error::other("not a regular file"))?;
-        // Use a dotfile name that globs such as `*.conf` or `*` do not match.
+        // Start the temporary file's name with a dot, so that programs that load `*.conf` or `*` do not pick it up.
         let mut temp_name = OsString::from(".");
         temp_name.push(name);
         temp_name.push(".berth");
@@ -99,7 +99,8 @@ impl TempFile {
         &self.path
     }
 
-    /// Whether the temporary path still refers to our file. Another process with the same target uses the same path.
+    /// Whether the temporary path still refers to the file we created. Another process writing the same
+    /// target may have replaced it.
     fn owns_path(&self) -> bool {
         let same = |own: fs::Metadata, found: fs::Metadata| (own.dev(), own.ino()) == (found.dev(), found.ino());
         let found = fs::symlink_metadata(&self.path);

@@ -1,9 +1,10 @@
-//! Placeholders in check and reload commands: `{{.src}}` is the file to read and `{{.dest}}` the target file.
+//! Expands placeholders in the `--check` and `--reload` commands: `{{.src}}` is the newly rendered file and
+//! `{{.dest}}` its final path.
 
 use std::path::Path;
 
-/// Substitutes one file's paths into a command. Other `{{…}}` expressions are left unchanged, since
-/// `docker --format` uses them too.
+/// Replaces `{{.src}}` and `{{.dest}}` in a shell command. Other `{{…}}` expressions are left unchanged,
+/// since `docker --format` uses them too.
 pub(super) fn expand_placeholders(command: &str, src: &Path, dest: &Path) -> Result<String, String> {
     let (mut line, mut rest) = (String::new(), command);
     while let Some((before, after)) = rest.split_once("{{") {
@@ -34,7 +35,8 @@ pub(super) fn expand_placeholders(command: &str, src: &Path, dest: &Path) -> Res
     Ok(line)
 }
 
-/// Shell-quotes a path, but only if necessary, because the command may already quote the placeholder.
+/// Shell-quotes a path only if it has special characters, because the user's command may already have quotes
+/// around `{{.src}}`.
 fn shell_quote_if_needed(path: &Path) -> String {
     let path = path.display().to_string();
     let is_plain = |letter: char| letter.is_alphanumeric() || "/._-+".contains(letter);

@@ -12,7 +12,8 @@ use super::services::{ENDPOINT_FIELDS, SERVICE_FIELDS};
 /// user templates cannot call it.
 pub(super) const FIELD_FUNCTION: &str = "field of a value";
 
-/// Internal function that checks each value before it is output. Its first argument is the action's source text.
+/// Name of the internal template function that validates each value before it is printed. Its first argument
+/// is the source text of the `{{…}}` action.
 pub(super) const OUTPUT_CHECK_FUNCTION: &str = "value that is written";
 
 /// Fields of the records returned by `get` and `gets`.
@@ -62,7 +63,8 @@ fn lookup_field(value: &Value, name: &str) -> Result<Value, String> {
     }
 }
 
-/// Field sets of the records that template functions return. Accessing any other field is an error.
+/// The field names of each record type (key-value pair, endpoint, service) that template functions return.
+/// Accessing any other field is an error.
 const RECORD_FIELD_SETS: [&[&str]; 3] = [&KEY_VALUE_FIELDS, &ENDPOINT_FIELDS, &SERVICE_FIELDS];
 
 fn has_exact_fields(fields: &BTreeMap<Arc<str>, Value>, record: &[&str]) -> bool {

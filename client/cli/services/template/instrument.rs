@@ -20,7 +20,7 @@ pub(super) const PIPED_ARG_FIRST_FUNCTIONS: [&str; 5] = ["split", "join", "conta
 /// Maximum number of template characters quoted in an error.
 const MAX_EXCERPT_CHARS: usize = 60;
 
-/// Internal name of the variant of a function that takes piped input.
+/// The internal name under which a template function is called when it receives pipeline input, as in `x | f`.
 pub(super) fn piped_function_name(function: &str) -> String {
     format!("{function} behind a pipe")
 }
@@ -30,7 +30,7 @@ pub(super) struct Instrumenter<'a> {
     text: &'a str,
     functions: &'a BTreeSet<&'a str>,
     templates: BTreeSet<SmolStr>,
-    /// Variables in scope, including the `$` prefix.
+    /// Names of the Go template variables in scope, including the `$` prefix.
     variables: Vec<SmolStr>,
     /// Whether the Go template's `.` (current value) is set at the node being visited.
     has_dot: bool,
@@ -53,7 +53,8 @@ impl<'a> Instrumenter<'a> {
         }
     }
 
-    /// Instruments the main template or a `define` block. An error includes its line number.
+    /// Validates the main template or a `define` block and inserts line markers for runtime errors. Returns
+    /// the first error with its line number.
     pub(super) fn instrument_template(&mut self, body: &mut ListNode, has_name: bool) -> Result<(), (usize, String)> {
         self.variables = vec!["$".into()];
         (self.has_dot, self.has_root) = (has_name, has_name);
@@ -75,7 +76,8 @@ impl<'a> Instrumenter<'a> {
         }
     }
 
-    /// Visits a node. Returns its position if it can fail at runtime.
+    /// Validates and rewrites one node of the template's syntax tree. Returns its source position if it can
+    /// fail at runtime and so needs a line marker.
     fn visit_node(&mut self, node: &mut Node) -> Option<Pos> {
         match node {
             Node::List(list) => {
@@ -165,8 +167,8 @@ impl<'a> Instrumenter<'a> {
             Expr::Pipe(_, pipe) => self.visit_pipeline(pipe),
             Expr::Chain(pos, inner, fields) => {
                 self.visit_expression(inner);
-                // Leave `function.Field` as it is: it may be followed by arguments, so it cannot be rewritten
-                // as a field lookup call.
+                // Do not rewrite `function.Field` as a `FIELD_FUNCTION` call like other field accesses,
+                // because it may be followed by arguments.
                 if !matches!(**inner, Expr::Identifier(..)) {
                     *expression = field_lookup_call(*pos, (**inner).clone(), fields);
                 }
@@ -198,7 +200,7 @@ impl<'a> Instrumenter<'a> {
         }
     }
 
-    /// An action's source text, truncated for error messages.
+    /// The source text of the `{{…}}` template action at `pos`, truncated for error messages.
     fn action_excerpt(&self, pos: Pos) -> String {
         let rest = self.text.get(pos.offset..).unwrap_or_default();
         let inside = rest.split("}}").next().unwrap_or_default();
@@ -210,7 +212,7 @@ impl<'a> Instrumenter<'a> {
     }
 }
 
-/// Rewrites a field access as a call to the internal field lookup function.
+/// Rewrites a Go template field access such as `.A.B` as a call to `FIELD_FUNCTION`.
 fn field_lookup_call(pos: Pos, value: Expr, fields: &[SmolStr]) -> Expr {
     let names = fields.iter().map(|name| Expr::String(pos, name.as_str().into()));
     let function = Expr::Identifier(pos, FIELD_FUNCTION.into());

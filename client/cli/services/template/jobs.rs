@@ -47,7 +47,7 @@ struct ConfdResource {
     reload_cmd: Option<String>,
 }
 
-/// The part of `confd.toml` that affects resources. The rest configures confd's backend.
+/// The only setting used from `confd.toml`: the key prefix for all templates. The others configure confd's backend.
 #[derive(Debug, Default, Deserialize)]
 struct ConfdSettings {
     #[serde(default)]
@@ -79,7 +79,7 @@ pub(super) fn collect_render_jobs(args: &TemplateArgs) -> Result<Vec<RenderJob>,
         }
     }
     for job in &jobs {
-        // Validate the commands now rather than when a file first changes.
+        // Validate the placeholders in `--check` and `--reload` at startup rather than when a file first changes.
         for (flag, command) in [("--check", &job.check), ("--reload", &job.reload)] {
             let found = command.as_ref().map_or(Ok(String::new()), |command| {
                 expand_placeholders(command, Path::new(""), Path::new(""))
@@ -112,7 +112,8 @@ fn list_confd_resources(directory: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(found)
 }
 
-/// Whether a file is a confd resource rather than a template that produces TOML.
+/// Whether a file is a confd resource (TOML with a `[template]` section) rather than a template that happens
+/// to end in `.toml`.
 fn is_confd_resource(file: &Path) -> bool {
     let is_toml = file.extension().is_some_and(|end| end == "toml");
     let text = is_toml.then(|| fs::read_to_string(file).unwrap_or_default());
@@ -122,7 +123,7 @@ fn is_confd_resource(file: &Path) -> bool {
 fn job_from_resource(file: &Path, args: &TemplateArgs) -> Result<RenderJob, String> {
     let ResourceFile { template } = read_toml_file(file)?;
     let path_error = |what: &str| format!("{}: {what}", file.display());
-    // In confd's layout, `conf.d` and `templates` are sibling directories.
+    // Find confd's base directory: the parent of `conf.d`, which also contains `templates`.
     let beside = file.parent().filter(|beside| beside.file_name().is_some());
     let directory = beside.map_or(Path::new(".."), |beside| beside.parent().unwrap_or(Path::new("")));
     let settings = directory.join("confd.toml");
@@ -139,7 +140,7 @@ fn job_from_resource(file: &Path, args: &TemplateArgs) -> Result<RenderJob, Stri
         .ok()
         .filter(|mode| mode.is_none_or(|mode| mode <= 0o7777));
     let mode = mode.ok_or_else(|| path_error("mode must be an octal number such as \"0640\""))?;
-    // confd uses -1 for an unset uid or gid.
+    // Treat a negative UID or GID as unset, since confd uses -1 for that.
     let id = |id: Option<i64>| id.and_then(|id| u32::try_from(id).ok());
     let owner = Owner {
         user: id(template.uid),

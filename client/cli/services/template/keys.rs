@@ -10,7 +10,7 @@ use super::reader::{StoreReader, normalize_key};
 use super::scope::{KeyScope, KeyValuePairs};
 use super::values::{Arguments, path_basename, register_function, string_value};
 
-/// Registers the key functions, restricted to the keys in `scope`.
+/// Registers the template functions that read store keys, such as `getv`, restricted to the keys in `scope`.
 pub(super) fn register_functions(functions: &mut FuncMap, reader: &Arc<StoreReader>, scope: &KeyScope) {
     let scoped_reader = |reader: &Arc<StoreReader>| {
         let (reader, scope) = (Arc::clone(reader), scope.clone());
@@ -92,7 +92,7 @@ fn matching_keys(
     Ok(found)
 }
 
-/// The names of a directory's children, or a key's own base name.
+/// The names of the direct children of `directory`. If it is a plain key instead, returns its last path segment.
 fn child_names(files: &[(String, String)], directory: &str, only_directories: bool) -> BTreeSet<String> {
     let names = files.iter().filter_map(|(key, _)| {
         if key == directory {

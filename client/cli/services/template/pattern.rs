@@ -31,7 +31,8 @@ fn matches_segment(pattern: &[char], name: &[char]) -> bool {
     pattern[at..].iter().all(|rest| *rest == '*')
 }
 
-/// Matches one character and returns the number of pattern characters consumed.
+/// Matches `letter` against the first element of a glob pattern. Returns that element's length, or `None` on
+/// a mismatch.
 fn match_char(pattern: &[char], letter: char) -> Option<usize> {
     match pattern {
         ['?', ..] => Some(1),

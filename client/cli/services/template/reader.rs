@@ -19,16 +19,17 @@ pub(super) struct StoreReader {
 /// The keys read during one render.
 #[derive(Debug, Default)]
 pub(super) struct ReadCache {
-    /// The values of all keys read.
+    /// The store keys that have been read, with their values.
     files: KeyValueMap,
-    /// The requested paths, each with the store index at which it was read.
+    /// The keys and directories that the template has read, each with the store index at the time of the read.
     pub(super) read_indexes: BTreeMap<String, u64>,
-    /// The error, if the store was unreachable.
+    /// The error from a read that failed because the store was unreachable.
     pub(super) failure: Option<SdkError>,
 }
 
 impl StoreReader {
-    /// Creates a reader. It blocks, so it must be used outside the async runtime's worker threads.
+    /// Creates a store reader for templates. Its reads block, so it must not be used on the async runtime's
+    /// worker threads.
     pub(super) fn new(store: EtcdClient, runtime: Handle) -> Self {
         Self {
             store,
@@ -72,7 +73,8 @@ impl StoreReader {
             Err(failures) => {
                 let error = failures.into_error();
                 let text = error.chain();
-                // A rejected request is not an outage: only this template fails, and the others proceed.
+                // Do not record a rejected request as a store outage, so that only this template fails and
+                // the others are still rendered.
                 if !error.is_store_refusal() {
                     cache.failure = Some(error);
                 }
@@ -83,7 +85,8 @@ impl StoreReader {
 }
 
 impl ReadCache {
-    /// Whether a key is cached, directly or through a parent directory. Listings do not include hidden keys.
+    /// Whether `key` has already been read, directly or in the listing of an ancestor directory. Listings
+    /// omit hidden (`_`-prefixed) keys.
     fn is_cached(&self, key: &str) -> bool {
         let read = |above: &str| self.read_indexes.contains_key(above) && !is_hidden_below(above, key);
         let ends = key.match_indices('/').map(|(at, _)| at).skip(1);
@@ -91,7 +94,7 @@ impl ReadCache {
     }
 }
 
-/// Whether a part of a key's path below `directory` begins with an underscore.
+/// Whether `key` is hidden in a v2 listing of `directory`, because a path segment below it starts with an underscore.
 fn is_hidden_below(directory: &str, key: &str) -> bool {
     let directory = directory.trim_end_matches('/');
     let below = key.strip_prefix(directory).unwrap_or_default();

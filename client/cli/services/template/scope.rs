@@ -8,7 +8,8 @@ use super::values::Arguments;
 /// Keys with their values.
 pub(super) type KeyValuePairs = Vec<(String, String)>;
 
-/// A prefix implicitly prepended to a template's keys, and the subtrees visible under it.
+/// The part of the store that a template may read: a prefix prepended to all its keys, and the allowed
+/// subtrees under it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct KeyScope {
     /// Prefix prepended to the template's keys, with a leading but no trailing slash; empty for the whole store.
@@ -25,7 +26,7 @@ impl KeyScope {
         }
     }
 
-    /// The full store key, including the prefix.
+    /// Converts a key used in a template to a store key by prepending the configured prefix.
     pub(super) fn full_key(&self, key: &str) -> String {
         normalize_key(&format!("{}{key}", self.prefix))
     }

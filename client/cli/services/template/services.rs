@@ -17,10 +17,11 @@ pub(super) const ENDPOINT_FIELDS: [&str; 14] = [
     "Node",
 ];
 
-/// Fields of a record returned by `services`.
+/// Fields of the records that the template function `services` returns.
 pub(super) const SERVICE_FIELDS: [&str; 5] = ["name", "tags", "instances", "Name", "Tags"];
 
-/// Registers the service functions. `directory` is the key prefix of all services.
+/// Registers the service discovery template functions, such as `service`. `directory` is the key prefix of
+/// all services.
 pub(super) fn register_functions(functions: &mut FuncMap, reader: &Arc<StoreReader>, directory: &str) {
     let (store, prefix) = (Arc::clone(reader), directory.to_owned());
     register_function(functions, "service", move |args| {
@@ -33,7 +34,8 @@ pub(super) fn register_functions(functions: &mut FuncMap, reader: &Arc<StoreRead
             strip_health_filter(args, &query)?
         };
         let found = lookup_service_endpoints(&store, args, &prefix, name)?;
-        // Consul's syntax is `tag.name`, but Berth names may contain dots, so try that only as a fallback.
+        // If no service has this exact name, try Consul's `tag.name` syntax. The exact name goes first
+        // because Berth service names may contain dots.
         let (Some((tag, name)), true) = (name.rsplit_once('.'), found.is_empty()) else {
             return Ok(found.into());
         };
@@ -108,7 +110,7 @@ fn lookup_service_endpoints(
         .collect())
 }
 
-/// Reads the endpoints below a key in the services directory, deduplicated by address.
+/// Reads the service endpoints registered under `key`, grouped by service and deduplicated by address.
 fn read_endpoints(
     reader: &StoreReader,
     args: Arguments<'_>,
@@ -140,7 +142,7 @@ fn filter_by_port<'a>(
 ) -> Result<impl Iterator<Item = &'a ServiceEndpoint>, TemplateError> {
     let port = match args.values.get(1) {
         None => None,
-        // `passing` is Consul's term for healthy, not a port.
+        // Ignore the argument `passing`: it is consul-template's health filter, not a port.
         Some(port) if port.as_str() == Some("passing") => None,
         Some(port) => Some(parse_port_filter(&port.to_string()).map_err(|why| args.error(why))?),
     };
@@ -150,7 +152,7 @@ fn filter_by_port<'a>(
     }))
 }
 
-/// Converts an endpoint to a template record.
+/// Converts a service endpoint and its instance's metadata to a Go template value.
 fn endpoint_value(service: &str, endpoint: &ServiceEndpoint, documents: &[Instance]) -> Value {
     let unknown = Instance::default();
     let by_id = |instance: &&Instance| !endpoint.id.is_empty() && instance.id == endpoint.id;

@@ -48,7 +48,7 @@ impl Arguments<'_> {
         self.values.get(at).ok_or_else(missing)
     }
 
-    /// An argument as a string. Other types are formatted as they would be printed.
+    /// The template function's argument at index `at`, converted to a string if it has another type.
     pub(super) fn string_at(&self, at: usize) -> Result<String, TemplateError> {
         self.value(at).map(ToString::to_string)
     }

@@ -20,14 +20,14 @@ pub(super) struct ContainerDiagnosis {
     pub(super) name: String,
     /// The short container ID.
     pub(super) id: String,
-    /// Why the container is not discoverable; `None` if the engine shows no cause.
+    /// Why the container is missing from service discovery; `None` if its state in the engine does not explain it.
     pub(super) reason: Option<String>,
 }
 
-/// The result of looking up a container name on the engines.
+/// The result of looking up a container by name, on this host and across the cluster.
 #[derive(Debug, Default)]
 pub(super) enum ContainerLookup {
-    /// No engine runs here, or no host has such a container.
+    /// No engine is running on this host, or the container was not found on any host.
     #[default]
     Missing,
     /// A host that may have the container did not respond in time.
@@ -35,8 +35,8 @@ pub(super) enum ContainerLookup {
     Found(ContainerDiagnosis),
 }
 
-/// Looks up a container by name. Prefers the local engine's container, unless the cluster scheduler has
-/// placed one with this name.
+/// Looks up a container by name, first in the local engine and then in the cluster. `is_placed` means that
+/// the cluster has scheduled a container with this name, which then takes precedence.
 pub(super) async fn find_container(global: &GlobalFlags, name: &str, is_placed: bool) -> ContainerLookup {
     let (Ok(own), false) = (containers::engine_client(global), name.is_empty() || name.contains('/')) else {
         return ContainerLookup::Missing;
@@ -49,7 +49,7 @@ pub(super) async fn find_container(global: &GlobalFlags, name: &str, is_placed: 
     let own = (!is_placed || cluster.is_none()).then_some(own);
     for client in own.into_iter().chain(cluster) {
         match timeout(ENGINE_TIMEOUT, client.inspect(name)).await {
-            // A short name such as `db` may also be a prefix of an unrelated container's ID.
+            // Ignore a match by ID prefix: a short name such as `db` may also start an unrelated container's ID.
             Ok(Ok(container)) if is_accidental_id_match(&container, name) => {}
             Ok(Ok(container)) => return ContainerLookup::Found(diagnose(&container)),
             Ok(Err(error)) if error.engine_status().is_none_or(|status| status < 500) => {}

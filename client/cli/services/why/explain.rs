@@ -10,27 +10,29 @@ use berth_discovery::announce::{
 };
 use berth_discovery::reachability::{Reachability, unreachable_message};
 
-/// Maximum number of recent changes shown.
+/// Maximum number of recent registration changes that `berth why` prints.
 const MAX_SHOWN_CHANGES: usize = 10;
 
-/// Minimum length of a container ID prefix. Shorter strings are more likely names.
+/// Minimum length for a `berth why` argument to match as a container ID prefix. Shorter strings are more likely names.
 pub(super) const MIN_ID_PREFIX_LEN: usize = 4;
 
-/// The data collected about the queried name.
+/// The store and engine data that `berth why` has collected about a service or container name.
 #[derive(Debug, Default)]
 pub(super) struct DiscoveryEvidence {
     pub(super) name: String,
     /// The key prefix of all services.
     pub(super) prefix: String,
-    /// The instances that the name may refer to.
+    /// The registered service instances that match the name given to `berth why`.
     pub(super) instances: Vec<InstanceDocument>,
-    /// Reachability of instance addresses from this host, keyed by ID and address. Reachable ones may be omitted.
+    /// Whether this host can reach each service instance, keyed by instance ID and address. A missing entry
+    /// means reachable.
     pub(super) reachability: BTreeMap<(String, String), Reachability>,
-    /// The store keys and values of the queried service, and of any service that a matching instance belongs to.
+    /// The registration keys and values of the queried service. If the query names an instance, those of the
+    /// services it belongs to.
     pub(super) keys: BTreeMap<String, String>,
-    /// Recent state changes, newest first.
+    /// Recent state changes of the queried service's instances, newest first.
     pub(super) changes: Vec<ChangeLogEntry>,
-    /// The result of looking up the queried name as a container.
+    /// The result of asking the engine for a container with the name given to `berth why`.
     pub(super) container: ContainerLookup,
     /// The names of the cluster's hosts that do not respond.
     pub(super) silent_hosts: Vec<String>,
@@ -42,17 +44,17 @@ pub(super) struct DiscoveryEvidence {
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Explanation {
     name: String,
-    /// Whether any instance is discoverable under the name.
+    /// Whether service discovery has any instance for the queried name.
     pub(super) found: bool,
     instances: Vec<InstanceDiagnosis>,
     changes: Vec<ChangeLogEntry>,
 }
 
-/// Why one instance is or is not discoverable.
+/// Explains why one service instance does or does not appear in service discovery.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 struct InstanceDiagnosis {
-    /// The container name, or the store key of a registration that has no instance metadata. Empty if this
-    /// entry is about the queried name itself.
+    /// The container name, or the store key of a registration without instance metadata. Empty if the
+    /// diagnosis is about the queried service as a whole.
     name: String,
     id: String,
     host: String,
@@ -62,7 +64,7 @@ struct InstanceDiagnosis {
     state: String,
     /// When the state last changed, in RFC 3339 format; empty if unknown.
     since: String,
-    /// A readable explanation; empty if there is no problem.
+    /// A human-readable description of the service instance's problem; empty if it has none.
     reason: String,
 }
 
@@ -211,7 +213,8 @@ fn diagnose_unregistered_container(evidence: &DiscoveryEvidence) -> Option<Insta
 }
 
 impl Explanation {
-    /// Renders one line per instance, then one per change. Today's times omit the date.
+    /// Formats the `berth why` output: one line per service instance, then one per recent registration
+    /// change. Times from today omit the date.
     pub(super) fn render_text(&self, now: &str) -> String {
         let mut text = String::new();
         for verdict in &self.instances {

@@ -8,7 +8,8 @@ use super::explain::escape_as_single_line;
 use crate::args::GlobalFlags;
 use crate::docker::containers;
 
-/// Fetches a container's placement; `None` if no engine responds or the cluster has no such container.
+/// Fetches the cluster scheduler's record of where a container runs; `None` if no engine responds or the
+/// cluster has no such container.
 pub(super) async fn fetch_placement(global: &GlobalFlags, name: &str) -> Option<PlacementRow> {
     if name.is_empty() || name.contains('/') {
         return None;

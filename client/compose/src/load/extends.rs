@@ -98,8 +98,8 @@ impl Loader<'_> {
                 "",
             );
         }
-        // Restore the set of legacy-format services: those of a file loaded only for `extends` are not part
-        // of the project.
+        // Forget any legacy-format services recorded while loading this file: it is only an `extends` source,
+        // so its services are not part of the project.
         self.legacy_services = legacy_services;
         let services = top.remove("services").map(|node| node.value);
         let services = match services {

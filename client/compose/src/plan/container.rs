@@ -41,7 +41,8 @@ impl UpPlanner<'_> {
             .collect();
         let taken: BTreeSet<u32> = existing.iter().map(|container| replica_number(container)).collect();
         let free = (1..).filter(|number| !taken.contains(number)).take(scale - kept);
-        // Collect the containers' final names, which dependent services use to refer to them.
+        // Collect the names that the service's containers will have after `up`; dependent services refer to
+        // them by name.
         let mut names: Vec<String> = Vec::new();
         for container in existing {
             names.push(if old.contains(container.id.as_str()) {
@@ -75,21 +76,23 @@ impl UpPlanner<'_> {
         }
     }
 
-    /// Whether a service shares namespaces, volumes or links with a newly created container.
+    /// Whether a service uses the namespaces, volumes or links of a service that this `up` creates or recreates.
     fn shares_with_recreated(&self, service: &Service) -> bool {
         let namespaces = service.shares.namespaces.iter().flatten();
         let volumes = service.shares.volumes.iter().map(|(other, _)| other);
         let links = service.shares.links.iter().map(|(other, _)| other);
-        // On a project network, links resolve by name and survive recreation.
+        // Ignore links if the service is on a project network: there they resolve by name, so they keep
+        // working when their target is recreated.
         let links = links.filter(|_| service.networks.is_empty());
         let mut others = namespaces.chain(volumes).chain(links);
         others.any(|other| matches!(other, ContainerRef::Service(name) if self.recreated.contains(name)))
     }
 
-    /// Whether this container joined the namespace of a container that an earlier `up` has since replaced.
+    /// Whether `container` still uses the network, PID or IPC namespace of another container that has since
+    /// been recreated.
     fn uses_replaced_namespace(&self, service: &Service, container: &ContainerSummary) -> bool {
-        // Compare creation times only if both are known and from the same host; that may not hold while the
-        // cluster is moving the containers to another host.
+        // Compare the two containers' creation times only if both are known and come from the same host. The
+        // hosts may differ while the cluster is moving the containers.
         let is_newer = |owner: &&ContainerSummary| {
             owner.labels.get(HOST_LABEL) == container.labels.get(HOST_LABEL)
                 && (1..owner.created).contains(&container.created)
@@ -99,14 +102,14 @@ impl UpPlanner<'_> {
         })
     }
 
-    /// Removes a replacement container left by an interrupted `up`. Its configs and secrets may not have been
-    /// copied in, and it shares the old container's volumes.
+    /// Plans the removal of a container that an interrupted `up` created to replace `container`. It may lack
+    /// its configs and secrets, and it shares the old container's volumes.
     fn remove_leftover_replacement(&mut self, container: &ContainerSummary) -> Option<usize> {
         let successor = self.existing.find_replacement(container)?;
         let call = EngineCall::Remove {
             container: successor.id.clone(),
-            // If the replacement container never started, also remove its unused anonymous volumes. Those
-            // inherited from the old container are mounted by name, so they survive.
+            // If the leftover new container never started, also remove the anonymous volumes created for it.
+            // Volumes taken over from the old container are mounted by name, so they survive.
             volumes: successor.state == "created",
         };
         Some(
@@ -115,7 +118,7 @@ impl UpPlanner<'_> {
         )
     }
 
-    /// The name of a container, or the one that an interrupted `up` was about to give it.
+    /// The container's name or, if an interrupted `up` left it with a temporary name, the name it should have.
     fn final_name<'a>(&self, service: &Service, container: &'a ContainerSummary) -> &'a str {
         let wanted = self.project.container_name(service, replica_number(container).max(1));
         let is_free = self
@@ -196,7 +199,8 @@ impl UpPlanner<'_> {
         self.add_start_step(service, &name, renamed, dependencies);
     }
 
-    /// The volumes inherited through `volumes_from`. The new container inherits them the same way, with their modes.
+    /// Names of the volumes that a service gets through `volumes_from`. A recreated container inherits them
+    /// again, with their `ro` or `rw` modes.
     fn inherited_volumes(&self, service: &Service) -> BTreeSet<&str> {
         let mut names = BTreeSet::new();
         for (other, _) in &service.shares.volumes {
@@ -232,7 +236,7 @@ impl UpPlanner<'_> {
             })
     }
 
-    /// Adds steps to create a container and upload its files. Returns the last step's index.
+    /// Adds steps that create a container and upload its configs and secrets. Returns the last step's index.
     fn add_create_steps(&mut self, service: &Service, name: &str, interim: &str, request: CreateRequest) -> usize {
         let subject = format!("Container {name}");
         let networks = service.networks.iter().map(|(key, _)| ("network", key.clone()));

@@ -6,7 +6,7 @@ use berth_wire::docker::{ContainerSummary, NetworkResource, VolumeResource};
 
 use crate::names;
 
-/// Length of the ID prefix in a replacement container's temporary name.
+/// Number of container ID characters in the temporary name used while a container is recreated.
 pub(crate) const SHORT_ID_LEN: usize = 12;
 
 /// The resources that currently exist in the engine.
@@ -22,7 +22,7 @@ pub struct ExistingResources {
     pub images: BTreeMap<String, String>,
 }
 
-/// The service of a container.
+/// The name of the Compose service that a container belongs to, from its labels.
 #[must_use]
 pub fn service_name_of(container: &ContainerSummary) -> &str {
     container.labels.get(names::SERVICE_LABEL).map_or("", String::as_str)
@@ -45,11 +45,12 @@ pub(crate) fn container_name_of(container: &ContainerSummary) -> &str {
         .map_or(container.id.as_str(), |name| name.trim_start_matches('/'))
 }
 
-/// Parses a replacement container's temporary name into its predecessor's short ID and its final name.
+/// Splits `OLDID_NAME`, the temporary name of a container created to replace another, into the old
+/// container's short ID and the final name.
 pub(crate) fn parse_temporary_name(container: &ContainerSummary) -> Option<(&str, &str)> {
     let is_id = |text: &str| text.len() == SHORT_ID_LEN && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    // Exclude a name prefixed with the container's own ID: that is how docker-compose renames the old
-    // container, so it is not a replacement.
+    // Ignore `ID_NAME` if the ID is the container's own: docker-compose gives such a name to the old
+    // container during a recreate, not to the new one.
     container_name_of(container)
         .split_once('_')
         .filter(|(id, _)| is_id(id) && !container.id.starts_with(id))
@@ -77,8 +78,8 @@ pub fn has_unknown_state(container: &ContainerSummary) -> bool {
 }
 
 impl ExistingResources {
-    /// Finds two cluster hosts that both have a container with the same service and replica number, which
-    /// means that they run separate projects under one name.
+    /// Finds two cluster hosts that both have the same replica of a service, which means that each runs its
+    /// own Compose project under the same name.
     pub(crate) fn hosts_with_duplicate_replica(&self) -> Option<[&str; 2]> {
         let mut hosts = BTreeMap::new();
         self.containers
@@ -97,13 +98,14 @@ impl ExistingResources {
         self.containers.iter().find(|new| is_replacement_for(new, old))
     }
 
-    /// Whether a replacement container must not start because its predecessor still exists.
+    /// Whether an interrupted `up` created `new` to replace a container that still exists. If so, `new` must
+    /// not be started.
     pub(crate) fn is_leftover_replacement(&self, new: &ContainerSummary) -> bool {
         self.containers.iter().any(|old| is_replacement_for(new, old))
     }
 
-    /// A service's containers sorted by replica number, excluding `compose run` containers and replacements
-    /// left by an interrupted `up`.
+    /// A service's containers sorted by replica number, excluding `compose run` containers and temporary ones
+    /// left by an interrupted recreate.
     pub(crate) fn service_containers(&self, service: &str) -> Vec<&ContainerSummary> {
         let own = |container: &&ContainerSummary| {
             service_name_of(container) == service && !is_one_off(container) && !self.is_leftover_replacement(container)

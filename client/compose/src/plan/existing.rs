@@ -23,9 +23,9 @@ pub enum ContainerAction {
     Kill,
     /// Remove stopped containers.
     Remove {
-        /// Also remove their anonymous volumes.
+        /// Whether to also remove the containers' anonymous volumes.
         volumes: bool,
-        /// Stop running containers first.
+        /// Whether to stop running containers before removing them.
         stop: bool,
     },
 }
@@ -46,7 +46,7 @@ pub struct DownOptions {
     pub services: Vec<String>,
     /// Also remove volumes.
     pub volumes: bool,
-    /// Also remove images.
+    /// Which images to remove (`--rmi`); `None` keeps all.
     pub images: Option<ImageRemoval>,
     /// Also remove containers of services not defined in the Compose files.
     pub remove_orphans: bool,
@@ -96,7 +96,7 @@ fn sort_by_dependencies(services: BTreeSet<String>, dependencies: &BTreeMap<Stri
 }
 
 impl Plan {
-    /// Plans an action for the containers of the given services, or of all if none is given.
+    /// Lists the API calls that apply `action` to the containers of `services`, or of all services if it is empty.
     #[must_use]
     pub fn for_existing_containers(
         state: &ExistingResources,
@@ -118,7 +118,8 @@ impl Plan {
         plan
     }
 
-    /// Adds steps for containers in dependency order. Returns each container's last step.
+    /// Adds steps that apply `action` to the containers in dependency order. Returns the index of each
+    /// container's last step.
     pub(super) fn add_ordered_steps(
         &mut self,
         containers: &[&ContainerSummary],
@@ -163,7 +164,8 @@ impl Plan {
         last
     }
 
-    /// Adds the steps for one container. Returns the step that other containers wait for, and the last step.
+    /// Adds the steps that apply `action` to one container. Returns the indexes of the step that other
+    /// containers must wait for and of the last step.
     fn add_container_steps(
         &mut self,
         container: &ContainerSummary,

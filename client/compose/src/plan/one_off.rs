@@ -16,9 +16,9 @@ use crate::project::Project;
 pub struct OneOffOptions {
     /// The service name.
     pub service: String,
-    /// A unique alphanumeric suffix for the container.
+    /// A unique alphanumeric suffix for the one-off container's name.
     pub slug: String,
-    /// The container name. By default it is built from the project, service and slug.
+    /// The container name. By default it is built from the project name, the service name and the unique suffix `slug`.
     pub name: Option<String>,
     /// Overrides the service's command.
     pub command: Vec<String>,

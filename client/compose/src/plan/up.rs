@@ -29,11 +29,11 @@ pub enum RecreatePolicy {
 pub struct UpOptions {
     /// The services to bring up, with their dependencies; empty means all.
     pub services: Vec<String>,
-    /// Skip dependencies.
+    /// Do not start the services that the selected ones depend on (`--no-deps`).
     pub no_deps: bool,
     /// Which containers to recreate.
     pub recreate: RecreatePolicy,
-    /// Apply `recreate` to dependencies too.
+    /// Whether the `recreate` policy also applies to the dependencies of the selected services.
     pub recreate_dependencies: bool,
     /// Give recreated containers new anonymous volumes.
     pub new_volumes: bool,
@@ -53,20 +53,21 @@ pub(super) struct UpPlanner<'a> {
     pub(super) existing: &'a ExistingResources,
     pub(super) options: &'a UpOptions,
     pub(super) plan: Plan,
-    /// Indexes of the steps that create networks and volumes, by kind and key.
+    /// Index of the step that creates each network and volume, keyed by `network` or `volume` and its name in
+    /// the Compose file.
     pub(super) resource_steps: BTreeMap<(&'static str, String), usize>,
-    /// Indexes of the steps that complete container creation, by service.
+    /// For each service, the indexes of the steps after which its containers are fully created.
     pub(super) created: BTreeMap<String, Vec<usize>>,
     /// Indexes of the steps that start containers, by service.
     pub(super) started: BTreeMap<String, Vec<usize>>,
-    /// Final container names, by service.
+    /// The names that each service's containers will have after `up`.
     pub(super) names: BTreeMap<String, Vec<String>>,
     /// Services whose containers are newly created or recreated.
     pub(super) recreated: BTreeSet<String>,
-    /// Set to the name of a container that must be recreated but whose host does not respond, so that its
-    /// anonymous volumes cannot be carried over.
+    /// The name of a container, if any, that needs recreating but is on an unresponsive host, which prevents
+    /// reusing its anonymous volumes.
     pub(super) on_unresponsive_host: Option<String>,
-    /// Indexes of the wait steps, by service and condition.
+    /// Indexes of the steps that wait for a `depends_on` condition, keyed by service and condition.
     awaited: BTreeMap<(String, &'static str), Vec<usize>>,
 }
 

@@ -79,7 +79,7 @@ impl BuildConfig {
             return Ok(None);
         };
         fields.reject_unsupported(&UNSUPPORTED_KEYS)?;
-        // Safe to ignore: the cache keys only speed up a build with a cold cache.
+        // Ignore these options, which affect only build speed and attestations, not the image's contents.
         for cache in ["cache_from", "cache_to", "provenance"] {
             fields.take(cache);
         }

@@ -31,7 +31,7 @@ pub struct Dependency {
 }
 
 impl Condition {
-    /// The condition's name in Compose files and labels.
+    /// The name of this `depends_on` condition in Compose files and labels, such as `service_healthy`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -117,7 +117,7 @@ impl SharedResources {
                     &location,
                     context,
                 )?),
-                // Legacy files also use `container:` for service names.
+                // In legacy Compose files, `container:NAME` may name a service instead of a container.
                 Some(("container", name)) if context.services.contains(name) => {
                     Some(ContainerRef::Service(name.to_owned()))
                 }
@@ -127,8 +127,8 @@ impl SharedResources {
             if namespace.is_none() {
                 *mode = text;
             } else {
-                // Set a placeholder namespace mode until the other container's name is known. A non-empty
-                // network mode also keeps the service from joining the project's networks.
+                // Use `container` as a placeholder for `container:NAME` until the name is known. As a network
+                // mode, it also keeps the service from joining the project's networks.
                 "container".clone_into(mode);
             }
         }

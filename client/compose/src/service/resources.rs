@@ -95,7 +95,7 @@ fn parse_deploy(mut fields: Fields<'_>, host: &mut HostConfig) -> Result<DeployS
         policy.warn_no_effect(&["delay", "window"]);
         policy.warn_unknown_keys();
     }
-    // `deploy.labels` apply only to Swarm services.
+    // Ignore `deploy.labels`, which apply only to Swarm services.
     fields.take("labels");
     fields.warn_no_effect(&["placement", "update_config", "rollback_config", "endpoint_mode"]);
     fields.warn_unknown_keys();

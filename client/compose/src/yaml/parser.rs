@@ -10,7 +10,7 @@ use super::tag_workaround;
 /// A YAML event parser, shared by Compose files and the CLI's config files.
 pub struct YamlParser {
     parser: Parser<Cursor<String>>,
-    /// Offset of the final newline, if it had to be appended.
+    /// If the YAML text lacked a trailing newline, the offset at which one was appended.
     added_newline: Option<u64>,
 }
 
@@ -18,7 +18,7 @@ impl YamlParser {
     /// Creates a parser over a copy of `text`.
     pub fn new(text: &str) -> Self {
         let mut input = tag_workaround::insert_tabs(text).into_owned();
-        // The parser requires a final newline.
+        // Append a trailing newline if it is missing, because the YAML parser requires one.
         let added_newline = (!input.ends_with('\n')).then_some(input.len() as u64);
         if added_newline.is_some() {
             input.push('\n');

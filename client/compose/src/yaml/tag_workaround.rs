@@ -33,7 +33,7 @@ fn find_tags_before_commas(text: &str, between: &str) -> Vec<usize> {
     found
 }
 
-/// Inserts a tab before each comma that follows a tag.
+/// Works around a YAML parser bug by inserting a tab before each comma that directly follows a tag.
 pub(super) fn insert_tabs(text: &str) -> Cow<'_, str> {
     let commas = find_tags_before_commas(text, "");
     if commas.is_empty() {
@@ -49,7 +49,7 @@ pub(super) fn insert_tabs(text: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
-/// Removes the inserted tabs from a scalar value.
+/// Removes from a parsed scalar the tabs that `insert_tabs` added to work around the parser bug.
 pub(super) fn remove_inserted_tabs(value: &mut String) {
     for tab in find_tags_before_commas(value, "\t").into_iter().rev() {
         value.remove(tab);

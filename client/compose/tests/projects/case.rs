@@ -84,7 +84,7 @@ impl Case {
         Project::load(&self.options, self).map_err(|error| error.to_string())
     }
 
-    /// The builds and engine calls of `up` on an empty engine.
+    /// The image builds and Docker API calls that `compose up` would make if none of the project existed yet.
     pub(crate) fn planned_engine_calls(&self, project: &Project) -> Result<Vec<String>, String> {
         let options = UpOptions {
             services: self.options.services.clone(),
@@ -102,7 +102,7 @@ impl Case {
         Ok(built.chain(format_calls(&plan)).collect())
     }
 
-    /// A copy of the case that loads only the `compose config` output, which already merges all its files.
+    /// Returns a copy of this test case whose only Compose file is `text`, the merged output of `compose config`.
     pub(crate) fn with_config_output(&self, text: String) -> Self {
         let mut printed = self.clone();
         printed.files.insert(CONFIG_OUTPUT_PATH.into(), text);
@@ -112,7 +112,7 @@ impl Case {
     }
 }
 
-/// Strips default values and the standard Compose labels.
+/// Removes empty, zero and false values and the standard Compose labels from a JSON value.
 fn without_defaults(value: &Value) -> Option<Value> {
     match value {
         Value::Null | Value::Bool(false) => None,
@@ -123,7 +123,8 @@ fn without_defaults(value: &Value) -> Option<Value> {
             let is_own = |name: &str| !name.starts_with("com.docker.compose.");
             let entries = object.iter().filter(|(name, _)| is_own(name));
             let entries = entries.filter_map(|(name, value)| {
-                // Keep empty objects where only the key matters, as in volume and port sets.
+                // Keep entries keyed by a volume path or a port even if their value is `{}`, because the key
+                // itself is the data.
                 let is_name = name.starts_with('/') || name.contains("/tcp") || name.contains("/udp");
                 if let Value::Array(list) = value
                     && name == "ExtraHosts"

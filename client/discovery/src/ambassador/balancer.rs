@@ -41,7 +41,7 @@ pub(super) struct BackendAddress {
     pub(super) port: u16,
 }
 
-/// Tracks a target's instances and their open connections.
+/// A load balancer for one service port: tracks the service's instances and their open connections.
 #[derive(Debug)]
 pub(super) struct Balancer {
     target: TargetService,
@@ -59,7 +59,7 @@ struct BalancerState {
 #[derive(Debug)]
 struct Candidate {
     instance: Arc<Instance>,
-    /// The value of `pick_count` when this instance was last picked.
+    /// When this service instance was last selected, as a value of the balancer's `pick_count` counter.
     last_picked: u64,
     /// When a connection attempt last failed.
     failed: Option<Instant>,
@@ -75,7 +75,7 @@ struct Instance {
     cut: watch::Sender<bool>,
 }
 
-/// Counts as one open connection to an instance until dropped.
+/// A guard that counts one open connection to a service instance until it is dropped.
 #[derive(Debug)]
 pub struct ConnectionGuard(Arc<Instance>);
 
@@ -180,7 +180,7 @@ impl Balancer {
         }
     }
 
-    /// Waits until the instance is deregistered and another one is available.
+    /// Waits until the connection's service instance is deregistered and another instance is available.
     pub(super) async fn wait_until_deregistered(&self, lease: &ConnectionGuard) {
         let mut changes = self.changes();
         loop {
@@ -287,7 +287,8 @@ impl ConnectionGuard {
         &self.0.address
     }
 
-    /// Waits until the deregistered instance's drain timeout expires.
+    /// Waits until this connection must be closed, because its service instance was deregistered and the
+    /// drain timeout has expired.
     pub(super) async fn wait_for_drain_timeout(&self) {
         let mut cut = self.0.cut.subscribe();
         if cut.wait_for(|cut| *cut).await.is_err() {

@@ -1,4 +1,5 @@
-//! Finds an instance that accepts a connection. Failing over is safe until the first byte is relayed.
+//! Connects a proxied client to a service instance, trying others on failure. Failing over is safe until the
+//! first byte is relayed.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,10 +17,11 @@ use crate::services::Host;
 /// Connect timeout per instance, after which the next is tried. A dead host never responds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Delay before retrying all instances, cut short if the registrations change.
+/// Delay before trying a service's instances again after all have failed. It ends early if the registered
+/// instances change.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The connection attempts for one client.
+/// Tracks the attempts to connect one proxied client to a service instance.
 #[derive(Debug)]
 pub(super) struct BackendConnector<'a> {
     route: &'a Route,
@@ -59,7 +61,7 @@ impl<'a> BackendConnector<'a> {
             if self.hung_up {
                 return None;
             }
-            // The instances are not routable from this host, so waiting would not help.
+            // Give up at once if the service's instances are not routable from this host, since waiting would not help.
             if self.tried.is_empty() && self.route.balancer.unreachable_reason().is_some() {
                 self.route.record_no_backend();
                 return None;
@@ -96,7 +98,7 @@ impl<'a> BackendConnector<'a> {
     }
 }
 
-/// Connects to an instance.
+/// Opens a TCP connection to a service instance, with a timeout.
 pub(super) async fn dial(backend: &BackendAddress) -> io::Result<TcpStream> {
     let connected = async {
         match &backend.host {

@@ -18,7 +18,8 @@ use super::route::Route;
 use super::stats::increment;
 use crate::services::Host;
 
-/// Timeout for resolving an instance's host name. Other clients are blocked meanwhile.
+/// Timeout for resolving a service instance's hostname. Kept short because the lookup blocks the port's other
+/// UDP clients.
 const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Relays datagrams until `stopped` is set.

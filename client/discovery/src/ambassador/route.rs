@@ -9,7 +9,7 @@ use super::balancer::{Balancer, TargetService};
 use super::stats::{RouteStats, increment};
 use crate::services::SharedServiceCache;
 
-/// A route's timeouts.
+/// Connect and drain timeouts for one proxied port.
 #[derive(Debug, Clone, Copy)]
 pub struct RouteTimeouts {
     /// How long a client connection waits for an instance before it is closed.

@@ -28,7 +28,7 @@ pub(super) struct RouteStats {
     pub(super) bytes_to_clients: AtomicU64,
     /// Time from accepting a client to connecting to an instance.
     pub(super) connect: LatencyHistogram,
-    /// Time from accepting a client to the instance's first byte.
+    /// Time from accepting a client connection to receiving the first byte from the service instance.
     pub(super) first_byte: LatencyHistogram,
 }
 

@@ -31,11 +31,11 @@ pub(super) async fn serve(listener: TcpListener, route: Arc<Route>, mut stopped:
 
 /// The first event on a connection to an instance, before any data is relayed.
 enum FirstEvent {
-    /// The client or the instance has sent data.
+    /// The client or the service instance has sent its first data, so relaying can start.
     Data,
     HungUp,
     Failed(io::Error),
-    /// The instance was deregistered, and another one is available.
+    /// The connected service instance was deregistered before any data was sent, and another one is available.
     Deregistered,
 }
 
@@ -79,7 +79,7 @@ async fn handle_client(mut client: TcpStream, route: &Route) -> io::Result<()> {
 async fn wait_for_first_event(client: &TcpStream, service: &TcpStream, lease: &ConnectionGuard) -> FirstEvent {
     let (mut byte, mut from_client) = ([0], [0]);
     tokio::select! {
-        // Poll the instance first, to detect a close or error before sending it client data.
+        // Poll the service instance's socket first, to detect a close or error before any client data is sent to it.
         biased;
         peeked = service.peek(&mut byte) => match peeked {
             Ok(0) => FirstEvent::HungUp,

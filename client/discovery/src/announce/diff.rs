@@ -1,4 +1,4 @@
-//! Computes the writes needed to turn the known keys into the desired keys. No I/O.
+//! Computes the writes that turn the service keys currently in the store into the desired ones. No I/O.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -8,17 +8,17 @@ use super::key_cache::ContainerKeys;
 use super::known_keys::{KeyWrite, KnownKeys, WrittenKey};
 use super::layouts::SingleWriterKey;
 
-/// The keys that should exist.
+/// The service registration keys that should exist in the store.
 #[derive(Debug, Default)]
 pub(super) struct DesiredKeys {
-    /// The keys that may have changed; `None` means all. With a thousand containers, a full diff would
-    /// dominate the cost of starting one.
+    /// The keys to compare with the store because they may have changed; `None` means all. With a thousand
+    /// containers, comparing all keys would dominate the cost of starting one.
     pub(super) scope: Option<HashSet<String>>,
-    /// The containers that have a key in `scope`, sorted by ID.
+    /// The containers that need any of the keys being diffed (`scope`), sorted by ID.
     affected: Vec<Arc<ContainerKeys>>,
 }
 
-/// The writes for one container, which are applied together.
+/// The store writes for one container's service keys, which are applied together.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ContainerWrites {
     /// The short container ID.
@@ -53,7 +53,7 @@ impl DesiredKeys {
         all.filter(|own| self.is_in_scope(&own.key))
     }
 
-    /// This engine's existing keys that are in scope.
+    /// The keys that this engine has already written, limited to those being compared (`scope`).
     fn written_keys_in_scope<'a>(&self, known: &'a KnownKeys) -> Vec<(&'a str, &'a WrittenKey)> {
         let ours: Vec<(&String, &WrittenKey)> = match &self.scope {
             None => known.ours.iter().collect(),
@@ -75,8 +75,8 @@ impl DesiredKeys {
     }
 }
 
-/// The primary service keys that this engine is releasing. Their secondary keys must be known, so that one
-/// can be promoted.
+/// The primary keys (`PORT-PROTOCOL`) that this engine holds but no longer needs. The caller must list each
+/// service's other instances, so that one can take over.
 pub(super) fn released_primary_keys<'a>(desired: &DesiredKeys, known: &'a KnownKeys) -> Vec<&'a str> {
     let keys = desired.keys();
     let ours = desired.written_keys_in_scope(known).into_iter().map(|(key, _)| key);
@@ -124,7 +124,8 @@ impl<'a> WritePlanner<'a> {
         self.batches.entry(batch).or_default().push(write);
     }
 
-    /// Puts one instance in the service's primary key, unless another writer holds it, and the rest in secondary keys.
+    /// Registers one instance under the service's primary key (`PORT-PROTOCOL`), unless another writer holds
+    /// it, and the rest under secondary keys (`PORT-PROTOCOL.ID`).
     fn sync_service(&mut self, key: &'a str, instances: &[&'a Instance]) {
         let known = self.known;
         let has_secondary_key = |instance: &Instance| known.ours.contains_key(&instance.secondary_key);
@@ -134,8 +135,8 @@ impl<'a> WritePlanner<'a> {
         if let Some(first) = first {
             let previous_owner = known.ours.get(key).map(|ours| ours.container.as_str());
             let previous_owner = previous_owner.filter(|id| !id.is_empty() && !self.desired.contains(id));
-            // When a secondary key is promoted to primary, do it in the same batch that removes the previous
-            // primary instance's keys.
+            // If an instance takes over the service's primary key from a stopped container, write that in the
+            // same batch that deletes the stopped container's keys.
             let batch = previous_owner
                 .filter(|_| has_secondary_key(first))
                 .unwrap_or(&first.container);
@@ -182,7 +183,8 @@ impl<'a> WritePlanner<'a> {
         }
     }
 
-    /// Releases a key: promotes another writer's secondary key into it, or else deletes it.
+    /// Gives up a service key: hands it over to another host's instance of the service if possible, and
+    /// otherwise deletes it.
     fn release(&mut self, key: &'a str, ours: &'a WrittenKey) {
         let batch = ours.container.as_str();
         let known = self.known;

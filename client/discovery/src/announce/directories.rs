@@ -10,14 +10,15 @@ use super::{Announcer, layouts, traefik};
 const MAX_CONCURRENT_DELETES: usize = 64;
 
 impl Announcer {
-    /// Deletes service directories that may be empty. The store rejects the delete for one that is not.
+    /// Tries to delete service directories that may have become empty. This is safe because the store rejects
+    /// deleting a non-empty directory.
     pub(super) async fn remove_empty_directories(&mut self) {
-        // Cancel-safe: a directory leaves the set only after it has been handled.
+        // Cancel-safe: a directory stays in the set of pending removals until it has been handled.
         while let Some(level) = self.deepest_emptied_directories() {
             let mut removals = JoinSet::new();
             let mut waiting = level.into_iter();
             loop {
-                // Concurrent deletes share the store's fsyncs.
+                // Send the deletes concurrently, so that the store can commit several with one fsync.
                 while removals.len() < MAX_CONCURRENT_DELETES
                     && let Some(directory) = waiting.next()
                 {

@@ -1,5 +1,5 @@
-//! Hidden JSON documents for diagnostics such as `berth why`: every service instance in any state, and each
-//! service's recent changes.
+//! JSON metadata in hidden (`_`-prefixed) store keys, for diagnostics such as `berth why`: one document per
+//! service instance in any state, and a log of each service's recent changes.
 
 use std::collections::BTreeMap;
 
@@ -12,17 +12,17 @@ use super::layouts::{HostSettings, SingleWriterKey};
 use super::metadata::InstanceMetadata;
 use super::service_settings::ServiceSettings;
 
-/// Subdirectory of the services prefix that holds instance documents.
+/// Subdirectory of the services prefix that holds each service instance's JSON metadata.
 pub const INSTANCES_SUBDIR: &str = "_instances";
 
 /// Subdirectory of the services prefix that holds each service's change log.
 pub const CHANGE_LOG_SUBDIR: &str = "_changes";
 
-/// Maximum number of entries in a change log; older ones are dropped.
+/// Maximum number of entries in a service's log of instance state changes; older ones are dropped.
 const MAX_CHANGE_LOG_ENTRIES: usize = 20;
 
-/// Maximum number of ports in a document (about 70 bytes each). Media servers publish thousands; ports beyond
-/// the limit get only their keys.
+/// Maximum number of ports listed in a service instance's JSON metadata (about 70 bytes each), since media
+/// servers publish thousands. Further ports are still registered as service keys.
 const MAX_PORTS: usize = 1000;
 
 /// The state of an instance that is serving traffic.
@@ -31,10 +31,10 @@ pub const STATE_HEALTHY: &str = "healthy";
 /// The state of an instance excluded by `SERVICE_IGNORE`. Its tags and attributes are not published.
 const STATE_IGNORED: &str = "ignored";
 
-/// The state of an instance that no longer runs. Appears only in change logs.
+/// The state name of a service instance that no longer runs. Appears only in a service's log of recent state changes.
 const STATE_STOPPED: &str = "stopped";
 
-/// The document at `PREFIX/_instances/SERVICE/ID`.
+/// JSON metadata about one service instance, stored at `PREFIX/_instances/SERVICE/ID`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct InstanceDocument {
@@ -57,11 +57,11 @@ pub struct InstanceDocument {
     pub image: String,
     /// The instance's service tags.
     pub tags: Vec<String>,
-    /// Attributes from other `SERVICE_*` settings.
+    /// Custom attributes: the container's `SERVICE_*` settings that have no reserved meaning.
     pub attributes: BTreeMap<String, String>,
     /// The instance's ports.
     pub ports: Vec<PortDocument>,
-    /// `healthy`, or the state that makes the instance undiscoverable.
+    /// The service instance's state: `healthy`, or the state that excludes it from service lookups.
     pub state: String,
     /// A human-readable explanation of the state.
     pub reason: String,
@@ -69,7 +69,7 @@ pub struct InstanceDocument {
     pub since: String,
 }
 
-/// A port of an instance.
+/// One port of a service instance, as listed in the instance's JSON document.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PortDocument {
@@ -77,9 +77,9 @@ pub struct PortDocument {
     pub port: u16,
     /// `tcp`, `udp` or `sctp`.
     pub protocol: String,
-    /// `ip:port`; empty while the container has no address.
+    /// The port's registered address as `ip:port`; empty while the container has no address.
     pub address: String,
-    /// The address is on its host's bridge and is valid only on that host.
+    /// Whether `address` is on a bridge network, and therefore valid only on the container's own host.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub bridge: bool,
     /// The container's own `ip:port` on the bridge network; set only if `address` is a port published on the host.
@@ -99,7 +99,7 @@ pub struct ChangeLogEntry {
     pub id: String,
     /// The name of the container's host.
     pub host: String,
-    /// The new state.
+    /// The service instance's state after this change.
     pub state: String,
     /// A human-readable reason for the change.
     pub reason: String,
@@ -127,7 +127,8 @@ fn ports_by_service(container: &Registration) -> BTreeMap<&str, Vec<&RegisteredP
     services
 }
 
-/// Describes the data omitted from a container's instance documents.
+/// Returns warnings about the tags, attributes and ports that size limits exclude from a container's
+/// published metadata.
 pub(super) fn omitted_data_warnings(container: &Registration) -> Vec<String> {
     let services = ports_by_service(container).into_values();
     let texts = services.filter_map(|endpoints| {
@@ -210,7 +211,7 @@ fn build_port_document(
         direct: direct.unwrap_or_default(),
         port: endpoint.port,
         protocol: endpoint.protocol.clone(),
-        // A non-container process supplies its own address and is not on an engine's bridge.
+        // `network` is empty when registering a non-container process, whose address is never on an engine's bridge.
         bridge: !host_settings.network.is_empty() && endpoint.address.as_ref() == Some(&address),
         address,
     }
@@ -261,7 +262,8 @@ fn state_and_reason(
     ("refused".to_owned(), problem.unwrap_or_default().to_owned())
 }
 
-/// Derives change log entries from writes to instance documents, grouped by change log key.
+/// Turns writes of service instance metadata into state change entries, grouped by the store key of each
+/// service's change log.
 pub(super) fn change_log_entries(
     prefix: &str,
     writes: &[&KeyWrite],

@@ -8,11 +8,12 @@ use berth_wire::registration::{Registration, Registrations};
 use berth_wire::transaction::{Condition, SetWrite, Write};
 use tokio::sync::watch;
 
-/// Maps a container ID to the precondition for writing its keys, or `None` if another host now owns it.
-/// Unlisted containers are local to this host.
+/// Maps each cluster container's ID to the transaction condition for writing its service keys, or to `None`
+/// if another host now owns it. Unlisted containers exist only on this host and need no condition.
 pub type FencingConditions = BTreeMap<String, Option<Condition>>;
 
-/// Fencing state shared between the cluster and a host's announcer.
+/// State shared between the cluster and this host's service registration task, so that only a container's
+/// current host can register it.
 #[derive(Debug, Clone)]
 pub struct Fencing {
     /// The key that records this host's registration lease, so that another host can revoke it.
@@ -33,8 +34,9 @@ impl Fencing {
         Arc::new(containers.iter().filter(is_own).cloned().collect())
     }
 
-    /// The precondition for writing a container's keys. If it has moved to another host, the condition is
-    /// always false: the transaction fails, and the next sync skips the container.
+    /// The transaction condition for writing a container's service keys. If the container has moved to
+    /// another host, returns a condition that never holds, so the transaction fails and the next sync skips
+    /// the container.
     pub(super) fn write_precondition(&self, short_id: &str) -> Option<Condition> {
         let never = || Condition {
             key: self.lease_pointer_key.clone(),
@@ -47,7 +49,8 @@ impl Fencing {
         is_match.then(|| fence.clone().unwrap_or_else(never))
     }
 
-    /// A write that records the lease's name, in a key attached to that lease.
+    /// Builds a write that publishes the name of this host's registration lease, so that another host can
+    /// revoke it. The key is itself attached to that lease.
     pub(super) fn build_lease_name_write(&self, lease: String) -> Write {
         Write::Set(SetWrite {
             key: self.lease_pointer_key.clone(),
@@ -58,7 +61,8 @@ impl Fencing {
     }
 }
 
-/// Waits until a fence changes. Never completes outside a cluster.
+/// Waits for a change in the fencing state, which decides which containers this host may register. Never
+/// completes outside a cluster.
 pub(super) async fn wait_for_fence_change(fencing: Option<&mut Fencing>) {
     if let Some(fencing) = fencing
         && fencing.fences.changed().await.is_ok()

@@ -16,18 +16,19 @@ const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
 /// An address used to look up the default route. No packet is sent to it.
 const ROUTE_PROBE_ADDRESS: &str = "192.0.2.1:9";
 
-/// One container port, registered under one name.
+/// One container port, registered under either the container's name or its service name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Instance {
     /// The service's primary key, `PREFIX/NAME/PORT-PROTOCOL`.
     pub(super) key: String,
-    /// The key used while another instance holds the primary key.
+    /// This instance's own key, `PORT-PROTOCOL.ID`, used while another instance holds the service's
+    /// `PORT-PROTOCOL` key.
     pub(super) secondary_key: String,
     /// The key's value: the instance's address as `ip:port`.
     pub(super) value: String,
     /// The short container ID.
     pub(super) container: String,
-    /// Whether the key uses the container's name rather than its service's.
+    /// Whether the port is registered under the container's own name rather than its service name.
     pub(super) own_name: bool,
 }
 
@@ -48,27 +49,28 @@ pub fn parse_endpoint_key(name: &str) -> Option<(u16, &str, Option<&str>)> {
     Some((port.parse().ok().filter(|_| known)?, protocol, id))
 }
 
-/// The primary key for a secondary (`.ID`) key; `None` for any other key.
+/// Strips the `.ID` suffix from a `PORT-PROTOCOL.ID` key, giving the service's primary key; `None` for any other key.
 pub(super) fn primary_key_of(key: &str) -> Option<&str> {
     let (_, name) = key.rsplit_once('/')?;
     let (_, _, id) = parse_endpoint_key(name)?;
     key.strip_suffix(id?)?.strip_suffix('.')
 }
 
-/// Whether a key is a service's primary key, which is handed over between instances.
+/// Whether a key is a service's primary key (`PORT-PROTOCOL`, without an `.ID` suffix), which passes from one
+/// instance to the next.
 pub(super) fn is_primary_key(key: &str) -> bool {
     let parsed = key.rsplit_once('/').and_then(|(_, name)| parse_endpoint_key(name));
     parsed.is_some_and(|(_, _, id)| id.is_none())
 }
 
-/// Whether other engines may also write the key. Only such keys use compare-and-swap, because `prevValue`
-/// goes in the URL and a document may exceed the URL length limit.
+/// Whether other engines may also write the key. Only such keys use compare-and-swap: `prevValue` goes in the
+/// URL, and the JSON values of other keys may be too long for it.
 pub(super) fn has_multiple_writers(key: &str) -> bool {
     is_primary_key(key) || primary_key_of(key).is_some()
 }
 
-/// One instance per reachable port of each discoverable container, plus another if its service name differs
-/// from the container name.
+/// Lists what to register: each reachable port of each discoverable container, once under the container's
+/// name and again under its service name if that differs.
 pub(super) fn desired_instances(running: &[Registration], prefix: &str, advertised: Option<&str>) -> Vec<Instance> {
     let mut instances = Vec::new();
     for container in running.iter().filter(|container| container.is_found()) {
@@ -112,8 +114,9 @@ pub(super) fn invalid_service_names(running: &[Registration]) -> BTreeSet<Invali
         .collect()
 }
 
-/// Chooses which instance's address goes in a service's primary key. Prefers a container named like the
-/// service, as readers of the key expect; then the current holder; then an instance without a secondary key.
+/// Chooses which instance's address goes in a service's primary key (`PORT-PROTOCOL`). In order of
+/// preference: a container with the same name as the service, which clients expect there; the key's current
+/// holder; an instance that has no `.ID` key.
 pub(super) fn choose_primary<'a>(
     instances: &[&'a Instance],
     written: Option<&str>,
@@ -127,8 +130,8 @@ pub(super) fn choose_primary<'a>(
         .copied()
 }
 
-/// The address to register for a port: the advertised host if the port is published there, otherwise the
-/// container's address. Fails with a reason if unreachable.
+/// The address to register for a container port: the host's advertised address if the port is published on
+/// it, otherwise the container's own. Returns the reason as an error if the port is unreachable.
 pub(super) fn address_to_register(endpoint: &RegisteredPort, advertised: Option<&str>) -> Result<String, &'static str> {
     let at_host = |host: &str, port: u16| match host.parse::<Ipv6Addr>() {
         Ok(host) => format!("[{host}]:{port}"),

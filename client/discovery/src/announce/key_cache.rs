@@ -11,7 +11,7 @@ use super::diff::DesiredKeys;
 use super::instances::Instance;
 use super::layouts::SingleWriterKey;
 
-/// The desired keys of one container.
+/// The service registration keys that should exist for one container.
 #[derive(Debug, Default)]
 pub(super) struct ContainerKeys {
     pub(super) instances: Vec<Instance>,
@@ -25,14 +25,14 @@ impl ContainerKeys {
     }
 }
 
-/// Hashes a key. Collisions are possible.
+/// Hashes a store key for the `by_key` index. Different keys may have the same hash.
 fn hash(key: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);
     hasher.finish()
 }
 
-/// The desired keys, and the registrations they were built from.
+/// A cache of each container's desired service keys, with the container data they were computed from.
 #[derive(Debug, Default)]
 pub(super) struct DesiredKeyCache {
     /// Whether the keys were built for a store that supports leases.
@@ -41,11 +41,11 @@ pub(super) struct DesiredKeyCache {
     containers: Vec<Arc<Registration>>,
     /// Each container's keys, in the same order as `containers`.
     keys: Vec<Arc<ContainerKeys>>,
-    /// The number of containers whose keys must be rebuilt on every update.
+    /// The number of containers whose keys depend on the host's address, and so must be recomputed on every update.
     volatile: usize,
-    /// Finds the containers that need a given key. Indexed by (hash of the key, container ID).
+    /// Reverse index from a store key to the containers that need it, keyed by (hash of the store key, container ID).
     by_key: BTreeMap<(u64, Arc<str>), Arc<ContainerKeys>>,
-    /// Keys of containers added or removed since the last clean sync; `None` if any key may have changed.
+    /// Store keys of the containers added or removed since the last complete sync; `None` if any key may have changed.
     changed: Option<HashSet<String>>,
 }
 
@@ -113,12 +113,12 @@ impl DesiredKeyCache {
         }
     }
 
-    /// The keys of all containers.
+    /// The desired service registration keys of every container.
     pub(super) fn all(&self) -> &[Arc<ContainerKeys>] {
         &self.keys
     }
 
-    /// The desired keys that the next diff must cover.
+    /// The desired keys to compare with the store next: only those that changed, or all if a full sync is needed.
     pub(super) fn keys_to_sync(&self) -> DesiredKeys {
         let Some(changed) = &self.changed else {
             return DesiredKeys::new(self.keys.clone(), None);
@@ -132,18 +132,19 @@ impl DesiredKeyCache {
         DesiredKeys::new(affected.into_values().collect(), Some(changed.clone()))
     }
 
-    /// Marks all keys as in sync until a container changes.
+    /// Records that all desired keys are in sync with the store, so the next diff covers only later changes.
     pub(super) fn mark_clean(&mut self) {
         self.changed = Some(HashSet::new());
     }
 
-    /// Makes the next diff cover all keys.
+    /// Makes the next sync compare all desired keys with the store, not only the changed ones.
     pub(super) fn mark_all_dirty(&mut self) {
         self.changed = None;
     }
 }
 
-/// The ranges of two lists between their common prefix and common suffix. Compares pointers only.
+/// Returns the index range in which each list differs from the other, ignoring their common prefix and
+/// suffix. Elements are compared by pointer.
 pub(super) fn differing_ranges<T>(one: &[Arc<T>], other: &[Arc<T>]) -> (Range<usize>, Range<usize>) {
     let is_same = |(one, other): &(&Arc<T>, &Arc<T>)| Arc::ptr_eq(one, other);
     let first = one.iter().zip(other).take_while(is_same).count();
@@ -152,8 +153,8 @@ pub(super) fn differing_ranges<T>(one: &[Arc<T>], other: &[Arc<T>]) -> (Range<us
     (first..one.len() - last, first..other.len() - last)
 }
 
-/// Whether the container's keys must be rebuilt on every update: a port without its own address uses the
-/// host's address, which can change with the routing table.
+/// Whether any of the container's ports uses the host's address. That address can change with the routing
+/// table, so the container's keys must be recomputed on every update.
 fn depends_on_host_address(container: &Registration) -> bool {
     container.endpoints.iter().any(|endpoint| endpoint.address.is_none())
 }
@@ -166,7 +167,8 @@ mod tests {
 
     use super::*;
 
-    /// A test container whose only key is `name`. The name `host` gives it no address of its own.
+    /// Builds a test container that gets one key, `name`. A container named `host` has no address of its own,
+    /// as with host networking.
     fn test_container(id: u32, name: &str) -> Arc<Registration> {
         Arc::new(Registration {
             container_id: format!("{id:04}"),
@@ -181,8 +183,8 @@ mod tests {
         })
     }
 
-    /// Updates the cache and marks it clean. Returns the number of rebuilt containers, the changed keys and
-    /// the affected containers.
+    /// Updates the key cache and marks it as synced. Returns how many containers had their keys recomputed,
+    /// the changed keys, and the containers that need those keys.
     fn update_cache(cache: &mut DesiredKeyCache, running: &[Arc<Registration>]) -> (u32, String, String) {
         let count = Cell::new(0);
         cache.update(running, true, |container| {

@@ -1,4 +1,4 @@
-//! The announcer's cache of store keys: its own, and other writers' keys in the same directories. No I/O.
+//! A cache of the service keys in the store: this engine's, and other writers' keys in the same directories. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound;
@@ -11,18 +11,18 @@ pub(super) struct WrittenKey {
     pub(super) value: String,
     /// The store index of the write; 0 if unknown.
     pub(super) index: u64,
-    /// The short ID of the key's container; empty if an older engine wrote it.
+    /// The short ID of the container that this key registers; empty if an older Berth version wrote the key.
     pub(super) container: String,
     /// Whether the key is attached to this engine's lease.
     pub(super) leased: bool,
-    /// Set while the last write is unacknowledged; the key must then be re-read.
+    /// Set while the store has not acknowledged the last write to this key, whose value must then be re-read.
     pub(super) unconfirmed: Option<UnconfirmedWrite>,
 }
 
 /// A write with an unknown outcome: the store may still hold the previous value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct UnconfirmedWrite {
-    /// The previous value; `None` if the key did not exist.
+    /// The key's value before the unacknowledged write; `None` if the key did not exist.
     pub(super) before: Option<String>,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct StoredKey {
     pub(super) index: u64,
 }
 
-/// The announcer's view of the keys in the store.
+/// A cache of the service registration keys in the store: this engine's and other writers'.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct KnownKeys {
     pub(super) ours: BTreeMap<String, WrittenKey>,
@@ -46,19 +46,21 @@ pub(super) struct KnownKeys {
     pub(super) leases: bool,
 }
 
-/// A change to one key.
+/// A planned create, update or delete of one service key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct KeyWrite {
     pub(super) key: String,
-    /// The expected current value; `None` if the key must not exist.
+    /// The value that the key is expected to have before this write; `None` if it must not exist.
     pub(super) from: Option<String>,
-    /// The new value; `None` deletes the key. Rewriting the same value attaches the key to the lease.
+    /// The value to write; `None` deletes the key. An unchanged value is rewritten to attach the key to this
+    /// engine's lease.
     pub(super) to: Option<String>,
-    /// The short ID of the key's container after the write; `None` if the key is handed to another host.
+    /// The short ID of the container that this key points to after the write; `None` if the key is handed
+    /// over to an instance on another host.
     pub(super) container: Option<String>,
 }
 
-/// A key's cached state before a write, for rollback.
+/// A key's cache entry from before a write, kept so that the cache update can be undone.
 #[derive(Debug)]
 #[must_use]
 pub(super) struct WriteRollback(String, Option<WrittenKey>);
@@ -134,7 +136,8 @@ impl KnownKeys {
             value: value.clone(),
             index: 0,
             container: container.clone(),
-            // Assume that the key is not attached to the lease; attaching it again is harmless.
+            // Until the write is acknowledged, assume that the key is not attached to this engine's lease;
+            // attaching it twice is harmless.
             leased: false,
             unconfirmed: Some(UnconfirmedWrite {
                 before: write.from.clone(),
@@ -144,7 +147,7 @@ impl KnownKeys {
         undo
     }
 
-    /// Rolls back the cache after a rejected write.
+    /// Restores a key's cache entry after the store rejected a write to it.
     pub(super) fn undo(&mut self, WriteRollback(key, ours): WriteRollback) {
         match ours {
             Some(ours) => drop(self.ours.insert(key, ours)),
@@ -212,7 +215,8 @@ impl KnownKeys {
         missing
     }
 
-    /// Detects secondary keys of ours that another host has promoted to the primary key.
+    /// Detects this engine's instances that another host has moved from their secondary key
+    /// (`PORT-PROTOCOL.ID`) to the service's primary key (`PORT-PROTOCOL`).
     fn detect_promotions(&mut self, directory: &str, found: &BTreeMap<String, StoredKey>) {
         let promoted = |(key, ours): (&String, &WrittenKey)| {
             let primary = primary_key_of(key).filter(|_| visible_relative_path(directory, key).is_some())?;
@@ -225,13 +229,15 @@ impl KnownKeys {
         }
     }
 
-    /// Records that one of our secondary keys has become the primary key.
+    /// Records that one of this engine's instances has moved from its secondary key (`PORT-PROTOCOL.ID`) to
+    /// the service's primary key (`PORT-PROTOCOL`).
     fn promote_to_primary_key(&mut self, secondary_key: &str) {
         let Some(primary) = primary_key_of(secondary_key).filter(|primary| !self.ours.contains_key(*primary)) else {
             return;
         };
         if let Some(mut ours) = self.ours.remove(secondary_key) {
-            // The previous owner wrote the key with a plain TTL, not our lease.
+            // The host that handed over this key wrote it with a plain TTL, so it is not attached to this
+            // engine's lease.
             ours.leased = false;
             ours.unconfirmed = None;
             let found = self.others.remove(primary);

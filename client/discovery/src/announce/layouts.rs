@@ -38,7 +38,7 @@ pub(super) struct SingleWriterKey {
     pub(super) container: String,
 }
 
-/// A value in the `json` layout.
+/// The value stored for one container port in the `json` key layout.
 #[derive(Debug, Serialize)]
 struct JsonLayoutValue<'a> {
     service: &'a str,
@@ -51,7 +51,7 @@ struct JsonLayoutValue<'a> {
     attributes: BTreeMap<String, &'a str>,
 }
 
-/// A value in the `skydns` layout.
+/// The service record stored for one container port in the `skydns` key layout.
 #[derive(Debug, Serialize)]
 struct SkydnsRecord<'a> {
     host: &'a str,
@@ -69,7 +69,8 @@ pub(super) struct ReachablePort<'a> {
     pub(super) address: String,
 }
 
-/// The single-writer keys of running containers in the given layouts. The `plain` layout has none.
+/// Builds the running containers' keys for `layouts`. Each key is written only by this engine; the `plain`
+/// layout, whose keys hosts share, is skipped.
 pub(super) fn single_writer_keys(
     running: &[Registration],
     layouts: &[RegistryLayout],
@@ -152,8 +153,8 @@ impl<'a> ReachablePort<'a> {
         }
     }
 
-    /// `PREFIX/_json/SERVICE/ID-PORT-PROTOCOL`. Hidden, so that listings and watches of the prefix show each
-    /// container only once.
+    /// Builds the key `PREFIX/_json/SERVICE/ID-PORT-PROTOCOL`. The `_` hides it, so that listings and watches
+    /// of the prefix show each container only once.
     fn json_layout_key(&self, prefix: &str) -> Option<SingleWriterKey> {
         let texts = InstanceMetadata::from_settings(&self.settings);
         let document = JsonLayoutValue {

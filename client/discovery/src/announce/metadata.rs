@@ -1,5 +1,5 @@
-//! Tags and attributes of instance documents. They are size-limited because they are user input replicated to
-//! every store member.
+//! The tags and attributes published for a service instance. They are size-limited because they are user
+//! input replicated to every store member.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,15 @@ const MAX_ENTRY_BYTES: usize = 16 << 10;
 /// Maximum total size of a document's tags and attributes, in bytes. The largest are omitted until the rest fit.
 const MAX_TOTAL_BYTES: usize = 64 << 10;
 
-/// Number of characters of an omitted tag that the warning quotes.
+/// How many characters of an oversized tag are quoted in the warning that it was omitted.
 const PREVIEW_CHARS: usize = 20;
 
-/// The tags and attributes of an instance document.
+/// The tags and attributes published for a service instance.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct InstanceMetadata<'a> {
     pub(super) tags: Vec<String>,
     pub(super) attributes: BTreeMap<String, &'a str>,
-    /// One warning per omitted tag or attribute.
+    /// A warning for each tag or attribute that was omitted because of the size limits.
     pub(super) omitted: Vec<String>,
 }
 
@@ -52,7 +52,8 @@ impl<'a> InstanceMetadata<'a> {
     }
 }
 
-/// Returns for each entry length whether it fits the limits. Shorter entries take priority.
+/// Given the lengths of tags and attributes, returns which of them to keep within the size limits. Shorter
+/// ones take priority.
 fn select_entries_that_fit(lengths: &[usize]) -> Vec<bool> {
     let mut shortest_first: Vec<usize> = (0..lengths.len()).collect();
     shortest_first.sort_by_key(|at| lengths[*at]);

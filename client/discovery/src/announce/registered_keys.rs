@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::known_keys::{KnownKeys, UnconfirmedWrite, WrittenKey};
 
-/// The file format version. Older engines read only `version` and `keys`.
+/// Format version of the state file. Older Berth versions read only its `version` and `keys` fields.
 const STATE_FILE_VERSION: u32 = 1;
 
 /// Key prefix of the engines' leases.
@@ -21,7 +21,8 @@ pub(super) const LEASE_KEY_PREFIX: &str = "/_berth/leases";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Lease {
-    /// A random ID of this data directory, because host names are not unique.
+    /// A random ID that identifies this engine's data directory. Used instead of the host name, which may not
+    /// be unique.
     host: String,
     /// A random token that distinguishes this lease holder from earlier and later ones.
     pub(super) value: String,
@@ -41,7 +42,7 @@ struct StateFile {
     details: BTreeMap<String, SavedKeyMetadata>,
 }
 
-/// A borrowed form of the state file, for serialization.
+/// The contents of the state file, with borrowed fields to avoid copying when serializing.
 #[derive(Serialize)]
 struct StateFileRef<'a> {
     version: u32,
@@ -51,7 +52,7 @@ struct StateFileRef<'a> {
     details: BTreeMap<&'a str, SavedKeyMetadata>,
 }
 
-/// Per-key metadata that only newer engines store.
+/// Extra data saved for each key in the state file. Files written by older Berth versions lack it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct SavedKeyMetadata {
@@ -67,10 +68,11 @@ struct SavedKeyMetadata {
 /// A journal entry: a change to one key since the state file was last written.
 #[derive(Debug, Serialize, Deserialize)]
 struct JournalEntry {
-    /// The generation of the state file that this entry applies to.
+    /// The state file's save count when this journal entry was written. The entry applies only to that
+    /// version of the file.
     saves: u64,
     key: String,
-    /// `None` if the key was removed.
+    /// The key's new value; `None` if the key was removed.
     value: Option<String>,
     #[serde(flatten)]
     details: SavedKeyMetadata,
@@ -79,7 +81,7 @@ struct JournalEntry {
 /// The persisted list of registered keys, and their lease.
 #[derive(Debug)]
 pub struct RegisteredKeys {
-    /// `None` if nothing is persisted; leftover keys then expire with the lease.
+    /// Path of the state file. If `None`, nothing is saved, and keys left after exit expire with their lease.
     path: Option<PathBuf>,
     pub(super) lease: Lease,
     keys: BTreeMap<String, WrittenKey>,
@@ -100,18 +102,19 @@ impl Lease {
         Some(bits | 1 << 60)
     }
 
-    /// Whether a lease token was written by this engine.
+    /// Whether `value`, read from the lease key, is this engine's current or previous holder token.
     pub(super) fn is_own(&self, value: &str) -> bool {
         !value.is_empty() && (value == self.value || value == self.before)
     }
 
-    /// Generates a new token to replace `stored`, the one currently in the store, if any.
+    /// Generates a new lease holder token to replace `stored`, the token currently in the store, if any.
     pub(super) fn rotate_token(&mut self, stored: Option<&str>) -> io::Result<()> {
         if self.host.is_empty() {
             self.host = random_hex_id()?;
         }
         if stored == Some(self.before.as_str()) {
-            // The last rotation has not been applied but may still be in flight, so retry with the same token.
+            // The store still holds the previous lease token. The write of the new token may be in flight, so
+            // reuse that token for the retry.
             return Ok(());
         }
         let last = std::mem::replace(&mut self.value, random_hex_id()?);
@@ -153,7 +156,8 @@ impl SavedKeyMetadata {
     }
 }
 
-/// The path of the state file's journal. Older engines ignore it and miss its entries.
+/// The path of the journal that logs changes since the state file was last saved. Older Berth versions do not
+/// read it and miss those changes.
 fn journal_path(path: &Path) -> PathBuf {
     path.with_extension("journal")
 }
@@ -169,7 +173,7 @@ fn append_journal_entries(path: &Path, lines: impl Iterator<Item = JournalEntry>
 }
 
 impl RegisteredKeys {
-    /// An empty list that is not persisted.
+    /// Creates an empty list of registered keys that is never saved to disk.
     pub fn in_memory() -> Self {
         Self {
             path: None,
@@ -191,7 +195,8 @@ impl RegisteredKeys {
         };
         let document: StateFile = match serde_json::from_slice(&bytes) {
             Ok(document) => document,
-            // The file is not fsynced, so a power failure can corrupt it.
+            // Start with an empty key list if the file is corrupt. It is not fsynced, so this can happen
+            // after a power failure.
             Err(error) => {
                 let path = path.display();
                 tracing::warn!(%path, %error, "the list of registered keys is damaged: stale keys will expire by TTL");
@@ -243,7 +248,7 @@ impl RegisteredKeys {
         }
     }
 
-    /// Appends these keys' current state to the journal. The next [`Self::save`] includes them too.
+    /// Appends these keys' current state to the state file's journal. The next full [`Self::save`] includes them too.
     pub(super) fn append_to_journal<'a>(&self, known: &KnownKeys, keys: impl Iterator<Item = &'a str>) {
         let Some(path) = &self.path else { return };
         let lines = keys.map(|key| {
@@ -310,7 +315,8 @@ mod tests {
         registered.append_to_journal(&known, ["/a", "/b", "/c"].into_iter());
         let open = || RegisteredKeys::open(&path).expect("a list").take_loaded_keys();
         assert_eq!(open(), known.ours);
-        // A line torn by a power failure, then journal entries from an earlier generation.
+        // Replay must ignore a partly written last line, as after a power failure, and journal entries older
+        // than the state file.
         let lines = fs::read(journal_path(&path)).expect("lines");
         fs::write(journal_path(&path), &lines[..lines.len() - 5]).expect("less");
         assert!(!open().contains_key("/c"));

@@ -6,13 +6,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// shorter period too much.
 const MIN_ALIGNED_PERIOD: Duration = Duration::from_secs(3);
 
-/// Cluster hosts renew their own leases at wall-clock multiples of this interval.
+/// Interval of the cluster hosts' lease heartbeats, which are aligned to wall-clock multiples of it.
 pub const LEASE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Shortens the delay `left`, by less than a third of the period, so that all hosts renew on the same
-/// wall-clock second or heartbeat. The store batches simultaneous writes, which is much cheaper.
+/// Shortens `left`, the time until the next renewal, so that all hosts renew together on a whole wall-clock
+/// second or heartbeat interval. The store can then batch the writes, which is much cheaper. Removes less
+/// than a third of `period`.
 pub(super) fn aligned_delay(left: Duration, period: Duration) -> Duration {
-    // Treat a clock before 1970 as zero; it only affects alignment.
+    // Treat a system clock before 1970 as zero; the time is only used to align renewals across hosts.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     if period < MIN_ALIGNED_PERIOD {
         left

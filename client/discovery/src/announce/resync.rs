@@ -1,4 +1,4 @@
-//! Keeps the announcer's key cache in sync with the store, through listings and watch events.
+//! Keeps the local cache of service registration keys in sync with the store, through listings and watch events.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,8 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 const RESYNC_BATCH_SIZE: usize = 10;
 
 impl Announcer {
-    /// Re-lists the next batch of directories that hold this engine's keys or conflicting ones.
+    /// Refreshes the key cache by re-listing the next batch of store directories in which this engine has or
+    /// needs a key.
     async fn resync_next_batch(&mut self) -> Result<(), StoreUnavailable> {
         let directories = self.known.directories();
         let next = directories.iter().filter(|name| **name > self.resync_cursor);
@@ -35,8 +36,8 @@ impl Announcer {
     /// Re-lists a key's directory after a write conflict.
     pub(super) async fn resync_after_conflict(&mut self, key: &str) -> Result<(), StoreUnavailable> {
         if self.resync_directory(directory_of(key)).await? == 0 {
-            // We may not read the directory, so the conflict cannot be resolved. Mark the key as rejected, or
-            // its write would be retried forever.
+            // Reading the directory was denied, so the write conflict cannot be resolved. Mark the key as
+            // rejected, or its write would be retried forever.
             self.known.refused.insert(key.to_owned());
         }
         Ok(())
@@ -64,18 +65,19 @@ impl Announcer {
             }) => index,
             Err(error) => return self.handle_write_error(directory, error).map(|()| 0),
         };
-        // Keys that expired, for example during a power failure, leave empty directories.
+        // Queue the directories of expired keys for removal, since expiry (for example during a power
+        // failure) may have left them empty.
         let expired = self.known.apply_listing(directory, &found);
         self.emptied
             .extend(expired.iter().map(|key| directory_of(key).to_owned()));
         Ok(index)
     }
 
-    /// Waits until a change by another writer requires reconciliation.
+    /// Waits until another store client changes a service key in a way that this engine must reconcile.
     pub(super) async fn wait_for_external_change(&mut self) {
         if self.write_mode == WriteMode::SingleWrites {
-            // Without transactions, the whole state file is already saved before every write, so one more
-            // save after the response is affordable.
+            // Save acknowledged writes to the state file now. Without transactions the whole file is saved
+            // before every write anyway, so one more save costs little.
             self.save_confirmed_writes();
         }
         self.remove_empty_directories().await;
@@ -91,7 +93,8 @@ impl Announcer {
                 Ok(EventOrGap::Resumed) => false,
                 Ok(EventOrGap::Gap(why)) => {
                     tracing::debug!(why, "changes of keys were missed");
-                    // Make the next reconciliation start with a full listing.
+                    // Watch events were missed. Resetting the write mode makes the next reconciliation list
+                    // all keys again.
                     self.write_mode = WriteMode::Unknown;
                     true
                 }
@@ -112,7 +115,7 @@ impl Announcer {
         let node = event.node;
         let is_gone = matches!(event.action.as_str(), "delete" | "expire" | "compareAndDelete");
         let value = node.value.filter(|_| !is_gone && !node.dir);
-        // Creating a directory does not affect any key.
+        // Ignore directory creation events, which change no cached key.
         let needs_reconcile =
             (is_gone || value.is_some()) && self.known.apply_event(&node.key, node.modified_index, value.as_deref());
         if needs_reconcile {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_wire::registration::Registration;
 
-/// The label with the name of the service.
+/// The container label that sets its service name.
 const SERVICE_LABEL: &str = "berth.service";
 
 /// docker-compose's service name label.
@@ -32,7 +32,7 @@ pub(super) struct ServiceSettings<'a> {
     port: u16,
 }
 
-/// A service name that is not a valid key segment.
+/// A service name that was rejected because it cannot be used as a path segment of a store key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct InvalidServiceName {
     pub(super) container_id: String,
@@ -164,8 +164,8 @@ impl<'a> ServiceSettings<'a> {
         self.container.labels.get(name).map(String::as_str)
     }
 
-    /// A Compose label, unless inherited from an image that Compose built. Only containers created by Compose
-    /// have the one-off label.
+    /// Reads a Compose label of the container, ignoring one inherited from an image that Compose built.
+    /// Containers that Compose itself created are recognized by their `oneoff` label.
     fn compose_label(&self, name: &str) -> Option<&'a str> {
         let is_inherited =
             self.label("com.docker.compose.version").is_some() && self.label(COMPOSE_ONE_OFF_LABEL).is_none();

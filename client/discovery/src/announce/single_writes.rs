@@ -9,7 +9,8 @@ use super::transactions::is_conflict;
 use super::{Announcer, StoreUnavailable};
 
 impl Announcer {
-    /// Applies the batches. After a conflict, that container's remaining writes are left to the next diff.
+    /// Applies each container's batch one write at a time. After a conflict, the rest of that batch is left
+    /// to the next reconciliation.
     pub(super) async fn write_without_transactions(
         &mut self,
         batches: Vec<ContainerWrites>,
@@ -26,7 +27,7 @@ impl Announcer {
 
     /// Resets the TTL of all keys, and forgets those that were deleted or taken over.
     pub(super) async fn renew_keys_individually(&mut self) -> Result<(), StoreUnavailable> {
-        // Other writers may have released their keys since.
+        // Forget the cached keys of other writers, since they may have been deleted in the meantime.
         self.known.others.clear();
         let keys = self.known.ours.iter();
         let renewals = keys.map(|(key, ours)| KeyWrite {
@@ -43,12 +44,14 @@ impl Announcer {
 
     /// Applies one write. Returns false on a conflict with the store's actual state.
     async fn write_one(&mut self, write: &KeyWrite) -> Result<bool, StoreUnavailable> {
-        // Compare only shared keys: `prevValue` goes in the URL, and a document may exceed the URL length limit.
+        // Use compare-and-swap only for keys that other hosts also write: `prevValue` goes in the URL, and
+        // the JSON values of other keys may be too long for it.
         let compared = write.from.clone().filter(|_| has_multiple_writers(&write.key));
         let is_renewal = write.from == write.to;
         let undo = self.known.mark_unconfirmed(write);
         if !is_renewal {
-            // Save the intent before writing: after a crash, an extra record is harmless but a forgotten key is not.
+            // Record the key in the local state file before writing it to the store. After a crash, an extra
+            // record is harmless, but an unrecorded key would not be recognized as ours.
             self.registered.save(&self.known);
         }
         let response = if let Some(value) = &write.to {

@@ -94,7 +94,7 @@ async fn serve(stream: TcpStream, state: Arc<Mutex<FakeStoreState>>) -> Option<(
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await.ok()?;
     if line.contains("wait=true") {
-        // Watches never respond, so the announcer detects changes only by periodic reconciliation.
+        // The fake store never responds to watches, so changes are detected only by periodic reconciliation.
         return std::future::pending().await;
     }
     let body = String::from_utf8_lossy(&body).replace("%3A", ":");
@@ -115,7 +115,7 @@ fn handle_request(line: &str, body: &str, state: &mut FakeStoreState) -> (u16, S
     let (method, target) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     if !path.starts_with("/v2/keys") {
-        // etcd responds to the transaction endpoint with this 404.
+        // Mimic etcd, which returns this 404 for Berth's transaction endpoint.
         return (404, "404 page not found".to_owned());
     }
     let key = path.trim_start_matches("/v2/keys").to_owned();
@@ -247,7 +247,7 @@ impl AnnouncerHarness {
     }
 }
 
-/// Path of a temporary registered-keys file, removed on drop.
+/// Path of a temporary state file for `RegisteredKeys`. The file is removed on drop.
 struct TempStateFile(PathBuf);
 
 impl TempStateFile {
@@ -332,7 +332,7 @@ async fn two_hosts_can_register_the_same_name() {
     })
     .await;
     wait_until("one key", || store.value(&secondary_key).is_none()).await;
-    // The new address overwrites the old one without deleting the key.
+    // A change of address must overwrite the service key, not delete and recreate it.
     two.set_containers(&[test_container("web", "10.0.1.3")]);
     wait_until("change", || {
         store.value(WEB_SERVICE_KEY).as_deref() == Some("10.0.1.3:80")
@@ -369,7 +369,7 @@ async fn restarted_engine_removes_stale_keys() {
         store.value(WEB_SERVICE_KEY).is_some() && store.value("/services/old/80-tcp").is_some()
     })
     .await;
-    // Simulate SIGKILL.
+    // Abort the task without cleanup, as if the engine had received SIGKILL.
     harness.announcer.abort();
     store.put("/services/other/80-tcp", Some("10.0.0.9:80"));
     let harness = AnnouncerHarness::start(store.address, &keys_path.0);

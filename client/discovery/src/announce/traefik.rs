@@ -12,13 +12,14 @@ pub(super) const FRONTENDS_PREFIX: &str = "/traefik/frontends";
 /// v3 key prefix of traefik 2 and 3 services and routers.
 const HTTP_CONFIG_PREFIX: &str = "traefik/http";
 
-/// Maximum rule size in bytes, since rules are replicated to every store member.
+/// Maximum size of a Traefik routing rule, in bytes. Limited because rules are replicated to every store member.
 const MAX_RULE_BYTES: usize = 4 << 10;
 
 impl ReachablePort<'_> {
-    /// Builds `/traefik/backends/SERVICE/servers/ID-PORT-PROTOCOL`, plus a frontend of the same name if the
-    /// container has a rule. Frontends are per container because other instances may share the rule or stop
-    /// earlier. A container with several ports gets one backend per port.
+    /// Builds the keys under `/traefik/backends/SERVICE/servers/ID-PORT-PROTOCOL`, plus a frontend of the
+    /// same name if the container has a routing rule. Each container gets its own frontend, because other
+    /// instances with the same rule may stop earlier. A container with several ports gets one backend per
+    /// port.
     pub(super) fn traefik_v2_api_keys(&self) -> Vec<SingleWriterKey> {
         if self.endpoint.protocol != "tcp" {
             return Vec::new();
@@ -28,7 +29,7 @@ impl ReachablePort<'_> {
         let server = format!("{BACKENDS_PREFIX}/{backend}/servers/{label}");
         let mut keys = vec![
             self.build_key_value(format!("{server}/url"), format!("http://{}", self.address)),
-            // Older traefik versions treat a missing weight as zero.
+            // Set the server's weight explicitly, because older Traefik versions treat a missing weight as zero.
             self.build_key_value(format!("{server}/weight"), "1".to_owned()),
         ];
         if let Some(rule) = self.settings.traefik_rule().filter(|rule| is_safe_rule(rule)) {
@@ -70,7 +71,7 @@ pub(super) fn is_traefik_2_rule(rule: &str) -> bool {
     first == Some('(') && rule.len() <= MAX_RULE_BYTES && !rule.contains(char::is_control)
 }
 
-/// Whether a rule is safe to embed in a quoted TOML string.
+/// Whether a Traefik routing rule is safe to embed in a quoted TOML string.
 pub(super) fn is_safe_rule(rule: &str) -> bool {
     let is_unsafe = |c: char| c.is_control() || c == '"' || c == '\\';
     !rule.is_empty() && rule.len() <= MAX_RULE_BYTES && !rule.contains(is_unsafe)

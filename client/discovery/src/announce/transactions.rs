@@ -14,27 +14,28 @@ use super::registered_keys::LEASE_KEY_PREFIX;
 use super::{Announcer, MAX_ATTEMPTS, StoreUnavailable, WriteMode};
 use crate::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 
-/// Maximum writes per transaction. The store allows 100 conditions and writes, and each write may need a
-/// change log update too.
+/// Maximum key writes per transaction. The store allows 100 conditions and writes in total, and each key
+/// write may need a second write to its service's change log.
 const MAX_TXN_WRITES: usize = 48;
 
-/// Maximum writes per transaction in a cluster, where each write may also need a fencing condition.
+/// Maximum key writes per transaction in a cluster, where each write may also need a condition that its
+/// container still belongs to this host.
 const MAX_FENCED_TXN_WRITES: usize = 32;
 
-/// Maximum key and value bytes per transaction, unless it has a single write. The store's limit is 1.5 MB
-/// after escaping quotes.
+/// Maximum total size of the keys and values in a transaction, in bytes; a single write may exceed it. The
+/// store's own limit is 1.5 MB, measured after escaping quotes.
 const MAX_TXN_BYTES: usize = 256 << 10;
 
 /// TTL of a service's change log, in seconds.
 const CHANGE_LOG_TTL_SECS: u64 = 24 * 60 * 60;
 
-/// Maximum number of cached change logs. Above it, the cache is cleared.
+/// Maximum number of per-service change logs to cache. When it is exceeded, the cache is cleared.
 const MAX_CACHED_CHANGE_LOGS: usize = 1000;
 
-/// Last seen value and index of a change log; `None` if it does not exist.
+/// The last seen value and store index of a service's change log key; `None` if the key does not exist.
 type CachedChangeLog = Option<(String, u64)>;
 
-/// Cached change logs, by key.
+/// Cached copies of each service's log of recent state changes, by store key.
 pub(super) type ChangeLogCache = BTreeMap<String, CachedChangeLog>;
 
 /// Whether the write's precondition failed.
@@ -84,8 +85,9 @@ fn write_size_bytes(write: &KeyWrite) -> usize {
 }
 
 impl Announcer {
-    /// Acquires the lease with a new value, replacing this engine's previous lease if it still exists.
-    /// Returns false if the store does not support transactions or denies the lease.
+    /// Acquires the lease for this engine's service keys with a new holder token, replacing its previous
+    /// lease if that still exists. Returns false if the store does not support transactions or denies the
+    /// lease.
     pub(super) async fn acquire_lease(&mut self) -> Result<bool, StoreUnavailable> {
         // Use a quorum read: on a lagging member, the lease and all of this engine's keys could appear to have expired.
         let quorum_read = GetOptions {
@@ -180,8 +182,8 @@ impl Announcer {
         }
     }
 
-    /// Applies all batches, packing as many as fit into each transaction. A rejection updates the cached view
-    /// of the store.
+    /// Applies each container's batch of writes, packing as many batches as fit into one transaction. If the
+    /// store rejects a transaction, updates the key cache for the next attempt.
     pub(super) async fn write_in_transactions(
         &mut self,
         batches: Vec<ContainerWrites>,
@@ -238,7 +240,8 @@ impl Announcer {
                 )
                 .collect(),
         };
-        // Record the keys before sending: after a crash an extra record is harmless, but an unrecorded key would leak.
+        // Record the keys in the local journal before sending the transaction: after a crash an extra record
+        // is harmless, but an unrecorded key would never be deleted.
         let undo: Vec<WriteRollback> = writes.iter().map(|write| self.known.mark_unconfirmed(write)).collect();
         let keys = writes.iter().map(|write| write.key.as_str());
         self.registered.append_to_journal(&self.known, keys);
@@ -273,7 +276,8 @@ impl Announcer {
         }
     }
 
-    /// Fencing conditions for the containers whose keys are created or updated. A host may always delete its own keys.
+    /// Transaction conditions that check that each container being registered or updated still belongs to
+    /// this host. Deletes need none: a host may always delete its own keys.
     fn fencing_conditions(&self, writes: &[&KeyWrite]) -> Vec<Condition> {
         let Some(fencing) = &self.fencing else {
             return Vec::new();
@@ -309,7 +313,8 @@ impl Announcer {
         })
     }
 
-    /// Returns the change logs with these changes appended, skipping those the store has rejected.
+    /// Adds `new_changes` to each service's change log and returns the keys and values to write. Skips logs
+    /// whose keys the store has rejected.
     async fn updated_change_logs(
         &mut self,
         new_changes: BTreeMap<String, Vec<ChangeLogEntry>>,
@@ -364,7 +369,8 @@ impl Announcer {
             return Ok(());
         }
         if cause.starts_with(berth_wire::cluster::DIRECTORY) {
-            // The container has moved to another host. This host retries until it is notified, which happens shortly.
+            // A failed condition on a cluster key means that the container has moved to another host. Just
+            // retry: this host will soon learn of the move and stop registering it.
             return Ok(());
         }
         let writes: Vec<&KeyWrite> = batches.iter().flat_map(|batch| &batch.writes).collect();
@@ -373,7 +379,8 @@ impl Announcer {
             if !is_conflict(&error) {
                 return self.handle_write_error(&list, error);
             }
-            // Either a concurrent writer won and the change log will be reread, or the key is a directory.
+            // Writing the service's change log conflicted. Either another writer won, and the log will be
+            // reread, or its key is a directory and cannot be written.
             let exists = error.store_code() == Some(KEY_EXISTS);
             if exists && self.read(&list, GetOptions::default()).await?.is_none() {
                 self.known.refused.insert(list);
@@ -389,7 +396,8 @@ impl Announcer {
         }
     }
 
-    /// Retries key by key when the store's error names no key, so that only the offending key is skipped.
+    /// Retries a failed transaction one write at a time, so that only the offending key is skipped. Used when
+    /// the store's error does not name that key.
     async fn commit_individually(&mut self, batches: &[ContainerWrites]) -> Result<(), StoreUnavailable> {
         for batch in batches {
             for write in &batch.writes {
@@ -412,7 +420,8 @@ impl Announcer {
                 let node = found.event.node;
                 Ok(node.value.map(|value| (value, node.modified_index)))
             }
-            // The key does not exist, or reading is denied, in which case the write will be denied too.
+            // Treat a rejected read as a missing key. If the cause is a lack of permission, the following
+            // write will be denied too.
             Err(error) if error.is_store_refusal() => Ok(None),
             Err(error) => Err(StoreUnavailable(error)),
         }

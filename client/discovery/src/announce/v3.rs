@@ -1,9 +1,9 @@
-//! Writes the `skydns` and `traefik` layouts to the v3 keyspace, for CoreDNS and traefik 2 and 3.
+//! Writes the `skydns` and `traefik` key layouts to the v3 keyspace, for CoreDNS and traefik 2 and 3.
 //!
 //! A separate task writes the keys, so missing, failing or hanging v3 calls block neither v2 nor containers.
-//! It receives the container list after each successful v2 sync. v3 cannot check the cluster's fencing keys,
-//! which live in v2; this order ensures that a partitioned or paused host learns which containers it lost
-//! before writing to v3 again.
+//! v3 writes cannot check that a container still belongs to this host, because that is recorded in v2 keys.
+//! The task therefore gets the container list only after a successful v2 sync, by which time a partitioned or
+//! paused host knows which containers have moved away.
 
 mod leased;
 
@@ -26,12 +26,12 @@ use leased::LeasedKeys;
 /// The desired state of the v3 keys.
 #[derive(Debug, Clone, Default)]
 struct DesiredV3State {
-    /// The lease ID; `None` until the engine first registers a container.
+    /// The ID of the v3 lease to attach the service keys to; `None` until the engine first registers a container.
     lease: Option<i64>,
     containers: Registrations,
 }
 
-/// Handle to the v3 writer task. Dropping it aborts the task.
+/// Handle to the task that writes service keys to the v3 keyspace. Dropping it aborts the task.
 #[derive(Debug)]
 pub(super) struct V3Writer {
     updates: watch::Sender<DesiredV3State>,
@@ -58,14 +58,14 @@ impl V3Writer {
         Self { updates, task }
     }
 
-    /// Asks the task to write these containers' keys and renew them when due.
+    /// Asks the background task to write these containers' v3 service keys and renew their lease when due.
     pub(super) fn update(&self, announcer: &Announcer, mut containers: Registrations) {
         if self.task.is_empty() {
             return;
         }
         if announcer.fencing.is_some() {
-            // Write only containers that are registered in v2: the store may have rejected one that moved to
-            // another host without this host knowing yet.
+            // Write v3 keys only for containers whose v2 registration succeeded. The store rejects that for a
+            // container that has moved away, even before this host learns of the move.
             let ours = announcer.known.ours.values();
             let registered: BTreeSet<&str> = ours.map(|key| key.container.as_str()).collect();
             let is_registered = |one: &&Arc<Registration>| {
@@ -78,7 +78,8 @@ impl V3Writer {
         self.updates.send_replace(DesiredV3State { lease, containers });
     }
 
-    /// Waits until the last container list is written and the lease is renewed a final time.
+    /// Stops the v3 writer task, waiting until it has written the latest service keys and renewed their lease
+    /// one last time.
     pub(super) async fn shutdown(mut self) {
         drop(self.updates);
         self.task.join_next().await;
@@ -88,7 +89,7 @@ impl V3Writer {
 #[derive(Debug)]
 struct V3Reconciler {
     keys: LeasedKeys,
-    /// Maximum interval between container list updates while the store is reachable.
+    /// The longest this task should have to wait for the next container list while the store is reachable.
     period: Duration,
     layouts: Vec<RegistryLayout>,
     advertised: Option<String>,
@@ -102,8 +103,8 @@ impl V3Reconciler {
             let desired = updates.borrow_and_update().clone();
             let received_at = Instant::now();
             let mut backoff = INITIAL_BACKOFF;
-            // Renew the lease once half the renewal period has passed, so that an update that arrives
-            // slightly early still renews it.
+            // Lease renewals are triggered by periodic updates. Treat a renewal as due after half the period,
+            // so that a slightly early update does not skip it.
             while let Err(error) = self.reconcile(&desired, self.period / 2).await
                 && error.may_pass()
             {
@@ -119,7 +120,8 @@ impl V3Reconciler {
         drop(self.reconcile(&last, Duration::ZERO).await);
     }
 
-    /// Syncs the keys, and renews the lease if the last renewal is at least `renew_after` old. Logs errors.
+    /// Brings the v3 service keys to the `desired` state, and renews their lease if the last renewal is at
+    /// least `renew_after` old. Logs errors.
     async fn reconcile(&mut self, desired: &DesiredV3State, renew_after: Duration) -> Result<(), V3Error> {
         let Some(lease) = desired.lease else {
             return Ok(());

@@ -15,11 +15,12 @@ use crate::layout::RegistryLayout;
 /// How many stopped containers are remembered, so that a restart does not repeat their warnings.
 const MAX_REMEMBERED_STOPPED: usize = 1000;
 
-/// Tracks the IDs of containers already checked. A container's settings never change.
+/// Remembers which containers have been checked for invalid service settings. One check suffices, because the
+/// settings never change.
 #[derive(Debug, Default)]
 pub(super) struct SettingsWarnings {
     checked: BTreeSet<String>,
-    /// The previous container list, to skip unchanged entries.
+    /// The container list from the previous check, used to skip unchanged containers.
     last: Registrations,
 }
 

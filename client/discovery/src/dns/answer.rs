@@ -35,7 +35,7 @@ pub(super) struct QueryContext<'a> {
     pub(super) zone: &'a Zone,
     /// The query arrived over TCP.
     pub(super) is_tcp: bool,
-    /// Index of the instance to list first; `None` uses the round-robin counter.
+    /// Index of the service instance to list first in the response; `None` uses the round-robin counter.
     pub(super) rotation: Option<usize>,
     /// Translates addresses to ones the client can reach; `None` leaves them unchanged.
     pub(super) reach: Option<&'a AddressTranslator<'a>>,
@@ -53,7 +53,7 @@ pub(super) enum QueryOutcome {
     Answer(Vec<u8>),
     /// Not a service name; an upstream server may resolve it.
     Forward,
-    /// These hostnames must be resolved first.
+    /// The response cannot be built until these hostnames of service endpoints are resolved.
     ResolveHosts(Vec<Name>),
     /// The message is not a query.
     Ignore,

@@ -36,8 +36,9 @@ struct RotatedResponses {
 }
 
 impl ResponseCache {
-    /// Writes the response to a query into `out`. On a miss, `build` creates it for this `version` of the
-    /// services and the given rotation (`None` for the next). Returns false if `build` returns `None`.
+    /// Writes the cached response to a DNS query into `out`. `version` is the service cache's current
+    /// version. On a miss, calls `build` with the wanted round-robin position (`None` for the next one).
+    /// Returns false if `build` returns `None`.
     pub(super) fn answer(
         &self,
         version: u64,
@@ -77,7 +78,8 @@ impl ResponseCache {
         let count = response.get(ANCOUNT_RANGE).map_or(0, |count| {
             count.iter().fold(0, |count, byte| (count << 8) | usize::from(*byte))
         });
-        // A truncated response has different records each time, and its ANCOUNT is not the total.
+        // Do not cache a truncated response: it holds a different subset of the records each time, and its
+        // ANCOUNT is not their total.
         let is_truncated = response.get(2).is_some_and(|flags| flags & TC_FLAG != 0);
         if count > MAX_ROTATIONS || is_truncated {
             return;
@@ -109,7 +111,8 @@ mod tests {
             let mut out = Vec::new();
             let build = |rotation: Option<usize>| {
                 builds.set(builds.get() + 1);
-                // ANCOUNT is 2; the last byte holds the rotation.
+                // A fake DNS response with two answers (ANCOUNT), whose last byte shows which round-robin
+                // order was requested.
                 let rotation = u8::try_from(rotation.unwrap_or(9)).expect("a small number");
                 Some(vec![0, id, 0, 0, 0, 0, 0, 2, rotation])
             };

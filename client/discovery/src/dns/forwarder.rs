@@ -59,7 +59,7 @@ impl Forwarder {
         }
         let _guard = InFlightGuard(self, key);
         let response = self.servers.forward(query, is_tcp, &self.own_servers()).await;
-        // Ignore a send error: no duplicate query may be waiting for this response.
+        // Share the response with identical in-flight queries. A send error only means that there are none.
         let _ = sender.send(Some(response.clone()));
         response
     }
@@ -109,7 +109,7 @@ fn dedup_key(query: &[u8], is_tcp: bool) -> Vec<u8> {
     key
 }
 
-/// Rewrites a shared response to use this query's ID and QNAME case.
+/// Adapts the response to an identical query by copying in this query's ID and the letter case of its QNAME.
 fn adapt_response_to_query(mut response: Vec<u8>, query: &[u8]) -> Vec<u8> {
     let name = HEADER_LEN..end_of_name(query).unwrap_or(HEADER_LEN);
     for part in [0..ID_LEN, name] {
@@ -129,7 +129,7 @@ mod tests {
         let query = |id: u8, name: &[u8]| {
             let mut bytes = vec![0, id, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 3];
             bytes.extend(name);
-            // Root label, QTYPE 65, QCLASS IN.
+            // Finish the question: the name's terminating zero byte, QTYPE 65 and QCLASS IN.
             bytes.extend([0, 0, 65, 0, 1]);
             bytes
         };

@@ -30,7 +30,7 @@ pub(super) enum LookupResult {
     NxDomain,
     /// Not a service name; an upstream server may resolve it.
     Forward,
-    /// These hostnames must be resolved first.
+    /// The records cannot be built until these hostnames of service endpoints are resolved.
     ResolveHosts(Vec<Name>),
 }
 
@@ -119,7 +119,7 @@ fn find_in_service(
     }
 }
 
-/// The instance with this name or ID, or else all instances with this tag.
+/// Selects the service instance whose name or ID is `label`, or else all instances tagged `label`.
 fn select_instances<'a, I: Iterator<Item = &'a Instance>>(
     instances: impl Fn() -> I,
     label: &[u8],
@@ -180,13 +180,14 @@ fn uncached_hostnames<'a>(
 /// A hostname's cached addresses; `None` if it needs a lookup.
 fn cached_host_addresses(name: &Name, context: &QueryContext<'_>) -> Option<Arc<[IpAddr]>> {
     if context.zone.strip_zone_suffix(name).is_some() {
-        // Resolving a name in our own zone would loop back to this server.
+        // Return no addresses for a name in this server's own zone, because resolving it would loop back here.
         return Some(Arc::default());
     }
     context.hosts?.get(name)
 }
 
-/// Attaches an explanation if no instance is reachable from this host, and logs it once.
+/// If none of a service's instances is reachable from this host, adds the reason to the result as an Extended
+/// DNS Error and logs it once.
 fn explain_unreachable<'a>(
     mut found: LookupResult,
     mut endpoints: impl Iterator<Item = &'a Endpoint> + Clone,
@@ -240,8 +241,9 @@ fn reachable_endpoints<'a>(
     endpoints.filter_map(translate).collect()
 }
 
-/// For A and AAAA records, prefers the container's own IP if the client can reach it. The client then uses
-/// the container port, so instances reachable only through a different published port are omitted.
+/// For A and AAAA records, uses each container's own IP instead of its host's if the client can reach it.
+/// These records carry no port, so the client will use the container port; instances reachable only on a
+/// different, published port are therefore omitted.
 fn prefer_container_ips<'a>(
     mut reachable: Vec<ReachableEndpoint<'a>>,
     context: &QueryContext<'_>,
@@ -359,7 +361,7 @@ fn cname_records(query: &Query, names: &[&Name], context: &QueryContext<'_>) -> 
     records
 }
 
-/// Index of the first record in the response: `given`, or else the next round-robin position.
+/// Chooses which record to list first in a response: index `given` if set, otherwise the next in round-robin order.
 fn next_rotation(
     counters: Option<&RoundRobinCounters>,
     kind: impl FnOnce(&RoundRobinCounters) -> &AtomicUsize,
@@ -421,7 +423,7 @@ fn srv_records<'a>(
                 name.clone()
             }
             Host::Address(address) => {
-                // Fails only if the resulting name would be too long.
+                // Skip this address if its SRV target name would exceed the DNS length limit, the only possible error.
                 let Ok(target) = service_name.prepend_label(address_to_label(*address).as_bytes()) else {
                     continue;
                 };

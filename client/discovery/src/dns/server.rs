@@ -36,7 +36,7 @@ pub type NetworkMatcher = Box<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
 /// Provides the container networks of the local engine.
 pub trait ContainerNetworks: Debug + Send + Sync {
-    /// Returns a matcher for the current networks.
+    /// Returns a function that tests whether an IP address is in one of the engine's current container networks.
     fn current_matcher(&self) -> Pin<Box<dyn Future<Output = NetworkMatcher> + Send + '_>>;
 }
 
@@ -50,7 +50,7 @@ pub(super) struct LazyCacheSync {
 }
 
 impl LazyCacheSync {
-    /// Starts syncing on the first query.
+    /// Creates a `LazyCacheSync` that starts syncing the service cache from `store` on the first DNS query.
     pub(super) fn on_first_query(store: EtcdClient) -> Self {
         Self {
             store: Some(store),
@@ -59,7 +59,7 @@ impl LazyCacheSync {
         }
     }
 
-    /// Creates an instance that never starts a sync, for a service cache that another task already keeps up to date.
+    /// Creates a no-op `LazyCacheSync`, for a service cache that another task already keeps up to date.
     pub(super) fn synced_externally() -> Self {
         Self {
             store: None,
@@ -88,7 +88,7 @@ pub(super) struct Server {
     pub(super) forwarder: Forwarder,
     pub(super) hosts: Arc<HostnameCache>,
     pub(super) runtime: Handle,
-    /// Used to recognize queries from containers.
+    /// The local container networks, used to recognize queries from containers.
     pub(super) containers: Arc<OnceLock<Box<dyn ContainerNetworks>>>,
 }
 
@@ -201,7 +201,7 @@ impl Server {
         task.abort_all();
     }
 
-    /// Runs slow-path work on the Tokio runtime.
+    /// Spawns query handling that has to wait, such as forwarding or a hostname lookup, on the Tokio runtime.
     pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(work);
     }

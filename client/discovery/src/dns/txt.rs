@@ -10,10 +10,12 @@ use hickory_resolver::proto::rr::{RData, Record, RecordType};
 use super::answer::RECORD_TTL_SECS;
 use crate::services::{Instance, Services};
 
-/// Label of the cache status record. Service names cannot start with an underscore.
+/// DNS label of the TXT record that reports the service cache's status. It cannot collide with a service,
+/// whose name never starts with an underscore.
 pub(super) const STATUS_LABEL: &[u8] = b"_status";
 
-/// The DNS limit for one TXT string, in bytes. Longer strings are omitted and counted in `left-out=`.
+/// The DNS limit for one TXT string, in bytes. Longer strings are omitted; a `left-out=N` string in the
+/// record reports how many.
 const MAX_STRING_BYTES: usize = 255;
 
 /// Maximum strings per TXT record. A `left-out=N` string reports how many were omitted.

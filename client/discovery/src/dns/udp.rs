@@ -44,7 +44,7 @@ pub(super) struct UdpServer(Arc<UdpServerState>);
 #[derive(Debug)]
 struct UdpServerState {
     socket: UdpSocket,
-    /// The wildcard address, if the socket is bound to it.
+    /// `0.0.0.0` or `::` if the socket listens on all addresses; otherwise `None`.
     wildcard: Option<IpAddr>,
     bind_ip: IpAddr,
     server: Arc<Server>,
@@ -86,7 +86,8 @@ impl UdpServer {
 impl Drop for UdpServer {
     fn drop(&mut self) {
         self.0.stopping.store(true, Ordering::Relaxed);
-        // Wake each blocked thread with an empty datagram. If the receive queue is full, no thread is blocked.
+        // Send empty datagrams to wake the threads blocked on the socket so that they exit. Losing one to a
+        // full receive queue is harmless: no thread is blocked then.
         if let Ok(mut own) = self.0.socket.local_addr() {
             if own.ip().is_unspecified() {
                 own.set_ip(match own {
@@ -122,7 +123,8 @@ impl UdpServerState {
 
     /// Blocks until a query arrives, then receives a batch of pending queries.
     fn receive(&self, queries: &mut [[u8; MAX_QUERY_BYTES]]) -> nix::Result<Vec<ReceivedQuery>> {
-        // Allocate fresh headers each time: the kernel shrinks their buffer lengths to the size the last call used.
+        // Allocate new `recvmmsg` headers for each call. They cannot be reused, because the kernel overwrites
+        // their buffer lengths with the sizes it received.
         let mut headers = MmsgHeaders::preallocate(BATCH_SIZE, Some(recv_cmsg_buffer()));
         let slices = queries.iter_mut().map(|query| [IoSliceMut::new(query)]);
         let mut slices: Vec<[IoSliceMut<'_>; 1]> = slices.collect();

@@ -22,13 +22,13 @@ const MAX_PROGRESS_INTERVAL_SECS: u64 = 10;
 /// The `action` value of a progress notification.
 const PROGRESS_ACTION: &str = "progress";
 
-/// How the next event is received.
+/// How a watch receives its next event: by long polling or from a stream.
 #[derive(Debug)]
 enum WatchMode {
     LongPoll,
     /// A progress notification has shown that the store supports streaming watches, so the next request opens a stream.
     NewStream,
-    /// An open stream and the time of its last message.
+    /// Events arrive on an open watch stream. Also holds the time of the stream's last message.
     Stream(EventStream, Instant),
 }
 
@@ -37,7 +37,7 @@ enum WatchMode {
 pub struct ResumableWatch {
     store: EtcdClient,
     key: String,
-    /// Also watch all keys under the key.
+    /// Whether the watch includes all keys below the watched key.
     recursive: bool,
     /// The next index to watch from; `None` starts at the current index.
     next: Option<u64>,
@@ -45,7 +45,7 @@ pub struct ResumableWatch {
     last_index: u64,
     /// The last request failed, so the store may have been replaced or restored since.
     has_failed: bool,
-    /// How long to wait for any message from the member.
+    /// How long the watch may go without any message from the store before it times out.
     idle_timeout: Duration,
     /// Seconds between progress notifications; `None` disables them.
     progress: Option<u64>,
@@ -55,7 +55,7 @@ pub struct ResumableWatch {
     mode: WatchMode,
 }
 
-/// An item returned by the watch.
+/// What a resumable watch yields: an event, or a notice that it resumed or missed events.
 #[derive(Debug)]
 pub enum EventOrGap {
     /// The next change to a watched key.
@@ -83,8 +83,8 @@ impl ResumableWatch {
         }
     }
 
-    /// Enables streaming if the store is Berth, for long-lived readers that keep up. Reconnects after
-    /// `idle_timeout` without a message.
+    /// Uses a streaming watch instead of long polling if the store is Berth. Meant for long-lived callers
+    /// that read events promptly. Reconnects after `idle_timeout` without a message.
     #[must_use]
     pub fn streaming(self, idle_timeout: Duration) -> Self {
         Self {
@@ -94,7 +94,8 @@ impl ResumableWatch {
         }
     }
 
-    /// Like `streaming`, for a store that is known to be Berth.
+    /// Like `streaming`, but expects watch progress notifications from the start, because the store is known
+    /// to be Berth.
     #[must_use]
     pub fn streaming_from_berth(self, idle_timeout: Duration) -> Self {
         Self {
@@ -122,7 +123,8 @@ impl ResumableWatch {
             match self.receive().await {
                 Ok(Some(notice)) if notice.event.action == PROGRESS_ACTION => {
                     self.expects_progress = true;
-                    // A lagging member may report an index lower than one already seen.
+                    // Never move the watch index backwards: a lagging store member may report a lower index
+                    // than one already seen.
                     self.last_index = self.last_index.max(notice.event.node.modified_index);
                     self.next = self.next.max(Some(notice.event.node.modified_index + 1));
                     if matches!(self.mode, WatchMode::LongPoll) {
@@ -174,7 +176,8 @@ impl ResumableWatch {
                         *received = Instant::now();
                         return Ok(Some(response));
                     }
-                    // The next connection may reach a recovered or restored store with a different history.
+                    // Record that the stream broke, because the next connection may reach a recovered or
+                    // restored store whose event history differs.
                     Ok(Ok(None) | Err(_)) | Err(_) => self.has_failed = true,
                 }
                 self.mode = WatchMode::LongPoll;

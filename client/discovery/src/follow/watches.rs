@@ -46,7 +46,7 @@ impl Watches {
         Self { _tasks: tasks, state }
     }
 
-    /// Waits for a change followed by the debounce period.
+    /// Waits for a watched key to change, then for further changes to settle according to `debounce`.
     pub async fn changed(&self, debounce: Debounce) {
         self.wait_for_change().await;
         self.wait_until_quiet(debounce).await;
@@ -71,8 +71,8 @@ impl Watches {
     }
 }
 
-/// Signals each change. Exits when a relist is needed: the store is unreachable or the watch index has left
-/// its history.
+/// Watches `key` and notifies `state` of each change. Exits when the keys must be listed again: the store is
+/// unreachable, or no longer has the needed events in its history.
 async fn watch_and_notify(store: EtcdClient, key: String, index: u64, state: Arc<WatchState>) {
     let mut events = ResumableWatch::new(&store, &key, true, Some(index + 1));
     loop {
@@ -94,8 +94,8 @@ async fn watch_and_notify(store: EtcdClient, key: String, index: u64, state: Arc
     state.changed.notify_one();
 }
 
-/// Replaces keys with their parent directories until they fit the watch limit. Hidden keys are kept, since a
-/// parent watch would miss them.
+/// Replaces keys with their parent directories until at most `MAX_WATCHES` remain. Hidden (`_`-prefixed) keys
+/// are kept, since a watch on the parent would miss them.
 fn coalesce_keys(mut keys: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     while keys.len() > MAX_WATCHES {
         let depth = |key: &String| visible_parent(key).map(|_| key.matches('/').count());
@@ -139,7 +139,7 @@ mod tests {
             quiet: LONG_DEBOUNCE,
             max_delay: LONG_DEBOUNCE,
         };
-        // With no directories, the follower sends no requests.
+        // Watch no directories, so that the `Follower` sends no requests and the test needs no running store.
         let mut follower = DirectoryWatcher::new(&store, Vec::new(), debounce);
         drop(follower.next().await.expect("a list"));
         let watches = follower.watches.as_ref().expect("watches");

@@ -41,7 +41,7 @@ pub struct Services {
 #[derive(Debug, Default)]
 pub struct Service(BTreeMap<String, Endpoint>);
 
-/// One port of an instance and the address that reaches it.
+/// One port of a service instance and the address at which to connect to it.
 #[derive(Debug)]
 pub struct Endpoint {
     /// The port inside the container.
@@ -52,14 +52,16 @@ pub struct Endpoint {
     pub host: Host,
     /// The port to connect to on `host`.
     pub host_port: u16,
-    /// The container's own address, if the container is local and `host` refers to a published port.
+    /// The container's own bridge address. Set only if the container runs on this host and is registered by a
+    /// published port.
     pub(crate) direct: Option<SocketAddr>,
     /// The address is on a bridge network of the instance's host.
     pub(super) on_bridge: bool,
-    /// The key has a TTL, as all keys written by engines do.
+    /// Whether the endpoint's store key has a TTL. Keys written by a Berth engine always do.
     expires: bool,
     pub(super) claim: AddressClaim,
-    /// Counters that rotate the order of DNS answers. A response uses the counters of its first endpoint in key order.
+    /// Round-robin counters that rotate the order of DNS records. A response with several endpoints uses the
+    /// counters of the one whose store key sorts first.
     pub round_robin: RoundRobinCounters,
 }
 
@@ -72,10 +74,10 @@ pub struct RoundRobinCounters {
     pub srv_queries: AtomicUsize,
 }
 
-/// The host of an endpoint.
+/// The host part of a service endpoint's address: an IP address or a hostname.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Host {
-    /// An IP address.
+    /// The endpoint is registered by IP address.
     Address(IpAddr),
     /// A hostname, as allowed by `--advertise-host`.
     Name(Name),
@@ -93,8 +95,8 @@ impl SharedServiceCache {
         }
     }
 
-    /// Gives the cache access to the local engine's containers, so that it never returns another instance's
-    /// address if a local container has the same one. Requires a Tokio runtime.
+    /// Gives the cache access to the local engine's containers, so that lookups can omit an instance whose
+    /// address belongs to a different container on this host. Requires a Tokio runtime.
     pub fn set_local_containers(&self, local_containers: LocalContainers) {
         let (services, mut container_changes) = (self.clone(), local_containers.changes.clone());
         // The local containers are set only once, since a process has a single engine.
@@ -152,12 +154,12 @@ impl SharedServiceCache {
         changed
     }
 
-    /// The store directory of instance documents.
+    /// The store directory that holds each service instance's JSON metadata.
     pub(super) fn instances_directory(&self) -> String {
         format!("{}/{INSTANCES_SUBDIR}", self.directory)
     }
 
-    /// Replaces all instance documents with a directory listing; `None` clears them.
+    /// Replaces all cached service instance metadata with the contents of a store listing; `None` clears it.
     pub fn replace_instances(&self, directory: Option<&Node>) {
         let nodes = directory.iter().flat_map(|directory| &directory.nodes);
         let nodes = nodes.flat_map(|service| &service.nodes);
@@ -167,7 +169,7 @@ impl SharedServiceCache {
         services.resolve_all_owners();
     }
 
-    /// Applies a watch event for an instance document.
+    /// Updates the cache from a watch event on a service instance's metadata key.
     pub(super) fn apply_instance_event(&self, response: &KeyAnswer) {
         let directory = self.instances_directory();
         let node = &response.event.node;
@@ -197,7 +199,7 @@ impl SharedServiceCache {
         }
     }
 
-    /// Replaces all services with a directory listing; `None` clears them.
+    /// Replaces all cached services with those in a store listing; `None` clears them.
     pub fn replace_from_listing(&self, directory: Option<&Node>) {
         let mut nodes = Vec::new();
         let listed = directory.iter().flat_map(|directory| &directory.nodes);
@@ -268,7 +270,7 @@ impl Services {
         if let Some(mut endpoint) = parse_endpoint(key_name, node.value.as_deref()) {
             endpoint.expires = node.ttl.is_some();
             let service = self.by_name.entry(name.clone()).or_default();
-            // An unchanged endpoint keeps its round-robin counters.
+            // Replace the cached endpoint only if it changed, to preserve its round-robin counters.
             if service
                 .0
                 .get(key)
@@ -292,7 +294,7 @@ impl Services {
         }
     }
 
-    /// Determines from the instance documents which container each of a service's addresses belongs to.
+    /// Uses the cached instance metadata to determine which container owns each of a service's addresses.
     fn resolve_owners(&mut self, name: &[u8]) {
         let Some(Service(endpoints)) = self.by_name.get_mut(name) else {
             return;
@@ -336,7 +338,8 @@ impl Service {
 }
 
 impl Endpoint {
-    /// Whether the address reaches this instance, and not some other container, from this host.
+    /// Whether connecting to this endpoint from this host reaches its service instance, rather than nothing
+    /// or another container.
     pub fn is_reachable(&self, local_containers: Option<&LocalContainers>) -> bool {
         match &self.host {
             Host::Address(address) => self.claim.reaches_owner(*address, local_containers),
@@ -344,7 +347,8 @@ impl Endpoint {
         }
     }
 
-    /// Returns why the endpoint is unreachable, and whether this is the first report.
+    /// Returns why the endpoint is unreachable, plus a flag that is true only on the first call, so that
+    /// callers log it once.
     pub fn unreachable_reason(&self) -> Option<(String, bool)> {
         match &self.host {
             Host::Address(address) => Some(self.claim.unreachable_reason(SocketAddr::new(*address, self.host_port))),

@@ -19,11 +19,11 @@ pub(crate) enum AddressOwner {
     Trusted,
     /// The address belongs to one of the containers with these short IDs.
     Containers(Vec<String>),
-    /// The address belongs to some container of this service, but no instance document says which.
+    /// The address belongs to some container of the named service, but the store has no metadata saying which one.
     AnyOfService(String),
 }
 
-/// Ownership and reachability of a registered address.
+/// Which container a registered service address belongs to, and whether this host can reach it.
 #[derive(Debug, Default)]
 pub(crate) struct AddressClaim {
     pub owner: AddressOwner,
@@ -44,7 +44,7 @@ pub struct LocalContainers {
     pub container_at: ContainerByAddress,
     /// Signals when container addresses change.
     pub changes: watch::Receiver<()>,
-    /// The registrations of the local containers.
+    /// The service registrations of this host's containers.
     pub registrations: watch::Receiver<Registrations>,
 }
 
@@ -64,8 +64,9 @@ impl AddressClaim {
         }
     }
 
-    /// Determines the owner and reachability of a key's address from all instance documents that list the
-    /// address. `id` is the container ID in the key, if any; `service` is set for keys written by an engine.
+    /// Combines the `claims` of all service instances that list an address, to determine its owner and
+    /// reachability. `id` is the container ID in the address's store key, if any; `service` is set if an
+    /// engine wrote that key.
     pub(super) fn merge(claims: &[&Self], id: Option<&str>, service: Option<&str>) -> Self {
         let is_match = |claim: &&&Self| match (&claim.owner, id) {
             (AddressOwner::Containers(ids), Some(id)) => ids.iter().any(|known| known == id),
@@ -96,14 +97,15 @@ impl AddressClaim {
         (&self.owner, self.reachability, &self.host) == (&other.owner, other.reachability, &other.host)
     }
 
-    /// Whether the address reaches its registered owner from this host.
+    /// Whether connecting to `address` from this host reaches the container that registered it.
     pub(super) fn reaches_owner(&self, address: IpAddr, local_containers: Option<&LocalContainers>) -> bool {
         self.reachability == Reachability::Reachable
             && local_containers
                 .is_none_or(|local_containers| local_containers.is_unused_or_owned_by(address, &self.owner))
     }
 
-    /// Returns why the address is unreachable, and whether this is the first report.
+    /// Returns why the address is unreachable, plus a flag that is true only on the first call, so that
+    /// callers log it once.
     pub(super) fn unreachable_reason(&self, address: SocketAddr) -> (String, bool) {
         let is_first_report = !self.is_reported.swap(true, Ordering::Relaxed);
         (unreachable_message(&self.host, &address.to_string()), is_first_report)
@@ -116,7 +118,7 @@ impl LocalContainers {
         (self.container_at)(address).is_some()
     }
 
-    /// Whether the address is unused locally or belongs to its registered owner.
+    /// Whether no local container has `address`, or the one that has it is the `owner` registered in the store.
     fn is_unused_or_owned_by(&self, address: IpAddr, owner: &AddressOwner) -> bool {
         let container_id = (self.container_at)(address);
         container_id
@@ -124,7 +126,8 @@ impl LocalContainers {
     }
 }
 
-/// Whether the local container with this address is its registered owner.
+/// Whether `container_id`, the local container that has `address`, is the one that registered that address
+/// for service discovery.
 fn is_registered_owner(
     container_id: &str,
     registered: &[Arc<Registration>],
@@ -134,8 +137,8 @@ fn is_registered_owner(
     match owner {
         AddressOwner::Trusted => true,
         AddressOwner::Containers(ids) => {
-            // Accept any local container as the owner, because containers that share a network namespace
-            // share an address.
+            // Accept the address if its registered owner is any container on this host, because containers
+            // that share a network namespace share an address.
             let is_local = |id: &String| {
                 let mut local = registered.iter();
                 container_id.starts_with(id) || local.any(|found| found.container_id.starts_with(id))
@@ -184,7 +187,8 @@ mod tests {
             ("aaaaaaaaaaaa1111", containers(&["aaaaaaaaaaaa"]), true),
             ("aaaaaaaaaaaa1111", containers(&["bbbbbbbbbbbb"]), false),
             ("aaaaaaaaaaaa1111", containers(&["bbbbbbbbbbbb", "aaaaaaaaaaaa"]), true),
-            // The registered container shares another container's network namespace.
+            // Accepted: the address belongs to another local container, whose network namespace the
+            // registered container shares.
             ("cccccccccccc1111", containers(&["aaaaaaaaaaaa"]), true),
             ("aaaaaaaaaaaa1111", AddressOwner::AnyOfService("web".to_owned()), true),
             ("aaaaaaaaaaaa1111", AddressOwner::AnyOfService("db".to_owned()), false),

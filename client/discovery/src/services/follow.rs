@@ -32,7 +32,8 @@ const STALE_QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Poll interval for this host's routes; limits how late a change in a remote container's reachability is noticed.
 const ROUTE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The two watched directories. `_instances` is hidden from listings and watches of its parent, so it needs its own.
+/// The two store directories that the service cache watches. `_instances` needs its own watch because it is
+/// hidden from listings and watches of its parent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WatchedDirectory {
     Services,
@@ -89,7 +90,7 @@ async fn follow_directory(part: WatchedDirectory, store: &EtcdClient, services: 
     let mut backoff = INITIAL_BACKOFF;
     let mut is_unavailable = false;
     loop {
-        // Instance documents describe services that are already in the cache.
+        // List the directory, then watch it from the listing's store index.
         let followed = match list(part, store, services).await {
             Ok(index) => {
                 let listed = Instant::now();
@@ -168,7 +169,7 @@ pub async fn check_quorum(store: &EtcdClient, key: &str) -> Result<(), SdkError>
     }
 }
 
-/// Loads the directory into the cache and returns the store index of the listing.
+/// Loads a watched store directory into the service cache and returns the store index of the listing.
 async fn list(part: WatchedDirectory, store: &EtcdClient, services: &SharedServiceCache) -> Result<u64, Failures> {
     let call = KeysCall::get(&part.directory(services), true, true, false);
     match store.send(&call).await {
@@ -184,7 +185,8 @@ async fn list(part: WatchedDirectory, store: &EtcdClient, services: &SharedServi
     }
 }
 
-/// Applies each event after `index` until a relist is needed.
+/// Watches a store directory from after `index` and applies each event to the service cache. Returns when the
+/// directory must be listed again.
 async fn watch(
     part: WatchedDirectory,
     store: &EtcdClient,

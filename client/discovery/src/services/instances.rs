@@ -22,16 +22,17 @@ pub struct Instance {
     pub tags: Vec<String>,
     /// The instance's attributes.
     pub attributes: BTreeMap<String, String>,
-    /// The instance's ports.
+    /// The service instance's ports, with their addresses.
     pub endpoints: Vec<Endpoint>,
-    /// ID of the network namespace whose bridge has the instance's addresses; empty if they are valid on all hosts.
+    /// ID of the network namespace in which the instance's bridge addresses are valid; empty if its addresses
+    /// are valid on all hosts.
     network: String,
 }
 
 /// Reachability of other hosts' bridge addresses, by network namespace ID and address.
 pub(super) type ReachabilityMap = BTreeMap<(String, Ipv4Addr), Reachability>;
 
-/// The instances of all services, by key.
+/// Cached instances of all services, indexed by service name and store key.
 #[derive(Debug, Default)]
 pub(super) struct Instances {
     by_service: BTreeMap<String, BTreeMap<String, Instance>>,
@@ -39,7 +40,7 @@ pub(super) struct Instances {
     by_name: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// Parsed instance documents as (service, key, instance).
+/// Parsed service instance metadata, as (service name, store key, instance).
 pub(super) type ParsedInstances = Vec<(String, String, Instance)>;
 
 impl Instances {
@@ -165,7 +166,8 @@ pub(super) fn check_reachability(bridge_addresses: BTreeSet<(String, Ipv4Addr)>)
     routes.collect()
 }
 
-/// Parses the documents of healthy instances and checks the reachability of their addresses.
+/// Parses the JSON metadata of healthy service instances from store nodes, and checks whether this host can
+/// reach their addresses.
 pub(super) fn parse_healthy_instances<'a>(directory: &str, nodes: impl Iterator<Item = &'a Node>) -> ParsedInstances {
     let mut documents: ParsedInstances = nodes
         .filter_map(|node| {
@@ -183,7 +185,7 @@ pub(super) fn parse_healthy_instances<'a>(directory: &str, nodes: impl Iterator<
     documents
 }
 
-/// The service of a key `DIRECTORY/SERVICE/ID`.
+/// Extracts `SERVICE` from a key of the form `DIRECTORY/SERVICE/ID`.
 fn service_name_in_key<'a>(directory: &str, key: &'a str) -> Option<&'a str> {
     let (service, id) = key.strip_prefix(directory)?.strip_prefix('/')?.split_once('/')?;
     (!id.contains('/')).then_some(service)
@@ -206,7 +208,8 @@ fn parse_instance(text: &str) -> Option<Instance> {
 fn endpoint_for_port(document: &InstanceDocument, port: &PortDocument) -> Option<Endpoint> {
     let place = format!("{}-{}", port.port, port.protocol);
     let mut endpoint = parse_endpoint(&place, Some(port.address.as_str()))?;
-    // Non-container processes have no image.
+    // An instance without an image is a non-container process, so its address is trusted rather than matched
+    // to a container.
     let owner = if document.image.is_empty() {
         AddressOwner::Trusted
     } else {

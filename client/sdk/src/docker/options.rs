@@ -39,7 +39,7 @@ pub struct EventsOptions {
     pub filters: Vec<(String, String)>,
     /// Include past events since this time, as `seconds[.nanoseconds]`.
     pub since: Option<String>,
-    /// Stop at this time; if unset, stream indefinitely.
+    /// End the event stream at this time; if unset, stream indefinitely.
     pub until: Option<String>,
 }
 
@@ -72,10 +72,10 @@ pub struct AttachStreams {
 /// The container state to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitCondition {
-    /// The container is not running. Returns immediately if it was never started.
+    /// Wait until the container is not running. Returns immediately if it was never started.
     NotRunning,
-    /// The container's next exit.
+    /// Wait until the container next exits.
     NextExit,
-    /// The container has been removed.
+    /// Wait until the container has been removed.
     Removed,
 }

@@ -35,7 +35,8 @@ impl Failures {
         self.errors.push(error);
     }
 
-    /// Marks that failover stopped at the last error, because it is permanent or its outcome is unknown.
+    /// Records that no further members were tried, because the last error is permanent or the request may
+    /// have been applied.
     pub(super) fn mark_failover_stopped(mut self) -> Self {
         self.stopped = true;
         self
@@ -59,7 +60,7 @@ impl Failures {
         self.errors.iter().all(SdkError::may_pass)
     }
 
-    /// Combines the errors into one.
+    /// Converts the per-member errors into one: the error that stopped failover, or else a list of all of them.
     #[must_use]
     pub fn into_error(mut self) -> SdkError {
         let texts = self.errors.iter().map(SdkError::chain).collect();

@@ -141,7 +141,8 @@ impl EtcdClient {
     pub async fn cluster_id(&self, endpoint: Option<&Endpoint>) -> Result<Option<String>, SdkError> {
         let path = "/v2/members";
         let reply = match endpoint {
-            // Hide this internal request from the observer, which should see only the caller's requests.
+            // Do not report this internal request to the `observer` callback, which should see only the
+            // caller's requests.
             None => {
                 let quiet = Self {
                     observer: None,

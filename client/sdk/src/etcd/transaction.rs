@@ -30,7 +30,7 @@ impl EtcdClient {
         }
         let error = self.parse_error(&reply);
         if error.store_code() == Some(0) {
-            // A body without an error code is not a keys API error.
+            // Code 0 means that the response had no etcd error code, so report it as an unexpected response.
             return Err(self.unexpected_response_error(&reply));
         }
         Err(error)

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{EndpointSettings, HostConfig, NetworkSettings, NetworkingConfig, PathSet, Words};
 
-/// Used to omit zero values, as the Docker client does.
+/// Serde predicate for omitting zero-valued fields, as the Docker client does.
 fn is_zero(number: &i64) -> bool {
     *number == 0
 }
@@ -183,17 +183,17 @@ document! {
         pub mounts: Vec<MountPoint>,
     }
 
-    /// The part of the host configuration that a list row shows.
+    /// The subset of `HostConfig` included in a container list response.
     pub struct HostNetworkMode {
         pub network_mode: String,
     }
 
-    /// The part of the network settings that a list row shows.
+    /// The subset of `NetworkSettings` included in a container list response.
     pub struct SummaryNetworkSettings {
         pub networks: BTreeMap<String, EndpointSettings>,
     }
 
-    /// A port in a list row; without `public_port` it is only exposed.
+    /// A port in a container list response. Without `public_port`, it is exposed but not published.
     pub struct PortSummary {
         #[serde(rename = "IP", skip_serializing_if = "String::is_empty")]
         pub ip: String,
@@ -210,7 +210,7 @@ document! {
         pub status_code: i64,
     }
 
-    /// Why waiting failed.
+    /// The error in the response to a container wait request.
     pub struct WaitError {
         pub message: String,
     }

@@ -51,7 +51,7 @@ impl Stream {
 pub struct Frame {
     /// The stream that the output was written to.
     pub stream: Stream,
-    /// The output bytes.
+    /// The container output that this frame carries.
     pub payload: Vec<u8>,
 }
 

@@ -56,7 +56,8 @@ document! {
         pub comment: String,
         pub created: String,
         pub container: String,
-        /// Always empty but never omitted: docker-compose 1.29 reads it before recreating a container.
+        /// Docker's legacy `ContainerConfig`. Always empty but never omitted, because docker-compose 1.29
+        /// reads it before recreating a container.
         pub container_config: ImageConfig,
         pub docker_version: String,
         pub author: String,

@@ -23,7 +23,8 @@ impl std::error::Error for DetachKeysError {}
 #[derive(Debug, Clone)]
 pub struct DetachKeys {
     keys: Vec<u8>,
-    /// Number of keys matched so far. They are withheld from the terminal until the match fails.
+    /// How many keys of the detach sequence have been typed so far. They are forwarded to the container only
+    /// if the rest of the sequence does not follow.
     typed: usize,
 }
 

@@ -145,10 +145,10 @@ pub struct ErrorBody {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EventMessage {
-    /// Duplicate of the action, set on container and image events.
+    /// The same value as the event's `Action`; set only on container and image events.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub status: String,
-    /// Duplicate of the actor's ID, set on container and image events.
+    /// The same ID as in the event's `Actor`; set only on container and image events.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub id: String,
     /// The container's image; set only on container events.
@@ -176,7 +176,7 @@ pub struct EventMessage {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EventActor {
-    /// The object's id.
+    /// The ID of the container, image or other object that the event is about.
     #[serde(rename = "ID")]
     pub id: String,
     /// The object's attributes, including its labels.
@@ -188,7 +188,7 @@ pub struct EventActor {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ProgressMessage {
-    /// A progress message, or the ID of the result.
+    /// A status line to display, or the ID of the resulting image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<String>,
     /// Output text that the client prints as is.
@@ -197,16 +197,16 @@ pub struct ProgressMessage {
     /// The error message, if the operation failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// The error message with an error code.
+    /// Docker's `errorDetail`: the operation's error message together with an error code.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error_detail: Option<ProgressError>,
-    /// The layer or tag that the message refers to.
+    /// The image layer or tag that this progress message is about.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// Progress in bytes.
+    /// How many bytes have been transferred, out of the total.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress_detail: Option<ProgressDetail>,
-    /// Additional machine-readable data.
+    /// Docker's `aux` field: a machine-readable result, such as the ID of a built image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub aux: Option<serde_json::Value>,
 }

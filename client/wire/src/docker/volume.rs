@@ -32,7 +32,7 @@ document! {
         pub labels: BTreeMap<String, String>,
     }
 
-    /// The list of volumes.
+    /// The response to a volume list request.
     pub struct VolumeList {
         pub volumes: Vec<VolumeResource>,
         pub warnings: Option<Vec<String>>,

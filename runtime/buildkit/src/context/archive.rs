@@ -179,7 +179,7 @@ impl Archive {
         self.builder.append_data(&mut header, path, io::empty())
     }
 
-    /// A chunk of the current file. Data beyond the announced size is discarded.
+    /// Returns the next chunk of file data for the archive, discarding anything beyond the size in the file's header.
     pub(super) fn accept_file_chunk(&mut self, mut data: Bytes) -> Option<Bytes> {
         data.truncate(usize::try_from(self.remaining).unwrap_or(usize::MAX));
         self.remaining -= data.len() as u64;

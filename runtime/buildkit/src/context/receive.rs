@@ -41,11 +41,12 @@ struct Entry {
 #[derive(Debug)]
 pub(super) struct FileReceiver {
     call: StreamingCall,
-    /// Entries not yet fully yielded, with consecutive IDs.
+    /// Files that the client has listed but that have not been fully passed to the caller yet. Their file IDs
+    /// are consecutive.
     waiting: VecDeque<Entry>,
     /// The `fsutil` file ID of the first entry in the `waiting` queue.
     first_id: u32,
-    /// Number of queued entries already checked for whether to request their contents in advance.
+    /// How many queued files have already been considered for prefetching.
     prefetch_cursor: usize,
     bytes_ahead: u64,
     files_ahead: usize,

@@ -79,12 +79,12 @@ pub(crate) struct SolveRequest {
     pub(crate) exporters: Vec<Exporter>,
 }
 
-/// `pb.Definition`: a graph of operations.
+/// An LLB build graph, as a list of encoded operations (BuildKit's `pb.Definition`).
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Definition {
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub(crate) operations: Vec<Vec<u8>>,
-    /// Metadata by operation digest. Clients require the entries, even if they are empty.
+    /// Metadata for each LLB operation, keyed by its digest. Clients require the entries, even if they are empty.
     #[prost(btree_map = "string, message", tag = "2")]
     pub(crate) details: BTreeMap<String, Empty>,
 }

@@ -7,7 +7,7 @@ use prost::{Message, Oneof};
 use super::control::{Definition, WorkerRecord};
 use berth_grpc::RpcStatus;
 
-/// `moby.buildkit.v1.apicaps.APICap`.
+/// A BuildKit API capability advertised to clients (`moby.buildkit.v1.apicaps.APICap`).
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Capability {
     #[prost(string, tag = "1")]
@@ -51,7 +51,7 @@ pub(crate) struct BuildResult {
     pub(crate) made: Option<BuildResultRef>,
 }
 
-/// The two encodings of a single-platform build result.
+/// A single-platform build result in either of BuildKit's encodings: a plain ID string or a reference message.
 #[derive(Clone, PartialEq, Oneof)]
 pub(crate) enum BuildResultRef {
     #[prost(string, tag = "1")]
@@ -64,7 +64,7 @@ pub(crate) enum BuildResultRef {
 pub(crate) struct Reference {
     #[prost(string, tag = "1")]
     pub(crate) id: String,
-    /// The client uses this definition to pass the result to another build.
+    /// An LLB definition of this build result, which the client can pass as input to another build.
     #[prost(message, optional, tag = "2")]
     pub(crate) definition: Option<Definition>,
 }

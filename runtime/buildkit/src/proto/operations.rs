@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use super::Empty;
 use super::control::Definition;
 
-/// Source prefix of a locally built image.
+/// URL scheme with which an LLB source operation refers to a locally built image.
 const IMAGE_PREFIX: &str = "berth-image://";
 
 /// `pb.Op`: an operation that reads from other operations or from a source.
@@ -19,7 +19,7 @@ struct Operation {
     source: Option<Source>,
 }
 
-/// `pb.Input`: an operation by its digest.
+/// An input of a build graph operation: a reference to another operation by digest (BuildKit's `pb.Input`).
 #[derive(Clone, PartialEq, Message)]
 struct Input {
     #[prost(string, tag = "1")]
@@ -57,7 +57,7 @@ impl Definition {
         }
     }
 
-    /// The ID of the image that this definition refers to.
+    /// The ID of the locally built image that this LLB definition refers to; `None` for any other build graph.
     pub(crate) fn image(&self) -> Option<String> {
         let [source, _] = self.operations.as_slice() else {
             return None;

@@ -4,8 +4,8 @@ use berth_wire::cluster::Reserved;
 use berth_wire::docker::{ContainerInspect, HostConfig, PortMap};
 use serde_json::{Map, Value};
 
-/// Maximum number of images, volumes or networks in a host's status. The rest are visible only while the host
-/// is reachable.
+/// Maximum number of images, volumes or networks listed in a host's status in the store. Any others can be
+/// seen only while the host is reachable.
 pub(crate) const MAX_INVENTORY_ITEMS: usize = 1_000;
 /// The label that Compose puts on the containers, networks and volumes of a project.
 pub(crate) const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
@@ -96,7 +96,8 @@ pub(crate) fn is_anonymous_volume(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|letter| letter.is_ascii_hexdigit())
 }
 
-/// Whether the host's stored status lists the volume, or never will because it is anonymous or the list is full.
+/// Whether the host's status in the store already lists the volume. Also true if it never will, because the
+/// volume is anonymous or the list is full.
 pub(crate) fn is_volume_reported(state: &berth_scheduler::State, host: &str, name: &str) -> bool {
     let volumes = state.status.get(host).map(|status| &status.inventory.volumes);
     is_anonymous_volume(name)

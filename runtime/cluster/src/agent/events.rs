@@ -1,4 +1,4 @@
-//! Tracks engine changes since the agent's last refresh.
+//! Uses engine events to track which local containers and images have changed since the agent last inspected them.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
@@ -20,22 +20,23 @@ const IGNORED_ACTIONS: [&str; 9] = [
     "exec_", "attach", "resize", "top", "archive", "extract", "export", "copy", "commit",
 ];
 
-/// Engine objects that must be inspected again.
+/// The local containers and images that changed and must be inspected again.
 #[derive(Debug, Default)]
 pub(super) struct PendingChanges {
-    /// Inspect all engine objects again, because events may have been missed.
+    /// Whether to inspect all containers and images again, because engine events may have been missed.
     pub(super) everything: bool,
     pub(super) images: bool,
     pub(super) containers: BTreeSet<String>,
 }
 
-/// The engine's changes, for the agent and for the task that writes the host's status.
+/// Collects change events from the local engine, and wakes the agent loop and the task that publishes this
+/// host's status.
 #[derive(Debug, Default)]
 pub(crate) struct EngineEvents {
     changed: Mutex<PendingChanges>,
     for_agent: Notify,
     pub(crate) for_status: Notify,
-    /// The stored host status may differ from the last one written.
+    /// Set when this host's status in the store may no longer be what this host last wrote.
     pub(crate) status_may_be_stale: AtomicBool,
 }
 

@@ -12,11 +12,11 @@ use tokio::sync::watch;
 
 use super::AgentState;
 
-/// How long to wait for the cached cluster state to show this host's new lease. On timeout, the next lease
-/// renewal sets the fencing deadlines instead.
+/// How long to wait for this host's new lease to appear in the cached cluster state. On timeout, the
+/// containers' kill deadlines are set at the next lease renewal instead.
 const CLUSTER_STATE_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Fencing deadlines by container ID, as time since boot.
+/// For each container ID, the time since boot at which the container is killed unless this host renews its lease.
 pub(crate) type KillDeadlines = BTreeMap<String, Duration>;
 
 #[derive(Debug)]
@@ -40,8 +40,8 @@ impl Fencing {
         self.lease_clock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether this host's lease guarantees that no container assigned to it in the cached cluster state
-    /// `view` has failed over to another host.
+    /// Whether this host's lease is certain to still be valid, so that none of its containers in the cached
+    /// cluster state `view` can have failed over.
     pub(crate) fn rules_out_failover(&self, view: &State) -> bool {
         self.lease_clock().is_guaranteed_valid(view, time_since_boot())
     }
@@ -57,14 +57,15 @@ impl Fencing {
 }
 
 impl AgentState {
-    /// Records the start of a write to this host's lease, for computing fencing deadlines. Call it before
-    /// sending the write.
+    /// Records when a write to this host's lease starts; container kill deadlines are computed from it. Call
+    /// it before sending the write.
     pub(crate) fn begin_lease_write(&self) -> LeaseWrite {
         let view = self.store.snapshot();
         self.fencing.lease_clock().start_write(&view, time_since_boot())
     }
 
-    /// Extends the fencing deadlines after the store applied a lease write at `index` with a TTL of `seconds`.
+    /// Extends the containers' kill deadlines after a successful write of this host's lease, at store index
+    /// `index` with a TTL of `seconds`.
     pub(crate) async fn confirm_lease_write(&self, write: LeaseWrite, seconds: u64, index: u64) {
         let lease = Duration::from_secs(seconds);
         self.fencing
@@ -103,7 +104,7 @@ impl AgentState {
         )
     }
 
-    /// Waits until the container's fencing deadline, if it has one, is in the future.
+    /// If the container's kill deadline has passed, waits until a renewal of this host's lease extends it.
     pub(crate) async fn wait_until_unfenced(&self, id: &str) {
         let mut renewals = self.fencing.deadlines.subscribe();
         while self

@@ -14,10 +14,10 @@ use crate::error::ClusterError;
 
 /// Retry delay after a failed image prefetch.
 const PREFETCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a fetch failure is reported before the scheduler may request the image again.
+/// How long this host reports a failed image fetch. After that, the scheduler may ask it to fetch the image again.
 const FAILURE_TTL: Duration = Duration::from_secs(20);
-/// A failed image fetch stays reported for an additional multiple of the time it took, up to a maximum, so
-/// that the scheduler tries every other host before this one again.
+/// A failed image fetch stays reported longer by this multiple of its duration, capped by `MAX_FAILURE_TTL`,
+/// so that the scheduler tries every other host before retrying this one.
 const FAILURE_TTL_FACTOR: u32 = 100;
 const MAX_FAILURE_TTL: Duration = Duration::from_secs(600);
 
@@ -96,9 +96,9 @@ fn hosts_with_image(agent: &AgentState, image: &Image, container: &Container) ->
     sources
 }
 
-/// Tags a fetched image with the name that the client used. The newest tag wins cluster-wide, so this is
-/// skipped if the name already exists here, or if the tag was removed before the container moved to this
-/// host.
+/// Tags a fetched image with the name from the container's create request. The newest tag wins cluster-wide,
+/// so tagging is skipped if the name already exists on this host, or was untagged before the container moved
+/// here.
 pub(super) async fn tag_fetched_image(
     agent: &AgentState,
     image: &Image,
@@ -112,8 +112,8 @@ pub(super) async fn tag_fetched_image(
             .get(&image.id)
             .is_some_and(|names| names.contains(&name))
     });
-    // Only treat a missing tag as deliberately removed if the container's previous host still has a status
-    // record; the tags of a host removed from the cluster are unknown.
+    // Do not restore a tag that was deliberately removed. That can be known only if the container's previous
+    // host still has a status record, which lists its tags.
     let from = container
         .plan
         .as_ref()

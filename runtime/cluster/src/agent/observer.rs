@@ -18,7 +18,8 @@ use super::status::build_container_status;
 use super::{StepOutcome, WarningsByContainer};
 use crate::error::ClusterError;
 
-/// The parts of a local (non-cluster) container that affect cluster containers.
+/// What the agent tracks about a non-cluster container on this host, such as resources it reserves or could
+/// share with cluster containers.
 #[derive(Debug)]
 struct LocalContainer {
     name: String,
@@ -26,11 +27,12 @@ struct LocalContainer {
     /// Host-local resources that a cluster container could share with this container: the container itself,
     /// its networks and its volumes.
     ties: BTreeSet<LocalResource>,
-    /// Names and IDs of referenced containers that are not resolved yet.
+    /// Names or IDs of other containers that this one refers to, not yet resolved to container IDs.
     references: Vec<String>,
 }
 
-/// A container's volumes. They reveal `--volumes-from` sharing even after the source container is renamed.
+/// The volumes that a container mounts. Comparing them detects `--volumes-from` sharing even if the source
+/// container was renamed.
 fn mounted_volumes(inspected: &ContainerInspect) -> impl Iterator<Item = LocalResource> {
     let volumes = inspected.mounts.iter().filter(|mount| !mount.name.is_empty());
     volumes.map(|mount| LocalResource::Volume(mount.name.clone()))
@@ -40,7 +42,7 @@ fn mounted_volumes(inspected: &ContainerInspect) -> impl Iterator<Item = LocalRe
 pub(super) struct EngineObserver {
     pub(super) local: LocalState,
     has_observed: bool,
-    /// Inspect results of the cluster containers on this host, by container ID.
+    /// The `docker inspect` output of each cluster container on this host, by container ID.
     placed: BTreeMap<String, Arc<ContainerInspect>>,
     local_containers: BTreeMap<String, LocalContainer>,
     /// The request body that would recreate each network, by network ID.
@@ -49,7 +51,7 @@ pub(super) struct EngineObserver {
 }
 
 impl EngineObserver {
-    /// Records the outcome of a container's step.
+    /// Records the outcome of a reconciliation step for a container.
     pub(super) fn record_outcome(&mut self, agent: &AgentState, id: &str, outcome: StepOutcome) {
         if outcome.is_touched {
             agent.events.mark_container_changed(id);
@@ -65,7 +67,7 @@ impl EngineObserver {
             .extend(outcome.failure.map(|failure| (id.to_owned(), failure)));
     }
 
-    /// Updates the cache after the cluster state changes.
+    /// Updates the agent's cached data about local containers after the cluster state has changed.
     pub(super) fn sync_with_cluster(&mut self, agent: &AgentState, state: &State) {
         let is_placed = |id: &String| state.containers.contains_key(id);
         self.local.failures.retain(|id, _| is_placed(id));
@@ -81,7 +83,8 @@ impl EngineObserver {
         }
     }
 
-    /// Inspects changed objects and returns whether there were any. After an error, the next call inspects everything.
+    /// Re-inspects the containers and images that changed, and returns whether there were any. After an
+    /// error, the next call inspects all of them.
     pub(super) async fn refresh(&mut self, agent: &AgentState) -> Result<bool, ClusterError> {
         let mut changed = agent.events.take();
         changed.everything |= !self.has_observed;
@@ -166,8 +169,8 @@ impl EngineObserver {
         Ok(was_neighbour)
     }
 
-    /// Resolves references from newly inspected local containers to cluster containers. Names take precedence
-    /// over ID prefixes.
+    /// Finds the cluster containers that newly inspected non-cluster containers refer to, for example through
+    /// links. Names take precedence over ID prefixes.
     fn resolve_references(&mut self) {
         let names: BTreeSet<String> = self.local_containers.values().map(|entry| entry.name.clone()).collect();
         for neighbour in self.local_containers.values_mut() {
@@ -217,13 +220,14 @@ impl EngineObserver {
         sum
     }
 
-    /// Names a stopped or removed dependency (shared namespace or link) that would prevent a running
-    /// container from restarting on any host. Links to removed containers do not count: a move drops them.
+    /// Returns the name of a stopped or removed container that this running container needs (through a shared
+    /// namespace or link) to restart on any host. Links to removed containers are ignored, because moving to
+    /// another host drops them.
     fn missing_dependency(&self, inspected: &ContainerInspect, request: &Request) -> Option<String> {
         let host = &inspected.host_config;
         let modes = [&host.network_mode, &host.pid_mode, &host.ipc_mode];
-        // Consider links only if the inspect output has any: it lists only links on the default network, and
-        // only those need the linked container in order to start.
+        // Only links on the default network need their target container in order to start. Inspect output
+        // lists only those, so ignore the request's links if it lists none.
         let links = request.create["HostConfig"]["Links"]
             .as_array()
             .filter(|_| host.links.is_some());
@@ -245,7 +249,8 @@ impl EngineObserver {
         })
     }
 
-    /// Refreshes the reconciler's entry for a container.
+    /// Rebuilds a container's entry in the local state used for reconciliation, from its on-disk record and
+    /// inspect output.
     fn refresh_container_entry(&mut self, agent: &AgentState, id: &str) {
         let Some(record) = agent.records.get(id) else {
             self.local.instances.remove(id);

@@ -12,7 +12,7 @@ use super::AgentState;
 /// Maximum number of ports to test by binding them. The rest of a large port range is not checked.
 const MAX_PROBED_PORTS: usize = 100;
 
-/// The ports of a request that cannot be bound now, with their protocols.
+/// The host ports in `bindings` that cannot currently be bound, with their protocols.
 fn ports_in_use(bindings: &PortMap) -> Vec<(u16, &str)> {
     let wanted = bindings.iter().flat_map(|(inner, bindings)| {
         let protocol = inner.split_once('/').map_or("tcp", |(_, protocol)| protocol);
@@ -40,8 +40,8 @@ fn ports_in_use(bindings: &PortMap) -> Vec<(u16, &str)> {
         .collect()
 }
 
-/// Describes a port conflict for a new container or a planned move. Returns `None` if the scheduler is
-/// retrying a new container on this host.
+/// Returns an error message if a host port is taken that a new or deliberately moved container needs. Skips
+/// the check if the scheduler is retrying a new container on this host.
 pub(super) async fn find_port_conflict(agent: &AgentState, container: &Container) -> Option<String> {
     let is_first_attempt = !container.plan.as_ref()?.failed.contains_key(&agent.identity.id);
     if !(container.is_handing_over() || container.reported_status().is_none() && is_first_attempt) {
@@ -53,7 +53,8 @@ pub(super) async fn find_port_conflict(agent: &AgentState, container: &Container
     if bound.is_empty() {
         return None;
     }
-    // Compose creates a replacement container while the old one still holds the ports.
+    // Ignore ports held by other containers, because Compose creates a replacement container while the old
+    // one still holds its ports.
     let containers = agent.engines.local().containers().await.ok()?;
     let is_published = |port: u16| {
         containers

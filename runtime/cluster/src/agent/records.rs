@@ -18,31 +18,33 @@ use crate::identity::local_host::ClusterDir;
 
 /// Version of the record file format.
 const FORMAT_VERSION: u32 = 1;
-/// Subdirectory of the cluster directory that holds the records.
+/// Subdirectory of this host's cluster data directory that holds one record file per container.
 const RECORDS_DIR: &str = "containers";
 
 /// On-disk record of one cluster container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct ContainerRecord {
     format: u32,
-    /// Generation number of the host assignment (placement) under which the container was created here.
+    /// The generation number of the scheduler's decision that placed the container on this host.
     pub(crate) generation: u64,
-    /// The container is pinned to this host, so it starts after a reboot without the cluster's confirmation.
+    /// Whether the container is pinned to this host. It cannot have moved, so after a reboot it starts
+    /// without checking with the cluster.
     pub(crate) is_bound: bool,
-    /// A container that restarts after an outage depends on this one, so this one restarts too.
+    /// Whether to restart this container after an outage because another restarting container depends on it.
     #[serde(default)]
     pub(crate) is_dependency: bool,
-    /// The create request, written back to the store after a backup restore.
+    /// The container's create request, kept so that it can be written back to the store after a backup restore.
     pub(crate) request: Arc<Request>,
-    /// Files that Compose copied into the container, also written back after a restore.
+    /// Files that Compose copied into the container, kept so that they can be written back to the store after
+    /// a backup restore.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) uploads: Arc<Vec<UploadedArchive>>,
-    /// Set if the container was created here for a planned move from another host that has not taken effect
-    /// yet: the store index of that move's placement.
+    /// Set while the container exists here only in preparation for a planned move from another host. Holds
+    /// the store index of that move's placement decision.
     #[serde(default)]
     pub(crate) staged: Option<u64>,
-    /// Identifies the last planned move to another host that began stopping this container, by the store
-    /// index of its placement.
+    /// If this container was stopped for a planned move to another host, the store index of the latest such
+    /// move's placement decision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) stopped_for: Option<u64>,
 }
@@ -132,15 +134,14 @@ impl ContainerRecords {
         self.save(id, record).await
     }
 
-    /// Marks a container that was created in advance for a move to this host as no longer `staged`, once the
-    /// move has taken effect.
+    /// Records that a container's planned move to this host has completed, by clearing its `staged` field.
     pub(super) async fn mark_move_completed(&self, id: &str) -> Result<(), ClusterError> {
         let Some(record) = self.get(id) else { return Ok(()) };
         self.save(id, ContainerRecord { staged: None, ..record }).await
     }
 
-    /// Records that a planned move is about to stop a container. Write errors are only logged, so that a host
-    /// with a full disk can be drained.
+    /// Records that a container is about to be stopped for a planned move to another host. Write errors are
+    /// only logged, so that a host with a full disk can be drained.
     pub(super) async fn mark_stopped_for_move(&self, id: &str, placement: u64) {
         let record = self.lock_all().get_mut(id).map(|record| {
             record.stopped_for = Some(placement);
@@ -176,7 +177,8 @@ impl ContainerRecords {
         done.map_err(|error| ClusterError::internal("writing a record", &error))?
     }
 
-    /// Updates the records of containers placed on this host and returns the IDs that changed, usually none.
+    /// Updates this host's container records from the cluster state. Returns the IDs of those that changed,
+    /// usually none.
     pub(super) fn update(&self, state: &State) -> Vec<String> {
         let (bound, dependencies) = (
             pinned_containers_on(state, &self.host),
@@ -191,7 +193,8 @@ impl ContainerRecords {
                 continue;
             };
             let flags = (bound.contains(id.as_str()), dependencies.contains(id.as_str()));
-            // The list of files copied into a container only grows, so a longer list is a newer one.
+            // Take the store's list of files copied into the container only if it is longer than the local
+            // one. The list only grows, so longer means newer.
             let uploads = container
                 .uploads
                 .as_ref()

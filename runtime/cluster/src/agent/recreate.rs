@@ -22,7 +22,7 @@ pub(super) struct ContainerChanges {
     pub(super) blkio_weight: Option<Value>,
     /// Endpoint settings by network name.
     pub(super) endpoints: BTreeMap<String, Value>,
-    /// Create requests for the networks in `endpoints`.
+    /// The Docker API create request of each network that the container is connected to.
     pub(super) networks: NetworkCreateRequests,
     /// Engine-assigned host port for each container port, e.g. `32768/tcp`.
     pub(super) ports: BTreeMap<String, String>,
@@ -72,8 +72,8 @@ impl ContainerChanges {
         }
     }
 
-    /// Whether the container is disconnected from all networks. It is then created on the default network and
-    /// disconnected, because in mode `none` it could never join another.
+    /// Whether the container is disconnected from all networks. Such a container is recreated on the default
+    /// network and then disconnected, because network mode `none` would prevent connecting it later.
     pub(super) fn is_disconnected(&self, body: &Value) -> bool {
         self.endpoints.is_empty() && body["HostConfig"]["NetworkMode"] == "bridge"
     }
@@ -95,13 +95,15 @@ impl ContainerChanges {
         let name = match by_name.or_else(|| by_id().map(|(_, network)| network)) {
             Some(network) => network["Name"].as_str().unwrap_or_default(),
             None if is_default || is_id && !self.endpoints.contains_key(mode) => "bridge",
-            // The network is not in the original create request, because it was created after the container.
+            // Use `NetworkMode` as the network's name. The network is newer than the container, so the
+            // original create request does not list it.
             None => mode,
         }
         .to_owned();
         if !self.endpoints.contains_key(&name) {
             if name != "bridge" {
-                // The links belonged to the old network and would mean something else on the default network.
+                // The container has left its original network, so drop its `--link`s, which would mean
+                // something else on the default network.
                 body["HostConfig"]["Links"] = Value::Null;
             }
             body["HostConfig"]["NetworkMode"] = json!(self.endpoints.keys().next().map_or("bridge", String::as_str));

@@ -7,18 +7,20 @@ use std::collections::BTreeMap;
 use berth_scheduler::{LocalResource, Request};
 use serde_json::{Value, json};
 
-/// `HostConfig` fields that can share another container's namespace, each with the fallback value to use if
-/// that container was removed. In that case the sharing container moves to another host only if it is
+/// The `HostConfig` fields that can share another container's namespace, each with the value to use instead
+/// if that container was removed. A container that needs such a fallback moves to another host only while
 /// stopped.
 const NAMESPACE_MODES: [(&str, &str); 3] = [("NetworkMode", "none"), ("PidMode", ""), ("IpcMode", "private")];
-/// Prefix in the description of a pin (a dependency on a host-local resource) that refers to another
-/// container. The name or ID given by the client follows it.
+/// Prefix of the text `container NAME_OR_ID`, which says that a container is pinned to its host because it
+/// depends on that other container.
 pub(crate) const CONTAINER_DEPENDENCY_PREFIX: &str = "container ";
 
-/// Maps each outdated reference to its original container ID, or to `None` if that container was removed.
+/// Maps each outdated container name or ID in a create request to the ID it originally resolved to, or to
+/// `None` if that container was removed.
 pub(super) type ReferenceReplacements<'a> = BTreeMap<&'a str, Option<&'a str>>;
 
-/// A request's container references, each with the ID that it resolved to at creation.
+/// The other containers that a create request refers to: each name or ID as given, with the ID it resolved to
+/// at creation.
 pub(super) fn resolved_references(request: &Request) -> impl Iterator<Item = (&str, &str)> {
     request.pins.iter().filter_map(|pin| match &pin.tie {
         LocalResource::Container(id) => Some((pin.description.strip_prefix(CONTAINER_DEPENDENCY_PREFIX)?, id.as_str())),
@@ -58,7 +60,8 @@ pub(super) fn replace_references(
     for path in anonymous_volumes.iter().filter(|_| has_lost_volumes) {
         body["Volumes"][path] = json!({});
     }
-    // In a user-defined network a link to a missing name is valid: that container may come later.
+    // Keep links to removed containers in user-defined networks, where a link may name a container that is
+    // created later.
     let mut renamed = replacements.clone();
     renamed.retain(|_, id| id.is_some());
     let endpoints = body.pointer_mut("/NetworkingConfig/EndpointsConfig");
@@ -73,7 +76,8 @@ fn replace_links(list: Option<&mut Value>, replacements: &ReferenceReplacements<
     });
 }
 
-/// Rewrites list entries with `entry(id, old_name, suffix)`. Returns whether any entry was dropped.
+/// Rewrites outdated container references in a JSON list, formatting each with `entry(id, old_name, suffix)`.
+/// Drops references to removed containers and returns whether it dropped any.
 fn replace_entries(
     list: Option<&mut Value>,
     replacements: &ReferenceReplacements<'_>,

@@ -13,7 +13,8 @@ use crate::identity::local_host::ClusterDir;
 /// File listing the IDs of containers stopped by an outage and not restarted since, one per line.
 const INTERRUPTED_CONTAINERS_FILE: &str = "interrupted";
 
-/// Containers stopped by an outage. Persisted to survive a second outage while waiting for the cluster.
+/// Containers that an outage stopped and that have not restarted yet. Saved to disk in case a second outage
+/// occurs while they wait for the cluster.
 #[derive(Debug)]
 pub(super) struct InterruptedContainers {
     dir: ClusterDir,
@@ -34,7 +35,7 @@ impl InterruptedContainers {
         self.ids.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds container IDs to the set of interrupted containers and writes the set to disk.
+    /// Adds IDs to the set of containers stopped by an outage, and writes the set to disk.
     fn save(&self, more: impl IntoIterator<Item = String>) {
         let mut ids = self.ids();
         ids.extend(more);
@@ -64,8 +65,8 @@ impl AgentState {
         self.interrupted.save(running.map(|entry| entry.id));
     }
 
-    /// Whether to restart a container on this host. That applies if it was due to fail over but this host
-    /// came back first, or if it was killed because the host could not renew its lease in time (fencing).
+    /// Whether to restart an interrupted container on this host: one that would have failed over had this
+    /// host not come back first, or that was killed because the host could not renew its lease in time.
     pub(crate) fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool {
         let Some(ContainerRecord {
             request, is_dependency, ..
@@ -85,8 +86,8 @@ impl AgentState {
         self.interrupted.ids().contains(id)
     }
 
-    /// Returns `None` if the container may start immediately, or a future that resolves to whether it still
-    /// belongs to this host.
+    /// Delays a container's restart until the cluster confirms that it still belongs to this host. Returns
+    /// `None` if no check is needed, or else a future that resolves to whether it may start.
     pub(crate) fn delay_start(self: &Arc<Self>, id: &str) -> Option<impl Future<Output = bool> + Send + use<>> {
         let agent = Arc::clone(self);
         let record = agent.records.get(id)?;
@@ -102,7 +103,8 @@ impl AgentState {
                 let placed = agent.store.wait_for_cached_state(Duration::MAX, |view| {
                     may_run_on_host(view, agent.identity.as_agent(), &id, record.generation).then_some(())
                 });
-                // A host that has left its cluster keeps its containers.
+                // `None` means that this host has left the cluster. It keeps its containers, so start without
+                // waiting for a lease.
                 if placed.await.is_some() {
                     agent.wait_until_unfenced(&id).await;
                 }
@@ -124,8 +126,8 @@ impl AgentState {
         self.records.get(id).is_some() && (is_underway || !view.is_synced || self.records.is_starting(id))
     }
 
-    /// Whether the container is being stopped in order to move to another host. Its local record is marked
-    /// before the stop, so a concurrent start cannot slip through.
+    /// Whether the container is being stopped in order to move to another host. This becomes true before the
+    /// stop begins, so a concurrent start always sees it.
     pub(crate) fn is_stopping_for_move(&self, id: &str) -> bool {
         let stopped_for = self.records.get(id).and_then(|record| record.stopped_for);
         let view = self.store.snapshot();
@@ -133,7 +135,7 @@ impl AgentState {
         placement.is_some_and(|placement| placement.host != self.identity.id && Some(placement.index) == stopped_for)
     }
 
-    /// Called once the engine has started a delayed container or decided not to.
+    /// Clears a container's waiting state from `delay_start`, once the engine has started it or decided not to.
     pub(crate) fn finish_delayed_start(&self, id: &str) {
         self.interrupted.remove(id);
         if self.records.lock_starting_ids().remove(id) {

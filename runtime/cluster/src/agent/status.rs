@@ -25,7 +25,8 @@ const UPDATABLE_FIELDS: [&str; 11] = [
     "PidsLimit",
 ];
 
-/// Builds a container's status. `networks` holds the create requests of its networks, by ID.
+/// Builds a container's cluster status from its inspect output. `networks` maps the ID of each of its
+/// networks to that network's create request.
 pub(super) fn build_container_status(
     inspected: &ContainerInspect,
     request: &Request,
@@ -145,7 +146,7 @@ fn requested_endpoints(inspected: &ContainerInspect) -> BTreeMap<String, Value> 
     let networks = inspected.network_settings.networks.iter().map(|(name, endpoint)| {
         let mut endpoint = endpoint.clone();
         if let Some(aliases) = &mut endpoint.aliases {
-            // The engine adds the short ID to the requested aliases.
+            // Drop the short container ID from the network aliases, because the engine added it, not the client.
             aliases.retain(|alias| Some(alias.as_str()) != inspected.id.get(..12));
         }
         (

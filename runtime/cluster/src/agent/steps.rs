@@ -33,7 +33,8 @@ pub(super) async fn create_container(
 ) -> Result<Vec<String>, ClusterError> {
     let request = require_create_request(container)?;
     if agent.records.get(id).is_none() && agent.engines.local().container(id).await?.is_some() {
-        // This container is left over from before the host left the cluster, so the agent must not replace it.
+        // A non-cluster container has the same ID: the host kept it when it previously left the cluster. It
+        // must not be replaced.
         return Err(ClusterError::unavailable(format!(
             "{} has a container of its own with this id",
             agent.identity.name()
@@ -172,7 +173,8 @@ pub(crate) async fn ensure_network(
     if engine.network(id).await?.is_some() || engine.create_network(id, body).await.is_ok() {
         return Ok(());
     }
-    // `compose down` cannot remove a project's network from a host that is offline.
+    // Remove an unused network of the same name and Compose project. `compose down` leaves one behind if this
+    // host was offline.
     let project = &body["Labels"][COMPOSE_PROJECT_LABEL];
     if let Some(old) = engine.network(body["Name"].as_str().unwrap_or_default()).await?
         && project.is_string()
@@ -214,8 +216,8 @@ pub(super) async fn stop_container(agent: &AgentState, id: &str) -> Result<(), C
     Ok(())
 }
 
-/// Stops and removes a container and the networks that it leaves empty. Keeps anonymous volumes unless the
-/// client asked to remove them, or they belong to an aborted move and cannot have been written to.
+/// Stops and removes a container, and any networks that it leaves empty. Removes its anonymous volumes only
+/// if the client asked, or if they were created for an aborted move to this host and cannot hold any data.
 pub(crate) async fn remove_container(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
     let engine = agent.engines.local();
     if let Some(inspected) = engine.container(id).await? {
@@ -246,7 +248,7 @@ pub(crate) async fn remove_container(agent: &AgentState, id: &str) -> Result<(),
     agent.records.remove(id).await
 }
 
-/// Whether a container has `volumes-from`, or may be the target of another one's.
+/// Whether a container uses `--volumes-from`, or may be named in another container's `--volumes-from`.
 fn shares_volumes(state: &State, id: &str) -> bool {
     let requests = state
         .containers
@@ -262,7 +264,7 @@ fn shares_volumes(state: &State, id: &str) -> bool {
 pub(crate) async fn remove_network_if_unused(agent: &AgentState, network: &str) {
     let (_lock, engine) = (agent.network_lock.lock().await, agent.engines.local());
     if engine.is_unused("network", network).await == Ok(true) {
-        // The engine refuses if a container has joined the network in the meantime.
+        // Ignore errors: removal fails harmlessly if a container has joined the network since the check.
         drop(engine.remove_network(network).await);
     }
 }

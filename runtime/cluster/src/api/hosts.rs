@@ -19,7 +19,7 @@ use crate::transport::tls::{PeerService, peer_has_host_id};
 const STALE_AFTER: Duration = Duration::from_secs(2 * LEASE_HEARTBEAT_INTERVAL.as_secs() + 1);
 /// Timeout for a non-quorum read from the local member.
 const LOCAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for fetching the voter list, which is optional in the response.
+/// Timeout for fetching the list of Raft voters. The host listing is returned without it if necessary.
 const VOTER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl JoinedHost {
@@ -46,7 +46,8 @@ impl JoinedHost {
     pub(super) async fn host_rows_with_voter_status(&self) -> Vec<HostRow> {
         let mut rows = self.host_rows().await;
         if rows.iter().any(|row| row.is_own && row.silent.is_none()) {
-            // A member that is catching up replays old memberships. A quorum read waits until it is current.
+            // Do a quorum read first, to wait until the local store member has caught up. Until then it may
+            // report an outdated member list.
             let quorum = GetOptions {
                 quorum: true,
                 ..GetOptions::default()

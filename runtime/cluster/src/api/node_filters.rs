@@ -6,7 +6,8 @@ use berth_wire::cluster::HostRow;
 
 use crate::error::ClusterError;
 
-/// Keeps the hosts that have all wanted labels, and match one value of each other filter.
+/// Applies `docker node ls` filters: a host must have every requested label and match at least one value of
+/// each remaining filter.
 pub(super) fn apply(rows: &mut Vec<HostRow>, filters: &BTreeMap<String, Vec<String>>) -> Result<(), ClusterError> {
     for (kind, values) in filters.iter().filter(|(_, values)| !values.is_empty()) {
         let has_prefix = |text: &str| values.iter().any(|prefix| text.starts_with(prefix));

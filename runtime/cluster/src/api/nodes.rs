@@ -1,4 +1,4 @@
-//! `docker node` and `berth hosts`.
+//! API handlers for the `docker node` and `berth hosts` commands.
 
 use std::sync::Arc;
 

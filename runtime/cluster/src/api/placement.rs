@@ -24,7 +24,7 @@ use crate::state::view::View;
 
 /// How long a rebalance waits for a connection to a host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
-/// Timeout for a best-effort quorum read.
+/// Timeout for the best-effort quorum read that brings the cached cluster state up to date.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum compare-and-swap attempts when updating a host's settings.
 const MAX_UPDATE_ATTEMPTS: usize = 5;
@@ -49,10 +49,11 @@ pub fn check_label(name: &str) -> Result<(), ClusterError> {
     )))
 }
 
-/// The node version that older releases report for every host. An update with this version is unconditional.
+/// The `Version.Index` that older Berth releases report for every node. A node update with this version skips
+/// the version check.
 pub(super) const LEGACY_NODE_VERSION: u64 = 1;
 
-/// `Version.Index` of a node in Docker's API.
+/// The version of a host's settings, reported as the node's `Version.Index` in Docker's API.
 pub(super) fn host_settings_version(view: &View, host: &str) -> u64 {
     LEGACY_NODE_VERSION + view.settings.get(host).map_or(1, |settings| settings.index)
 }
@@ -88,7 +89,7 @@ impl ClusterStore {
         for _ in 0..MAX_UPDATE_ATTEMPTS {
             let view = self.snapshot();
             if version.is_some_and(|version| version != host_settings_version(&view, host)) {
-                // Docker's clients look for this text.
+                // Use Docker's exact error message, because clients match on it.
                 return Err(ClusterError::Conflict("update out of sequence".to_owned()));
             }
             let known = view.settings.get(host);
@@ -132,7 +133,7 @@ impl ClusterStore {
         Err(change_rejected_error())
     }
 
-    /// Returns the cluster view once it has been loaded with a quorum read.
+    /// Returns the cached cluster state, waiting until it has been loaded with a quorum read.
     async fn wait_for_synced_state(&self) -> Result<Arc<View>, ClusterError> {
         self.wait_for_initial_sync().await;
         self.require_synced()?;
@@ -182,8 +183,8 @@ fn has_majority_without(hosts: &[HostRow], lost: &str) -> bool {
     voters().count() == 0 || 2 * left > voters().count()
 }
 
-/// Plans the container moves of a rebalance, excluding unreachable hosts. Every host is probed, because
-/// hosts' status reports cover only the peers that they have tried to reach.
+/// Computes which containers a rebalance would move, excluding unreachable hosts. Probes every host directly,
+/// because a host reports a peer as unreachable only after trying to contact it.
 pub(super) async fn plan_moves(InCluster(joined): InCluster) -> ApiResult {
     let mut state = joined.store.wait_for_synced_state().await?.state.clone();
     let mut probes = JoinSet::new();

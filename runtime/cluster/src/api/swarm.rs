@@ -90,7 +90,7 @@ pub(super) async fn get_ca_mismatch_advice(InCluster(joined): InCluster) -> ApiR
 pub(super) async fn reject_unsupported_route(_: InCluster, method: Method, uri: Uri) -> ClusterError {
     let segments: Vec<_> = uri.path().split('/').skip(1).collect();
     match segments[..] {
-        // `docker inspect NAME` tries each object type and aborts on any error other than 404.
+        // Return 404 for lookups, because `docker inspect NAME` tries each object type and aborts on any other error.
         [kind, name] if method == Method::GET => {
             let name = percent_encoding::percent_decode_str(name).decode_utf8_lossy();
             ClusterError::NotFound(format!("{} {name} not found", kind.trim_end_matches('s')))

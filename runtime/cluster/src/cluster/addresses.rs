@@ -68,7 +68,7 @@ pub(super) async fn resolve(
     };
     let (host, port) = split(listen, DEFAULT_CLUSTER_PORT);
     let address = match host.as_str() {
-        // The Docker CLI's default.
+        // Treat a wildcard address as unset, because the Docker CLI sends one by default.
         "" | "0.0.0.0" | "::" => bind_ip,
         name => of_interface(name).or_else(|| name.parse().ok()).ok_or_else(|| {
             ClusterError::bad_request(format!("--listen-addr {listen:?}: it must be an address of this host"))
@@ -115,7 +115,7 @@ pub(super) fn is_local_address(address: &str) -> bool {
 /// external IPv4 address.
 pub(super) fn detect_advertise_address(other: Option<SocketAddr>, bridge: &str) -> Result<IpAddr, ClusterError> {
     if let Some(other) = other {
-        // No fallback: a guessed address would be advertised to the other hosts.
+        // Fail if there is no route to `other`, rather than advertise a guessed address to the other hosts.
         return source_address_for(other)
             .map_err(|error| ClusterError::unavailable(format!("this host has no route to {}: {error}", other.ip())));
     }

@@ -23,7 +23,7 @@ use crate::state::view::{QuorumView, host_port};
 use crate::transport::http::post_json;
 use crate::transport::tls::{PeerService, is_unknown_ca, peer_has_host_id};
 
-/// How long a step is retried on one host. Long enough for a leader election or a lease expiry.
+/// How long a CA rotation step is retried on one host. Long enough for a leader election or a lease expiry.
 const STEP_TIMEOUT: Duration = Duration::from_secs(12);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -76,8 +76,8 @@ impl Cluster {
                 }
             }
         }
-        // Rotate the join token last, because the old credentials could read it. Closing connections may have
-        // triggered an election, so wait for a quorum read first.
+        // Rotate the join token last, so that the old credentials cannot be used to read the new one. Do a
+        // quorum read first, because closing the old connections may have triggered a leader election.
         read_hosts(joined).await?;
         self.issue_join_token(true).await?;
         let own = DeleteOptions {
@@ -108,8 +108,9 @@ async fn read_hosts(joined: &JoinedHost) -> Result<Vec<Arc<HostDocument>>, Clust
     Ok(state.hosts.values().cloned().collect())
 }
 
-/// Checks that the hosts taking part in the CA rotation form a Raft quorum. A working store does not prove
-/// it: a host skipped as down may be starting, and can vote before its cluster port responds.
+/// Checks that the hosts taking part in the CA rotation form a Raft quorum by themselves. The store's current
+/// quorum may rely on a host that was skipped as down, since a starting host can vote before its cluster port
+/// responds.
 async fn check_majority(joined: &JoinedHost, hosts: &[Arc<HostDocument>]) -> Result<(), ClusterError> {
     let members = joined.store.client.standings().await.unwrap_or_default();
     let voters = members.iter().filter(|known| !known.is_learner);
@@ -124,8 +125,8 @@ async fn check_majority(joined: &JoinedHost, hosts: &[Arc<HostDocument>]) -> Res
     ))
 }
 
-/// Applies a rotation step on one host. Returns false if it was down from the start. An error response aborts
-/// the rotation, since that host may be needed for quorum.
+/// Applies one CA rotation step on a host. Returns false if the host was already down when the rotation
+/// began. An error response aborts the rotation, since that host may be needed for quorum.
 async fn apply_step_on_host(
     joined: Arc<JoinedHost>,
     host: Arc<HostDocument>,
@@ -139,7 +140,7 @@ async fn apply_step_on_host(
             Some(Err(error)) => error,
             None => {
                 let view = joined.store.snapshot();
-                // A host that shut down gracefully may only be restarting.
+                // Count a gracefully stopped host as down only on the last attempt, since it may just be restarting.
                 let is_off = view.is_host_lost(&host.id) || is_last && !view.is_host_ready(&host.id);
                 if step.phase == RotationPhase::Trust && view.is_synced && is_off {
                     return Ok((host, false));
@@ -191,7 +192,7 @@ impl JoinedHost {
     }
 }
 
-/// Logs a CA mismatch once each time it appears.
+/// Periodically checks whether the cluster uses a CA that this host does not trust, and logs each occurrence once.
 pub(super) async fn watch_ca_mismatch(joined: Arc<JoinedHost>) {
     let mut logged = None;
     loop {

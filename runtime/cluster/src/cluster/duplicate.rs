@@ -41,7 +41,8 @@ pub async fn is_cloned_host(data_dir: &Path, own: &LocalHostConfig) -> bool {
     let Ok(transport) = PeerTransport::open(dir.clone()) else {
         return false;
     };
-    // A clone may have taken over the identity at another address while this machine was off.
+    // Look up this host's address in the store: while this machine was off, a clone of it may have registered
+    // under the same host ID at another address.
     let target = format!("/v2/keys{}", berth_scheduler::keys::document_key("hosts", &own.id));
     let lookup = send_to_any_member(&transport, &own.key, &own.peers, (Method::GET, &target), String::new());
     let recorded = timeout(LOOKUP_TIMEOUT, lookup).await.ok().and_then(|response| {
@@ -56,8 +57,8 @@ pub async fn is_cloned_host(data_dir: &Path, own: &LocalHostConfig) -> bool {
     is_found
 }
 
-/// Persists the duplicate marker. After a power cut the clone might otherwise start first and take over with
-/// stale data.
+/// Writes a file that marks this host as a clone of another. Without it, after a power cut the clone might
+/// start before the original and replace it with stale data.
 fn write_duplicate_marker(dir: &ClusterDir, original: &str) {
     if let Err(error) = dir.write(DUPLICATE_MARKER_FILE, original) {
         tracing::warn!(
@@ -68,8 +69,8 @@ fn write_duplicate_marker(dir: &ClusterDir, original: &str) {
     tracing::error!(original, "{DUPLICATE_HOST_MESSAGE}");
 }
 
-/// Whether another process at `address` presents host `id`'s certificate. `lease` identifies this process,
-/// which may reach itself through NAT.
+/// Whether another process at `address` presents host `id`'s certificate. `lease` lets this process recognize
+/// itself, in case NAT routes the connection back to it.
 async fn is_identity_in_use_at(transport: &PeerTransport, (id, lease): (&str, &str), address: &str, port: u16) -> bool {
     if is_local_address(address) {
         return false;
@@ -89,14 +90,13 @@ async fn is_identity_in_use_at(transport: &PeerTransport, (id, lease): (&str, &s
     .await
     {
         Ok(is_other) => is_other,
-        // A host running an older Berth version rejects this identity check with 403, which still shows that
-        // it is another process.
+        // A 403 comes from an older Berth version that lacks this check, so the responder cannot be this process.
         Err(error) => error.status() == 403,
     }
 }
 
-/// Starts a store proxy on a private port and returns a client for it. The port is private so that this
-/// cloned host's engine cannot register the original host's containers a second time.
+/// Starts a store proxy for a host that is a clone of another, and returns a client for it. It listens on a
+/// private port so that the clone's engine cannot use it to register the original's containers again.
 pub(super) async fn start_private_relay(
     own: &LocalHostConfig,
     upstreams: &Arc<Upstreams>,

@@ -45,8 +45,8 @@ fn already_joined_error() -> ClusterError {
     )
 }
 
-/// Extends the join token's secret by a day from now. The write is conditional, so that it cannot restore a
-/// revoked secret.
+/// Makes the join token's secret valid for a day from now. Uses compare-and-swap, so that a concurrently
+/// revoked secret is not restored.
 async fn renew_join_secret(store: &berth_sdk::EtcdClient, is_new: bool) -> Result<String, ClusterError> {
     let key = key("tokens", "join");
     let quorum = GetOptions {
@@ -74,7 +74,7 @@ async fn renew_join_secret(store: &berth_sdk::EtcdClient, is_new: bool) -> Resul
         let secret = current.filter(|_| !is_new).map_or_else(random_id, Ok)?;
         match store.set(&key, &secret, &options).await {
             Ok(_) => return Ok(secret),
-            // Another command has changed the secret meanwhile.
+            // Retry if another command changed the join secret concurrently.
             Err(error)
                 if Instant::now() < deadline
                     && matches!(error.store_code(), Some(KEY_NOT_FOUND | COMPARE_FAILED | KEY_EXISTS)) => {}
@@ -139,8 +139,8 @@ impl Cluster {
             .await
     }
 
-    /// Deletes any existing cluster keys. Until now any client could have planted a join token or container
-    /// there, or set a TTL on the parent directory.
+    /// Clears the store directory that will hold the cluster state. It was unprotected until now, so any
+    /// client could have planted a join token or container there, or set a TTL on its parent.
     async fn clear_cluster_keys(&self, own: &LocalHostConfig) -> Result<(), ClusterError> {
         self.store_control.set_accepted_secrets(own.accepted_keys(), false);
         let store = self
@@ -336,7 +336,8 @@ impl Cluster {
         LocalKeys::read_for_join(&store, &self.settings.services, request).await
     }
 
-    /// Completes the join. The inner result is from copying the host's keys; if that fails, the host stays joined.
+    /// Completes the join after this host has been admitted. An inner error means that the host joined, but
+    /// its standalone store's keys could not be copied to the cluster.
     async fn complete_join(
         &self,
         own: &LocalHostConfig,
@@ -370,8 +371,8 @@ impl Cluster {
         Ok(copied)
     }
 
-    /// Undoes the admission after a failed join, via the members that admitted this host. Returns false if
-    /// that is not confirmed.
+    /// After a failed join, deletes this host's records from the cluster through the given members. Returns
+    /// false if the deletion is not confirmed.
     async fn undo_admission(&self, own: &LocalHostConfig, members: &[String]) -> bool {
         self.stop_agents().await;
         let Ok(transport) = PeerTransport::open(self.dir.clone()) else {

@@ -18,9 +18,9 @@ use crate::membership::roles::StoreRole;
 use crate::state::commit::{is_conflict, write_error};
 use crate::state::view::QuorumView;
 
-/// How long a step is retried: long enough for a leader election.
+/// How long a store operation is retried while removing a host. Long enough for a leader election.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between two attempts.
+/// Delay between retries while leaving the cluster or removing a host.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a forced leave waits for a container to finish moving between hosts. Stopping the container can
 /// take ten seconds.
@@ -52,8 +52,8 @@ impl Cluster {
                 host.name
             )));
         }
-        // Remove the Raft member with this host's name even if the host record does not list it as a member
-        // yet, unless another host has the same name (older versions allowed that).
+        // Also remove a Raft member with this host's name when the host record does not show it as a member
+        // yet. Skip that if another host shares the name, which older versions allowed.
         let is_name_shared = state
             .hosts
             .values()
@@ -123,8 +123,8 @@ impl Cluster {
         alone
     }
 
-    /// Removes this host from the store and returns whether it was the last one. With `force`, a container
-    /// move in progress only delays this.
+    /// Removes this host's records from the store and returns whether it was the last host. With `force`,
+    /// waits for a container that is moving between hosts instead of failing.
     async fn deregister_local_host(&self, joined: &Arc<JoinedHost>, force: bool) -> Result<bool, ClusterError> {
         let no_majority = |error: SdkError| {
             ClusterError::unavailable(format!(
@@ -155,8 +155,8 @@ impl Cluster {
         let is_alone = |state: &QuorumView| state.hosts.keys().all(|id| *id == own.id);
         if own.is_member && !is_alone(&state) {
             check_remaining_members(&state, &own.id)?;
-            // Skip the disk space check in a forced leave: it ignores errors, so returning early here would
-            // leave without handing this host's Raft vote to another member.
+            // Skip the disk space check for a forced leave. It proceeds despite errors, so failing here would
+            // make the host leave without first removing its Raft member.
             if !force {
                 self.dir.check_space()?;
             }
@@ -297,7 +297,8 @@ fn delete_tree(key: String) -> Write {
     })
 }
 
-/// Deletes a host's keys, and the store records of its containers for which `keeps` returns true.
+/// Deletes a host's keys from the store, along with the records of the containers that it takes out of the
+/// cluster (`keeps` returns true).
 async fn delete_host(store: &EtcdClient, host: &str, keeps: impl Fn(&str) -> bool) -> Result<(), SdkError> {
     let state = QuorumView::read(store).await?;
     let containers = state.containers.iter();

@@ -127,9 +127,9 @@ where
     }
 }
 
-/// Copies a v2 entry to the cluster's store. Returns false if it has expired or the key exists. Set
-/// `needs_ttl` if its expiring parent directory was not copied, so that the entry gets the remaining TTL
-/// itself.
+/// Copies a v2 key to the cluster's store. Returns false if it has expired or already exists there. With
+/// `needs_ttl`, the key takes the remaining TTL of its parent directory; use it when the parent was not
+/// copied.
 async fn copy_v2(
     store: EtcdClient,
     V2Entry { node, deadline }: V2Entry,
@@ -146,7 +146,8 @@ async fn copy_v2(
     let options = SetOptions {
         prev_exist: Some(false),
         dir: node.dir,
-        // Give a directory an extra second: a write under it after expiry would recreate it without a TTL.
+        // Add a second to a directory's TTL. If it expired while its children were being copied, the next
+        // write would recreate it without a TTL.
         ttl: own
             .or(inherited)
             .map(|ttl| (ttl + u64::from(node.dir)).min(MAX_TTL_SECONDS)),

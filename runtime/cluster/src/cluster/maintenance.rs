@@ -20,7 +20,7 @@ use crate::state::commit::write_host;
 use crate::transport::http::{BufferedResponse, send};
 use crate::transport::tls::{PeerService, PeerTransport};
 
-/// Interval between checks when the cluster state does not change.
+/// Interval between runs of the maintenance loop while the cluster state is unchanged.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Delay that coalesces a burst of changes into one check.
 const DEBOUNCE: Duration = Duration::from_millis(500);
@@ -33,10 +33,10 @@ const FORM_CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AddressState {
     Unchanged,
-    /// No interface has the address any more, and there is no other route to the peers.
+    /// This host's advertised address is no longer on any interface, and there is no other route to its peers.
     Lost,
-    /// The advertised address was lost and now follows the source address of the route to the peers. It keeps
-    /// being rechecked, because the first route to come back may be temporary.
+    /// The original advertised address disappeared, so the host advertises the source address of its route to
+    /// the peers. This is rechecked regularly, because the first route to reappear may be temporary.
     TrackingRoute,
 }
 
@@ -68,8 +68,8 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
     }
 }
 
-/// Whether this machine is a clone whose original still responds at the recorded address. Checked before
-/// advertising a new address.
+/// Whether this machine is a clone of a host that still responds at the address recorded for their shared ID.
+/// Checked before advertising a new address.
 async fn is_cloned_host(joined: &JoinedHost) -> bool {
     let recorded = joined
         .store
@@ -98,8 +98,9 @@ impl Cluster {
         joined.identity.update_config(|own| own.peers = members).map(drop)
     }
 
-    /// Tracks changes of the interface address, unless the operator set the advertise address. A member
-    /// announces its address to its peers at startup, even without a quorum.
+    /// Updates the advertised address when the host's IP address changes, unless the operator set it
+    /// explicitly. A Raft member tells its peers its address when it starts, which works even without a
+    /// quorum.
     async fn refresh_address(&self, joined: &JoinedHost, state: &mut AddressState) -> Result<(), ClusterError> {
         let own = joined.identity.local_config();
         if own.is_fixed || *state != AddressState::TrackingRoute && is_local_address(&own.address) {
@@ -134,7 +135,7 @@ impl Cluster {
     }
 
     async fn reconcile_role(&self, joined: &Arc<JoinedHost>) -> Result<(), ClusterError> {
-        // A join or leave is under way, and sets the role itself.
+        // Do nothing while a join or leave holds the lock, since it sets the store's role itself.
         let Ok(_guard) = self.change_lock.try_lock() else {
             return Ok(());
         };

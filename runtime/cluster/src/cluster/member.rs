@@ -83,8 +83,8 @@ pub(super) async fn remove_incomplete_members(
     Ok(())
 }
 
-/// Checks that another member's peer port is reachable before promotion, because a gateway stops serving
-/// while its member starts.
+/// Checks that an existing member's Raft peer port is reachable. Done before promoting this host, because
+/// promotion stops its store proxy.
 async fn check_peer_ports(members: &[Member], own_url: &str) -> Result<(), ClusterError> {
     let urls = members
         .iter()
@@ -144,7 +144,7 @@ impl Cluster {
         build_member_settings(&self.dir, own, initial_cluster, &self.odd_voters)
     }
 
-    /// Promotes this host to store member if the cluster needs another. The caller must hold the change lock.
+    /// Promotes this host to Raft member if the cluster needs another. The caller must hold `change_lock`.
     pub(super) async fn promote_if_needed(&self, joined: &Arc<JoinedHost>) -> Result<(), ClusterError> {
         let own = joined.identity.local_config();
         let is_wanted = !own.is_member && should_be_member(&joined.store.view.borrow(), &own.id);
@@ -181,7 +181,8 @@ impl Cluster {
         let members = joined.store.client.members().await.map_err(membership_error)?;
         let is_known = members.iter().any(|member| member.peer_urls.contains(&url));
         if !is_known && missing_member_count(&joined.store.view.borrow(), members.len()) == 0 {
-            // Another host took the member slot but has not updated its record yet.
+            // Skip the promotion: another host has just become the last Raft member needed, although its host
+            // record does not show that yet.
             return Ok(Ok(()));
         }
         if let Err(error) = check_peer_ports(&members, &url).await {
@@ -238,9 +239,9 @@ impl Cluster {
         Ok(Ok(()))
     }
 
-    /// Replaces a member that has been down too long or was removed. The old one is removed first, because a
-    /// new member counts towards the quorum before it catches up. [`Self::promote_if_needed`] then adds this
-    /// host.
+    /// Frees the place of a Raft member that has been down too long or was removed;
+    /// [`Self::promote_if_needed`] then adds this host. Removal comes first because a new member counts
+    /// towards the quorum before it catches up.
     pub(super) async fn replace_lost_member(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         let view = joined.store.snapshot();
         let candidates = replaceable_members(&view, &joined.identity.id);
@@ -248,7 +249,8 @@ impl Cluster {
             return Ok(());
         }
         let members = joined.store.client.members().await.map_err(membership_error)?;
-        // After an interrupted `leave` or a `member remove`, only the host record still marks it as a member.
+        // Also replace a host that is recorded as a member but is not in the Raft member list, as happens
+        // after an interrupted `leave` or a `member remove`.
         let is_due = |host: &&HostDocument| {
             view.is_host_lost(&host.id) && view.down_for(&host.id) >= Some(self.settings.replace_member_after)
                 || members.iter().all(|member| member.name != host.name)
@@ -270,7 +272,8 @@ impl Cluster {
     /// Demotes this host to gateway (store proxy) if its Raft member was replaced or has lost its data.
     pub(super) async fn demote_if_needed(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
         if self.store_control.is_data_missing() {
-            // The member has lost its Raft votes, so it must not rejoin under the same ID.
+            // Remove this Raft member: it lost its record of past votes with its data, so rejoining under the
+            // same ID would be unsafe.
             joined.store.require_synced()?;
             self.remove_member(joined, &joined.identity.name()).await?;
         } else if !self.store_control.was_removed() {
@@ -282,7 +285,7 @@ impl Cluster {
 
     /// Stops this host's Raft member after its removal from the cluster, and starts a proxy to the remaining members.
     pub(super) async fn demote_to_proxy(&self, joined: &JoinedHost) -> Result<(), ClusterError> {
-        // The relay needs the current member list: a member may have just joined or changed address.
+        // Refresh the member list for the store proxy: a member may have just joined or changed address.
         self.refresh_members(joined)?;
         joined.identity.update_config(|own| own.is_member = false)?;
         joined.identity.dir.remove_file(CA_KEY_FILE)?;
@@ -310,7 +313,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops the relay, freeing the client ports for a local store.
+    /// Stops the proxy to the cluster's store, so that a local store can bind the client ports.
     pub(super) async fn stop_relay(&self) {
         let relay = self.lock_tasks().as_mut().and_then(|running| running.relay.take());
         if let Some(relay) = relay {
@@ -350,8 +353,8 @@ impl Cluster {
                     None => Ok(()),
                 }
             };
-            // A member that removes itself may miss the commit and then stop responding. It learns of the
-            // removal from its peers.
+            // When removing this host's own Raft member, the request may never get a response. So also finish
+            // once the member learns of its removal from its peers.
             let is_removed = async {
                 while name != joined.identity.name() || !self.store_control.was_removed() {
                     sleep(RETRY_INTERVAL).await;
@@ -363,7 +366,8 @@ impl Cluster {
             };
             match result {
                 Ok(()) => break Ok(()),
-                // The other hosts may have left meanwhile, and the only member cannot be removed.
+                // Give up on timeout, or if all other hosts have left meanwhile, since the last member cannot
+                // be removed.
                 Err(error) if started.elapsed() > REMOVE_MEMBER_TIMEOUT || joined.store.snapshot().hosts.len() == 1 => {
                     break Err(membership_error(error));
                 }

@@ -108,8 +108,9 @@ async fn request_certificate(
     Err(last_error)
 }
 
-/// Adopts the CA certificate from the store. If it expires soon, the first member to notice stores a renewed
-/// one. The store is read once, and again only when renewal is due or a mismatch is seen.
+/// Updates the local CA certificate from the store. If it expires soon, the first member to notice renews it
+/// in the store. After the first sync, the store is read only when renewal is due or the certificates are
+/// found to differ.
 pub(super) async fn sync_ca_certificate(joined: &JoinedHost, is_ca_synced: &mut bool) -> Result<(), ClusterError> {
     let _credentials = joined.identity.credentials.lock().await;
     let local = joined.identity.dir.ca_certificate()?;
@@ -126,7 +127,7 @@ pub(super) async fn sync_ca_certificate(joined: &JoinedHost, is_ca_synced: &mut 
     };
     let index = stored.as_ref().map(|node| node.modified_index);
     let stored = stored.and_then(|node| node.value);
-    // Overwrite a certificate of a replaced CA, such as one restored from a backup.
+    // Ignore and overwrite the stored CA certificate if it is for an older CA key, as after restoring a backup.
     let stored = stored.filter(|stored| has_same_key(stored, &local));
     let agreed = match (stored, joined.identity.dir.ca_key_pair()) {
         (Some(stored), _) if is_valid_for(&stored, CA_CERT_RENEW_BEFORE) => stored,

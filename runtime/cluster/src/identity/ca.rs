@@ -131,7 +131,7 @@ impl ClusterDir {
         Some(CaKeyPair { certificate, key })
     }
 
-    /// Changes the blocks of a PEM file.
+    /// Reads the certificates or keys in a PEM file, applies `change` to the list and writes it back.
     pub(crate) fn update_pem_blocks(
         &self,
         file: &str,

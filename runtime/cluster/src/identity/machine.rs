@@ -35,8 +35,8 @@ pub(crate) fn build_host_record(id: String, name: &str, version: &str, address: 
         memory: meminfo_bytes("MemTotal:"),
         is_member: false,
         since: now(),
-        // Advertise support for cluster secrets as soon as the host joins, because backups are left
-        // unencrypted while any host lacks it.
+        // Declare support for cluster secrets in the initial host record, because backups are encrypted only
+        // while all hosts declare it.
         facts: [(SECRETS_FACT.to_owned(), "1".to_owned())].into(),
         ..HostDocument::default()
     }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::roles::FailedPromotion;
 use crate::agent::AgentState;
 
-/// How often a fault is checked again, and a failed report repeated.
+/// Interval for rechecking this host's faults and for retrying a failed write of them to the store.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) async fn report_faults(agent: Arc<AgentState>, mut promotion: watch::Receiver<Option<FailedPromotion>>) {
@@ -23,8 +23,8 @@ pub(crate) async fn report_faults(agent: Arc<AgentState>, mut promotion: watch::
         agent.fetching.failures.subscribe(),
         agent.engines.unreachable.subscribe(),
     );
-    // The fault report last written to the store, which the cached cluster state may not show yet. A failure
-    // that recurs has a new expiry time, so it differs and is written again.
+    // Remember the faults last written to the store, since the cached cluster state may lag. A recurring
+    // failure has a new expiry time, so it counts as a change and is written again.
     let mut written = (BTreeMap::new(), BTreeSet::new());
     loop {
         agent
@@ -83,7 +83,7 @@ pub(crate) async fn report_faults(agent: Arc<AgentState>, mut promotion: watch::
     }
 }
 
-/// After a pause, tries the unreachable hosts again.
+/// Waits for `POLL_INTERVAL`, then tries again to connect to the hosts that were unreachable.
 async fn recheck_unreachable_hosts(agent: &AgentState, faults: &HostFaults) {
     sleep(POLL_INTERVAL).await;
     let mut probes = JoinSet::new();

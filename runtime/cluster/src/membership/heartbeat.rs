@@ -31,7 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Heartbeat {
-    /// Lease renewals keep this client's connection open, so the infrequent status writes reuse it.
+    /// Store client for lease renewals. Host status writes share it, because the renewals keep its connection open.
     pub(crate) client: EtcdClient,
     /// When the lease was last renewed; initially the daemon's start time.
     pub(crate) renewed: watch::Sender<Instant>,
@@ -130,8 +130,8 @@ impl Heartbeat {
             .set(&key("leases", &self.agent.identity.id), LEASE_DAEMON_STOPPED, &options)
             .await
         {
-            // Compute the containers' kill deadlines (fencing) from the normal lease TTL, not the extended
-            // one, because the restarted daemon may shorten the lease again.
+            // Base the containers' kill deadlines on the normal lease TTL, not the extended one, because the
+            // restarted daemon may shorten the lease again.
             Ok(response) => {
                 self.agent
                     .confirm_lease_write(write, LEASE_TTL_SECS, response.event.node.modified_index)

@@ -19,16 +19,16 @@ use crate::error::ClusterError;
 use crate::identity::machine::{load_average, meminfo_bytes, now};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Coalesces a burst of changes into one status write.
+/// Delay that coalesces a burst of changes into one write of the host's status.
 const DEBOUNCE: Duration = Duration::from_millis(100);
 /// How often load and memory are sampled when nothing else changes.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
-/// Every host receives every status, so load is reported only when it changes by this much, both absolutely
-/// and relatively.
+/// Minimum absolute and relative change in load average that triggers a new status report. Limits traffic,
+/// since every host receives every report.
 const LOAD_CHANGE_THRESHOLD: f64 = 0.2;
 /// Free memory is reported again once it has changed by 1/N of total memory, where N is this value.
 const MEMORY_THRESHOLD_DIVISOR: u64 = 50;
-/// Maximum status size. The store accepts 1.5 MB, including form encoding overhead.
+/// Maximum size of a host's status document. The store's limit is 1.5 MB, including form encoding overhead.
 const MAX_STATUS_BYTES: usize = 1 << 20;
 
 /// Publishes the host's containers and inventory whenever they change.
@@ -41,9 +41,9 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
         }
         let is_due = due <= Instant::now();
         let reporting = async {
-            // Read the agent's records both before and after listing containers. A record is written before
-            // its container is created and removed after it, so this catches containers created or removed
-            // during the listing.
+            // Collect the IDs of cluster-managed containers both before and after listing, to cover those
+            // created or removed meanwhile. The agent records an ID before creating the container and deletes
+            // it after removing the container.
             let mut placed: BTreeSet<String> = agent.records.ids().into_iter().collect();
             let containers = list_local_containers(&agent).await?;
             placed.extend(agent.records.ids());
@@ -100,7 +100,7 @@ fn has_similar_load(reported: &HostStatus, now: &HostStatus, all_memory: u64) ->
 async fn list_local_containers(agent: &AgentState) -> Result<Vec<ContainerSummary>, ClusterError> {
     let mut containers = agent.engines.local().containers().await?;
     for container in &mut containers {
-        // The status text contains a relative time, so it would change constantly.
+        // Drop the status text (`Up 5 minutes`), which would make the host's report change constantly.
         container.status.clear();
     }
     Ok(containers)
@@ -109,8 +109,8 @@ async fn list_local_containers(agent: &AgentState) -> Result<Vec<ContainerSummar
 async fn collect_inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
     let engine = agent.engines.local();
     let (mut images, networks) = (engine.images(false).await?, engine.networks().await?);
-    // A cluster container's image may exist here only as an intermediate image. List those last, so the limit
-    // drops them first.
+    // Include intermediate images, since a cluster container's image may exist here only as one. List them
+    // last, so that they are dropped first if the list is truncated.
     let listed: BTreeSet<String> = images.iter().map(|image| image.id.clone()).collect();
     images.extend(
         engine

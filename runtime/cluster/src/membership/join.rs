@@ -24,7 +24,7 @@ use crate::transport::http::post_json;
 use crate::transport::tls::{connect_pinned, is_unknown_ca};
 use berth_scheduler::keys::{ca_rotation, document_key as key, membership};
 
-/// The routes of the peer server.
+/// URL paths of the requests that hosts send to each other's cluster port.
 pub(crate) const JOIN_PATH: &str = "/join";
 pub(crate) const RENEW_PATH: &str = "/renew";
 pub(crate) const CLONE_CHECK_PATH: &str = "/duplicate";
@@ -75,7 +75,7 @@ pub(crate) struct RenewalRequest {
     pub(crate) public_key: String,
 }
 
-/// A renewed certificate or the CA key, in PEM.
+/// A response that carries a renewed certificate or the CA key, in PEM format.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct PemResponse {
     pub(crate) text: String,
@@ -120,15 +120,17 @@ pub(crate) async fn send_join_request(
     )))
 }
 
-/// Sends the challenge to every caller, so that the admitting host can verify that it reached this host.
+/// Writes the random join challenge to every incoming connection, so that the cluster member handling the
+/// join can verify this host's address.
 pub(crate) async fn serve_challenge(listener: &TcpListener, password: &str) {
     while let Ok((mut stream, _)) = listener.accept().await {
-        // Ignore write errors: a peer that does not read the challenge is not the host handling the join.
+        // Ignore write errors: they come from unrelated connections, since the host handling the join always
+        // reads the challenge.
         drop(stream.write_all(password.as_bytes()).await);
     }
 }
 
-/// Whether `endpoint` responds with the expected challenge.
+/// Connects back to a joining host at `endpoint` and checks that it sends the random challenge from its join request.
 async fn verify_challenge(endpoint: &str, password: &str) -> io::Result<bool> {
     let reading = async {
         let stream = TcpStream::connect(endpoint).await?;
@@ -186,7 +188,8 @@ async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<Ho
     loop {
         let state = QuorumView::read(host.store).await.map_err(failed)?;
         check_cluster_accepts_join(&state, host, joining)?;
-        // An interrupted join from the same machine may have left a host record with no lease or status.
+        // Look for a stale record that an interrupted join from the same machine left behind: same address,
+        // but no lease or status.
         let stale = state.hosts.values().find(|old| {
             let was_active = state.leases.contains_key(&old.id) || state.status.contains_key(&old.id);
             old.id != joining.id && (&old.address, old.port) == (&joining.address, joining.port) && !was_active

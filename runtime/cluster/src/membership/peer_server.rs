@@ -45,7 +45,7 @@ use crate::transport::tls::{PeerService, enable_keepalive, remaining_validity};
 const MAX_CONNECTIONS: usize = 4_096;
 /// Maximum unauthenticated connections. One IP address may use at most half.
 const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 1_024;
-/// How long pending responses are still forwarded to a removed host.
+/// How long store responses are still forwarded to a host after its removal from the cluster.
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,7 +67,7 @@ pub(crate) struct PeerServer {
     pub(crate) transport: Arc<PeerTransport>,
     pub(crate) upstreams: Arc<Upstreams>,
     pub(crate) rotation: Arc<Rotation>,
-    /// The socket of the engine.
+    /// Path of the local engine's Docker API socket.
     pub(crate) engine: PathBuf,
     /// Client address of the local store, if this host is a member.
     pub(crate) member: watch::Receiver<Option<SocketAddr>>,
@@ -179,8 +179,9 @@ impl PeerServer {
         }
     }
 
-    /// Applies the connection limit, except to a host's own requests: applications on gateways must not block a lease
-    /// renewal. Returns the first request if it had to be read to tell them apart.
+    /// Enforces the limit on proxied store connections. Requests from Berth itself are exempt, so that
+    /// applications cannot block a host's lease renewal. Returns the connection's first request if it had to
+    /// be read to decide this.
     async fn limit_store_connections<'a>(
         &self,
         caller: &mut TlsStream<TcpStream>,
@@ -245,7 +246,7 @@ impl PeerServer {
             () = self.store.wait_for_removal(host) => {}
             piped = proxy_until_closed(caller, &mut member) => return piped,
         }
-        // A leaving host still gets the response to the write that removed it.
+        // Keep forwarding briefly, so that a leaving host gets the response to the write that removed it.
         timeout(REMOVAL_GRACE_PERIOD, copy(&mut member, caller))
             .await?
             .map(drop)
@@ -260,7 +261,8 @@ impl PeerServer {
         let service = service_fn(|request: Request<Incoming>| async {
             let is_rotation = request.uri().path() == ROTATE_PATH;
             let response = self.respond(request, caller).await;
-            // A connection that was opened with revoked credentials must not get the new ones.
+            // Reject the request if the connection's credentials have been revoked since it was opened, so
+            // that it cannot obtain new credentials.
             let is_revoked = revoked.has_changed().unwrap_or(true);
             let (status, body) = match response.and_then(|body| {
                 if is_revoked && !is_rotation {

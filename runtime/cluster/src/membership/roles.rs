@@ -48,16 +48,16 @@ pub trait StoreControl: Debug + Send + Sync {
     /// Fails if the flags cannot be parsed.
     fn host_filter(&self) -> Result<Option<HostFilter>, ClusterError>;
 
-    /// Sets the shared secrets with which a member authenticates hosts. With `revokes`, also closes all host
-    /// and member connections.
+    /// Sets the shared secrets that the local Raft member accepts from cluster hosts. With `revokes`, also
+    /// closes all connections from hosts and members.
     fn set_accepted_secrets(&self, accepted: Vec<String>, revokes: bool);
 
     /// Cuts clients off from the store and serves it on temporary ports until the next [`Self::set_role`].
     /// Returns their URLs.
     fn isolate_from_clients(&self) -> ClusterFuture<'_, String>;
 
-    /// Archives the standalone store data that an earlier join set aside, so that a later `berth leave` does
-    /// not restore it by mistake.
+    /// Archives the copy of this host's standalone store that an earlier join saved, so that a later
+    /// `berth leave` does not restore stale data.
     ///
     /// # Errors
     /// Fails if the directory cannot be renamed.
@@ -72,7 +72,7 @@ pub trait StoreControl: Debug + Send + Sync {
     /// Whether this host's member has been removed from the Raft cluster.
     fn was_removed(&self) -> bool;
 
-    /// Whether the member of this host was not started, because its data directory was missing or empty.
+    /// Whether this host's Raft member was not started because its data directory was missing or empty.
     fn is_data_missing(&self) -> bool;
 
     /// The store's non-TLS client addresses.
@@ -81,10 +81,11 @@ pub trait StoreControl: Debug + Send + Sync {
     /// Switches container registration to cluster mode, or to standalone mode with `None`.
     fn set_registration_mode(&self, advertised: Option<ClusterRegistration>) -> ClusterFuture<'_, ()>;
 
-    /// Stops registering containers until the next [`Self::set_registration_mode`]. With `unregisters` their keys are removed first.
+    /// Stops registering containers for service discovery until the next [`Self::set_registration_mode`].
+    /// With `unregisters`, existing registrations are deleted first.
     fn pause_registration(&self, unregisters: bool) -> ClusterFuture<'_, ()>;
 
-    /// Binds the cluster socket.
+    /// Binds the Unix socket that serves the cluster-wide Docker API.
     fn open_socket(&self) -> ClusterFuture<'_, UnixListener>;
 }
 
@@ -95,7 +96,7 @@ pub struct ClusterRegistration {
     pub address: String,
     /// A store client authenticated with the hosts' shared secret.
     pub store: EtcdClient,
-    /// Prevents registering containers that have moved to another host.
+    /// Keeps this host from registering containers for service discovery after they have moved to another host.
     pub fencing: Fencing,
 }
 
@@ -104,13 +105,14 @@ pub struct ClusterRegistration {
 pub enum StoreRole {
     /// The store runs as a single node outside any cluster and keeps its current data.
     Standalone,
-    /// Standalone, with the data from before the host joined. Member data is archived.
+    /// The store runs standalone again with its data from before the host joined. Its cluster data is archived.
     Restored,
     /// A member of the cluster's store.
     Member(MemberSettings),
     /// No local store runs, so that a proxy to the cluster's store can use the client ports.
     Stopped,
-    /// Stopped after removal as a member: the member data is archived and the pre-join data restored.
+    /// The store is stopped because its Raft member was removed. Its cluster data is archived and its data
+    /// from before the join is restored.
     Removed,
 }
 
@@ -123,7 +125,7 @@ pub struct MemberSettings {
     pub port: u16,
     /// The advertised peer URL.
     pub url: String,
-    /// `NAME=URL[,..]` of the cluster being joined; `None` for an existing member.
+    /// The `--initial-cluster` value (`NAME=URL[,..]`) for a joining Raft member; `None` for an existing member.
     pub initial_cluster: Option<String>,
     /// PEM file with the host's certificate, the CA certificate and the private key.
     pub identity: PathBuf,
@@ -133,7 +135,7 @@ pub struct MemberSettings {
     pub certificate_name: String,
     /// File with the CA private keys.
     pub ca_keys_file: PathBuf,
-    /// While set, learners are promoted only so as to keep the number of voters odd.
+    /// While true, Raft learners are promoted only if that results in an odd number of voters.
     pub odd_voters: Arc<AtomicBool>,
 }
 

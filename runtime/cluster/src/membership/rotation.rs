@@ -25,9 +25,9 @@ const RELOAD_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RotationPhase {
-    /// Accept the new credentials too.
+    /// Hosts start accepting the new credentials in addition to the old ones.
     Trust,
-    /// Present the new credentials.
+    /// Hosts start authenticating with the new credentials and still accept the old ones.
     Switch,
     /// Accept only the new credentials, and close connections that may have used the old ones.
     Revoke,
@@ -47,7 +47,7 @@ pub(crate) struct Rotation {
     pub(crate) store: Arc<ClusterStore>,
     pub(crate) transport: Arc<PeerTransport>,
     pub(crate) store_control: Arc<dyn StoreControl>,
-    /// The hosts' shared secret, as the header value that this host sends.
+    /// The cluster's shared secret, encoded as the HTTP header value with which this host authenticates.
     pub(crate) header: Arc<RwLock<HeaderValue>>,
     pub(crate) revoked: watch::Sender<()>,
 }
@@ -107,7 +107,7 @@ impl Rotation {
     fn write_certificates(&self, RotationStep { phase, authority, .. }: &RotationStep) -> Result<(), ClusterError> {
         let dir = &self.identity.dir;
         if dir.path(CA_KEY_FILE).exists() {
-            // Keep earlier keys for decrypting old backups.
+            // Never remove earlier CA keys, because they are needed to decrypt old backups.
             let phase = if *phase == RotationPhase::Trust {
                 RotationPhase::Trust
             } else {
@@ -125,7 +125,7 @@ impl Rotation {
 }
 
 impl RotationPhase {
-    /// Applies this phase to a credential list whose first entry is the active one.
+    /// Updates a list of accepted credentials for this rotation phase. The first entry is the one in use.
     fn apply_to(self, list: &mut Vec<String>, new: &String) {
         if self != RotationPhase::Trust {
             list.retain(|old| self == RotationPhase::Switch && old != new);

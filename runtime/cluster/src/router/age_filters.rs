@@ -17,8 +17,8 @@ use crate::error::ClusterError;
 pub(super) type AgeFilter = (OffsetDateTime, Ordering);
 
 impl Router {
-    /// Removes and resolves the `since` and `before` filters. One that names an unknown container is left for
-    /// the engine to reject.
+    /// Takes the `since` and `before` filters out of `filters` and resolves them to creation times. A filter
+    /// that names an unknown container is left for the engine to reject.
     pub(super) async fn take_age_filters(
         self: &Arc<Self>,
         filters: &mut BTreeMap<String, Vec<String>>,
@@ -51,8 +51,8 @@ impl Router {
                     let created = self.creation_time(host, row["Id"].as_str().unwrap_or_default()).await;
                     order = created.ok().flatten().map_or(order, |created| created.cmp(time));
                 }
-                // Exclude containers with an unknown creation time (0), which are those in the store that no
-                // engine has listed yet.
+                // Also exclude containers whose creation time is unknown (0), because they are in the store
+                // but no engine has listed them yet.
                 if order != *wanted || row["Created"] == 0 {
                     continue 'rows;
                 }

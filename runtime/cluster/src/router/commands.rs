@@ -29,7 +29,7 @@ const STORE_UPDATE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long to wait for a container's host to report a command's effect to the store, before this host
 /// records it or repeats the command.
 const STATUS_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the container is inspected while waiting for its status report.
+/// How often to inspect a container directly while waiting for its host to report its status to the store.
 const INSPECT_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay after a write conflict.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -64,8 +64,8 @@ impl Router {
         if view.containers.contains_key(id) {
             return is_recorded || !is_stale_copy(&view, host, id);
         }
-        // An unknown container on another host may be a cluster container that the cached cluster state does
-        // not show yet.
+        // A container on another host that is missing from the cached cluster state may still be
+        // cluster-managed, because the cache can lag.
         let is_unknown = view.containers_listed_on(host).all(|entry| entry.id != id);
         is_recorded || host != self.identity.id && is_unknown
     }
@@ -81,8 +81,9 @@ impl Router {
         ))
     }
 
-    /// Waits until the cached cluster state is up to date for this container. If the container no longer has
-    /// the requested name, catches up further, since another container may have taken the name.
+    /// Waits until the cached cluster state is up to date for this container. If it is no longer named
+    /// `reference`, waits for the whole cache to be up to date, since another container may have taken the
+    /// name.
     async fn sync_cache_for_reference(&self, reference: &str, id: &str) {
         self.store.sync_cached_container(id).await;
         let has_name = |entry: Container| entry.name() == reference.trim_start_matches('/');
@@ -91,8 +92,8 @@ impl Router {
         }
     }
 
-    /// Fails if the refreshed cluster state shows that the command went to an old container whose name now
-    /// belongs to another one.
+    /// Fails if the name `reference` now belongs to a container other than `id`, which means that the command
+    /// was sent to a container that has since been replaced.
     fn require_not_replaced(&self, reference: &str, id: &str) -> Result<(), ClusterError> {
         let view = self.store.snapshot();
         let has_name =
@@ -105,7 +106,8 @@ impl Router {
         Ok(())
     }
 
-    /// Waits until the store shows the container on `host`, not moving between hosts, and `is_done` returns true.
+    /// Waits until the store reflects a command's effect: the container is on `host`, is not moving, and
+    /// satisfies `is_done`.
     pub(super) async fn wait_for_store_update(
         &self,
         (host, id): (&str, &str),
@@ -135,8 +137,8 @@ impl Router {
             return Ok(Route::Forward(host, target));
         }
         let (mut status, mut deadline) = (StatusCode::NOT_MODIFIED, None);
-        // A move may start the container after the engine reported it stopped. In that case, stop it again on
-        // the new host.
+        // If the container is moving between hosts, it may start on the new host after the old one reported
+        // it stopped. In that case, stop it again there.
         loop {
             let response = self
                 .engines
@@ -144,8 +146,8 @@ impl Router {
                 .await?;
             let has_left = response.status == StatusCode::NOT_FOUND
                 && (deadline.is_some() || self.cluster_container(&id).is_some());
-            // If an earlier attempt succeeded, a 409 Conflict also means stopped: the engine rejects `kill`
-            // on a stopped container.
+            // After an earlier stop attempt succeeded, treat 409 Conflict as already stopped: it is the
+            // engine's response to `kill` on a stopped container.
             let was_stopped = response.status == StatusCode::NOT_MODIFIED
                 || response.status == StatusCode::CONFLICT && status.is_success();
             if response.status.is_success() {
@@ -179,7 +181,7 @@ impl Router {
                 .await
                 .unwrap_or_else(|_| Err(self.store_not_updated_error(&host, "stopped")))
             {
-                // The container was removed, not moved.
+                // Pass on the engine's 404: the container was removed, not moved to another host.
                 Ok(()) if has_left && !status.is_success() => return Ok(pass_through_response(&response)),
                 Ok(()) => return Ok(Route::Respond(status, Value::Null)),
                 Err(error) if Instant::now() >= deadline => return Err(error),
@@ -312,8 +314,8 @@ impl Router {
     /// Removes a container. If it is moving or its host is down, it is removed in the store and its host
     /// cleans up later.
     pub(super) async fn remove(self: &Arc<Self>, head: &RequestHead, reference: &str) -> Result<Route, ClusterError> {
-        // Outdated cached cluster state could resolve the name to the wrong container, or to none, which
-        // `docker rm -f` would treat as success.
+        // Require a quorum unless the container is purely local. A stale cache could resolve the name to the
+        // wrong container, or to none, which `docker rm -f` would treat as success.
         let here = self.engines.local().container(reference).await.ok().flatten();
         let here = here.filter(|here| !is_short_id(reference) || here.name == format!("/{reference}"));
         if here.is_none_or(|here| self.agent.records.get(&here.id).is_some()) {
@@ -369,7 +371,8 @@ impl Router {
         Ok(pass_through_response(&response))
     }
 
-    /// Records a removal once the last known host no longer has the container. It may have moved in the meantime.
+    /// Records in the store that a container was removed from its last known host. Allows for it having moved
+    /// to another host in the meantime.
     async fn record_removal(
         &self,
         head: &RequestHead,

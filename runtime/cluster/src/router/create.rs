@@ -25,16 +25,16 @@ use crate::transport::http::from_value;
 
 /// Maximum create request size. The store accepts 1.5 MB, including escaping overhead.
 const MAX_REQUEST_BYTES: usize = 700 << 10;
-/// Timeout for writing the request to the store.
+/// Timeout for writing a container create request to the store.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay after a failed write.
+/// Delay before retrying a failed write to the store.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to wait for a host to accept a new container. Long enough to recover if the scheduler's host
 /// fails and then the chosen host fails too.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for the container to be created, which may include fetching a large image.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Maximum number of unreachable hosts that one request skips.
+/// Maximum number of unreachable hosts to skip when placing one new container.
 const MAX_SKIPPED_HOSTS: usize = 3;
 
 impl Router {
@@ -53,8 +53,9 @@ impl Router {
         let name = head.parameter("name").unwrap_or_default();
         let mut request = parse_create_request(body, &parsed, name.strip_prefix('/').unwrap_or(&name))?;
         let Some((image, source)) = self.resolve_image_and_host(&parsed.config.image).await? else {
-            // Report a missing image here if its name looks like a short ID. The image may be on an
-            // unreachable host, and the local engine could match the name against another image's ID.
+            // If the image name looks like a short ID, return "No such image" without asking the local
+            // engine, which could match it to the wrong image's ID. The intended image may be on an
+            // unreachable host.
             if is_short_id(&parsed.config.image) {
                 return Err(ClusterError::NotFound(format!(
                     "No such image: {}:latest",
@@ -95,8 +96,9 @@ impl Router {
         ))
     }
 
-    /// Schedules and creates the container; returns its ID, host and warnings. If the chosen host is
-    /// unreachable from here, reports that and reschedules, since the client's next request must reach it.
+    /// Schedules and creates the container; returns its ID, host and warnings. If this host cannot reach the
+    /// chosen host, tells the scheduler and tries again, since the client's later requests could not be
+    /// forwarded there.
     async fn schedule_container(&self, request: &Request) -> Result<(String, String, Vec<String>), ClusterError> {
         let mut avoided = BTreeSet::new();
         loop {
@@ -131,7 +133,8 @@ impl Router {
         }
         let (transaction, deadline) = (submit_create_request(id, request), Instant::now() + WRITE_TIMEOUT);
         let mut reason = "no response in time".to_owned();
-        // The first attempt may have gone to a failed leader. The container ID makes retries idempotent.
+        // Retry failed writes, since the Raft leader may just have failed. The fixed container ID makes
+        // retries idempotent.
         while let Ok(written) = timeout_at(deadline, self.store.writer.transaction(&transaction)).await {
             match written {
                 Ok(_) => return Ok(()),
@@ -140,7 +143,8 @@ impl Router {
             }
             sleep(RETRY_INTERVAL).await;
         }
-        // The write may still commit after the client has given up, so withdraw the request if it appears.
+        // The store may still commit the create request after the client gets this error, so watch for it in
+        // the background and cancel it.
         let (store, id) = (Arc::clone(&self.store), id.to_owned());
         tokio::spawn(async move {
             if store
@@ -220,8 +224,8 @@ impl Router {
         )))
     }
 
-    /// Removes this host's empty, unused copies of networks and volumes once they have been recreated on the
-    /// new container's host.
+    /// Removes empty, unused networks and volumes from this host after they have been recreated on the host
+    /// that runs the new container.
     async fn remove_unused_local_copies(&self, request: &Request) {
         for pin in request.pins.iter().filter(|pin| pin.is_soft) {
             match &pin.tie {

@@ -25,8 +25,8 @@ fn ids_by_name(view: &View) -> HashMap<&str, Vec<&str>> {
 }
 
 impl Router {
-    /// Rewrites `NAME` to `NAME.HOST` if it resolves to another container, or to the short ID if that name is
-    /// taken too.
+    /// Makes the names in a container list unambiguous. A `NAME` that would resolve to a different container
+    /// is shown as `NAME.HOST`, or as the short ID if that is taken too.
     pub(super) async fn qualify_names(self: &Arc<Self>, view: &View, lists: &mut [HostContainers<'_>]) {
         let (holders, mut ambiguous) = (ids_by_name(view), Vec::new());
         for HostContainers { host, rows } in lists.iter_mut().filter(|list| list.host.id != self.identity.id) {
@@ -61,7 +61,8 @@ impl Router {
         }
     }
 
-    /// Resolves names to (host, ID) concurrently, since an unreachable host delays each lookup by a second.
+    /// Resolves container names to (host ID, container ID). Lookups run concurrently, since an unreachable
+    /// host delays each by a second.
     async fn resolve_container_names(self: &Arc<Self>, names: HashSet<String>) -> HashMap<String, (String, String)> {
         let mut lookups = JoinSet::new();
         for name in names {

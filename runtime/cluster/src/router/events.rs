@@ -89,8 +89,8 @@ impl Router {
         loop {
             let is_first = followed.is_empty();
             for host in self.hosts().into_iter().filter(|host| followed.insert(host.id.clone())) {
-                // A host discovered later must replay its events since the request began. Stream positions
-                // are keyed by host name, because a host that rejoins gets a new ID.
+                // For a host that appears mid-stream, replay its events since the request began. Resume
+                // points are keyed by host name, because a host that rejoins gets a new ID.
                 let since = Arc::clone(
                     positions
                         .entry(host.name.clone())
@@ -113,7 +113,7 @@ impl Router {
         streams.join_all().await;
     }
 
-    /// Follows one host through its restarts, until it leaves the cluster.
+    /// Streams one host's events, reconnecting when it restarts, until it leaves the cluster.
     async fn follow_host_events(
         self: Arc<Self>,
         host: Arc<HostDocument>,
@@ -192,7 +192,7 @@ fn remaining_stream_time(head: &RequestHead) -> Duration {
     end.saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
-/// Where a host's stream resumes, in nanoseconds since 1970.
+/// The time from which a host's event stream resumes after a reconnect, in Unix nanoseconds.
 #[derive(Debug)]
 struct ResumePoint(AtomicU64);
 

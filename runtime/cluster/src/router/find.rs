@@ -29,8 +29,8 @@ fn matches_reference<'a>(id: &str, names: impl IntoIterator<Item = &'a str>, hos
         || reference.len() >= UNIQUE_ID_PREFIX_LEN && id.starts_with(reference)
 }
 
-/// Whether the host has a stray: a leftover from before it left and rejoined, with the same ID as a cluster
-/// container on another host. Strays count as local containers.
+/// Whether container `id` on `host` is a stale copy of a cluster container that now runs elsewhere, left over
+/// from before `host` left and rejoined. The cluster does not manage such copies.
 pub(super) fn is_stale_copy(view: &View, host: &str, id: &str) -> bool {
     let is_elsewhere = |entry: &Container| entry.is_created_on_assigned_host() && entry.host() != Some(host);
     is_reported_stale_copy(view, host, id)
@@ -39,8 +39,8 @@ pub(super) fn is_stale_copy(view: &View, host: &str, id: &str) -> bool {
             && view.is_host_ready(host)
 }
 
-/// Whether the host itself reported the container as a leftover duplicate (stray) of a cluster container on
-/// another host. The report stays valid while the host is down or the real container is moving.
+/// Whether `host` has reported its container `id` as a stale copy of a cluster container that belongs to
+/// another host. This remains true while `host` is down or the real container is moving.
 pub(super) fn is_reported_stale_copy(view: &View, host: &str, id: &str) -> bool {
     view.faults.get(host).is_some_and(|faults| faults.strays.contains(id))
         && view
@@ -52,14 +52,15 @@ pub(super) fn is_reported_stale_copy(view: &View, host: &str, id: &str) -> bool 
 /// Result of asking an engine to confirm a container name found in the cached, possibly stale, cluster state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NameCheck {
-    /// The engine confirms the name, or does not respond.
+    /// The cached container name is trusted: the host's engine confirmed it or did not respond.
     Accepted,
     Renamed,
-    /// The container is gone, and a replacement may have its name.
+    /// The container no longer exists on its host, so another container may now have its name.
     Missing,
 }
 
-/// Fails if an ID is ambiguous because both a cluster container and a leftover duplicate on another host have it.
+/// Fails if a container ID is ambiguous: it matches both a cluster container and a stale copy of it left on
+/// another host.
 pub(super) fn require_unambiguous_id(view: &View, reference: &str) -> Result<(), ClusterError> {
     let is_name = view.containers.values().any(|entry| entry.name() == reference);
     let Some((id, placed)) = view
@@ -80,9 +81,9 @@ pub(super) fn require_unambiguous_id(view: &View, reference: &str) -> Result<(),
     }
 }
 
-/// Chooses among the containers that engines report under `name`. `missing` is the container that has this
-/// name in the cached cluster state but is gone from its host (moved, or removed but not yet recorded). Only
-/// a newer container may be chosen instead of it.
+/// Picks one of the containers that the hosts report under `name`. If the cached cluster state maps the name
+/// to a container that has since moved or been removed (`missing`), only a newer container may take its
+/// place.
 fn choose_container(
     view: &View,
     name: &str,
@@ -160,7 +161,7 @@ impl Router {
     }
 
     /// Looks up a container in the cached cluster state. An exact name takes precedence over `NAME.HOST` and
-    /// IDs. `here` is the ID of a matching local container that an instance on another host has replaced.
+    /// IDs. `here` is the ID of a local match that is stale because the container now runs on another host.
     async fn find_in_cached_state(
         &self,
         view: &View,
@@ -224,7 +225,8 @@ impl Router {
         };
         match inspected {
             Ok(Ok(Some(inspected))) if !is_match(&inspected.name) => NameCheck::Renamed,
-            // A moving container keeps its name, even if a non-cluster container has the same one.
+            // Do not report a container as missing while it moves between hosts, or its name could resolve to
+            // a non-cluster container of the same name.
             Ok(Ok(None))
                 if view
                     .containers
@@ -251,7 +253,8 @@ impl Router {
         view.containers.get(id)?.active_host().map(str::to_owned)
     }
 
-    /// Finds a non-cluster container in other hosts' status reports; returns its host and ID. The oldest match wins.
+    /// Searches other hosts' status reports for a container that the cluster does not manage. Returns the
+    /// host and ID of the oldest match.
     pub(super) fn find_in_reports(
         &self,
         reference: &str,
@@ -269,8 +272,8 @@ impl Router {
                     && predicate(entry)
             })
             .filter(|(host, entry)| {
-                // Hosts' status reports may be stale, so a leftover duplicate of a cluster container matches
-                // only as `NAME.HOST`.
+                // Match a stale copy of a cluster container only if it is addressed as `NAME.HOST`, because
+                // hosts' status reports may be out of date.
                 let is_stray =
                     reference.ends_with(&format!(".{}", host.name)) && is_stale_copy(&view, &host.id, &entry.id);
                 is_stray

@@ -19,7 +19,7 @@ use crate::transport::tls::Duplex;
 const DISCONNECT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a client may take to read the headers of an upgrade response before the stream is sent anyway.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often to check whether the client has read the headers.
+/// How often to check whether the client has read the headers of an HTTP upgrade response.
 const HEADER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Response headers beyond this size are forwarded as plain bytes.
 const MAX_HEADER_BYTES: u64 = 64 << 10;
@@ -88,7 +88,8 @@ pub(super) async fn forward_with_keep_alive(
         let is_delimited = is_chunked || length.is_some();
         let kept = lines().filter(|line| !(is_delimited && line.to_ascii_lowercase().starts_with(b"connection:")));
         client.write_all(&kept.collect::<Vec<_>>().concat()).await?;
-        // EOF does not prove that the response is complete: the engine may have died midway.
+        // Track the body length and final chunk to detect a truncated response, since EOF may also mean that
+        // the engine died.
         let (mut count, mut tail) = (0, Vec::new());
         while length != Some(count) {
             let bytes = engine.fill_buf().await?;
@@ -116,9 +117,9 @@ async fn read_headers(engine: &mut BufReader<impl AsyncRead + Unpin>) -> io::Res
     Ok(head)
 }
 
-/// Forwards an HTTP upgrade response, and delays the stream until the client has read the headers, because
-/// docker-py drops output that arrives together with them. The engine has the same delay, but it only sees
-/// this proxy's reads.
+/// Forwards an HTTP upgrade response, then waits for the client to read the headers before streaming, because
+/// docker-py drops output that arrives with them. The engine's own wait does not help here, since its client
+/// is this proxy.
 async fn forward_upgrade_response(engine: impl AsyncRead + Unpin, mut client: WriteHalf<'_>) -> io::Result<()> {
     let mut engine = BufReader::new(engine);
     let head = read_headers(&mut engine).await?;

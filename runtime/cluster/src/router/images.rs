@@ -60,8 +60,8 @@ impl Router {
                 Some((host, image))
             })
             .collect();
-        // The name may refer to different images on different hosts. Remove the newest last, so that the name
-        // cannot end up resolving to an older image whose removal failed.
+        // The tag may refer to different images on different hosts. Remove the newest last, so that a partial
+        // failure cannot leave the tag pointing to an older image.
         let current = holders
             .iter()
             .max_by_key(|(_, image)| last_tag_time(image))
@@ -116,8 +116,8 @@ impl Router {
             .any(|(_, response)| response.as_ref().is_ok_and(|entry| entry.status.is_success()))
     }
 
-    /// Removes untagged copies of an image, which the scheduler creates when the tag is taken on a host.
-    /// Engines keep those in use.
+    /// Removes an image's unused, untagged copies from all hosts. The scheduler copies an image without its
+    /// tag when that tag names a different image on the target host.
     async fn remove_untagged_copies(&self, id: &str) {
         let view = self.store.snapshot();
         let mut requests = view.containers.values().filter_map(|entry| entry.request.as_ref());
@@ -182,8 +182,8 @@ impl Router {
         self.route_to_host_with_all(head, &images, "save").await
     }
 
-    /// Routes a multi-image request to one host on which every name resolves to the cluster's current image.
-    /// `images` holds (name, host, ID).
+    /// Routes a request for several images to a host that has the latest version of all of them. Each entry
+    /// of `images` is (name, host ID, image ID).
     async fn route_to_host_with_all(
         &self,
         head: &RequestHead,
@@ -267,8 +267,8 @@ impl Router {
                 ))
             }));
         }
-        // A name may refer to one image per architecture. Use the first host's architecture, which is the
-        // local one if it has the name.
+        // Hosts of different CPU architectures may have different images under one name. Keep those matching
+        // the first result, which is this host's if it has the image.
         let architecture = images.first().map(|(_, image)| image.architecture.clone());
         images.retain(|(_, image)| Some(&image.architecture) == architecture.as_ref());
         let latest = images

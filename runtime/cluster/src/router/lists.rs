@@ -77,7 +77,8 @@ fn incoming_container_rows(view: &View, host: &str) -> Vec<Value> {
     rows.collect()
 }
 
-/// A host's containers according to the store. Container records override the host status, which lags behind them.
+/// Lists a host's containers from the store. Per-container records take precedence over the host's status
+/// report, which is updated later.
 fn last_reported_containers(view: &View, host: &str) -> Vec<Value> {
     let mut rows: Vec<Value> = view
         .containers_listed_on(host)
@@ -103,7 +104,8 @@ fn last_reported_containers(view: &View, host: &str) -> Vec<Value> {
     rows
 }
 
-/// The error of this host's engine, if it has one: the other engines would reject the request too.
+/// Returns the local engine's error response, if any. It stands for all hosts, since the other engines would
+/// reject the request too.
 fn local_engine_error(responses: &HostResponses) -> Option<Route> {
     match responses.first() {
         Some((_, Ok(response))) if response.status.is_success() => None,
@@ -120,7 +122,8 @@ fn parse_list_entries(response: &BufferedResponse) -> Vec<Value> {
     response.json().unwrap_or_default()
 }
 
-/// Whether the host's instance of a container was evicted, or another host has taken over.
+/// Whether the copy of container `id` on `host` is obsolete, because it was evicted or the container now runs
+/// on another host.
 fn is_evicted_or_moved(view: &View, host: &str, id: &str) -> bool {
     match view.containers.get(id) {
         Some(container) => container.active_host().is_some_and(|active| active != host),
@@ -280,8 +283,8 @@ impl Router {
             Err(error) => return Ok(error),
         };
         if parse_filters(head).contains_key("dangling") {
-            // A prefetched image is untagged on its host. Do not list it as dangling, because `rmi` by ID
-            // would remove the tagged one too.
+            // Do not list an untagged copy of an image as dangling if it is tagged on another host, because
+            // `rmi` by ID would remove both.
             let has_tag = |image: &Value| image["RepoTags"][0].as_str().is_some_and(|tag| !tag.starts_with('<'));
             let responses = self.query_all_hosts("/images/json").await;
             let all = responses
@@ -327,8 +330,9 @@ impl Router {
         match self.list_on_all_hosts(head, list).await {
             Ok(mut volumes) => {
                 if !parse_filters(head).is_empty() {
-                    // `volume rm` of a duplicated name removes the local volume, so list the name only if
-                    // that one matches the filters.
+                    // In a filtered list, hide remote volumes that share a name with a local one. Passing
+                    // that name to `volume rm` would remove the local volume, which may not match the
+                    // filters.
                     let own = self.engines.local().volume_names().await?;
                     let own: HashSet<&str> = own.iter().map(String::as_str).collect();
                     for others in volumes.iter_mut().skip(1) {

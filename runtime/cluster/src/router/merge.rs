@@ -105,7 +105,7 @@ fn replace_wildcards(ports: Option<&mut Value>, field: &str, address: &str) {
             port[field] = json!(address);
         }
     }
-    // The IPv4 and IPv6 wildcard entries are now duplicates.
+    // Remove the duplicates that result from replacing both `0.0.0.0` and `::` with the same address.
     let mut seen: Vec<Value> = Vec::new();
     ports.retain(|port| {
         let is_new = !seen.contains(port);
@@ -121,7 +121,8 @@ pub(super) fn dedup_by_field(lists: Vec<Vec<Value>>, by: &str) -> Vec<Value> {
     all.filter(|document| seen.insert(document[by].to_string())).collect()
 }
 
-/// Merges image lists by ID and combines their tags, since a prefetched copy has none.
+/// Merges the hosts' image lists by ID. Tags are combined, because an image copied to a host in advance has
+/// no tags there.
 pub(super) fn merge_images(lists: Vec<Vec<Value>>) -> Vec<Value> {
     let mut names: BTreeMap<(String, &str), Vec<Value>> = BTreeMap::new();
     for image in lists.iter().flatten() {

@@ -18,7 +18,7 @@ use crate::state::view::View;
 use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::url_encode;
 
-/// TTL of a name reservation, in case this host fails during the rename.
+/// TTL of the key that reserves a container name during a rename, so that the name is freed if this host fails.
 const NAME_CLAIM_TTL_SECS: u64 = 30;
 /// How long to wait for a container removal or rename to appear in the cached cluster state.
 const CACHE_SYNC_TIMEOUT: Duration = Duration::from_secs(5);

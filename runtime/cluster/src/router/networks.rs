@@ -52,7 +52,8 @@ impl Router {
         }
         let engine = self.engines.for_host(&host);
         if id != reference && engine.container(reference).await?.is_none() {
-            // The remote engine cannot resolve cluster-level names such as `NAME.HOST`.
+            // Ask for the container ID, because the remote engine cannot resolve cluster-level names such as
+            // `NAME.HOST`.
             return Err(ClusterError::bad_request(format!(
                 "name the container by its id here: {id}"
             )));
@@ -134,7 +135,8 @@ impl Router {
             self.engines.for_host(host),
             format!("{COMPOSE_PROJECT_LABEL}={project}"),
         );
-        // If the host has volumes of this project, it runs a separate project of the same name.
+        // A host that has volumes of this Compose project runs its own project of that name, so its network
+        // is not a duplicate.
         if engine.is_unused("network", name).await != Ok(true)
             || engine.has_volume_with_label(&label).await != Ok(false)
         {
@@ -167,7 +169,8 @@ impl Router {
         let holders = self
             .locate_object(&format!("/networks/{}", url_encode(name)), has)
             .await?;
-        // A network keeps its ID when it moves to another host, and the old host may still have a copy.
+        // Count distinct network IDs rather than hosts: a network that moved keeps its ID, and its old host
+        // may still have a copy.
         let view = self.store.snapshot();
         let ids = holders.iter().filter_map(|(host, network)| {
             network["Id"]
@@ -188,7 +191,8 @@ impl Router {
             for (host, status) in view.status.iter() {
                 if host != chosen && network_id_in(&status.inventory, id).is_some() {
                     let engine = self.engines.for_host(host);
-                    // Ignore errors: a leftover copy stays listed, and the next removal finds it.
+                    // Ignore errors: a copy of the network that is left behind stays listed, and the next
+                    // `network rm` finds it.
                     if engine.is_unused("network", id).await.unwrap_or(false) {
                         let _ = engine.remove_network(id).await;
                     }

@@ -31,7 +31,8 @@ pub(super) struct HostPinningResult {
 }
 
 impl Router {
-    /// Locates an object: on this host if it is here, otherwise on all other hosts that have it.
+    /// Finds a Docker object such as a network or volume. Returns only this host if it has the object,
+    /// otherwise all hosts that do.
     pub(super) async fn locate_object(
         self: &Arc<Self>,
         target: &str,
@@ -102,7 +103,8 @@ impl Router {
         let mut pinned = HostPinningResult::default();
         let config = &parsed.host_config;
         for name in referenced_containers(config) {
-            // A link may also name a service. The engine rejects links that are neither.
+            // Ignore names that match no container: a `--link` may name a service instead, and the engine
+            // rejects invalid links.
             if let Ok((host, id)) = self.find_container(name).await {
                 add_host_restriction(
                     request,
@@ -163,7 +165,7 @@ impl Router {
         Ok(pinned)
     }
 
-    /// Whether a request needs a path, an address, a volume or a container of this host.
+    /// Whether a new container must run on this host because it uses a local path, address, volume or container.
     async fn requires_local_host(
         self: &Arc<Self>,
         request: &Request,
@@ -189,8 +191,8 @@ impl Router {
         owner.map_or_else(|| self.identity.id.clone(), |host| host.id.clone())
     }
 
-    /// Restricts a new container's placement to the host that has its network. If an empty local network of
-    /// the same name was passed over, returns its ID.
+    /// Restricts a new container's placement to the host that has its network. If that is another host and
+    /// this host has an empty network of the same name, returns the local network's ID.
     async fn pin_to_network_host(
         self: &Arc<Self>,
         request: &mut Request,
@@ -203,8 +205,8 @@ impl Router {
             .locate_object(&format!("/networks/{}", url_encode(&exact)), |one| id_in(one).is_some())
             .await?;
         let Some((mut host, mut network)) = holders.into_iter().next() else {
-            // As in Docker, the network need not exist until the container starts. The client will create it
-            // on this host.
+            // No host has the network yet, which Docker allows until the container starts. Place the
+            // container on this host, where the client will create the network.
             add_host_restriction(
                 request,
                 LocalResource::Host,
@@ -236,8 +238,8 @@ impl Router {
         if !network.is_null() {
             request.networks.insert(id.clone(), network_create_body(&network));
         }
-        // A project's first container decides where the network goes, so prefer the host with the volumes
-        // that later containers need.
+        // A Compose project's network, and thus its other containers, follow its first container. So prefer
+        // the host that has the project's volumes.
         let project = network["Labels"][COMPOSE_PROJECT_LABEL].as_str().filter(|_| is_soft);
         let with_data = match project {
             Some(project) => self.host_of_project(project).await,
@@ -264,8 +266,8 @@ pub(super) fn add_host_restriction(
     if matches!(tie, LocalResource::Network(_) | LocalResource::Container(_))
         && !request.requirements.ties.insert(tie.clone())
     {
-        // Keep each distinct reference to the same container, because all must be updated when the new
-        // container moves to another host.
+        // Skip duplicates, but keep different references to the same container: each must be rewritten if the
+        // new container moves to another host.
         if matches!(tie, LocalResource::Network(_)) || request.pins.iter().any(|pin| pin.description == description) {
             return;
         }

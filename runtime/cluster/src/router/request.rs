@@ -18,14 +18,15 @@ const SWARM_EXPRESSION_KINDS: [(&str, &str); 3] = [
     ("reschedule:", "com.docker.swarm.reschedule-policies"),
 ];
 
-/// Maximum expressions of one kind per request, since every host parses them all.
+/// Maximum Swarm scheduling expressions of one kind (such as constraints) per create request. Limited because
+/// every host parses them all.
 const MAX_EXPRESSIONS: usize = 100;
 
 /// Devices that every host has.
 const COMMON_DEVICES: [&str; 4] = ["/dev/fuse", "/dev/net/tun", "/dev/null", "/dev/urandom"];
 
-/// Builds the parts of a scheduler request that need no lookups on other hosts. Swarm expressions move from
-/// the environment to labels.
+/// Converts a Docker create request to a scheduler request, without querying other hosts. Swarm scheduling
+/// expressions are moved from environment variables to labels.
 pub(super) fn parse_create_request(
     mut body: Value,
     parsed: &CreateRequest,
@@ -84,7 +85,7 @@ fn take_expressions(body: &mut Value, (prefix, label): (&str, &str)) -> Result<V
     if let Some(variables) = body.get_mut("Env").and_then(Value::as_array_mut) {
         variables.retain(|variable| {
             let text = variable.as_str().and_then(|text| text.strip_prefix(prefix));
-            // Compose appends `=` to a variable without a value.
+            // Strip the `=` that Compose appends to an environment variable without a value.
             let text = text.map(|text| {
                 if prefix == SWARM_EXPRESSION_KINDS[2].0 {
                     text.trim_end_matches('=')
@@ -111,7 +112,7 @@ fn take_expressions(body: &mut Value, (prefix, label): (&str, &str)) -> Result<V
     Ok(all)
 }
 
-/// A container's Compose service and replica slot, from its labels.
+/// Reads from a container's labels which Compose service it belongs to and which replica it is.
 fn compose_service_and_replica(labels: &BTreeMap<String, String>) -> (Option<String>, Option<String>) {
     let label = |name: &str| labels.get(&format!("com.docker.compose.{name}"));
     let service = label("project")

@@ -29,7 +29,7 @@ pub(super) struct RequestHead {
     headers: Vec<(String, Vec<u8>)>,
     /// Bytes already received after the headers.
     rest: BytesMut,
-    /// The whole request was read, and the connection is kept for another one.
+    /// Whether the connection can be kept alive for another request, because this one has been read completely.
     pub(super) is_reusable: bool,
 }
 

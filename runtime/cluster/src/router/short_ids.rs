@@ -13,15 +13,15 @@ use crate::error::ClusterError;
 use crate::state::view::View;
 use crate::transport::http::{image_path, url_encode};
 
-/// An ID prefix of this length is assumed to be unique and not a name.
+/// Minimum length at which a hex reference is assumed to be a unique ID prefix rather than a name.
 pub(super) const UNIQUE_ID_PREFIX_LEN: usize = 12;
 
 pub(super) fn is_short_id(reference: &str) -> bool {
     (1..UNIQUE_ID_PREFIX_LEN).contains(&reference.len()) && reference.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// A function that reads from the cached cluster state the object IDs that a host's engine cannot report. The
-/// `bool` says whether the host is unreachable.
+/// Reads a host's object IDs from the cached cluster state, to supplement those that its engine lists. The
+/// `bool` is true if the host is unreachable.
 type CachedIdLookup = fn(&View, &str, bool) -> Vec<String>;
 
 /// A host's container IDs according to the store. Needed because a container that is moving between hosts may
@@ -50,7 +50,8 @@ fn cached_network_ids(view: &View, host: &str, is_unreachable: bool) -> Vec<Stri
 }
 
 impl Router {
-    /// Resolves an ID prefix to a unique ID, using the engines' responses for `target` and the `stored` IDs.
+    /// Expands an ID prefix that is unique across the cluster. Candidates come from querying each host for
+    /// `target` and from the cached cluster state (`stored`).
     async fn expand_id_prefix(
         self: &Arc<Self>,
         reference: &str,
@@ -117,7 +118,8 @@ impl Router {
         Ok(id.unwrap_or(name))
     }
 
-    /// Makes a network reference unambiguous. A network of that name on `host` takes precedence.
+    /// Resolves a network reference that could be either a name or a short ID. A network with that name on
+    /// `host` takes precedence.
     pub(super) async fn disambiguate_network(
         self: &Arc<Self>,
         host: &str,

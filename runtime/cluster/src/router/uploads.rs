@@ -20,7 +20,8 @@ use crate::state::commit::CommitOutcome;
 /// Maximum total archive size per container. With base64 and escaping, this is close to the store's value size limit.
 const MAX_UPLOAD_BYTES: usize = 512 << 10;
 
-/// Remaining upload quota of a container; `None` unless it is a Compose container that has not been started.
+/// How many more bytes of files may be uploaded into a container; `None` unless it is a Compose container
+/// that has not been started.
 fn remaining_upload_bytes(container: &Container) -> Option<usize> {
     let is_compose = container.request.as_ref()?.create["Labels"][COMPOSE_PROJECT_LABEL].is_string();
     let uploads = container.uploads.iter().flat_map(|uploads| uploads.iter());

@@ -1,6 +1,6 @@
-//! A volume name resolves to the host with its data, even while that host is down. Duplicates on several
-//! hosts arise only via a host's local socket, or from `volume create` followed by a container constrained to
-//! one host.
+//! Routes volume requests to the host that has the volume's data, even while that host is down. Several hosts
+//! can have the same volume name only through a host's own socket, or when `volume create` is followed by a
+//! container constrained to one host.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
@@ -26,7 +26,8 @@ use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::url_encode;
 use crate::transport::tls::CONNECT_TIMEOUT;
 
-/// Maximum number of remembered `volume create` names. The set is cleared when full.
+/// Maximum size of the set of volume names created through this host with `volume create`. The set is cleared
+/// when full.
 const MAX_REMEMBERED_VOLUME_NAMES: usize = 10_000;
 /// How long volume lookups skip a lost host that did not respond. Each attempt costs a second.
 const UNREACHABLE_CACHE_TTL: Duration = Duration::from_secs(5);
@@ -41,10 +42,10 @@ fn volume_inspect_path(name: &str) -> String {
 #[derive(Debug)]
 enum VolumeLocation {
     Nowhere,
-    /// The volume exists only locally, with no data, options or containers, so it can move to its first
-    /// container's host.
+    /// The volume exists only on this host and has no data, options or containers, so it can be recreated
+    /// wherever the first container to use it runs.
     Placeholder(Value),
-    /// The hosts that have a volume of this name. The first one's volume is used.
+    /// The hosts that have a volume of this name, in order of preference.
     Hosts(ObjectLocations),
 }
 
@@ -157,7 +158,8 @@ impl Router {
                 && let owner = volume["Labels"][COMPOSE_PROJECT_LABEL].as_str()
                 && owner.is_none_or(|owner| owner == project)
             {
-                // A volume without the project label was created manually, e.g. to restore a backup, and ranks last.
+                // Give lowest priority to volumes without the Compose project label: they were created
+                // manually, e.g. to restore a backup.
                 found.push((owner.is_none(), host != self.identity.id, host));
             }
         }
@@ -191,8 +193,8 @@ impl Router {
         Ok(host)
     }
 
-    /// Handles `volume rm`. Among duplicates it removes the local one, which may be the empty one; duplicates
-    /// on other hosts are a conflict.
+    /// Handles `volume rm`. If this host has the volume, removes that copy, even if it is an empty duplicate.
+    /// If several other hosts have it instead, fails with a conflict.
     pub(super) async fn remove_volume(self: &Arc<Self>, head: &RequestHead, name: &str) -> Result<Route, ClusterError> {
         if self.has_volume(name).await? {
             return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
@@ -242,7 +244,8 @@ impl Router {
             .engines
             .send(&host, (Method::POST, &head.target), &request, LOCAL_TIMEOUT)
             .await?;
-        // Wait even if the volume already existed: the store may not have recorded an earlier attempt.
+        // Wait for the store to record the volume even if it already existed, since an earlier create may not
+        // have been recorded.
         if response.status.is_success() && !self.wait_for_volume_report(&host, name).await {
             return Err(ClusterError::unavailable(format!(
                 "the volume {name} exists, but the cluster's store has not recorded it, so other hosts may not know it"
@@ -251,8 +254,8 @@ impl Router {
         Ok(Route::Respond(response.status, response.json().unwrap_or_default()))
     }
 
-    /// Waits until the store lists a host's volume; if the host were lost before that, another would create
-    /// an empty duplicate. Returns false on timeout.
+    /// Waits until a host's volume is recorded in the store; returns false on timeout. If the host failed
+    /// before then, another host would create an empty volume of the same name.
     pub(super) async fn wait_for_volume_report(&self, host: &str, name: &str) -> bool {
         let is_reported = |view: &View| is_volume_reported(view, host, name).then_some(());
         self.store
@@ -261,7 +264,8 @@ impl Router {
             .is_some()
     }
 
-    /// Returns and clears whether `volume create` was called here for this name since a container last used it.
+    /// Whether this volume was requested with `volume create` on this host and no container has used it
+    /// since. Clears that flag.
     fn take_volume_requested_flag(&self, name: &str) -> bool {
         self.requested_volumes
             .lock()
@@ -311,7 +315,7 @@ impl Router {
         };
         if let Some(volume) = template {
             let mut body = pick_fields(&volume, &["Name", "Driver", "Labels"]);
-            // Driver options may specify where the data is stored.
+            // Copy the driver options too, because they may specify where the data is stored.
             body["DriverOpts"] = volume["Options"].clone();
             request.volumes.insert(name.to_owned(), body);
         }
@@ -344,7 +348,7 @@ impl Router {
         if let Ok(Some(volume)) = self.engines.local().volume(name).await
             && self.is_empty_unused_volume(name, &volume).await == Ok(true)
         {
-            // The engine refuses if a container has started using the volume.
+            // Ignore errors: removal fails harmlessly if a container has just started using the volume.
             drop(self.engines.local().remove_volume(name).await);
         }
     }

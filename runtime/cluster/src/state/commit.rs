@@ -49,7 +49,7 @@ pub(crate) fn write_error(error: &SdkError) -> ClusterError {
 }
 
 impl ClusterStore {
-    /// Commits a transaction and waits until the local view shows it.
+    /// Commits a transaction and waits until it appears in the cached cluster state.
     pub(crate) async fn write(&self, transaction: &Transaction) -> CommitOutcome {
         self.write_with(&self.writer, transaction).await
     }

@@ -25,7 +25,8 @@ pub(crate) struct View {
     pub(crate) state: State,
     /// When each lost or stopped host was first observed as down.
     down_since: BTreeMap<String, Instant>,
-    /// The state was loaded by a quorum read, so a missing host is not in the cluster.
+    /// Whether this state was loaded by a quorum read. Only then does a host's absence mean that it is not in
+    /// the cluster.
     pub(crate) is_synced: bool,
 }
 
@@ -38,7 +39,7 @@ impl Deref for View {
 }
 
 impl View {
-    /// Builds a view from a full listing taken at store index `index`.
+    /// Builds the cached cluster state from a listing of all its keys at store index `index`.
     fn from_listing(listing: Node, index: u64, before: &View) -> View {
         let mut view = View {
             down_since: before.down_since.clone(),
@@ -57,7 +58,7 @@ impl View {
         view
     }
 
-    /// Reads a possibly stale view from one member, for display only.
+    /// Reads the cluster state from one Raft member without a quorum. It may be stale, so use it only for display.
     pub(crate) async fn read_stale(store: &EtcdClient) -> Option<View> {
         let listing = store.send(&KeysCall::get(DIRECTORY, true, false, false)).await.ok()?;
         Some(View {
@@ -66,7 +67,7 @@ impl View {
         })
     }
 
-    /// Applies a set or delete event.
+    /// Applies a store watch event to the cached cluster state. A `value` of `None` means that the key was deleted.
     fn apply(&mut self, key: &str, value: Option<&str>, index: u64) {
         self.state.apply(key, value, index);
         self.track_down_hosts();
@@ -114,8 +115,8 @@ impl View {
         HostRow {
             host: host.clone(),
             is_own: host.id == own,
-            // Show this host as down only if its lease has expired: just after a restart, the cached state
-            // may still hold the lease that it wrote at shutdown.
+            // Show the local host as down only if its lease has expired. Just after a restart, its cached
+            // lease may still say that the daemon is stopped.
             silent: self
                 .down_for(&host.id)
                 .filter(|_| host.id != own || self.is_host_lost(own))
@@ -168,7 +169,8 @@ pub(super) async fn last_modified_index(store: &EtcdClient) -> Result<u64, Failu
     Ok(last)
 }
 
-/// Lists the cluster directory with a quorum read, because a lagging member would roll the view back.
+/// Reads all cluster state keys. Uses a quorum read, because a lagging Raft member could return older data
+/// than is already cached.
 async fn list_cluster_keys(store: &EtcdClient) -> Result<(Node, u64), Failures> {
     match store.send(&KeysCall::get(DIRECTORY, true, false, true)).await {
         Ok(response) => Ok((response.event.node, response.index)),
@@ -178,8 +180,8 @@ async fn list_cluster_keys(store: &EtcdClient) -> Result<(Node, u64), Failures> 
     }
 }
 
-/// Cluster state from a fresh quorum read. Destructive decisions use this rather than the watched view, which
-/// may be stale or not yet synced.
+/// Cluster state from a fresh quorum read. Destructive operations use this rather than the cached state,
+/// which may be stale or not yet loaded.
 #[derive(Debug)]
 pub(crate) struct QuorumView {
     view: View,
@@ -215,7 +217,7 @@ impl QuorumView {
         })
     }
 
-    /// A transaction condition that fails if a host has joined since the read.
+    /// A transaction condition that fails if a host has joined the cluster since this state was read.
     pub(crate) fn no_host_joined(&self) -> Condition {
         Condition {
             key: keys::membership(),
@@ -226,7 +228,7 @@ impl QuorumView {
     }
 }
 
-/// Watches the cluster directory and updates the view until the last receiver is dropped.
+/// Keeps the cached cluster state up to date with a store watch, until the last receiver is dropped.
 pub(crate) async fn watch_cluster(store: EtcdClient, views: watch::Sender<Arc<View>>) {
     while !views.is_closed() {
         let (listing, index) = match list_cluster_keys(&store).await {

@@ -31,7 +31,8 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// Minimum time that connections to all hosts stay open after the last cluster socket client. A permanent
 /// full mesh of 1,000 hosts would need a million connections.
 const KEEP_WARM_DURATION: Duration = Duration::from_secs(3_600);
-/// Delay before warming connections, so that the first client's request goes first.
+/// Delay before opening idle connections to the other hosts, so that doing so does not slow down the first
+/// client request.
 const WARM_UP_DELAY: Duration = Duration::from_secs(1);
 
 /// One idle connection per host, keyed by ID and address. `docker ps` contacts every host, and a TLS
@@ -57,8 +58,8 @@ pub(crate) async fn keep_connections_warm(engines: Arc<Engines>) {
         engines.pool.client_connected.notified().await;
         let until = Instant::now() + KEEP_WARM_DURATION;
         sleep(WARM_UP_DELAY).await;
-        // If another client connects during this loop, its notification stays pending and keeps the host
-        // connections open for another full period.
+        // A client that connects during this loop leaves a pending notification, so the loop then runs for
+        // another `KEEP_WARM_DURATION`.
         while Instant::now() < until {
             let next = Instant::now() + KEEP_ALIVE_INTERVAL;
             let ids: Vec<String> = engines.view.borrow().hosts.keys().cloned().collect();
@@ -73,7 +74,7 @@ pub(crate) async fn keep_connections_warm(engines: Arc<Engines>) {
     }
 }
 
-/// The engines of all hosts.
+/// Connects to the Docker API of any host in the cluster, including this one.
 #[derive(Debug)]
 pub(crate) struct Engines {
     /// This host's id.
@@ -118,7 +119,7 @@ impl Engines {
         if called.as_ref().is_err_and(|error| error.kind() == ErrorKind::TimedOut)
             && self.view.borrow().is_host_ready(id)
         {
-            // Retry once: the host holds its lease and may just be busy.
+            // Retry once after a timeout: the host is still renewing its lease, so it may just be busy.
             called = self.transport.dial(&endpoint, PeerService::Engine).await;
         }
         if called
@@ -181,7 +182,8 @@ impl Engines {
         let key = {
             let view = self.view.borrow();
             let address = view.hosts.get(id).map(|host| host.address.clone());
-            // Skip the pool for a lost host: the connection is probably dead, and a new one fails faster.
+            // Do not reuse a pooled connection to a host without a live lease: it is probably dead, and a new
+            // connection fails faster.
             address
                 .filter(|_| id == self.id || view.is_host_ready(id))
                 .map(|address| (id.to_owned(), address))

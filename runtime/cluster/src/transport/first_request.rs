@@ -6,13 +6,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy, sink};
 use tokio::time::timeout;
 
-/// The same header size limit and timeout as the store's.
+/// Size limit for a request's headers. This and `TIMEOUT` match the limits of the store's HTTP server.
 const MAX_HEADER_BYTES: usize = 40 << 10;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct FirstRequest {
-    /// All bytes read so far.
+    /// All bytes read from the client connection so far.
     pub(crate) bytes: Vec<u8>,
 }
 
@@ -55,7 +55,8 @@ impl FirstRequest {
         value.unwrap_or_default().trim_ascii()
     }
 
-    /// If the request is a plain non-quorum, non-watch read, returns it with `Connection: close` added.
+    /// If the request is a GET that needs no quorum and is not a watch, returns its bytes with
+    /// `Connection: close` added.
     pub(crate) fn as_stale_read(&self) -> Option<Vec<u8>> {
         let (target, _version) = str::from_utf8(self.lines().next()?)
             .ok()?

@@ -31,7 +31,7 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept or bind.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A gateway's TCP proxy to the store. Runs until dropped.
+/// The TCP proxy through which a non-member host reaches the cluster's store. Runs until dropped.
 #[derive(Debug)]
 pub(crate) struct Relay {
     tasks: JoinSet<()>,
@@ -56,10 +56,10 @@ pub(crate) struct Upstreams {
     filter: Option<HostFilter>,
     /// `HOST:PORT` of the member hosts.
     pub(crate) members: watch::Sender<Vec<String>>,
-    /// ID and address that a member announced directly. Kept until the store confirms the address or the host
-    /// is removed.
+    /// The host ID and address that a Raft member sent directly to this host. Kept until the store shows the
+    /// same address or that host is removed.
     pub(crate) announced: watch::Sender<Option<(String, String)>>,
-    /// The member in use; empty before the first connection.
+    /// Address of the store member that the proxy currently forwards to; empty before the first connection.
     current: watch::Sender<String>,
     /// Random index of the first member to try, so that different hosts' proxies spread across the members.
     offset: usize,
@@ -115,7 +115,7 @@ pub(crate) async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 async fn accept(listener: TcpListener, upstreams: Arc<Upstreams>) {
-    // Dropping the set aborts all connections.
+    // Dropping the `JoinSet` aborts all proxied connections.
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}

@@ -36,12 +36,12 @@ pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// The services of the peer server.
+/// The services that a host offers to other hosts on its cluster port, selected by ALPN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PeerService {
-    /// Joining and certificates.
+    /// Membership requests, such as joining the cluster and renewing certificates.
     Joining,
-    /// The engine's API.
+    /// The host's Docker Engine API.
     Engine,
     /// The store's etcd client API.
     Store,
@@ -311,7 +311,7 @@ impl ClientCertVerifier for PeerClientVerifier {
     }
 }
 
-/// A time at which a certificate is valid.
+/// Returns the certificate's `notBefore` time, for verifying it independently of the local clock.
 fn time_within_validity(cert: &CertificateDer<'_>) -> Result<UnixTime, Error> {
     let valid = validity_period(cert).ok_or(CertificateError::BadEncoding)?;
     Ok(UnixTime::since_unix_epoch(Duration::from_secs(valid.start)))
@@ -322,7 +322,7 @@ fn time_within_validity(cert: &CertificateDer<'_>) -> Result<UnixTime, Error> {
 enum CaPin {
     /// SHA-256 of the CA certificate.
     Fingerprint([u8; 32]),
-    /// The CA's public key.
+    /// The trusted CA is identified by its public key.
     Key(Vec<u8>),
 }
 

@@ -23,9 +23,9 @@ pub(crate) fn mount_points(container: &Container, volumes: Volumes<'_>) -> Vec<M
 enum MountOrigin<'a> {
     /// Specified with `-v`, with these options.
     Bind(&'a str),
-    /// Specified with `--mount`.
+    /// The mount was specified with `--mount`.
     Mount,
-    /// From the image, `--volumes-from` or `--tmpfs`.
+    /// The mount comes from the image, `--volumes-from` or `--tmpfs`.
     Other,
 }
 

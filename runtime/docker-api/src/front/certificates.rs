@@ -22,10 +22,10 @@ use crate::tls::{TlsError, TlsMaterial, server_config};
 /// Poll interval for changes to the certificate files.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Timeout for transferring the files, at most a few megabytes, between the two processes.
+/// Timeout for sending the TLS files, at most a few megabytes, from the engine to the front (API listener) process.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sends the certificate files now and after each change, until the front process exits.
+/// Sends the certificate files to the front (API listener) process, now and after each change, until it exits.
 pub(super) async fn send_changes(control: &ControlSocket, files: &TlsFiles) {
     let mut last_stamps = Vec::new();
     loop {
@@ -85,7 +85,7 @@ async fn send_tls_files(control: &ControlSocket, material: &TlsMaterial) -> io::
     frames.send(&mut stream).await
 }
 
-/// Receives the files from [`send_changes`] and builds a TLS server configuration.
+/// Receives the certificate and key files sent by [`send_changes`] and builds a TLS server configuration.
 pub(super) async fn receive(descriptors: Vec<OwnedFd>, files: &TlsFiles) -> Result<ServerConfig, DaemonError> {
     let failed = DaemonError::Front;
     let stream = control::take_stream_socket(descriptors).ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))?;

@@ -1,4 +1,5 @@
-//! The control socket between the engine and the front process: short messages with file descriptors.
+//! The control socket between the engine and the front (API listener) process. It carries short messages and
+//! file descriptors.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -15,15 +16,15 @@ use tokio::net::UnixDatagram;
 /// Maximum file descriptors per message: the Unix socket plus the TCP listeners.
 pub(super) const MAX_DESCRIPTORS: usize = 32;
 
-/// Maximum size of the settings message, which contains paths.
+/// Maximum size of the startup settings message. Larger than other control messages because it contains file paths.
 pub(super) const MAX_SETTINGS_BYTES: usize = 32 * 1024;
 
-/// Maximum size of any other control message.
+/// Maximum size of a control message other than the startup settings.
 const MAX_MESSAGE_BYTES: usize = 64;
 
 /// Control message for a new API request. It carries the socket on which the request is streamed.
 pub(super) const REQUEST_MESSAGE: &[u8] = b"request";
-/// The front process has dropped its privileges and accepts connections.
+/// Control message that the front (API listener) process sends once it has dropped privileges and accepts connections.
 pub(super) const READY_MESSAGE: &[u8] = b"ready";
 /// Control message for new TLS files. It carries a socket from which their contents are read.
 pub(super) const TLS_FILES_MESSAGE: &[u8] = b"keys";

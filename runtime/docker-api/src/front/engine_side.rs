@@ -1,4 +1,5 @@
-//! The engine's side of a request: receives its stream from the front process and treats the contents as untrusted.
+//! Serves the requests that the front (API listener) process forwards to the engine. Each arrives on its own
+//! socket and is treated as untrusted.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -23,20 +24,21 @@ use super::stream::Stream;
 use crate::http::{self, Api, Duplex, HangupHandle, UpgradedStream};
 use crate::socket::MAX_CONNECTIONS;
 
-/// Maximum concurrent requests: the Unix and TCP connection limits combined. A front process that exceeds it
-/// is compromised.
+/// Maximum concurrent requests: the Unix and TCP connection limits combined. Only a compromised front (API
+/// listener) process can exceed it.
 const MAX_REQUESTS: usize = 2 * MAX_CONNECTIONS;
 
 /// Maximum number of rejected messages to log, to avoid flooding the log.
 const MAX_LOGGED_REJECTIONS: u64 = 10;
 
-/// Timeout for the front process to forward request headers that it has already read.
+/// Timeout for receiving a request's headers from the front (API listener) process, which has already read
+/// them from the client.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Request body chunks buffered between the front process and the handler.
+/// Number of request body chunks buffered between the front (API listener) process and the request handler.
 const CHUNK_QUEUE_CAPACITY: usize = 2;
 
-/// Serves requests from the front process until it exits. Signals `ready` once it accepts connections.
+/// Serves requests from the front (API listener) process until it exits. Signals `ready` once it accepts connections.
 pub(super) async fn serve(control: Arc<ControlSocket>, api: Arc<Api>, ready: oneshot::Sender<()>) {
     let permits = Arc::new(Semaphore::new(request_limit()));
     let mut ready = Some(ready);
@@ -50,7 +52,8 @@ pub(super) async fn serve(control: Arc<ControlSocket>, api: Arc<Api>, ready: one
     loop {
         let (message, descriptors) = match control.receive().await {
             Ok(received) => received,
-            // The oversized message was discarded and its descriptors closed.
+            // Keep serving after an oversized control message: it has already been discarded and its file
+            // descriptors closed.
             Err(error) if is_too_long(&error) => {
                 reject();
                 continue;
@@ -59,7 +62,7 @@ pub(super) async fn serve(control: Arc<ControlSocket>, api: Arc<Api>, ready: one
         };
         if message == READY_MESSAGE {
             if let Some(ready) = ready.take() {
-                // If the receiver is gone, the engine is shutting down.
+                // Ignore a failed send: it only means that the engine is shutting down.
                 let _ = ready.send(());
             }
             continue;
@@ -133,7 +136,8 @@ async fn handle_request(stream: OwnedFd, api: Arc<Api>) -> io::Result<()> {
                 end = disconnected.as_mut() => return end,
                 () = hangup.requested() => return Ok(()),
             }
-            // Let the front process close first: closing from this side signals an aborted response.
+            // Wait for the front (API listener) process to close the socket. It would treat a close from this
+            // side as an aborted response.
             tokio::select! {
                 _ = disconnected.as_mut() => {}
                 () = hangup.requested() => {}
@@ -141,7 +145,7 @@ async fn handle_request(stream: OwnedFd, api: Arc<Api>) -> io::Result<()> {
             return Ok(());
         }
     }
-    // The handler has dropped the receiver if it does not want the upgraded stream.
+    // Ignore a failed send: it means that the request handler does not want the upgraded connection.
     let _ = upgrade_tx.send(Box::new(writer));
     Ok(())
 }
@@ -154,8 +158,8 @@ fn body_from_channel(chunks: mpsc::Receiver<io::Result<Bytes>>) -> AnyBody {
     }))
 }
 
-/// Reads the request body, then waits for EOF. Returns when the client disconnects or the front process
-/// violates the protocol.
+/// Reads the request body, then waits for EOF. Returns when the client disconnects or the front (API
+/// listener) process violates the protocol.
 async fn read_until_disconnect(
     reader: &mut BufReader<Stream>,
     chunks: mpsc::Sender<io::Result<Bytes>>,
@@ -163,7 +167,7 @@ async fn read_until_disconnect(
 ) -> io::Result<()> {
     loop {
         match frame::read(reader).await {
-            // The handler drops the receiver if it does not need the rest of the body.
+            // Ignore a failed send: it means that the request handler does not need the rest of the body.
             Ok(Frame::Data(chunk)) => drop(chunks.send(Ok(chunk)).await),
             Ok(Frame::End) => break,
             Ok(Frame::Head(_)) => return Err(io::ErrorKind::InvalidData.into()),

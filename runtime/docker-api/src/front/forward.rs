@@ -1,4 +1,4 @@
-//! The front process's side of a request: forwards it to the engine and relays the response.
+//! Runs in the front (API listener) process: forwards each client request to the engine and relays the response.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -36,7 +36,7 @@ const CHUNK_QUEUE_CAPACITY: usize = 2;
 #[derive(Debug)]
 pub(super) struct Forwarder {
     control: Arc<ControlSocket>,
-    /// Each upgraded connection holds a clone, so that shutdown can wait for them all.
+    /// Each upgraded connection holds a clone of this sender, so that shutdown can wait until all have closed.
     drain_guard: mpsc::Sender<()>,
 }
 
@@ -53,7 +53,8 @@ impl Drop for UploadGuard {
 }
 
 impl Forwarder {
-    /// The `drain_guard` channel closes once the forwarder and all upgraded connections are gone.
+    /// Creates a forwarder. It and each upgraded connection hold a clone of `drain_guard`, so shutdown can
+    /// wait for that channel to close.
     pub(super) fn new(control: Arc<ControlSocket>, drain_guard: mpsc::Sender<()>) -> Self {
         Self { control, drain_guard }
     }
@@ -184,8 +185,8 @@ async fn stream_response_body(
     }
 }
 
-/// Resolves if the engine closes the stream. That means an abort, since after a complete response the front
-/// process closes first.
+/// Resolves if the engine aborts the response by closing the request's socket. After a complete response, the
+/// engine waits for this process to close it.
 async fn wait_for_abort(reader: &OwnedReadHalf) {
     loop {
         match reader.ready(tokio::io::Interest::READABLE).await {

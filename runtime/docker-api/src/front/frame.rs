@@ -1,5 +1,5 @@
-//! Wire format of a request stream between the front process and the engine: type-length-value frames,
-//! size-limited and validated by the privileged side.
+//! Wire format for requests and responses between the front (API listener) process and the engine:
+//! type-length-value frames, which the engine size-limits and validates.
 
 use std::io;
 
@@ -34,7 +34,7 @@ pub(super) enum Frame {
     Head(Bytes),
     /// A chunk of the body.
     Data(Bytes),
-    /// The body is complete.
+    /// Marks the end of an HTTP body.
     End,
 }
 
@@ -173,7 +173,8 @@ impl FrameBuffer {
 }
 
 impl ForwardedRequest {
-    /// Returns `None` for an HTTP method that the API does not use.
+    /// Extracts the parts of an HTTP request that are sent to the engine. Returns `None` for a method that
+    /// the API does not use.
     pub(super) fn new<B>(request: &Request<B>, length: Option<u64>) -> Option<Self> {
         let verb = match request.method().as_str() {
             "GET" => HttpMethod::Get,
@@ -206,7 +207,7 @@ impl ForwardedRequest {
         })
     }
 
-    /// Parses and validates untrusted input from the front process.
+    /// Parses and validates a request from the untrusted front (API listener) process.
     pub(super) fn parse(bytes: &[u8]) -> io::Result<Self> {
         let forwarded: Self = serde_json::from_slice(bytes)?;
         if forwarded.version != PROTOCOL_VERSION {

@@ -1,5 +1,5 @@
-//! Entry point of the front process: drops root and all unneeded privileges, then serves the listeners
-//! received from the engine.
+//! Entry point of the front (API listener) process: drops root and all unneeded privileges, then serves the
+//! listening sockets received from the engine.
 
 use std::io;
 use std::num::NonZero;
@@ -30,7 +30,8 @@ const FDS_PER_CONNECTION: usize = 4;
 /// File descriptor limit: all Unix and TCP connections, the listeners, and a reserve for the runtime.
 const MAX_OPEN_FILES: usize = 2 * MAX_CONNECTIONS * FDS_PER_CONNECTION + MAX_DESCRIPTORS + 64;
 
-/// The engine's first message. It carries the listeners, Unix socket first.
+/// Startup settings that the engine sends to the front (API listener) process. The listening sockets are
+/// attached to this message, Unix socket first.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Settings {
     version: u32,
@@ -60,11 +61,12 @@ struct Listeners {
     unix: StdUnixListener,
     tcp: Vec<std::net::TcpListener>,
     tls: Option<TlsFiles>,
-    /// Worker thread count, determined early because the files that it depends on become inaccessible.
+    /// Number of worker threads. Determined before dropping privileges, while the system files needed to
+    /// compute it are still readable.
     threads: usize,
 }
 
-/// Runs the front process and exits. Call before spawning any thread; the caller sets up logging.
+/// Runs the front (API listener) process and exits. Call before spawning any thread; the caller sets up logging.
 pub fn run() -> ! {
     let code = match receive_listeners_and_drop_privileges().and_then(serve) {
         Ok(()) => 0,
@@ -185,7 +187,7 @@ async fn handle_control_messages(
                 tracing::debug!("unknown control message from the engine")
             }
             Ok(_) | Err(_) if *stop.borrow() => return,
-            // Exit without logging: the engine was the reader of stderr.
+            // The engine has died. Exit without logging, since it was the only reader of this process's stderr.
             Ok(_) | Err(_) => std::process::exit(1),
         }
     }

@@ -24,21 +24,22 @@ use crate::socket::{DRAIN_TIMEOUT, TcpPorts};
 /// Process name (`argv[0]`) shown by `ps`.
 const PROCESS_NAME: &str = "berth-front";
 
-/// Timeout for the front process to drop privileges and become ready, which normally takes milliseconds.
+/// Timeout for the front (API listener) process to drop privileges and become ready, which normally takes milliseconds.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Extra time after draining requests before the front process is killed.
+/// How long the front (API listener) process gets to exit after draining its requests, before it is killed.
 pub(crate) const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Environment variables passed to the front process, for logging and shared libraries. Others may contain secrets.
+/// The only environment variables that the front (API listener) process inherits, for logging and shared
+/// libraries. Others may contain secrets.
 const INHERITED_ENV_VARS: [&str; 3] = ["BERTH_LOG", "RUST_BACKTRACE", "LD_LIBRARY_PATH"];
 
-/// A running front process.
+/// Handle to the running front (API listener) process.
 #[derive(Debug)]
 pub(crate) struct FrontProcess {
     child: Child,
     control: Arc<ControlSocket>,
-    /// TLS files to send to the front process, which cannot read them itself.
+    /// TLS files to send to the front (API listener) process, which cannot read them itself.
     tls: Option<TlsFiles>,
 }
 
@@ -91,7 +92,8 @@ fn spawn(executable: &Path, settings: &Settings, listeners: &[OwnedFd]) -> io::R
 }
 
 impl FrontProcess {
-    /// Serves the front process's requests until stopped. Sets `lost` if the process exits unexpectedly.
+    /// Serves requests from the front (API listener) process until stopped. Sets `lost` if that process exits
+    /// unexpectedly.
     pub(crate) async fn supervise(
         mut self,
         api: Arc<Api>,
@@ -119,7 +121,7 @@ impl FrontProcess {
                 lost.send_replace(true);
             }
             () = stopped => {
-                // An unresponsive front process is killed below.
+                // Ask the child process to stop. If it does not respond in time, it is killed below.
                 if let Ok(Err(error)) = timeout(EXIT_TIMEOUT, self.control.send(STOP_MESSAGE, &[])).await {
                     tracing::debug!(%error, "the front process has already exited");
                 }
@@ -142,7 +144,7 @@ impl FrontProcess {
     }
 }
 
-/// Passes recreated Unix socket listeners to the front process.
+/// Sends the new listener to the front (API listener) process whenever the API's Unix socket is recreated.
 async fn send_new_listeners(control: &ControlSocket, mut new_listeners: mpsc::Receiver<UnixListener>) {
     while let Some(listener) = new_listeners.recv().await {
         let sent = match listener.into_std() {
@@ -156,7 +158,7 @@ async fn send_new_listeners(control: &ControlSocket, mut new_listeners: mpsc::Re
     std::future::pending().await
 }
 
-/// Waits until the front process accepts connections.
+/// Waits until the front (API listener) process accepts connections.
 pub(crate) async fn wait_ready(ready: oneshot::Receiver<()>) -> Result<(), DaemonError> {
     let failed = |text| DaemonError::Front(io::Error::other(text));
     match timeout(START_TIMEOUT, ready).await {

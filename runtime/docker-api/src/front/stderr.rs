@@ -1,5 +1,5 @@
-//! Copies the front process's stderr to the log, prefixed and rate-limited. With direct access to the log, it
-//! could fill the disk or forge lines.
+//! Copies the stderr of the front (API listener) process to the log, prefixed and rate-limited, so that it
+//! cannot forge log lines or fill the disk if compromised.
 
 use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
@@ -18,7 +18,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 const LINE_PREFIX: &[u8] = b"front: ";
 
-/// Forwards stderr until the front process exits. Must be called within a Tokio runtime.
+/// Forwards the stderr of the front (API listener) process until it exits. Must be called within a Tokio runtime.
 pub(super) async fn forward(pipe: OwnedFd) {
     let Ok(mut pipe) = Receiver::from_owned_fd(pipe) else {
         return tracing::warn!("cannot read the front process's stderr");
@@ -33,7 +33,7 @@ pub(super) async fn forward(pipe: OwnedFd) {
     drop(io::stderr().write_all(&lines.flush_line()));
 }
 
-/// Line buffer and rate limiter for the front process's stderr.
+/// Line buffer and rate limiter for the stderr of the front (API listener) process.
 struct LineBuffer {
     line: Vec<u8>,
     window_start: Instant,

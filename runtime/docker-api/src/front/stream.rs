@@ -1,5 +1,5 @@
-//! The engine's end of a request stream. The front process may keep a duplicate descriptor and clear
-//! `O_NONBLOCK`, so all I/O uses `MSG_DONTWAIT`.
+//! The engine's end of a per-request socket from the front (API listener) process. All I/O uses
+//! `MSG_DONTWAIT`, because that untrusted process could clear `O_NONBLOCK` through a duplicate descriptor.
 
 use std::io;
 use std::os::fd::OwnedFd;

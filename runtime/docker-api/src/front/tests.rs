@@ -1,4 +1,4 @@
-//! Tests that the engine accepts only valid requests from a compromised front process.
+//! Tests that the engine rejects invalid requests, as a compromised front (API listener) process might send.
 
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, OwnedFd};

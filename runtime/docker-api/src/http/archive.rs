@@ -71,7 +71,7 @@ pub(crate) async fn put(api: &Arc<Api>, id: &str, params: &Params, request: Requ
 
 pub(crate) async fn export(api: &Arc<Api>, id: &str, hangup: HangupHandle) -> ApiResult {
     let permit = api.transfers.acquire().await?;
-    // Prepare first: errors cannot be reported once the response has started.
+    // Open the container's files before responding: errors cannot be reported once the response has started.
     let files = api.engine.containers().files(id).await?;
     let idle_timeout = files.stall_policy(&api.transfers);
     let export = files.export().await?;

@@ -35,7 +35,7 @@ pub(crate) async fn attach(api: &Arc<Api>, id: &str, params: &Params, mut reques
     Ok(attach_response(session, on_upgrade, permit))
 }
 
-/// Acquires a permit for one attached client.
+/// Counts one more client towards the limit on attached clients; fails if the limit is reached.
 pub(super) fn acquire_attach_permit(api: &Arc<Api>) -> Result<OwnedSemaphorePermit, Failure> {
     let permit = Arc::clone(&api.attach_permits).try_acquire_owned();
     permit.map_err(|_| Failure::TooManyAttached(MAX_ATTACHED_CLIENTS))
@@ -104,7 +104,7 @@ pub(super) async fn open_attach_session(
             stderr,
             raw,
         };
-        // Start waiting before attaching, because the container may exit quickly.
+        // Subscribe to the container's exit before attaching, so that a quick exit is not missed.
         let run = containers.wait(&container.id, ContainerWaitCondition::RunOver).await?;
         let (output, process) = containers.attach(&container.id, attach).await?.into_split();
         ended = Some(run.wait_for_exit_code().map(drop).boxed().shared());

@@ -69,7 +69,7 @@ pub(crate) fn blocking_reader(request: Request<Body>, idle_timeout: StallPolicy)
                 Ok(None) => return,
                 Err(error) => return drop(sender.send(Err(error)).await),
             };
-            // Ignore trailers, and stop if the reader was dropped.
+            // Forward data chunks and ignore HTTP trailers. Stop if the `ChunkReader` was dropped.
             if let Ok(chunk) = chunk
                 && sender.send(Ok(chunk)).await.is_err()
             {

@@ -79,7 +79,7 @@ fn parse_build_request(params: &Params, headers: &HeaderMap) -> Result<BuildRequ
             .into_iter()
             .map(|(id, secret)| (id, secret.into_bytes()))
             .collect(),
-        // Berth's client sends named contexts inside the archive.
+        // Named build contexts are not query parameters: Berth's CLI sends them inside the build context archive.
         contexts: BTreeMap::new(),
     })
 }

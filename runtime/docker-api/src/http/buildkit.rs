@@ -62,7 +62,7 @@ fn progress_message(update: BuildUpdate, is_quiet: bool) -> ProgressMessage {
     }
 }
 
-/// Upgrades the connection to gRPC, with the daemon as server.
+/// Handles BuildKit's `/grpc`: upgrades the connection to gRPC, with the daemon as the gRPC server.
 pub(super) fn grpc(api: &Arc<Api>, params: &Params, request: Request<Body>) -> ApiResult {
     let image_source = super::hosts::image_source(api, params);
     let buildkit = api.buildkit.clone();
@@ -71,7 +71,8 @@ pub(super) fn grpc(api: &Arc<Api>, params: &Params, request: Request<Body>) -> A
     })
 }
 
-/// Upgrades the connection to gRPC, with the client as server.
+/// Handles BuildKit's `/session`: upgrades the connection to gRPC with roles reversed, so that the daemon can
+/// call the client.
 pub(super) fn session(api: &Arc<Api>, request: Request<Body>) -> ApiResult {
     let id = request.headers().get(SESSION_ID_HEADER);
     let id = id.and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
@@ -81,7 +82,7 @@ pub(super) fn session(api: &Arc<Api>, request: Request<Body>) -> ApiResult {
     })
 }
 
-/// Upgrades the connection and runs `work` on it, holding an attach permit until it closes.
+/// Upgrades the connection and runs `work` on it. It counts towards the limit on attached clients until it closes.
 fn spawn_upgraded<W>(
     api: &Arc<Api>,
     mut request: Request<Body>,

@@ -25,7 +25,7 @@ impl fmt::Debug for ClientSocket {
 }
 
 impl ClientSocket {
-    /// Wraps a connection whose I/O is done elsewhere.
+    /// Creates a handle to a client's socket. The handle never reads or writes data.
     pub(crate) fn new(connection: Arc<impl AsFd + Send + Sync + 'static>) -> Self {
         Self(Some(connection))
     }

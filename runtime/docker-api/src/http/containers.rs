@@ -164,7 +164,8 @@ fn parse_port_range(text: &str) -> Result<(std::ops::RangeInclusive<u16>, &str),
     Ok((span, protocol))
 }
 
-/// The part of the list between `since` and `before`, both exclusive; the list is newest first.
+/// The range of the container list (newest first) that the `since` and `before` filters select. Both bounds
+/// are exclusive.
 struct ListRange {
     after: Option<usize>,
     until: Option<usize>,

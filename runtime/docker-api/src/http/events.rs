@@ -95,7 +95,7 @@ async fn stream_events(
             biased;
             event = live_events.recv() => event,
             () = &mut deadline, if !is_over => {
-                // Events already queued predate the deadline, so drain them.
+                // The `until` time has passed. Accept no new events, but still send those already queued.
                 is_over = true;
                 live_events.close();
                 continue;

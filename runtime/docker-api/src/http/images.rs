@@ -86,7 +86,7 @@ pub(super) fn is_dangling(image: &Image) -> bool {
     image.names.is_empty() && image.digests.is_empty()
 }
 
-/// A pattern matches the whole name or the name without its tag or digest.
+/// Whether a glob pattern matches an image name, with or without its tag or digest.
 fn name_matches(pattern: &str, name: &str) -> bool {
     let repository = match name.split_once('@') {
         Some((repository, _)) => repository,
@@ -227,7 +227,7 @@ fn import_options(params: &Params, source: &str) -> Result<ImageImportOptions, F
     })
 }
 
-/// Imports an archive that the engine fetches itself.
+/// Handles `docker import URL`: downloads the archive and imports it as an image.
 async fn import_url(api: &Arc<Api>, params: &Params, source: &str) -> ApiResult {
     let url = if source.contains("://") {
         source.to_owned()

@@ -39,7 +39,7 @@ async fn apply_legacy_host_config(api: &Arc<Api>, id: &str, host: Map<String, Va
     let changes_network = overrides.contains_key("Links") || overrides.contains_key("NetworkMode");
     let mut stored = serde_json::to_value(&container.host_config)?;
     if let Value::Object(stored) = &mut stored {
-        // Stored links use the inspect format, which requests do not accept.
+        // Omit `Links`: they are stored in `docker inspect` format, which a create request does not accept.
         stored.remove("Links");
         stored.extend(overrides);
     }

@@ -22,7 +22,7 @@ const SHORT_DIGEST_LEN: usize = 12;
 
 type OperationTask = JoinHandle<Result<(), berth_engine::Failure>>;
 
-/// Aborts the task when the client disconnects.
+/// Aborts the operation whose progress is being streamed when the client disconnects.
 struct AbortOnDrop(OperationTask);
 
 impl Drop for AbortOnDrop {

@@ -29,7 +29,7 @@ pub(super) async fn save(api: &Arc<Api>, names: Vec<String>, hangup: HangupHandl
         });
     }
     let permit = api.transfers.acquire().await?;
-    // Prepare first: errors cannot be reported once the response has started.
+    // Resolve the images before responding: errors cannot be reported once the response has started.
     let saving = api.engine.images().prepare_save(names).await?;
     let with = (permit, api.transfers.stall_policy());
     Ok(archive_response(with, hangup, move |writer| Ok(saving.write(writer)?)))

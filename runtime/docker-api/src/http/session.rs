@@ -140,7 +140,7 @@ impl Session {
 }
 
 impl Output {
-    /// Creates an output with no sources attached.
+    /// Creates an attach session's output, with neither log replay nor a live stream connected yet.
     pub(super) fn new(api: &Api, container: &str, framing: Framing) -> Self {
         Self::with_stop_signal(api.stop.subscribe(), container, framing)
     }
@@ -286,7 +286,8 @@ impl Input {
     async fn copy<R: AsyncRead + Unpin>(mut self, mut client: R, detach_tx: oneshot::Sender<()>) -> OwnedWriteHalf {
         match self.copy_all(&mut client).await {
             Ok(InputEnd::Detached) => {
-                // If the receiver is gone, the output has already ended.
+                // Tell the output task that the client detached. A failed send only means that the output has
+                // already ended.
                 let _ = detach_tx.send(());
             }
             Ok(InputEnd::Eof) | Err(_) if self.forwards_stdin && self.closes_stdin => {
@@ -322,7 +323,7 @@ impl Input {
     }
 }
 
-/// How input ended.
+/// Why an attached client's stdin ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InputEnd {
     Eof,

@@ -1,4 +1,4 @@
-//! Upgraded HTTP connections, whether the socket is in this process or in the front process.
+//! Upgraded (hijacked) HTTP connections, whether accepted by this process or by the front (API listener) process.
 
 use std::fmt::Debug;
 use std::io;
@@ -18,10 +18,11 @@ pub(crate) trait Duplex: AsyncRead + AsyncWrite + Debug + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Debug + Send + Unpin> Duplex for T {}
 
-/// Receives the stream once the connection is upgraded.
+/// Yields the raw byte stream once the HTTP connection is upgraded.
 type PendingStream = oneshot::Receiver<Box<dyn Duplex>>;
 
-/// The upgraded stream of a request forwarded by the front process. Can be taken only once.
+/// The raw stream of an upgraded HTTP connection that the front (API listener) process forwards. Can be taken
+/// only once.
 #[derive(Debug, Clone)]
 pub(crate) struct UpgradedStream(Arc<Mutex<Option<PendingStream>>>);
 
@@ -44,9 +45,9 @@ pub(super) struct Upgrade {
 
 #[derive(Debug)]
 enum PendingUpgrade {
-    /// The connection is served by this process.
+    /// The client is connected directly to this process.
     Local(OnUpgrade),
-    /// The connection is served by the front process.
+    /// The client is connected to the front (API listener) process, which forwards its data.
     Forwarded(PendingStream),
 }
 
@@ -75,7 +76,7 @@ impl Upgrade {
     /// Waits for the upgrade to complete.
     ///
     /// # Errors
-    /// If the client disconnects first.
+    /// Fails if the client disconnects first.
     pub(super) async fn connection(self) -> io::Result<Box<dyn Duplex>> {
         Ok(match self.pending {
             PendingUpgrade::Local(upgrade) => Box::new(TokioIo::new(upgrade.await.map_err(io::Error::other)?)),

@@ -18,7 +18,8 @@ pub(crate) async fn wait(api: &Arc<Api>, id: &str, params: &Params) -> ApiResult
         "removed" => ContainerWaitCondition::Removed,
         _ => ContainerWaitCondition::NotRunning,
     };
-    // Register the waiter before sending the headers, so that the client's following `start` cannot race with it.
+    // Subscribe to the container's exit before sending the response headers. Clients call `start` once they
+    // get the headers, so a quick exit could otherwise be missed.
     let waiting = api.engine.containers().wait(id, condition).await?;
     let body = stream::once(async move {
         let result = match waiting.wait_for_exit_code().await {

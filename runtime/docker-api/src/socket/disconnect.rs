@@ -9,7 +9,8 @@ use tokio::sync::watch;
 
 use crate::http::ClientSocket;
 
-/// How often to check for a disconnect. An idle stream holds its permit at most this long after the client is gone.
+/// How often to check whether a client has disconnected. Bounds how long an idle stream counts towards the
+/// connection limit after its client is gone.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Polls a socket for hangup. Over TCP a full close looks like a half-close until the client responds to a
@@ -42,14 +43,14 @@ impl DisconnectWatch {
     /// Returns once the client has disconnected and no handler is running, so a started request completes and
     /// only its response is dropped.
     pub(super) async fn disconnected_and_idle(&self, mut busy: watch::Receiver<bool>) {
-        // Sleep first: most connections close before the first poll.
+        // Sleep before the first check, so that short-lived connections, which are the majority, are never polled.
         loop {
             tokio::time::sleep(self.poll_interval).await;
             if self.is_disconnected() {
                 break;
             }
         }
-        // A dropped sender means that the connection is already closed.
+        // Wait for the current request to finish. An error only means that the connection is already closed.
         let _ = busy.wait_for(|busy| !busy).await;
     }
 

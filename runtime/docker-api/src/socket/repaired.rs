@@ -1,4 +1,5 @@
-//! A connection that repairs sloppy requests from minimal clients and adds a body to empty error responses.
+//! A connection wrapper that fixes slightly malformed HTTP requests from simple clients, and adds a body to
+//! empty error responses.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -10,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Buffer size for reading request headers.
 const CHUNK_BYTES: usize = 4 * 1024;
 
-/// Start of an upgrade response.
+/// The first bytes of an HTTP `101 Switching Protocols` response.
 const UPGRADE_RESPONSE_PREFIX: &[u8] = b"HTTP/1.1 101 ";
 
 #[derive(Debug)]
@@ -85,7 +86,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RepairedStream<S> {
             self.is_upgraded |= bytes.starts_with(UPGRADE_RESPONSE_PREFIX);
             return Poll::Ready(Ok(written));
         };
-        // This short response is the last on the connection, so it is written whole or not at all.
+        // Partial writes need no handling: this error response is short and is the last one on the connection.
         ready!(Pin::new(&mut self.stream).poll_write(context, &with_body))?;
         Poll::Ready(Ok(bytes.len()))
     }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Start of an upgrade response.
+/// The first bytes of an HTTP `101 Switching Protocols` response.
 const UPGRADE_RESPONSE_PREFIX: &[u8] = b"HTTP/1.1 101 ";
 
 /// How long to wait for the client to read the 101 response before streaming anyway.
@@ -133,7 +133,7 @@ mod tests {
             server.write_all(b"output").await.unwrap();
             server.write_all(b" and more").await.unwrap();
         });
-        // The writer blocks until the client reads.
+        // The server's writes must block until the client has read the 101 response.
         let mut buffer = [0; 512];
         let early = timeout(Duration::from_millis(50), async {
             while !writer.is_finished() {

@@ -16,7 +16,7 @@ use crate::config::TlsFiles;
 /// An invalid TLS setup for the TCP ports. Messages name the command-line flag.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file cannot be used.
+    /// A CA, certificate, key or CRL file is unreadable or invalid.
     #[error(transparent)]
     File(#[from] NamedFileError),
     /// rustls rejected the protocol versions.
@@ -46,7 +46,7 @@ pub(crate) struct TlsMaterial {
 }
 
 impl TlsMaterial {
-    /// Reads all files.
+    /// Reads the CA, certificate, key and optional CRL files.
     pub(crate) fn read(files: &TlsFiles) -> Result<Self, TlsError> {
         let read = |flag, path: &PathBuf| Pem::read(path).map_err(|error| error.with_option_name(flag));
         let crl = files.crl.as_ref();
@@ -99,7 +99,7 @@ pub(crate) fn server_config(material: &TlsMaterial) -> Result<ServerConfig, TlsE
         .map_err(TlsError::Setup)?
         .with_client_cert_verifier(Arc::new(CaClientVerifier::new(Arc::new(cas))))
         .with_cert_resolver(identity.resolver());
-    // Offering more than HTTP/1.1 would break the streams of attach and exec.
+    // Offer only HTTP/1.1, because attach and exec hijack the connection, which HTTP/2 does not allow.
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     // Disable session resumption, so that every connection presents a certificate.
     config.session_storage = Arc::new(NoServerSessionStorage {});

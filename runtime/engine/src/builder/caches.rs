@@ -28,7 +28,7 @@ const MAX_PRIVATE_INSTANCES: usize = 100;
 pub(super) struct CacheGuard {
     pub(super) path: PathBuf,
     _pin: LayerPin,
-    /// A shared or exclusive `flock`, depending on `sharing`.
+    /// Holds a shared or exclusive `flock` on the cache, depending on the mount's `sharing` option.
     _lock: File,
 }
 

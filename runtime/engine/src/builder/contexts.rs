@@ -44,7 +44,7 @@ impl Builder {
         if is_directory(&path) {
             return Ok(path);
         }
-        // An empty directory has no entry in the archive.
+        // Create the directory if it is missing: an empty named context has no entry in the uploaded archive.
         if fs::symlink_metadata(&path).is_err() {
             fs::create_dir_all(&path)?;
             return Ok(path);

@@ -34,7 +34,7 @@ pub(super) struct CopyPlan {
     digest: String,
 }
 
-/// Flags of both `COPY` and `ADD`, then those of `ADD` only.
+/// Flags that both `COPY` and `ADD` accept.
 const COMMON_FLAGS: [&str; 5] = ["chown", "chmod", "link", "parents", "exclude"];
 const ADD_FLAGS: [&str; 3] = ["checksum", "unpack", "keep-git-dir"];
 
@@ -43,7 +43,7 @@ impl StageBuild<'_> {
     pub(super) async fn resolve_copy(&self, instruction: &Instruction) -> Result<CopyPlan, Failure> {
         let planned = self.plan_copy(instruction).await;
         planned.map_err(|error| {
-            // Build errors already include the Dockerfile location.
+            // Add the Dockerfile location to the error, unless it is a `Failure::Build`, which already has one.
             if matches!(error, Failure::Build(_)) {
                 return error;
             }
@@ -231,7 +231,7 @@ fn resolve_target(directory: &str, path: &str) -> String {
 }
 
 impl CopyPlan {
-    /// Digest of all inputs that affect the image.
+    /// Digest of all inputs of this `COPY` or `ADD` that affect the resulting image.
     pub(super) fn digest(&self) -> &str {
         &self.digest
     }

@@ -19,7 +19,7 @@ const LOG_DRIVER: &str = "json-file";
 /// Mount point for a here-document script. Nothing in `/dev` ends up in the image.
 const SCRIPT_PATH: &str = "/dev/build-script";
 
-/// A resolved `RUN` instruction.
+/// A `RUN` instruction that is ready to execute, with its arguments, environment and mounts.
 #[derive(Debug)]
 pub(super) struct RunCommand {
     args: Vec<String>,
@@ -223,7 +223,7 @@ impl StageBuild<'_> {
             container.remove().await?;
             return Err(failure.into());
         }
-        // This handle prevents the container from being started or removed.
+        // While `files` is held, the build container cannot be started or removed.
         let files = containers.files(&id).await?;
         let (upper, ids) = (
             engine.actions.container_dir(&id).join("upper"),

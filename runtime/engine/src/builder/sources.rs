@@ -83,8 +83,8 @@ pub(super) fn find_matching_sources(root: &Arc<RootfsMount>, pattern: &str) -> R
     found.filter_map(Result::transpose).collect()
 }
 
-/// For `--parents`: returns one directory source restricted to the matches and their parents. Components
-/// before `/./` are stripped.
+/// Resolves a `COPY --parents` pattern to a single source directory, filtered to the matching paths and their
+/// parents. Path components before `/./` are stripped.
 pub(super) fn find_with_parents(root: &Arc<RootfsMount>, pattern: &str) -> Result<Option<ResolvedSource>, Failure> {
     let (before, pattern) = pattern.split_once("/./").unwrap_or(("/", pattern));
     let pivot = normalize_path(&Path::new("/").join(before));

@@ -29,7 +29,7 @@ pub(super) struct StageBuild<'a> {
     has_command: bool,
 }
 
-/// A resolved instruction.
+/// A Dockerfile instruction that is ready to execute: the resulting image configuration and the work to do.
 struct Step {
     config: ImageConfig,
     created_by: String,
@@ -38,9 +38,9 @@ struct Step {
 
 /// The action of a step, executed on a cache miss.
 enum StepAction {
-    /// Only the configuration changes.
+    /// The build step changes only the image configuration, not its files.
     ConfigOnly,
-    /// Create a directory owned by this user.
+    /// The build step creates a directory at the given path, owned by the given user.
     Directory(PathBuf, String),
     Copy(Box<CopyPlan>),
     Run(Box<RunCommand>),
@@ -76,7 +76,7 @@ impl<'a> StageBuild<'a> {
     /// Takes the base image's `ONBUILD` triggers.
     pub(super) fn take_onbuild_triggers(&mut self) -> Result<Vec<Instruction>, Failure> {
         let triggers = self.built.draft.take_onbuild_triggers();
-        // Triggers have no line in this Dockerfile, so report the `FROM` line.
+        // `ONBUILD` triggers come from the base image, so attribute them to this Dockerfile's `FROM` line.
         let line = self.builder.stages.all[self.index].from.line;
         let triggers = triggers
             .iter()
@@ -251,7 +251,7 @@ impl<'a> StageBuild<'a> {
 
     fn set_command(&mut self, config: &mut ImageConfig, text: &str, instruction: &Instruction) -> Result<(), Failure> {
         if instruction.arguments.is_empty() {
-            // Without arguments, run the bare shell (no `-c`).
+            // A `CMD` or `ENTRYPOINT` without arguments runs the shell with no command string.
             let mut shell = self.wrap_in_shell("");
             shell.pop();
             config.cmd = Some(Words(shell));

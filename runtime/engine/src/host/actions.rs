@@ -65,13 +65,13 @@ const RESTART_REGISTRATION_GRACE: Duration = Duration::from_secs(1);
 /// Signal 0 only checks that the process exists.
 const EXISTENCE_CHECK_SIGNAL: i32 = 0;
 
-/// Handle for running actions on the host; cheap to clone.
+/// Performs the engine's side effects on the host, such as starting containers and creating networks. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Actions {
     pub(crate) shared: Arc<SharedHostState>,
 }
 
-/// State shared by all actions.
+/// State shared by all clones of `Actions`.
 #[derive(Debug)]
 pub(crate) struct SharedHostState {
     pub(crate) launcher: Launcher,
@@ -179,7 +179,7 @@ impl Actions {
         })
     }
 
-    /// Whether the container gets an address on the bridge.
+    /// Whether the container's network mode needs an IP address on a bridge network.
     pub(crate) fn needs_bridge_address(&self, spec: &Spec) -> bool {
         match spec.network {
             Network::Bridge => true,
@@ -213,7 +213,7 @@ impl Actions {
             match (reply, sent) {
                 (Some(reply), sent) => drop(reply.send(sent.map(|()| Outcome::Done).map_err(Failure::from))),
                 (None, Ok(())) => {}
-                // The process may have just exited; its exit event will follow.
+                // A failed signal is harmless here: the process may have just exited, which is reported separately.
                 (None, Err(error)) => tracing::debug!(container = id, signal, %error, "signal was not sent"),
             }
         });
@@ -305,7 +305,7 @@ impl Actions {
         });
     }
 
-    /// Sends an input to the event loop from a blocking thread.
+    /// Sends a message to the engine's event loop from a blocking thread.
     fn notify_event_loop_blocking(&self, input: Input) {
         if let Some(inputs) = self.shared.inputs.upgrade() {
             // The send fails only if the event loop has stopped.

@@ -28,7 +28,7 @@ type GeneratedEtcFiles = (RootfsMount, Vec<(String, &'static str)>);
 #[derive(Debug)]
 pub(crate) struct LockedContainer {
     pub(crate) container: Arc<Container>,
-    /// The root of the init process, if the container is running.
+    /// The root directory of the container's init process, if it is running.
     pub(crate) root: Option<Arc<RootfsMount>>,
     pub(crate) view: Arc<RootfsReadGuard>,
 }
@@ -95,8 +95,8 @@ impl Actions {
         })
     }
 
-    /// The `hosts`, `hostname` and `resolv.conf` of the last run that are at or under `path`. Omits files
-    /// that a user mount replaces; a container that never ran has none.
+    /// The container's generated `hosts`, `hostname` and `resolv.conf` files that are at or under `path`.
+    /// Omits files that a user mount replaces; a container that never ran has none.
     fn generated_etc_files(&self, container: &Container, path: &Path) -> Result<Option<GeneratedEtcFiles>, Failure> {
         let directory = self.container_dir(container.spec.network_of.as_ref().unwrap_or(&container.id));
         let is_replaced = |target: &str| {
@@ -175,7 +175,8 @@ impl Actions {
     }
 }
 
-/// Returns the normalized path, whether to follow a final symlink, and the name in archives.
+/// Parses a `docker cp` path into the normalized path, whether to follow a final symlink, and the name of its
+/// top-level tar entry.
 fn parse_path(requested: &str) -> (PathBuf, bool, String) {
     let mut path = PathBuf::from("/");
     for component in Path::new(requested).components() {

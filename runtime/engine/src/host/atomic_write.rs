@@ -7,7 +7,7 @@ use std::path::Path;
 /// Atomically replaces a file and syncs it to disk.
 ///
 /// # Errors
-/// On I/O errors; the previous contents are kept.
+/// Fails on I/O errors; the previous contents are kept.
 pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temp_path = path.with_extension("new");
     let write = || {

@@ -1,7 +1,7 @@
 //! A container process's live stdio streams, provided by the keeper (container shim).
 //!
-//! A slow reader normally blocks the process. Older versions of the keeper (container shim) instead
-//! disconnect a reader that stalls for ten seconds, so their output is buffered here.
+//! A slow reader normally blocks the process. Older shim versions instead disconnect a reader that stalls for
+//! ten seconds, so this module buffers their output.
 
 use std::io;
 use std::pin::pin;
@@ -20,11 +20,12 @@ const READ_BUFFER_BYTES: usize = 64 * 1024 + 8;
 /// older versions of the keeper (container shim) disconnect.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Bytes drained per interval: a full socket buffer.
+/// Maximum bytes of container output read into memory at a time while the client is slow. Equals one full
+/// socket buffer.
 const MAX_DRAIN_BYTES: usize = 256 * 1024;
 
-/// Buffer limit per reader, enough for a stall of about 15 minutes. Beyond it output is lost, and the reader
-/// gets an error after the buffered data.
+/// Maximum container output buffered per attached reader, enough for a stall of about 15 minutes. Further
+/// output is lost, and the reader gets an error after the buffered data.
 const MAX_BUFFERED_BYTES: usize = 64 * 1024 * 1024;
 
 /// A connection to the input and output of a process.
@@ -51,7 +52,7 @@ impl AttachedStdio {
     /// Wraps a socket attached to a process's stdio. Must be called within a Tokio runtime.
     ///
     /// # Errors
-    /// If the socket cannot be registered with the runtime.
+    /// Fails if the socket cannot be registered with the runtime.
     pub fn new(attached: AttachedSocket) -> io::Result<Self> {
         let stream = std::os::unix::net::UnixStream::from(attached.socket);
         stream.set_nonblocking(true)?;
@@ -76,10 +77,10 @@ impl AttachedStdio {
 }
 
 impl AttachedOutput {
-    /// Appends the next output and returns its length, or 0 at EOF. Cancel-safe.
+    /// Appends the process's next output to `buffer` and returns its length, or 0 at EOF. Cancel-safe.
     ///
     /// # Errors
-    /// If the remaining output was lost.
+    /// Fails if the remaining output was lost.
     pub async fn read(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
         if !self.buffered.is_empty() {
             let count = self.buffered.len();
@@ -118,7 +119,7 @@ impl AttachedOutput {
         let end = self.buffered.len() + MAX_DRAIN_BYTES;
         while self.buffered.len() < end {
             self.buffered.reserve(READ_BUFFER_BYTES);
-            // The next `read` will see the EOF or error again.
+            // Stop on EOF or an error without reporting it: the next `read` call will encounter it again.
             if !matches!(self.stream.try_read_buf(&mut self.buffered), Ok(1..)) {
                 return;
             }

@@ -102,7 +102,8 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     matches!((file_id(one), file_id(other)), (Ok(one), Ok(other)) if one == other)
 }
 
-/// Another engine's host resources. For older builds only the cgroup parent and data directory are known.
+/// Reads which host resources another engine on this host uses. For older Berth versions, only the cgroup
+/// parent and data directory are known.
 fn read_engine_resources(keeper: &RunningKeeper, directory: &Path) -> HostResources {
     let written = fs::read(directory.join(RESOURCES_FILE)).ok();
     if let Some(resources) = written.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
@@ -131,7 +132,7 @@ impl EngineDirectoryLocks {
     /// Locks the runtime directory of the keeper (container shim), creating it if needed.
     ///
     /// # Errors
-    /// If another engine holds the lock.
+    /// Fails if another engine holds the lock.
     pub(crate) fn take(data: DirectoryLock, run_dir: &Path, keeper_dir: &Path) -> Result<Self, EngineError> {
         create_run_directories(run_dir, keeper_dir)?;
         Ok(Self {
@@ -145,7 +146,7 @@ impl EngineDirectoryLocks {
     /// Records this engine's host resources and takes ownership of the running containers.
     ///
     /// # Errors
-    /// If a running container belongs to another data directory (see [`check_ownership`]), or on I/O errors.
+    /// Fails if a running container belongs to another data directory (see [`check_ownership`]), or on I/O errors.
     pub(crate) fn record_ownership(
         &self,
         data_dir: &Path,
@@ -173,10 +174,10 @@ impl EngineDirectoryLocks {
         Ok(())
     }
 
-    /// Recreates deleted directories and files. Returns whether any were missing.
+    /// Recreates the engine's run directories and lock files if they were deleted. Returns whether any were missing.
     ///
     /// # Errors
-    /// If another engine took the lock first, or on I/O errors.
+    /// Fails if another engine took the lock first, or on I/O errors.
     pub(crate) fn recreate_if_deleted(&self) -> Result<bool, EngineError> {
         create_run_directories(&self.run_dir, self.keeper.directory())?;
         let is_new = self.keeper.relock_if_deleted()?;

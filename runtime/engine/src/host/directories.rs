@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::model::container::Container;
 use crate::model::networks::Network;
 
-/// Attempts for a file operation: an unmount in progress keeps a directory busy.
+/// Maximum attempts for a file operation. Retries are needed because a directory is busy while it is being unmounted.
 const MAX_ATTEMPTS: u32 = 20;
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -55,11 +55,11 @@ impl Directories {
         self.root.join(id)
     }
 
-    /// Renames a directory to its hidden name. Until erased, it is a tombstone that tells the next engine to
-    /// finish the removal.
+    /// Marks a container's directory for deletion by renaming it to `.ID`. If the engine restarts before
+    /// deleting it, that name tells it to finish the removal.
     ///
     /// # Errors
-    /// On I/O errors.
+    /// Fails on I/O errors.
     pub(crate) fn rename_for_deletion(&self, id: &str) -> io::Result<()> {
         with_retries(|| match fs::rename(self.path_of(id), self.pending_delete_path(id)) {
             // A container that never started has no directory.
@@ -68,11 +68,11 @@ impl Directories {
         })
     }
 
-    /// Renames a removed container's directory that still awaits deletion and syncs the rename, so that a new
-    /// container can reuse the ID. Returns the new name.
+    /// Frees a removed container's ID for reuse by renaming its not yet deleted directory and syncing the
+    /// rename. Returns the new name.
     ///
     /// # Errors
-    /// On I/O errors.
+    /// Fails on I/O errors.
     pub(crate) fn free_id(&self, id: &str) -> io::Result<Option<String>> {
         let name = format!("{id}-{}", super::random::new_id());
         match fs::rename(self.pending_delete_path(id), self.pending_delete_path(&name)) {
@@ -83,10 +83,11 @@ impl Directories {
         Ok(Some(name))
     }
 
-    /// Deletes a hidden directory recursively. With `keep_tombstone`, only empties it.
+    /// Deletes a removed container's renamed directory. With `keep_tombstone`, leaves the empty directory as
+    /// a marker of the removal.
     ///
     /// # Errors
-    /// On I/O errors.
+    /// Fails on I/O errors.
     pub(crate) fn delete_renamed(&self, id: &str, keep_tombstone: bool) -> io::Result<()> {
         let hidden = self.pending_delete_path(id);
         with_retries(|| {
@@ -98,7 +99,7 @@ impl Directories {
         })
     }
 
-    /// IDs of containers whose directories are hidden and not yet deleted.
+    /// IDs of removed containers whose directories, renamed to `.ID`, still await deletion.
     pub(crate) fn pending_delete_ids(&self) -> BTreeSet<String> {
         let hidden = |name: String| Some(name.strip_prefix(PENDING_DELETE_PREFIX)?.to_owned());
         self.names().into_iter().filter_map(hidden).collect()
@@ -122,7 +123,7 @@ impl Directories {
     /// Backs up a container's record and networks in its directory, in case the database is lost. Does not fsync.
     ///
     /// # Errors
-    /// On I/O errors.
+    /// Fails on I/O errors.
     pub(crate) fn write_record_backup(&self, container: &Container, networks: &[Network]) -> io::Result<()> {
         let path = self.path_of(&container.id).join(RECORD_BACKUP_FILE);
         let temp_path = path.with_extension("new");

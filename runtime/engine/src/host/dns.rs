@@ -60,7 +60,7 @@ impl Resolvers {
         self.table.send_modify(change);
     }
 
-    /// A live view of container addresses, backed by the name table.
+    /// Returns a map from IP address to container that stays in sync with the DNS name table.
     pub(crate) fn container_addresses(&self) -> ContainerAddresses {
         ContainerAddresses(self.table.subscribe())
     }
@@ -86,7 +86,7 @@ impl Resolvers {
 
     /// Records the address of the default bridge's resolver.
     pub(crate) fn set_bridge_resolver_address(&self, address: IpAddr) {
-        // The address never changes while the engine runs.
+        // Ignore repeated calls: the resolver's address never changes while the engine runs.
         let _ = self.bridge_resolver_address.set(address);
     }
 

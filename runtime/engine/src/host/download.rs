@@ -26,7 +26,7 @@ struct SharedProgress {
 
 impl SharedProgress {
     fn lock_state(&self) -> MutexGuard<'_, DownloadProgress> {
-        // Poisoning is harmless: the two fields are set independently.
+        // Ignore mutex poisoning: the fields of `State` are independent, so a panic cannot leave them inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

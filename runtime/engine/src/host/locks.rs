@@ -34,7 +34,7 @@ pub(crate) struct DirectoryLock {
 
 impl DirectoryLock {
     /// # Errors
-    /// If another engine holds the lock.
+    /// Fails if another engine holds the lock.
     pub(crate) fn take(directory: &Path) -> Result<Self, EngineError> {
         Ok(Self {
             directory: directory.to_owned(),
@@ -94,7 +94,7 @@ fn lock(directory: &Path) -> Result<File, EngineError> {
         }
         Err(error) => return Err(failed(error.into())),
     }
-    // The lock is valid even if a full disk prevents writing the PID.
+    // Ignore errors writing the PID, such as a full disk: the lock works without it.
     drop(file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id())));
     Ok(file)
 }
@@ -169,7 +169,7 @@ mod tests {
         fs::remove_file(temp_dir.path().join(LOCK_FILE)).unwrap();
         assert!(lock.relock_if_deleted().unwrap());
         assert!(is_locked(temp_dir.path()) && !lock.relock_if_deleted().unwrap());
-        // Another engine takes the lock first.
+        // Relocking must fail if another engine took the lock after the file was deleted.
         fs::remove_file(temp_dir.path().join(LOCK_FILE)).unwrap();
         let other = DirectoryLock::take(temp_dir.path()).unwrap();
         assert!(matches!(

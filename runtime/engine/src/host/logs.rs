@@ -29,7 +29,7 @@ const READ_SIZE: usize = 64 * 1024;
 /// Size limit of a log record. The log writer splits lines at 16 KiB, and JSON escaping expands a byte to at most six.
 const MAX_RECORD_BYTES: usize = 1024 * 1024;
 
-/// Batches of about [`READ_SIZE`] queued for a slow client before reading pauses.
+/// Maximum batches of log output, each about [`READ_SIZE`] bytes, queued for a slow client before reading pauses.
 const MAX_QUEUED_BATCHES: usize = 4;
 
 /// Options of a logs request.
@@ -127,7 +127,7 @@ async fn stream_log_batches<T: From<Batch>>(
         return Ok(());
     };
     loop {
-        // Check before reading: once the exit is reported, the log is complete.
+        // Check for the container's exit before reading, so that the last read sees the complete log.
         let exited = !run.borrow_and_update().running;
         loop {
             let (returned, batch) = run_blocking(move || {
@@ -231,7 +231,7 @@ impl LogReader {
                 self.pending.truncate(before);
                 return Ok(None);
             }
-            // Records never span files, so a leftover fragment was truncated by a crash.
+            // Discard any partial log record. Records never span files, so it was truncated by a crash.
             ReadOutcome::NextFile(missing) => {
                 self.pending.clear();
                 self.skipping = false;

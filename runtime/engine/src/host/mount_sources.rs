@@ -28,7 +28,7 @@ pub(crate) fn open_mount_source(
     let root = match &mount.source {
         MountSource::Host { path, .. } if path.is_dir() => RootfsMount::from_host_path(path)?,
         MountSource::Volume(volume) if volumes.data_dir(&volume.name).is_dir() => {
-            // An open descriptor stays usable after the volume is unmounted.
+            // Mount the volume only long enough to open it: the descriptor stays usable after the unmount.
             let holder = new_id();
             volumes.acquire(&volume.name, &holder)?;
             let root = RootfsMount::from_host_path(&volumes.data_dir(&volume.name));

@@ -7,7 +7,7 @@ pub(crate) fn random_bytes() -> [u8; 32] {
     let mut bytes = [0; 32];
     let mut filled = 0;
     while filled < bytes.len() {
-        // The kernel's generator is ready by the time a daemon runs; an interrupted call is repeated.
+        // Retry on error: only `EINTR` is expected, because the kernel's RNG is initialized before any daemon runs.
         filled += rustix::rand::getrandom(&mut bytes[filled..], rustix::rand::GetRandomFlags::empty()).unwrap_or(0);
     }
     bytes

@@ -13,7 +13,7 @@ use crate::host::claims::EngineDirectoryLocks;
 
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Spawns the reconcile thread, which runs until the engine is dropped.
+/// Spawns the thread that periodically recreates missing host resources. It runs until the engine is dropped.
 pub(crate) fn spawn(shared: &Arc<SharedHostState>, claims: &Arc<EngineDirectoryLocks>) -> io::Result<()> {
     let (shared, claims) = (Arc::downgrade(shared), Arc::downgrade(claims));
     thread::Builder::new()

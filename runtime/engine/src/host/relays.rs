@@ -49,7 +49,7 @@ impl PortProxies {
     }
 
     fn lock_running(&self) -> MutexGuard<'_, BTreeMap<String, PortProxy>> {
-        // Poisoning is harmless: entries are only inserted or removed whole.
+        // Ignore mutex poisoning: a panic cannot leave a map entry half-updated.
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -57,12 +57,12 @@ impl PortProxies {
     pub(crate) fn serve(&self, container: &str, target: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>) {
         let (stop, stopped) = watch::channel(());
         let task = self.runtime.spawn(serve(target, sockets, self.slots.clone(), stopped));
-        // Replacing an entry drops and thereby stops any previous relay.
+        // Inserting drops the container's previous port proxy, if any, which stops it.
         self.lock_running()
             .insert(container.to_owned(), PortProxy { target, stop, task });
     }
 
-    /// Stops a container's relay and frees its ports. Blocks.
+    /// Stops a container's userland port proxy and frees its ports. Blocks the calling thread.
     pub(crate) fn stop(&self, container: &str) {
         let relay = self.lock_running().remove(container);
         let Some(PortProxy { stop, task, .. }) = relay else {
@@ -75,7 +75,7 @@ impl PortProxies {
         }
     }
 
-    /// Stops a container's relay if it forwards to this address.
+    /// Stops a container's userland port proxy if it forwards to `address`.
     pub(crate) fn stop_if_forwarding_to(&self, container: &str, address: Ipv4Addr) {
         let is_target = self
             .lock_running()
@@ -87,7 +87,7 @@ impl PortProxies {
     }
 }
 
-/// Serves all sockets until the sender is dropped.
+/// Proxies traffic from all sockets to `target` until the sender of `stopped` is dropped.
 async fn serve(target: Ipv4Addr, sockets: Vec<(u16, RelaySocket)>, slots: RelaySlots, stopped: watch::Receiver<()>) {
     let mut all = JoinSet::new();
     for (port, socket) in sockets {
@@ -114,10 +114,10 @@ async fn proxy_socket(
     Ok(())
 }
 
-/// Registers a reserved relay socket with the current Tokio runtime.
+/// Registers a userland port proxy's bound socket with the current Tokio runtime.
 ///
 /// # Errors
-/// If the socket cannot be registered.
+/// Fails if the socket cannot be registered.
 pub fn register_proxy_socket(socket: RelaySocket) -> io::Result<Port> {
     match socket {
         RelaySocket::Tcp(listener) => listener.try_into(),

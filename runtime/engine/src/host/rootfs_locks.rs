@@ -17,7 +17,7 @@ pub(crate) struct RootfsLocks(Mutex<HashMap<String, Arc<RootfsLock>>>);
 #[derive(Debug, Default)]
 struct RootfsLock {
     lock: Arc<RwLock<()>>,
-    /// The mount shared by the current readers.
+    /// The container's rootfs mount, shared by all holders of the read lock.
     root: Mutex<Weak<RootfsMount>>,
 }
 
@@ -37,13 +37,14 @@ pub(crate) struct RootfsWriteGuard {
 
 impl RootfsLocks {
     fn get_or_create(&self, id: &str) -> Arc<RootfsLock> {
-        // Poisoning is harmless: entries are only inserted or removed whole.
+        // Ignore mutex poisoning: a panic cannot leave a map entry half-updated.
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         slots.retain(|_, slot| Arc::strong_count(slot) > 1);
         Arc::clone(slots.entry(id.to_owned()).or_default())
     }
 
-    /// Takes the shared lock, waiting for any start in progress. Read the container's state only afterwards.
+    /// Takes a shared lock on a container's rootfs, waiting for any container start in progress. Callers must
+    /// read the container's state after locking.
     pub(crate) async fn lock_shared(&self, id: &str) -> RootfsReadGuard {
         let slot = self.get_or_create(id);
         let guard = Arc::clone(&slot.lock).read_owned().await;
@@ -62,7 +63,7 @@ impl RootfsLocks {
 }
 
 impl RootfsReadGuard {
-    /// Whether a start or removal is waiting for the readers to finish.
+    /// Whether a container start or removal is waiting for the rootfs read locks to be released.
     pub(crate) fn has_waiting_writer(&self) -> bool {
         // The lock is fair, so `try_read` fails when a writer is queued.
         self.slot.lock.try_read().is_err()
@@ -74,7 +75,7 @@ impl RootfsReadGuard {
         &self,
         open: impl FnOnce() -> Result<RootfsMount, E>,
     ) -> Result<Arc<RootfsMount>, E> {
-        // Poisoning is harmless: at worst the weak reference is dead.
+        // Ignore mutex poisoning: at worst the cached `Weak` is stale and the rootfs is opened again.
         let mut cached = self.slot.root.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(root) = cached.upgrade() {
             return Ok(root);

@@ -38,7 +38,7 @@ impl RootfsMounts {
         self.0.open_roots().running.insert(id.to_owned(), root);
     }
 
-    /// Schedules closing the rootfs of an exited container.
+    /// Schedules closing the engine's handle to an exited container's rootfs mount.
     pub(crate) fn schedule_close(&self, id: &str, runtime: &Runtime) {
         let mut open_roots = self.0.open_roots();
         let Some(root) = open_roots.running.remove(id) else {
@@ -70,12 +70,12 @@ impl RootfsMounts {
 
 impl SharedMounts {
     fn open_roots(&self) -> MutexGuard<'_, OpenRoots> {
-        // Poisoning is harmless: entries are only inserted or removed whole.
+        // Ignore mutex poisoning: a panic cannot leave a map entry half-updated.
         self.open_roots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Closes the mounts of the containers that have exited so far. Later ones wait for the next batch, or
-    /// the disk would sync continuously.
+    /// Closes the rootfs mounts of the containers that have exited so far. Later exits wait for the next
+    /// batch, to avoid syncing the disk continuously.
     fn close_exited(&self) {
         let mut open_roots = self.open_roots();
         open_roots.is_close_scheduled = false;
@@ -108,7 +108,7 @@ mod tests {
 
     use super::*;
 
-    /// Overlay layers; with `index=on` the kernel refuses to mount them twice.
+    /// Temporary overlayfs layers for tests. With `index=on`, the kernel refuses to mount them twice at once.
     struct Layers(tempfile::TempDir);
 
     impl Layers {
@@ -139,7 +139,7 @@ mod tests {
             RootfsMount::mount(&layers).unwrap()
         }
 
-        /// Whether the layers are not mounted.
+        /// Whether no overlay mount uses these layers, tested by trying to mount them.
         fn are_unmounted(&self) -> bool {
             let at = |name| self.subdir_path(name).display().to_string();
             let options = format!(

@@ -30,7 +30,7 @@ impl ServiceLinks {
     }
 
     fn lock_running(&self) -> MutexGuard<'_, BTreeMap<String, Vec<AbortHandle>>> {
-        // Poisoning is harmless: entries are only inserted or removed whole.
+        // Ignore mutex poisoning: a panic cannot leave a map entry half-updated.
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

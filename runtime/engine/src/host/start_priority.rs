@@ -9,7 +9,7 @@ use berth_images::UnpackThrottle;
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 
-/// Background work may pause for this many times as long as it has run, so continuous container starts slow
+/// Maximum ratio of paused time to running time for background work, so that continuous container starts slow
 /// it down by at most 3x.
 const PAUSE_RATIO: u32 = 2;
 
@@ -56,7 +56,8 @@ impl Default for StartTracker {
 }
 
 impl PauseState {
-    /// Updates the remaining pause allowance up to `now`, and decides whether background work should pause.
+    /// Recomputes how much longer background work may be paused for container starts, and whether it should
+    /// be paused at `now`.
     fn update_pause_budget(&mut self, now: Instant) {
         let end = match (self.is_paused, self.in_progress) {
             (false, _) => self.since,
@@ -133,7 +134,7 @@ mod tests {
 
     #[test]
     fn work_progresses_during_a_hung_start() {
-        /// Number of work steps: enough to use up the time for which background work may initially be paused.
+        /// Number of simulated background work steps, enough to exceed the initial maximum pause.
         const WORK_STEP_COUNT: u32 = 50;
         const WORK_STEP_DURATION: Duration = Duration::from_millis(2);
         let starts = StartTracker::default();
@@ -163,7 +164,7 @@ mod tests {
             let [first, last] = in_progress;
             drop(first);
             let early = receiver.recv_timeout(MAX_PAUSE / 2);
-            // On a busy machine the work may have resumed early because the maximum pause elapsed.
+            // Allow the background work to resume early if the test machine is so slow that `MAX_PAUSE` has elapsed.
             assert!(early.is_err() || started.elapsed() > MAX_PAUSE, "it did not pause");
             drop(last);
             if early.is_err() {

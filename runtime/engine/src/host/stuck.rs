@@ -69,7 +69,7 @@ pub(crate) struct StuckProcess {
     pub(crate) file: Option<PathBuf>,
 }
 
-/// The first of these processes that is stuck. May block while the storage is unresponsive.
+/// Finds the first of `pids` that is in uninterruptible sleep. May block while the storage is unresponsive.
 pub(crate) fn find_stuck_process(pids: &[u32]) -> Option<StuckProcess> {
     pids.iter().find_map(|pid| {
         let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
@@ -86,7 +86,7 @@ pub(crate) fn find_stuck_process(pids: &[u32]) -> Option<StuckProcess> {
 
 /// The command name from `/proc/PID/stat`, if the state is `D`.
 fn command_name_if_stuck(stat: &str) -> Option<&str> {
-    // The name may itself contain parentheses.
+    // Split at the last `)`, because the command name may itself contain parentheses.
     let (before, after) = stat.rsplit_once(')')?;
     let (_, name) = before.split_once('(')?;
     after.trim_start().starts_with('D').then_some(name)
@@ -135,7 +135,8 @@ fn parse_syscall(line: &str) -> Option<SyscallTarget> {
     if FD_SYSCALLS.contains(&call) {
         Some(SyscallTarget::Descriptor(first))
     } else if PATH_AT_SYSCALLS.contains(&call) {
-        // `AT_FDCWD` is negative.
+        // Treat a negative `dirfd` (`AT_FDCWD`), which appears here as a huge unsigned number, as the working
+        // directory.
         let directory = Some(first).filter(|number| *number < u64::from(u32::MAX) / 2);
         let address = argument()?;
         Some(SyscallTarget::Path { directory, address })

@@ -15,7 +15,7 @@ use crate::model::error::Failure;
 /// How long a client may stall while it blocks others; longer than any active client needs.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// After `STALL_TIMEOUT`, how often to check whether the client blocks others.
+/// Once a client has stalled for `STALL_TIMEOUT`, how often to check whether it is blocking other requests.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Concurrency limit for archive transfers.
@@ -25,7 +25,8 @@ pub struct TransferSlots(Arc<SlotState>);
 #[derive(Debug)]
 struct SlotState {
     free: Arc<Semaphore>,
-    /// Each waiter holds a clone, so the reference count shows whether any exist.
+    /// Each request waiting for a transfer slot holds a clone of this `Arc`, so its reference count shows
+    /// whether any are waiting.
     waiting: Arc<()>,
 }
 
@@ -39,10 +40,10 @@ impl TransferSlots {
         }))
     }
 
-    /// Waits asynchronously for a free slot.
+    /// Waits until another archive transfer may start.
     ///
     /// # Errors
-    /// If the engine is shutting down.
+    /// Fails if the engine is shutting down.
     pub async fn acquire(&self) -> Result<OwnedSemaphorePermit, Failure> {
         let free = &self.0.free;
         if let Ok(permit) = Arc::clone(free).try_acquire_owned() {
@@ -53,8 +54,7 @@ impl TransferSlots {
         permit.map_err(|_| Failure::Stopping)
     }
 
-    /// The policy for disconnecting a stalled client whose transfer holds a concurrency slot but no lock on a
-    /// container's files.
+    /// Returns the policy for disconnecting a stalled client, for transfers that do not lock a container's files.
     #[must_use]
     pub fn stall_policy(&self) -> StallPolicy {
         self.stall_policy_with(Weak::new())
@@ -84,7 +84,7 @@ impl StallPolicy {
     /// Awaits one read from or write to the client.
     ///
     /// # Errors
-    /// If the client has stalled for a minute and is blocking another request.
+    /// Fails if the client has stalled for a minute and is blocking another request.
     pub async fn wait<T>(&self, transfer: impl Future<Output = T>) -> io::Result<T> {
         let mut transfer = pin!(transfer);
         let mut time = self.stall_timeout;
@@ -123,7 +123,7 @@ mod tests {
         }
     }
 
-    /// Whether a stalled client gets disconnected.
+    /// Whether the policy disconnects a client that never makes progress.
     async fn times_out(stall_policy: &StallPolicy) -> bool {
         let waited = timeout(10 * SHORT_INTERVAL, stall_policy.wait(pending::<()>())).await;
         waited.is_ok_and(|waited| waited.is_err())

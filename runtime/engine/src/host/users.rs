@@ -31,7 +31,7 @@ pub(crate) fn data_dir_to_lock(config: &EngineConfig) -> &Path {
 /// Probes the host's capabilities and opens the user namespace for ID-mapped layers.
 ///
 /// # Errors
-/// If the host lacks a required feature.
+/// Fails if the host lacks a required feature.
 pub(crate) fn probe_host(config: &EngineConfig) -> Result<(Arc<HostFeatures>, Option<UserRemap>), EngineError> {
     let mut host_info = berth_exec::detect_host_info().map_err(EngineError::Host)?;
     host_info.users = config.users;

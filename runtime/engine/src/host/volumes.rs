@@ -97,7 +97,7 @@ impl Volumes {
                     populate::recover(&entry.path());
                     by_name.insert(name, volume);
                 }
-                // Keep the data for manual recovery.
+                // Leave the volume's data on disk for manual recovery.
                 None => tracing::error!(?metadata_path, "skipping a volume with unreadable metadata"),
             }
         }
@@ -129,7 +129,7 @@ impl Volumes {
     }
 
     fn lock_volume_map(&self) -> MutexGuard<'_, BTreeMap<String, Volume>> {
-        // Poisoning is harmless: entries are only inserted or removed whole.
+        // Ignore mutex poisoning: a panic cannot leave a map entry half-updated.
         self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -228,11 +228,12 @@ impl Volumes {
             source,
         };
         mounted::unmount_volume(&self.data_dir(name)).map_err(failed)?;
-        // Volume names never start with a dot, so `..N` cannot clash with a temporary `.NAME`.
+        // Rename the directory to `..NUMBER`. This cannot clash with a temporary `.NAME` directory, because
+        // volume names never start with a dot.
         let number = self.next_trash_id.fetch_add(1, Ordering::Relaxed);
         let path = self.root.join(format!("..{number}"));
         match fs::rename(self.root.join(name), &path) {
-            // The directory was deleted manually.
+            // Succeed if someone has already deleted the volume's directory by hand.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             moved => moved.map_err(failed)?,
         }
@@ -253,9 +254,9 @@ impl Volumes {
         }
     }
 
-    /// Populates an empty volume: `copy` writes into the given directory and returns whether it had a source.
-    /// Concurrent callers are serialized, and only the first copies. A crash leaves the volume empty or is
-    /// completed later.
+    /// Fills an empty volume with its initial files. `copy` writes into the given directory and returns
+    /// whether there was anything to copy from. Of concurrent callers, only the first copies. After a crash,
+    /// the copy is either discarded or finished later.
     pub(crate) fn populate(&self, name: &str, copy: impl FnOnce(OwnedFd) -> io::Result<bool>) -> io::Result<()> {
         let has_mount_options = self.get(name).is_some_and(|volume| !volume.options.is_empty());
         self.locks.with_lock(name, || {

@@ -38,7 +38,7 @@ impl AddressPool {
     }
 }
 
-/// Subnets that are in use, ordered so that a search through a pool does not compare each candidate with all of them.
+/// The subnets in use, sorted so that checking a candidate subnet for overlap needs no linear scan.
 #[derive(Debug)]
 pub(crate) struct TakenSubnets {
     /// One entry per subnet, in sorted order: its first address, and the highest last address of this and all
@@ -47,7 +47,7 @@ pub(crate) struct TakenSubnets {
 }
 
 impl TakenSubnets {
-    /// Each subnet is given by any of its addresses and the length of its prefix.
+    /// Builds the set from `(address, prefix length)` pairs. The address may be any address in the subnet.
     pub(crate) fn new(subnets: impl Iterator<Item = (Ipv4Addr, u8)>) -> Self {
         let mut spans: Vec<(u32, u32)> = subnets.map(address_range).collect();
         spans.sort_unstable();
@@ -73,7 +73,7 @@ fn address_range((address, prefix_len): (Ipv4Addr, u8)) -> (u32, u32) {
     (u32::from(address) & !hosts, u32::from(address) | hosts)
 }
 
-/// The format of dockerd's `--default-address-pool`.
+/// Formats the pool like dockerd's `--default-address-pool` value.
 impl fmt::Display for AddressPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "base={}/{},size={}", self.first, self.length, self.size)

@@ -41,13 +41,13 @@ pub struct Attachment {
 /// A link: one container's alias for another. On a user-defined network the target may be created later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerLink {
-    /// The target's ID, or its name if it did not exist yet.
+    /// ID of the container that the alias refers to, or its name if it did not exist yet.
     pub target: String,
-    /// The name under which the target is resolved.
+    /// The alias that resolves to the `target` container.
     pub alias: String,
     /// The link as the client wrote it.
     pub word: String,
-    /// Set if the target is a remote service instead of a container.
+    /// Set if the link points to a remote service instead of a container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<LinkedService>,
 }

@@ -7,7 +7,7 @@ use berth_plan::{IpcMode, NamespaceMode};
 use crate::model::container::{Container, Status};
 use crate::model::health::HealthStatus;
 
-/// Compose labels.
+/// Labels that Docker Compose sets on its containers.
 const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
 const PROJECT_LABEL: &str = "com.docker.compose.project";
 const SERVICE_LABEL: &str = "com.docker.compose.service";
@@ -20,7 +20,7 @@ enum Condition {
     Completed,
 }
 
-/// The containers that a container waits for.
+/// The containers that a container must wait for before starting, each with its `depends_on` condition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Dependencies(Vec<(String, Condition)>);
 
@@ -37,7 +37,8 @@ impl Dependencies {
         })
     }
 
-    /// The label has `SERVICE:CONDITION:RESTART`, separated by commas; `ids` gives the containers of a service.
+    /// Parses Compose's `depends_on` label, a comma-separated list of `SERVICE:CONDITION:RESTART`. `ids`
+    /// returns the container IDs of a service.
     fn from_labels(labels: &BTreeMap<String, String>, ids: impl Fn(&str, &str) -> Vec<String>) -> Self {
         let (Some(depends_on), Some(project)) = (labels.get(DEPENDS_ON_LABEL), labels.get(PROJECT_LABEL)) else {
             return Self::default();

@@ -111,16 +111,16 @@ pub enum BuildFailure {
         line: usize,
         /// The command line.
         command: String,
-        /// The exit code.
+        /// Exit code of the failed `RUN` command.
         code: i64,
     },
 }
 
 impl BuildFailure {
-    /// The failure of an instruction.
+    /// Creates the error for a failed Dockerfile instruction.
     pub(crate) fn at_instruction(file: &str, instruction: &Instruction, reason: impl ToString) -> Self {
         let (keyword, reason) = (instruction.keyword.as_str(), reason.to_string());
-        // Some messages already start with the keyword.
+        // Strip a leading instruction keyword such as `COPY: ` from the reason, so that it does not appear twice.
         let plain = reason
             .strip_prefix(keyword)
             .and_then(|reason| reason.strip_prefix(": "));

@@ -34,9 +34,9 @@ const INVALID_DURATION: &str = "expected a duration such as 10s, from 1ms to 24h
 pub(crate) enum Probe {
     /// Run a command in the container. For a port check, the address and port are in its environment.
     Run { command: Vec<String>, port: Option<u16> },
-    /// Open a TCP connection to the port.
+    /// A health probe that opens a TCP connection to this port.
     Connect(u16),
-    /// Send an HTTP GET for the path.
+    /// A health probe that sends an HTTP GET to `path` on `port`.
     Get { port: u16, path: String },
     /// Check that the file was modified in the last `within` nanoseconds.
     HeartbeatFile { within: i64, path: String },
@@ -121,7 +121,7 @@ impl LabelChecks {
     ) -> (Self, Vec<InvalidRequest>) {
         let (mut checks, mut errors) = (Self::default(), Vec::new());
         let mut by_port: BTreeMap<u16, BTreeMap<&str, (&str, &str)>> = BTreeMap::new();
-        // Port-specific settings are applied last, so they win.
+        // Apply port-specific health check settings last, so that they override the general ones.
         for with_port in [false, true] {
             for (name, value) in settings.iter().filter(|(_, value)| !value.is_empty()) {
                 let Some((port, key)) = parse_setting_name(name) else {

@@ -52,7 +52,7 @@ impl EngineConfig {
     /// Validates the configuration, without side effects.
     ///
     /// # Errors
-    /// If the subnet or a registry option is invalid.
+    /// Fails if the subnet or a registry option is invalid.
     pub fn check(&self) -> Result<(), EngineError> {
         if let Some(subnet) = &self.subnet {
             subnet.parse::<Subnet>()?;

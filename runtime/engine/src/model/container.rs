@@ -77,7 +77,8 @@ pub struct ContainerRun {
     /// The container's processes are frozen.
     #[serde(default)]
     pub paused: bool,
-    /// A start is in progress. `Running` is persisted shortly afterwards, possibly after the client got its response.
+    /// Whether the container is being started. The `Running` status is saved shortly afterwards, possibly
+    /// after the client has received its response.
     #[serde(default)]
     pub(crate) launching: bool,
     /// Whether the container's ongoing removal also deletes its anonymous volumes.
@@ -89,7 +90,7 @@ pub struct ContainerRun {
     /// The container is draining connections before a stop. Not persisted across engine restarts.
     #[serde(skip)]
     pub(crate) draining: bool,
-    /// Set while flap damping keeps the container out of service discovery.
+    /// Set while the container is kept out of service discovery because it keeps crashing or changing health.
     #[serde(skip)]
     pub(crate) damped: Option<FlappingExclusion>,
 }
@@ -168,13 +169,13 @@ pub struct NetworkState {
     /// Endpoints on additional networks.
     #[serde(default)]
     pub(crate) more: Vec<Address>,
-    /// Linked containers.
+    /// The containers that this one links to with `--link`.
     #[serde(default)]
     pub(crate) links: Vec<LinkedHost>,
     /// Ports of linked remote services.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) services: Vec<ServicePort>,
-    /// Environment variables for the links.
+    /// Environment variables generated for `--link`.
     #[serde(default)]
     pub(crate) link_env: Vec<String>,
 }
@@ -190,7 +191,7 @@ pub struct Address {
     pub gateway: Ipv4Addr,
     /// The MAC address.
     pub mac: String,
-    /// The network, by id.
+    /// ID of the network that this address belongs to.
     #[serde(default = "default_network_id")]
     pub network: String,
     /// The endpoint ID.
@@ -240,7 +241,7 @@ pub struct PortMapping {
     pub container_port: u16,
     /// `tcp`, `udp` or `sctp`.
     pub protocol: String,
-    /// The host address.
+    /// The host IP address on which the port is published.
     pub host_ip: IpAddr,
     /// The host port.
     pub host_port: u16,
@@ -275,7 +276,7 @@ impl PortMapping {
     }
 }
 
-/// The run state that waiting clients subscribe to.
+/// A container's running, exit and removal status, broadcast to clients such as `docker wait`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RunState {
     pub(crate) running: bool,

@@ -18,10 +18,11 @@ const INITIAL_HOLD_DOWN: Duration = Duration::from_secs(30);
 /// also ends a failure streak.
 const INITIAL_MIN_UPTIME: Duration = Duration::from_secs(10);
 
-/// Maximum hold-down time, and the quiet period after which it resets to the initial value.
+/// The longest that a flapping container is kept out of service discovery. After it has been stable for this
+/// long, the backoff resets.
 const MAX_HOLD_DOWN: Duration = Duration::from_secs(600);
 
-/// Flap damping state of one container.
+/// Tracks how often a container exits or changes health, to keep it out of service discovery while it flaps.
 #[derive(Debug)]
 pub(crate) struct FlapDamping {
     initial: Duration,
@@ -31,12 +32,12 @@ pub(crate) struct FlapDamping {
 }
 
 impl FlapDamping {
-    /// Damping for a container whose health flaps.
+    /// Creates a tracker that keeps a container out of service discovery while its health status flaps.
     pub(crate) fn for_health() -> Self {
         Self::new(INITIAL_HOLD_DOWN)
     }
 
-    /// Damping for a crash-looping container.
+    /// Creates a tracker that keeps a crash-looping container out of service discovery.
     pub(crate) fn for_exits() -> Self {
         Self::new(INITIAL_MIN_UPTIME)
     }
@@ -66,7 +67,8 @@ impl FlapDamping {
         Some(hold_down)
     }
 
-    /// Restarts the hold-down timer if it is still running.
+    /// If the flapping container is still being kept out of service discovery, restarts that period and
+    /// returns its length.
     pub(crate) fn restart_timer(&mut self, now: Instant) -> Option<Duration> {
         let (hold_down, until) = self.last.as_mut()?;
         (now < *until).then(|| {
@@ -75,18 +77,18 @@ impl FlapDamping {
         })
     }
 
-    /// Whether the hold-down has expired.
+    /// Whether the flapping container may return to service discovery.
     pub(crate) fn is_hold_down_over(&self, now: Instant) -> bool {
         self.last.is_none_or(|(_, until)| now >= until)
     }
 }
 
-/// The reason shown for a container with flapping health.
+/// The message that explains why a container with flapping health is kept out of service discovery.
 pub(crate) fn flapping_health_reason(until: &str) -> String {
     format!("its health changed {FLAP_THRESHOLD} times within a minute, it stays out until {until}")
 }
 
-/// The reason shown for a crash-looping container.
+/// The message that explains why a crash-looping container is kept out of service discovery.
 pub(crate) fn crash_loop_reason(hold_down: Duration) -> String {
     let seconds = hold_down.as_secs();
     format!("it ended {FLAP_THRESHOLD} times within a minute, it stays out until it has run for {seconds}s")
@@ -101,7 +103,8 @@ mod tests {
         let start = Instant::now();
         let at = |seconds: u64| start + Duration::from_secs(seconds);
         let mut damping = FlapDamping::for_health();
-        // Time of each health change, and the expected hold-down in seconds.
+        // Each case: the time of a health change, and how long it should keep the container out of service
+        // discovery, both in seconds.
         for (second, expected) in [
             (0, None),
             (20, None),
@@ -138,7 +141,7 @@ mod tests {
         assert_eq!(damping.restart_timer(at(0)), None);
         let hold_downs: Vec<_> = (0..5).filter_map(|second| damping.record_change(at(second))).collect();
         assert_eq!(hold_downs, [INITIAL_MIN_UPTIME]);
-        // The first run exits too early; the second lasts long enough.
+        // The container's first run ends before the minimum uptime; its second run reaches it.
         for started in [6, 12] {
             assert_eq!(damping.restart_timer(at(started)), Some(INITIAL_MIN_UPTIME));
             assert!(!damping.is_hold_down_over(at(started + 9)));

@@ -81,8 +81,8 @@ impl Container {
         }
     }
 
-    /// Removes an endpoint from a running container. If it was the primary, the first routable one takes over
-    /// and the ports must be published again.
+    /// Removes a network endpoint from a running container. If it was the primary endpoint, the first
+    /// remaining routable one becomes primary and the ports must be published again.
     pub(crate) fn remove_endpoint(&mut self, removed: &Address, is_routable: impl Fn(&str) -> bool) {
         let pair = removed.endpoint.as_ref().map(|endpoint| &endpoint.host_interface);
         let same = |endpoint: &Endpoint| pair == Some(&endpoint.host_interface);

@@ -25,9 +25,9 @@ pub enum EngineError {
     /// A directory or file cannot be created or read.
     #[error("{path}: {action} failed", path = path.display())]
     Path {
-        /// The affected path.
+        /// The file or directory on which the operation failed.
         path: PathBuf,
-        /// The failed operation.
+        /// The file system operation that failed, for the error message.
         action: &'static str,
         /// The underlying error.
         source: io::Error,
@@ -51,7 +51,7 @@ pub enum EngineError {
         resource: String,
         /// The engine that owns the resource.
         by: OtherEngine,
-        /// How to resolve the conflict.
+        /// Advice for the user on resolving the resource conflict.
         advice: &'static str,
     },
     /// A running container belongs to another data directory.
@@ -60,9 +60,9 @@ pub enum EngineError {
         path = path.display()
     )]
     ForeignContainer {
-        /// The running container's ID.
+        /// ID of the running container that belongs to another data directory.
         id: String,
-        /// The container's data directory.
+        /// Data directory of the engine that owns the container.
         path: PathBuf,
     },
     /// The engine's persisted state, such as its container records, cannot be read or written.
@@ -88,7 +88,7 @@ pub enum RecordError {
     /// An I/O error on the journal.
     #[error("{doing} {path}", path = path.display())]
     Journal {
-        /// The failed operation.
+        /// The journal operation that failed, for the error message.
         doing: &'static str,
         /// Path of the journal file.
         path: PathBuf,
@@ -113,10 +113,10 @@ pub enum RecordError {
         /// The record format version found on disk.
         found: String,
     },
-    /// The version file cannot be read or created.
+    /// The file that stores the record format version cannot be read or created.
     #[error("version file {path}", path = path.display())]
     VersionFile {
-        /// The version file.
+        /// Path of the file that stores the record format version.
         path: PathBuf,
         /// The underlying error.
         source: io::Error,
@@ -270,7 +270,7 @@ pub struct LaunchFailure {
 pub enum LaunchFailureKind {
     /// The command does not exist.
     CommandNotFound,
-    /// The command may not be executed.
+    /// The container's command exists but is not executable.
     CommandNotExecutable,
     /// The requested configuration is invalid.
     BadRequest,
@@ -281,7 +281,7 @@ pub enum LaunchFailureKind {
 }
 
 impl LaunchFailureKind {
-    /// The resulting `State.ExitCode`.
+    /// The `State.ExitCode` of a container whose start failed in this way.
     pub(crate) fn exit_code(self) -> i64 {
         match self {
             Self::CommandNotFound => 127,

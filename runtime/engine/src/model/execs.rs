@@ -17,7 +17,7 @@ pub struct Exec {
     pub id: String,
     /// ID of the container that the exec runs in.
     pub container_id: String,
-    /// The requested configuration.
+    /// The configuration from the client's exec create request.
     pub config: ExecConfig,
 }
 
@@ -39,7 +39,7 @@ pub struct ExecState {
 pub struct ExecHandle {
     /// The exec's ID and configuration.
     pub exec: Arc<Exec>,
-    /// The exec's live state.
+    /// Receives the exec instance's state changes.
     pub state: watch::Receiver<ExecState>,
 }
 
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(execs.running_in("a"), ["1"]);
         assert_eq!(execs.find("1").expect("known").state.borrow().pid, 7);
         assert!(execs.record_exit("1", 3).is_some() && execs.record_exit("1", 4).is_none());
-        // The start event may arrive after the exit.
+        // A start reported after the exit must not mark the exec as running again.
         execs.record_pid("1", 7);
         let known = execs.find("1").expect("known");
         let state = known.state.borrow();

@@ -105,7 +105,7 @@ impl HealthCheck {
         if soon > 0 { next.min(soon) } else { next }
     }
 
-    /// Whether a failure at this uptime only means that the container is not ready yet.
+    /// Whether a container with uptime `age` is still starting up, so that a failed health probe does not count.
     fn is_in_grace_period(&self, age: i64) -> bool {
         age < self.start_period.max(self.interval)
     }

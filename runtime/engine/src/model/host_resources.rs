@@ -10,7 +10,7 @@ use crate::model::subnet::Subnet;
 /// Advice on the flags that a second engine on the same host needs.
 pub const SECOND_ENGINE_HINT: &str = "a second engine on this host needs a --data-dir, --run-dir, --socket, --bridge, --table and --cgroup-parent of its own";
 
-/// Advice for a subnet conflict.
+/// Hint added to the error when the subnet conflicts with another engine's.
 pub(crate) const SUBNET_CONFLICT_HINT: &str = "choose other addresses with --subnet";
 
 /// The host resources that an engine uses. Stored in its run directory, so that other engines can detect conflicts.
@@ -67,7 +67,7 @@ impl HostResources {
     }
 }
 
-/// Another engine on this host, for error messages.
+/// Describes another engine on this host in an error about a resource conflict.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OtherEngine {
     /// The data directory; empty if unknown.

@@ -62,9 +62,9 @@ pub(crate) enum Command {
     },
     /// List all containers, newest first.
     List { reply: Reply<Vec<Arc<Container>>> },
-    /// An exec command.
+    /// An operation on a `docker exec` instance.
     Exec(ExecCommand),
-    /// A network command.
+    /// An operation on Docker networks.
     Network(NetworkCommand),
     /// Stop accepting commands; replies with the running containers.
     Close { reply: Reply<Vec<String>> },
@@ -114,7 +114,7 @@ pub(crate) struct CreateSpec {
 pub struct AssignedIds {
     /// The container ID, 64 hexadecimal digits.
     pub id: Option<String>,
-    /// The image ID, which overrides local resolution of the image name.
+    /// The image ID to use instead of resolving the image name on this host.
     pub image: Option<String>,
 }
 
@@ -148,14 +148,14 @@ pub enum LifecycleOperation {
     Stop {
         /// The stop signal.
         signal: Option<i32>,
-        /// The time until `SIGKILL`.
+        /// How long to wait after the stop signal before sending `SIGKILL`.
         grace: Option<StopGracePeriod>,
     },
     /// Restart the container.
     Restart {
         /// The stop signal.
         signal: Option<i32>,
-        /// The time until `SIGKILL`.
+        /// How long to wait after the stop signal before sending `SIGKILL`.
         grace: Option<StopGracePeriod>,
     },
     /// Send a signal.
@@ -176,15 +176,15 @@ pub enum LifecycleOperation {
     },
 }
 
-/// An input of the event loop.
+/// A message for the engine's event loop: an API command, a timer or the result of a host operation.
 #[derive(Debug)]
 pub(crate) enum Input {
     /// A command from an API client.
     Command(Command),
     /// The keeper (container shim) reports that a process has exited.
     Exited { id: String, exit: ProcessExit },
-    /// A starting container's host setup steps have been planned. The start waits until the event loop has
-    /// persisted them.
+    /// Asks the event loop to persist the host changes that a container start is about to make. The start
+    /// waits until they are saved.
     Planned {
         id: String,
         plan: Box<Plan>,
@@ -227,10 +227,11 @@ pub(crate) enum Input {
     RestartDue { id: String, number: u64 },
     /// A stop timeout has expired.
     GraceOver { id: String, number: u64 },
-    /// A killed container has not exited; `exits` identifies the run.
+    /// A container has not exited after `SIGKILL`. `exits` is its exit count at the time, which tells that
+    /// run from later ones.
     Stuck { id: String, exits: u64, reason: String },
-    /// A restarting container has not come back in time to stay registered in service discovery. The exit
-    /// count `exits` identifies the run.
+    /// A container has taken too long to restart to stay registered for service discovery. `exits` is its
+    /// exit count at the time, which tells that restart from later ones.
     ReturnOverdue { id: String, exits: u64 },
     /// A container's next health probe is due.
     ProbeDue { id: String, number: u64 },
@@ -249,8 +250,7 @@ pub(crate) enum Input {
     Halt,
 }
 
-/// The container record that was persisted before host setup began, together with the container's
-/// user-defined networks.
+/// The container record as saved at the beginning of a start, and the container's user-defined networks.
 pub(crate) type PersistedLaunch = (Arc<Container>, Vec<Network>);
 
 /// The PID and start time of a successfully started container.

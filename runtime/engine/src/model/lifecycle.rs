@@ -33,7 +33,7 @@ pub(crate) type Ticket = u64;
 /// The state of the lifecycle state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Holds no host resources: never started, or exited and cleaned up.
+    /// The container holds no host resources: it was never started, or has exited and been cleaned up.
     Idle,
     /// A launch is in progress.
     Starting,
@@ -41,7 +41,7 @@ pub(crate) enum Phase {
     Running,
     /// The process has exited and its host resources are being released.
     Cleaning,
-    /// Cleaned up and waiting for the restart backoff.
+    /// The container has exited and been cleaned up, and is waiting for its restart backoff to expire.
     Waiting,
     /// The container's files and records are being removed.
     Erasing,
@@ -76,7 +76,8 @@ pub(crate) enum Input {
     Unpause(Ticket),
     /// Remove the container; `force` kills it if it is running.
     Remove { ticket: Ticket, force: bool },
-    /// Wraps a stop or restart, deferring its signal until `Drained`.
+    /// A stop or restart request whose signal must wait until `Drained` reports that the container's
+    /// connections have drained.
     Drain(Box<Input>),
     /// The container has left service discovery and its connections have drained. Carries the run's generation number.
     Drained(u64),
@@ -116,15 +117,16 @@ pub enum StopGracePeriod {
 /// An action for the event loop to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Launch the container; completes with `Launched` or `LaunchFailed`.
+    /// Launch the container. The result comes back as `Input::Launched` or `Input::LaunchFailed`.
     Launch,
-    /// Deregister the container and drain its connections; completes with `Drained(number)`.
+    /// Remove the container from service discovery and drain its connections. `Input::Drained` with the same
+    /// number reports completion.
     Drain(u64),
     /// Signal the container's init process.
     Signal(i32),
-    /// Signal the container's init process, then complete the request.
+    /// Signal the container's init process, then reply to the client request identified by `ticket`.
     Deliver { ticket: Ticket, signal: i32 },
-    /// Freeze the container's cgroup; completes with `Froze`.
+    /// Freeze the container's cgroup. The result comes back as `Input::Froze`.
     Freeze(Ticket),
     /// Thaw the container's cgroup; completes with `Thawed`.
     Thaw(Option<Ticket>),
@@ -134,9 +136,9 @@ pub(crate) enum Effect {
     ArmRestart { number: u64, milliseconds: u64 },
     /// The pending restart has been cancelled.
     CancelRestart,
-    /// Release the run's host resources; completes with `Cleaned`.
+    /// Release the host resources of the exited container. `Input::Cleaned` reports completion.
     Clean,
-    /// Remove files and records; completes with `Erased` or `EraseFailed`.
+    /// Remove the container's files and records. The result comes back as `Input::Erased` or `Input::EraseFailed`.
     Erase,
     /// Reply to the pending client request with this outcome.
     Outcome(Ticket, Outcome),
@@ -149,9 +151,9 @@ pub(crate) enum Effect {
 pub(crate) enum LifecycleEvent {
     /// The container's process has started.
     Started,
-    /// A request to stop has been fulfilled.
+    /// The container has stopped in response to a stop request.
     Stopped,
-    /// A request to restart has been fulfilled.
+    /// The container has restarted in response to a restart request.
     Restarted,
     /// The container was frozen.
     Paused,
@@ -162,7 +164,7 @@ pub(crate) enum LifecycleEvent {
 /// The result of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Success.
+    /// The request succeeded.
     Done,
     /// The container was already in the requested state.
     NotModified,
@@ -198,36 +200,39 @@ pub(crate) struct Lifecycle {
     /// Whether the container is being started on behalf of a restart request.
     launch_is_restart: bool,
     restarts: RestartState,
-    /// The current launch is a policy start or a restart, so the restart policy handles its failure.
+    /// Whether the current launch is a restart or was triggered by the restart policy. If so, the policy
+    /// decides whether to retry a failure.
     automatic: bool,
-    /// Start the container once its stuck process finally exits. No client waits for this.
+    /// Whether to start the container again once its process, which was killed but is stuck, finally exits.
+    /// No client waits for this start.
     restart_after_exit: bool,
-    /// Generation number of the restart backoff timer.
+    /// Generation number of the current restart backoff timer, used to ignore stale timers.
     wait_number: u64,
     pending_starts: Vec<Ticket>,
     pending_stops: Vec<Ticket>,
     pending_restarts: Vec<Ticket>,
     pending_removals: Vec<Ticket>,
-    /// Kill requests that arrived between two runs.
+    /// Kill requests that arrived while the container was restarting and have not been replied to yet.
     pending_kills: Vec<Ticket>,
-    /// Signals and grace periods deferred until the launch or drain completes.
+    /// Signals to send once the launch or connection drain completes, each with an optional grace period
+    /// before `SIGKILL`.
     pending_signals: Vec<(i32, Option<u64>)>,
-    /// A drain is in progress.
+    /// Whether the container's connections are being drained ahead of a stop or restart.
     draining: bool,
     /// Whether the current stop or restart request must wait for connections to drain before its signal is sent.
     drains_first: bool,
     pause_state: PauseState,
-    /// A stop or kill arrived during a freeze, so thaw as soon as that completes.
+    /// A stop or kill arrived while the cgroup was being frozen, so thaw it as soon as the freeze completes.
     thaw_wanted: bool,
 }
 
 impl Lifecycle {
-    /// A container that is not running.
+    /// Creates the state machine for a container that is not running.
     pub(crate) fn idle(auto_remove: bool) -> Self {
         Self::in_phase(Phase::Idle, auto_remove)
     }
 
-    /// A running container adopted at engine startup.
+    /// Creates the state machine for a container that was found running at engine startup.
     pub(crate) fn running(auto_remove: bool) -> Self {
         Self::in_phase(Phase::Running, auto_remove)
     }
@@ -255,7 +260,7 @@ impl Lifecycle {
         }
     }
 
-    /// Sets the initial generation number for runs and restart timers.
+    /// Sets the first generation number. Runs and restart timers are numbered so that stale timeouts can be ignored.
     pub(crate) fn set_initial_generation(&mut self, first: u64) {
         (self.run_number, self.wait_number) = (first, first);
     }
@@ -278,7 +283,7 @@ impl Lifecycle {
         wanted && self.pending_removals.is_empty()
     }
 
-    /// Whether this ticket is a pending remove request.
+    /// Whether the client request identified by `ticket` is a removal that is still pending.
     pub(crate) fn is_pending_removal(&self, ticket: Ticket) -> bool {
         self.pending_removals.contains(&ticket)
     }
@@ -287,7 +292,7 @@ impl Lifecycle {
         self.phase
     }
 
-    /// Processes one input and returns the effects.
+    /// Advances the state machine by one input and returns the effects that the caller must execute.
     pub(crate) fn step(&mut self, input: Input) -> Vec<Effect> {
         let mut effects = Vec::new();
         match input {
@@ -349,7 +354,8 @@ impl Lifecycle {
         effects.push(Effect::Launch);
     }
 
-    /// Launches on behalf of the pending restarts; a later restart request gets its own launch.
+    /// Launches the container once for all pending restart requests. A restart request that arrives later
+    /// gets its own launch.
     fn relaunch(&mut self, effects: &mut Vec<Effect>) {
         self.launch_is_restart = !self.pending_restarts.is_empty();
         self.pending_starts.append(&mut self.pending_restarts);
@@ -429,7 +435,7 @@ impl Lifecycle {
 
     fn kill(&mut self, ticket: Ticket, signal: i32, effects: &mut Vec<Effect>) {
         let is_terminating = TERMINATING_SIGNALS.contains(&signal);
-        // Clients see a restarting container as running.
+        // Accept a kill while the container is restarting, because clients see it as running.
         let is_between_runs = match self.phase {
             Phase::Waiting => true,
             Phase::Starting => self.automatic,
@@ -452,8 +458,8 @@ impl Lifecycle {
         }
     }
 
-    /// Handles a kill between runs: any signal cancels the pending restart or, if the launch has begun, is
-    /// delivered after it.
+    /// Handles a kill request while the container is restarting. Any signal cancels the pending restart; if
+    /// the launch has already begun, the signal is delivered once it completes.
     fn kill_between_runs(&mut self, ticket: Ticket, signal: i32, effects: &mut Vec<Effect>) {
         if self.phase != Phase::Starting || TERMINATING_SIGNALS.contains(&signal) {
             self.restarts.mark_manually_stopped();
@@ -463,7 +469,8 @@ impl Lifecycle {
             Phase::Starting => {
                 self.pending_signals.push((signal, None));
                 if signal == SIGKILL {
-                    // Reply only after the exit, so that a following `rm` does not find the container running.
+                    // Reply to the kill request only once the container has exited, so that a following `rm`
+                    // does not find it running.
                     return self.pending_kills.push(ticket);
                 }
             }
@@ -535,7 +542,8 @@ impl Lifecycle {
         complete_requests(&mut self.pending_stops, Outcome::Done, effects);
         complete_requests(&mut self.pending_kills, Outcome::Done, effects);
         if will_be_removed {
-            // Remove first, so that the container is gone when the client sees the error.
+            // Remove the container before failing the start requests, so that it is gone when the client sees
+            // the error.
             return self.begin_removal(effects);
         }
         self.fail_pending_starts(effects);
@@ -549,7 +557,8 @@ impl Lifecycle {
                 self.reset_pause_state(effects);
                 effects.push(Effect::Clean);
             }
-            // The event loop defers an exit that arrives before `Launched`.
+            // Ignore the exit in these phases. None is lost while `Starting`, because the event loop delays
+            // it until after `Launched`.
             Phase::Starting | Phase::Idle | Phase::Cleaning | Phase::Waiting | Phase::Erasing | Phase::Gone => {}
         }
     }
@@ -569,7 +578,8 @@ impl Lifecycle {
             complete_requests(&mut self.pending_restarts, Outcome::BeingRemoved, effects);
             self.begin_removal(effects);
         } else if !self.pending_starts.is_empty() || !self.pending_restarts.is_empty() || self.restart_after_exit {
-            // A restart request means that the container should run, so let the policy retry a failed launch.
+            // If this launch is for a restart request, let the restart policy retry it on failure, since the
+            // client wants the container running.
             self.automatic = self.restart_after_exit || !self.pending_restarts.is_empty();
             self.restart_after_exit = false;
             self.relaunch(effects);

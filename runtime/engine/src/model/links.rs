@@ -20,7 +20,8 @@ pub(crate) fn format_link_for_inspect(target: &str, container_name: &str, link: 
     format!("/{target}:/{container_name}/{}", link.alias)
 }
 
-/// The hosts entry for a linked remote service: the alias, and the name if it differs.
+/// The `/etc/hosts` entry for a link to a service on another host: the link's alias, plus the service name if
+/// it differs.
 pub(crate) fn service_hosts_entry(link: &ContainerLink, service: &LinkedService) -> LinkedHost {
     let mut names = link.alias.clone();
     if link.alias != link.target {

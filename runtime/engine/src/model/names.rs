@@ -94,7 +94,7 @@ pub(crate) fn is_valid_container_name(name: &str) -> bool {
         && bytes.all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-'))
 }
 
-/// 64 hexadecimal digits from 32 random bytes.
+/// Formats 32 random bytes as an ID of 64 hexadecimal digits.
 pub(crate) fn id_from_random_bytes(random: &[u8; 32]) -> String {
     use std::fmt::Write as _;
     random.iter().fold(String::with_capacity(64), |mut id, byte| {

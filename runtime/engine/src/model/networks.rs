@@ -66,7 +66,7 @@ const MAX_PREFIX_LEN_FOR_DNS: u8 = 24;
 /// shows which engine owns the bridge.
 const INTERFACE_PREFIX_LEN: usize = 12;
 
-/// A network.
+/// The configuration of a Docker bridge network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
     /// The network ID, 64 hexadecimal digits.
@@ -190,7 +190,8 @@ impl Ipv6NetworkConfig {
             && !self.kept.values().any(|kept| *kept == address)
     }
 
-    /// The first free address in the range or, without a range, the one at the same offset as the IPv4 address.
+    /// Picks the first free IPv6 address in the configured range. Without a range, picks the one whose offset
+    /// in its subnet matches that of the IPv4 `address`.
     fn choose_address(
         &self,
         subnet: (Ipv4Addr, u8),
@@ -267,7 +268,7 @@ impl Network {
 }
 
 impl Networks {
-    /// Builds the table from the default bridge and the stored networks.
+    /// Creates the network table from the default bridge and the stored networks.
     pub(crate) fn new(default_bridge: Network, recorded: Vec<Network>) -> Self {
         let mut networks = Self {
             by_id: BTreeMap::new(),
@@ -305,7 +306,7 @@ impl Networks {
         self.changes
     }
 
-    /// Removes a network from the table.
+    /// Removes and returns the network with this ID.
     pub(crate) fn remove(&mut self, id: &str) -> Option<Network> {
         self.changes += 1;
         self.by_id.remove(id).map(|entry| entry.network)
@@ -422,7 +423,7 @@ impl Networks {
                 return Err(NetworkFailure::NotInSubnet(address.to_string()));
             }
             Some(address) if entry.pool.reserve(address) => address,
-            // Still held by the same container's previous run, which is being torn down.
+            // The container may reuse an address that its own previous run still holds while being torn down.
             Some(address) if entry.is_held_by(address.into(), container) => address,
             Some(_) => return Err(NetworkFailure::AddressTaken),
             None => entry.pool.allocate().ok_or_else(|| NetworkFailure::Exhausted {
@@ -484,7 +485,7 @@ impl Networks {
         })
     }
 
-    /// Marks the address of an adopted running container as allocated.
+    /// Marks an address as allocated to a container that was found running at engine startup.
     pub(crate) fn reserve(&mut self, address: &Address, container: &str) {
         if let Some(entry) = self.by_id.get_mut(&address.network) {
             let owner = AddressOwner {
@@ -518,12 +519,12 @@ impl Networks {
 /// The IPv6 address at the same subnet offset as an IPv4 address.
 fn ipv6_at_same_offset(ipv6: &Ipv6NetworkConfig, (network, _): (Ipv4Addr, u8), address: Ipv4Addr) -> Ipv6Addr {
     let offset = u32::from(address) - u32::from(network);
-    // On overflow the address wraps out of the subnet and is rejected.
+    // Wrapping is safe: an overflowed address lies outside the subnet, so the caller rejects it.
     let at = |offset: u128| Ipv6Addr::from(u128::from(ipv6.subnet.0).wrapping_add(offset));
     let candidate = at(u128::from(offset));
     if candidate == ipv6.gateway {
-        // The candidate is the IPv6 gateway's address, so use offset 1 instead: that is the IPv4 gateway's
-        // offset, which no container has.
+        // This offset collides with the IPv6 gateway, so use offset 1 instead. It is free because in IPv4 it
+        // belongs to the gateway, not to a container.
         at(1)
     } else {
         candidate

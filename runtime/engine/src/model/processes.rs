@@ -83,7 +83,7 @@ fn parse_passwd(passwd: &str) -> BTreeMap<u32, String> {
 }
 
 pub(crate) fn parse(stat: &str, status: &str, arguments: &[u8]) -> Option<Process> {
-    // The name may contain spaces and parentheses.
+    // Split at the last `)`, because the process name may contain spaces and parentheses.
     let (head, rest) = stat.rsplit_once(')')?;
     let (pid, name) = head.split_once('(')?;
     let fields: Vec<&str> = rest.split_whitespace().collect();

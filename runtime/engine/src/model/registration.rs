@@ -7,34 +7,36 @@ use tokio::sync::watch;
 
 pub use berth_wire::registration::{InstanceState, RegisteredPort, Registration, Registrations};
 
-/// The result of the last attempt to write the service registrations to the store; `None` if no announcer
-/// task is running to write them.
+/// The result of the last attempt to write the service registrations to the store; `None` if the task that
+/// writes them is not running.
 pub(crate) type LastRegistrationWrite = Option<RegistrationWriteResult>;
 
 /// The result of writing a list of service registrations to the store.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RegistrationWriteResult {
     pub(crate) registrations: Registrations,
-    /// The store was unavailable, so the list's changes are not written.
+    /// Whether the registrations could not be written because the store was unavailable.
     pub(crate) store_unavailable: bool,
     /// Whether a container start has already timed out waiting for the next write of registrations to the store.
     pub(crate) wait_timed_out: Arc<AtomicBool>,
 }
 
-/// Creates a [`RegistrationAcker`] each time an announcer (the task that writes service registrations to the store) starts.
+/// Hands out a [`RegistrationAcker`] to the task that writes service registrations to the store, each time
+/// that task starts.
 #[derive(Debug, Clone)]
 pub struct RegistrationAckChannel(pub(crate) Arc<watch::Sender<LastRegistrationWrite>>);
 
 impl RegistrationAckChannel {
-    /// Returns the handle through which a newly started announcer task reports its writes to the store.
+    /// Called when the task that writes service registrations to the store starts. Returns the handle for
+    /// reporting its results.
     #[must_use]
     pub fn create_acker(&self) -> RegistrationAcker {
         RegistrationAcker::new(Arc::clone(&self.0))
     }
 }
 
-/// Handle through which the announcer task reports that it has written service registrations to the store.
-/// While the handle exists, starts and stops of registered containers briefly wait for that report.
+/// Handle for reporting to the engine that its service registrations have been written to the store. While
+/// the handle exists, starts and stops of registered containers briefly wait for that report.
 #[derive(Debug)]
 pub struct RegistrationAcker(Arc<watch::Sender<LastRegistrationWrite>>);
 
@@ -44,12 +46,12 @@ impl RegistrationAcker {
         Self(confirmed)
     }
 
-    /// Reports that the store matches this list exactly.
+    /// Reports that the store now holds exactly these service registrations.
     pub fn report_applied(&self, registrations: Registrations) {
         self.report(registrations, false);
     }
 
-    /// Reports that the list cannot be applied now because the store is unavailable.
+    /// Reports that these service registrations could not be written because the store is unavailable.
     pub fn report_store_unavailable(&self, registrations: Registrations) {
         self.report(registrations, true);
     }

@@ -60,7 +60,8 @@ pub(crate) struct RestartState {
     failed: bool,
     /// The last start failed before the process ran.
     start_failed: bool,
-    /// Fencing killed the last run or blocked the last start, which does not count as the container's failure.
+    /// Whether cluster fencing killed the last run or blocked the last start. Neither counts as a failure of
+    /// the container.
     fenced: bool,
 }
 
@@ -77,7 +78,7 @@ impl RestartState {
         }
     }
 
-    /// Resumes with an existing restart count.
+    /// Creates the restart state of a container that has already been restarted `count` times.
     pub(crate) fn with_restart_count(policy: Policy, count: u64) -> Self {
         Self {
             count,
@@ -123,7 +124,8 @@ impl RestartState {
         self.start_failed = true;
     }
 
-    /// A fenced container starts again whatever its policy says, and the attempts are not counted.
+    /// Records whether cluster fencing killed or blocked the container. If so, it is restarted whatever its
+    /// restart policy, and the attempts are not counted.
     pub(crate) fn set_fenced(&mut self, fenced: bool) {
         self.fenced = fenced;
     }

@@ -25,8 +25,8 @@ pub trait RemoteServices: Debug + Send + Sync {
     /// A service's container ports; empty if there is no such service.
     fn ports(&self, service: &str) -> Vec<(u16, Protocol)>;
 
-    /// Proxies a socket to the service until the future is dropped; each client takes one of `slots`. Called
-    /// within a Tokio runtime.
+    /// Returns a future that proxies `socket` to a remote service until dropped. `slots` limits the
+    /// concurrent clients. Called within a Tokio runtime.
     fn proxy(
         &self,
         port: ServicePort,
@@ -40,12 +40,13 @@ pub trait RemoteServices: Debug + Send + Sync {
 pub struct LinkedService {
     /// The service's address on the container's loopback interface.
     pub address: Ipv4Addr,
-    /// The service's ports when the container was created.
+    /// The ports that the linked service had when the linking container was created.
     pub ports: Vec<(u16, Protocol)>,
 }
 
 impl LinkedService {
-    /// Creates the container's service link with the zero-based index `number`.
+    /// Creates a link to a service on another host. `number` is its zero-based index among the container's
+    /// service links.
     pub(crate) fn new(number: usize, mut ports: Vec<(u16, Protocol)>) -> Result<Self, NetworkFailure> {
         let octet = u8::try_from(number + 1).ok().filter(|octet| *octet <= MAX_SERVICES);
         let octet = octet.ok_or(NetworkFailure::Refused(
@@ -64,7 +65,7 @@ impl LinkedService {
         })
     }
 
-    /// The union of the stored and the current ports.
+    /// Merges the ports saved with this link and the service's current ports, `now`.
     pub(crate) fn all_ports(&self, now: Vec<(u16, Protocol)>) -> Vec<(u16, Protocol)> {
         let mut ports = now;
         ports.extend(&self.ports);

@@ -13,18 +13,19 @@ pub type StartDecision = Pin<Box<dyn Future<Output = bool> + Send>>;
 /// Lets the cluster delay or veto container starts, since containers may have moved to another host while the
 /// engine was down.
 pub trait ClusterStartControl: Debug + Send + Sync {
-    /// Called before the engine starts this container at boot. `None` lets it start immediately.
+    /// Lets the cluster delay a container's automatic start at engine startup. Returns `None` to start it immediately.
     fn defer_start(&self, id: &str) -> Option<StartDecision>;
 
-    /// Whether to start a stopped container at boot although its restart policy would not. `was_interrupted`:
-    /// it was running under the previous engine and did not exit cleanly.
+    /// Whether to start a stopped container at engine startup although its restart policy would not.
+    /// `was_interrupted` means that it was running before the engine restarted and did not exit cleanly.
     fn should_resume(&self, id: &str, was_interrupted: bool, has_policy: bool) -> bool;
 
     /// Whether the container was scheduled by the cluster. Such a container stays stopped after a manual
     /// stop, even with `--restart always`.
     fn is_cluster_scheduled(&self, id: &str) -> bool;
 
-    /// Whether prune must keep a stopped container because it is moving or waiting to start.
+    /// Whether `docker container prune` must keep a stopped container because it is moving to another host or
+    /// waiting to start.
     fn is_protected_from_prune(&self, id: &str) -> bool;
 
     /// Whether the container is being stopped for a move to another host, and so must not start here.
@@ -34,13 +35,14 @@ pub trait ClusterStartControl: Debug + Send + Sync {
     /// Docker event.
     fn on_container_changed(&self, id: &str);
 
-    /// Called once the engine has started the container or decided not to.
+    /// Notifies the cluster that a container queued at engine startup has been started or will not be.
     fn on_start_decided(&self, id: &str);
 
     /// Fencing deadline, as time since boot, of a container that must never run on two hosts at once. At the
     /// deadline the container is killed and can no longer start.
     fn fencing_deadline(&self, id: &str) -> Option<Duration>;
 
-    /// Watches all fencing deadlines as they are extended. A container removed from the map keeps running without one.
+    /// Subscribes to the fencing deadlines: the time at which each container is killed unless its deadline is
+    /// extended. A container removed from the map keeps running without a deadline.
     fn watch_fencing_deadlines(&self) -> watch::Receiver<BTreeMap<String, Duration>>;
 }

@@ -8,9 +8,9 @@ use std::str::FromStr;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("subnet {subnet:?}: {reason}")]
 pub struct SubnetError {
-    /// The subnet as given.
+    /// The rejected subnet string.
     pub subnet: String,
-    /// Why it is invalid.
+    /// Why the subnet is invalid.
     pub reason: &'static str,
 }
 

@@ -23,8 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// and the store.
 const MAX_CONCURRENT_STARTS: usize = 4;
 
-/// Starts the containers, oldest first. Those with dependencies or held by the `StartGate` wait independently
-/// of the rest.
+/// Starts containers at engine startup, oldest first. One that must wait for its dependencies or for the
+/// cluster's permission does not hold up the rest.
 pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc<dyn ClusterStartControl>>) {
     let gate = gate.as_deref();
     let all = handle.list().await.unwrap_or_default();
@@ -48,8 +48,8 @@ pub(crate) async fn start_all(handle: Handle, ids: Vec<String>, gate: Option<Arc
         let dependents = all.iter().filter(|container| depends_on_other_containers(container));
         let dependents: BTreeSet<&String> = dependents.map(|container| &container.id).collect();
         let unblocked: Vec<&String> = unblocked.into_iter().map(|(id, _)| id).collect();
-        // A container with links or shared namespaces begins a new batch, so that the older containers it
-        // depends on have been started first.
+        // Start containers in concurrent batches. One with links or shared namespaces begins a new batch, so
+        // that the older containers it depends on start first.
         for batch in unblocked.chunk_by(|_, next| !dependents.contains(next)) {
             let starts = stream::iter(batch)
                 .for_each_concurrent(MAX_CONCURRENT_STARTS, |id| autostart_container(&handle, id, gate));
@@ -89,7 +89,7 @@ async fn autostart_container(handle: &Handle, id: &str, gate: Option<&dyn Cluste
     }
 }
 
-/// Returns when the dependencies are met or the engine stops.
+/// Waits until a container's Compose dependencies are met or the engine stops.
 async fn wait_for_dependencies(handle: &Handle, dependencies: &Dependencies, due: &BTreeSet<String>) {
     while let Ok(all) = handle.list().await {
         let all = all

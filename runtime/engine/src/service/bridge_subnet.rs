@@ -35,7 +35,8 @@ const BRIDGE_SUBNET_POOLS: [AddressPool; 2] = [
 /// Locations of the machine ID.
 const MACHINE_ID_PATHS: [&str; 2] = ["/etc/machine-id", "/var/lib/dbus/machine-id"];
 
-/// Length of a machine ID in hexadecimal digits. Before a cloned disk's first boot the file holds a placeholder.
+/// Length of a valid machine ID in hexadecimal digits. Used to reject the placeholder that a cloned disk has
+/// before its first boot.
 const MACHINE_ID_LEN: usize = 32;
 
 /// The default bridge's subnet for this configuration. The data directory must exist.
@@ -49,7 +50,8 @@ pub(crate) fn bridge_subnet(config: &EngineConfig) -> Result<Subnet, EngineError
         move |source| EngineError::Path { path, action, source }
     };
     let is_lost = match fs::read_to_string(&path) {
-        // Older versions could leave the file empty after a full disk or power loss; try the existing bridge.
+        // Older versions could leave the subnet file empty after a full disk or power loss. The subnet is
+        // then recovered from the existing bridge if possible.
         Ok(stored) if stored.trim().is_empty() => true,
         Ok(stored) => return Ok(stored.trim().parse()?),
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("reading")(error)),
@@ -65,8 +67,8 @@ pub(crate) fn bridge_subnet(config: &EngineConfig) -> Result<Subnet, EngineError
     Ok(chosen)
 }
 
-/// Reuses an existing bridge's subnet, or picks the first free one from a host-specific offset, so that
-/// container addresses tend to be unique across hosts.
+/// Reuses an existing bridge's subnet, or picks the first free one. Each host starts searching at its own
+/// offset, so that container addresses tend to be unique across hosts.
 fn select_initial_subnet(config: &EngineConfig, is_lost: bool) -> Result<Subnet, EngineError> {
     let failed = |error: berth_exec::NetworkError| EngineError::Host(error.into());
     if let Some(existing) = subnet_of_bridge(&config.bridge).map_err(failed)? {
@@ -76,8 +78,7 @@ fn select_initial_subnet(config: &EngineConfig, is_lost: bool) -> Result<Subnet,
         });
     }
     let taken = taken_subnets().map_err(failed)?;
-    // Only old Berth versions could leave the subnet file empty, and they preferred the legacy subnet, so try
-    // that first.
+    // An empty subnet file must come from an old Berth version, so first try the subnet that those versions preferred.
     if is_lost && is_free(LEGACY_SUBNET, &taken) {
         return Ok(LEGACY_SUBNET);
     }
@@ -147,7 +148,7 @@ mod tests {
         assert_eq!(chosen_subnet(&[], 128 + 17), "172.25.16.0/20");
         let vpn = used_subnet([172, 24, 4, 7], 24);
         assert_eq!(chosen_subnet(&[vpn], 0), "172.24.16.0/20");
-        // The search wraps around.
+        // The search for a free subnet wraps around at the end of the address pool.
         assert_eq!(
             chosen_subnet(&[vpn, used_subnet([172, 31, 0, 0], 16)], 127),
             "172.24.16.0/20"

@@ -64,7 +64,7 @@ pub struct Engine {
     _claims: Arc<EngineDirectoryLocks>,
 }
 
-/// The result of the blocking part of startup.
+/// The engine's components, as built by the blocking phase of startup.
 struct PreparedEngine {
     event_loop: EventLoop,
     actions: Actions,
@@ -134,7 +134,7 @@ impl Engine {
         &self.handle
     }
 
-    /// Watches the registrations of running and restarting containers that have ports.
+    /// Subscribes to the service discovery registrations of all running and restarting containers that have ports.
     #[must_use]
     pub fn registrations(&self) -> watch::Receiver<Registrations> {
         self.registrations.clone()
@@ -146,7 +146,7 @@ impl Engine {
         self.handle.actions.shared.resolvers.container_addresses()
     }
 
-    /// The channel on which the announcer task reports that it has written service registrations to the store.
+    /// The channel that notifies the engine when its service registrations have been written to the store.
     #[must_use]
     pub fn registration_ack_channel(&self) -> RegistrationAckChannel {
         RegistrationAckChannel(Arc::clone(&self.confirmed))
@@ -239,7 +239,7 @@ async fn force_remove_containers(handle: Handle, ids: Vec<String>) {
     }
 }
 
-/// Opens the image store with the built-in image. Unpacking pauses while containers start.
+/// Opens the image store and registers the built-in image. Layer unpacking pauses while containers are starting.
 fn open_images(config: &EngineConfig, starts: &Arc<StartTracker>) -> Result<ImageStore, ImageError> {
     let pauses: Arc<dyn UnpackThrottle> = Arc::<StartTracker>::clone(starts);
     let images = ImageStore::open(&config.data_dir.join("images"))?.with_throttle(pauses);
@@ -349,7 +349,7 @@ fn recover_previous_state(
     actions.start_bridge_resolver(&default_bridge);
     let mut networks = Networks::new(default_bridge, recorded).with_pools(&config.address_pools);
     let recovered = recover(records, adopted, actions, &mut networks)?;
-    // Repair host state that was removed while no engine was running.
+    // Restore bridges and nftables rules that were removed while no engine was running.
     actions.shared.launcher.repair_networks();
     Ok((networks, recovered))
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::host::atomic_write::write_atomically;
 use crate::host::random::random_bytes;
 
-/// The ID file in the data directory.
+/// Name of the file in the data directory that stores the engine ID.
 const ENGINE_ID_FILE: &str = "engine-id";
 
 /// Loads or creates the engine's UUID. If it cannot be saved, as on a full disk, it lasts only for this run.

@@ -82,7 +82,7 @@ pub(crate) struct EventLoop {
     pub(crate) records_due: bool,
 }
 
-/// One container in memory.
+/// The event loop's in-memory state for one container.
 #[derive(Debug)]
 pub(crate) struct ContainerEntry {
     pub(crate) container: Arc<Container>,
@@ -90,7 +90,7 @@ pub(crate) struct ContainerEntry {
     pub(crate) run: watch::Sender<RunState>,
     /// Whether the container is still queued to be started as part of engine startup.
     pub(crate) is_due: bool,
-    /// A process exit reported before the start's own result (`Launched`); it is handled after that result.
+    /// A process exit that was reported before `Launched`. It is kept here until `Launched` has been handled.
     pub(crate) early_exit: Option<ProcessExit>,
     /// The kind of the last launch failure, for the clients waiting on that launch.
     pub(crate) failed: Option<LaunchFailureKind>,
@@ -102,20 +102,20 @@ pub(crate) struct ContainerEntry {
     pub(crate) probed_at: i64,
     /// Generation number of health probes, used to ignore stale results.
     pub(crate) probe_generation: u64,
-    /// The pending removal includes anonymous volumes.
+    /// Whether the container's pending removal also deletes its anonymous volumes.
     pub(crate) drops_volumes: bool,
-    /// The previous run's service discovery registration, kept while the container restarts.
+    /// The service discovery registration from before the container's last exit, kept while it restarts.
     pub(crate) retained_registration: Option<Arc<Registration>>,
-    /// Flap damping for health changes.
+    /// Keeps the container out of service discovery while its health status is flapping.
     pub(crate) damping: FlapDamping,
-    /// Flap damping for crash loops.
+    /// Keeps the container out of service discovery while it is crash-looping.
     pub(crate) exit_damping: FlapDamping,
     /// The container's last published service discovery registration.
     pub(crate) listed: Option<Arc<Registration>>,
 }
 
 impl ContainerEntry {
-    /// Builds the entry from a container's record.
+    /// Builds a container's in-memory state from its stored record.
     pub(crate) fn new(container: Container) -> Self {
         let running = container.run.status == Status::Running;
         let auto_remove = container.host_config.auto_remove;
@@ -131,7 +131,7 @@ impl ContainerEntry {
         };
         let run = &container.run;
         let policy = Policy::from_api(&container.host_config.restart_policy);
-        // The restart count survives an engine restart.
+        // A running container keeps its restart count across an engine restart.
         let lifecycle = lifecycle.with_policy(policy, if running { run.restart_count } else { 0 });
         let drops_volumes = run.status == Status::Removing && run.drops_volumes;
         let state = RunState {
@@ -171,7 +171,7 @@ impl ContainerEntry {
 }
 
 impl EventLoop {
-    /// Runs until it is halted or every sender is gone.
+    /// Runs the event loop until it receives `Input::Halt` or the input channel closes.
     pub(crate) fn run(mut self, mut inputs: mpsc::Receiver<Input>) {
         self.schedule_all_probes();
         for id in self.containers.keys() {
@@ -329,7 +329,7 @@ impl EventLoop {
         }
     }
 
-    /// Changes a container and its record.
+    /// Applies `change` to a container in memory and saves its record.
     fn update_and_save(&mut self, id: &str, change: impl FnOnce(&mut Container)) -> Result<(), RecordError> {
         self.update_in_memory(id, change);
         self.records.save(&self.containers[id].container)
@@ -343,7 +343,8 @@ impl EventLoop {
         self.log_save_error(id, noted);
     }
 
-    /// Applies a client's change, writing the record first, so that a failure leaves the container unchanged.
+    /// Applies a client-requested change to a container. Saves the record first, so that a failed write
+    /// leaves the container unchanged.
     fn save_then_update(&mut self, id: &str, change: impl FnOnce(&mut Container)) -> Result<(), RecordError> {
         let Some(entry) = self.containers.get_mut(id) else {
             return Ok(());

@@ -147,7 +147,7 @@ impl Handle {
 
     /// Stops the event loop; later commands fail.
     pub(crate) async fn halt(&self) {
-        // The event loop may have stopped already.
+        // Ignore a send error: the event loop may have stopped already.
         drop(self.inputs.send(Input::Halt).await);
     }
 

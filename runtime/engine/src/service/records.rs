@@ -21,7 +21,7 @@ use line::{Key, Kind};
 /// The record format version. The engine refuses to start on a newer one.
 const FORMAT_VERSION: &str = "2";
 
-/// The older format, which is migrated at startup.
+/// Version number of the previous on-disk format, which is migrated at startup.
 const LEGACY_FORMAT_VERSION: &str = "1";
 
 /// The version file; plain text, so that people and future versions can read it.
@@ -35,7 +35,7 @@ const JOURNAL_DIR: &str = "journal";
 #[derive(Debug)]
 pub(crate) struct Records {
     journal: Journal,
-    /// A write since the last fsync must be made durable.
+    /// Whether a write that must be durable has not been fsynced yet.
     needs_sync: bool,
     /// Whether the data directory had no records when the engine started.
     are_new: bool,
@@ -103,7 +103,7 @@ impl Records {
         self.journal.has(&record_key(Kind::Container, id))
     }
 
-    /// Whether a network has a record.
+    /// Whether a record is stored for the network with this ID.
     pub(crate) fn has_network(&self, id: &str) -> bool {
         self.journal.has(&record_key(Kind::Network, id))
     }
@@ -113,7 +113,8 @@ impl Records {
         self.are_new
     }
 
-    /// Saves a state change that has already happened. A failed write is retried with the next one.
+    /// Saves a container state change that has already happened. If the write fails, it is retried along with
+    /// the next write.
     pub(crate) fn save(&mut self, container: &Container) -> Result<(), RecordError> {
         self.needs_sync = true;
         self.save_without_sync(container)
@@ -126,7 +127,7 @@ impl Records {
             .write(record_key(Kind::Container, &container.id), Some(document))
     }
 
-    /// Saves a change before it takes effect. On failure the caller must not apply it.
+    /// Saves a changed container record ahead of the change itself. On failure the caller must not apply the change.
     pub(crate) fn try_save(&mut self, container: &Container) -> Result<(), RecordError> {
         let document = serialize_record(Kind::Container, &container.id, container)?;
         self.needs_sync = true;
@@ -177,7 +178,7 @@ fn serialize_record(kind: Kind, id: &str, record: &impl Serialize) -> Result<Vec
     })
 }
 
-/// Migrates version 1 records to a new journal. They stay authoritative until the version file is updated.
+/// Migrates version 1 records to a new journal. The old records stay authoritative until the version file is updated.
 fn migrate(data_dir: &Path, directory: &Path) -> Result<Journal, RecordError> {
     let old = first_version::read_all_records(data_dir)?;
     match fs::remove_dir_all(directory) {
@@ -211,7 +212,7 @@ fn read_version(path: &Path) -> Result<Option<String>, RecordError> {
     }
 }
 
-/// How much of an unknown version string an error shows.
+/// Maximum characters of an unknown format version to quote in an error message.
 const MAX_VERSION_CHARS: usize = 32;
 
 #[cfg(test)]
@@ -254,7 +255,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = directory.path();
         create_v1_data_dir(data_dir);
-        // An unfinished sled snapshot, as left by an engine that started on a full disk.
+        // Create an unfinished sled snapshot, like the one that an engine leaves when it starts on a full disk.
         fs::write(data_dir.join("records/snap.00000000000000FF.generating"), "").expect("written");
         // A partial journal, as left by an interrupted migration.
         let mut half = Journal::open(&data_dir.join(JOURNAL_DIR)).expect("opened");

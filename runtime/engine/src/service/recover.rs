@@ -22,11 +22,11 @@ use crate::service::records::Records;
 pub(crate) struct RecoveredEngineState {
     pub(crate) containers: BTreeMap<String, ContainerEntry>,
     pub(crate) names: Names,
-    /// Containers to remove: auto-remove ones that exited, and interrupted removals.
+    /// Containers to remove: exited ones with auto-remove set, and those whose removal was interrupted.
     pub(crate) to_remove: Vec<String>,
-    /// Containers to start at boot because of their restart policy.
+    /// Containers to start at engine startup because of their restart policy.
     pub(crate) due: Vec<String>,
-    /// Running containers that have no record.
+    /// IDs of running containers for which the engine has no stored record.
     pub(crate) orphans: Vec<String>,
 }
 
@@ -47,8 +47,8 @@ pub(crate) fn recover(
     let is_keeper_new = actions.shared.launcher.has_new_keeper();
     for mut container in records.load()? {
         let before = container.run.clone();
-        // The launch plan is saved before every start, so a container without one should not be running.
-        // Leave its process to `handle_unmatched_processes`.
+        // Adopt a process only if its container has a launch plan, which is saved before every start.
+        // `handle_unmatched_processes` deals with unexpected processes.
         let process = before.plan.as_ref().and_then(|_| adopted.remove(&container.id));
         if before.plan.is_some() {
             for (volume, _) in container.volumes() {
@@ -105,7 +105,7 @@ pub(crate) fn recover(
     Ok(recovered)
 }
 
-/// Whether a stopped container starts at boot. `ran`: it was running under the previous engine.
+/// Whether to start a stopped container at engine startup. `ran` means that it was running before the engine restarted.
 fn starts_at_boot(container: &Container, ran: bool, actions: &Actions) -> bool {
     let (run, policy) = (&container.run, Policy::from_api(&container.host_config.restart_policy));
     let gate = actions.shared.gate.as_ref();
@@ -128,7 +128,7 @@ fn handle_unmatched_processes(
 ) {
     for stray in adopted.into_values() {
         if stray.parent_container.is_some() {
-            // An exec: let it run until it or its container exits, though clients can no longer query it.
+            // Let a leftover exec process run until it or its container exits, though clients can no longer query it.
             actions.discard_exit_status(&stray.id);
         } else if stray.exit.is_some() || recovered.containers.contains_key(&stray.id) {
             tracing::warn!(
@@ -137,7 +137,7 @@ fn handle_unmatched_processes(
             );
             actions.kill_unknown_container(&stray.id, stray.exit.is_none());
         } else {
-            // A lost record is no reason to kill the container.
+            // Leave the container running, even though the engine has no record of it.
             tracing::warn!(
                 container = stray.id,
                 pid = stray.pid,
@@ -159,7 +159,7 @@ fn must_remove(status: Status, auto_remove: bool, before: &ContainerRun) -> bool
 /// A container's state as determined at recovery.
 #[derive(Debug, PartialEq, Eq)]
 enum RecoveredRun {
-    /// The container was not running.
+    /// The container was not running, so there is nothing to recover.
     Untouched,
     /// The container is still running.
     Running { pid: i64, started_at: i64 },
@@ -206,7 +206,7 @@ fn classify_run(was_running: bool, planned: bool, adopted: Option<&AdoptedContai
 
 fn adopt_running(container: &mut Container, pid: i64, started_at: i64, actions: &Actions, networks: &mut Networks) {
     if container.run.status != Status::Running {
-        // The previous engine stopped before it recorded the launch.
+        // Record the container's start now: the previous engine stopped before it could.
         container.begin_run(pid, started_at);
     }
     container.run.paused = actions.is_frozen(container);

@@ -9,7 +9,8 @@ use crate::host::directories::Directories;
 use crate::model::container::{Status, UNKNOWN_EXIT_CODE};
 use crate::service::records::Records;
 
-/// Restores the records and networks of running containers, and of all containers if no records existed at all.
+/// Restores the lost records of running containers and their networks. If the data directory had no records
+/// at all, also restores those of stopped containers.
 pub(crate) fn restore_lost_records(records: &mut Records, directories: &Directories, adopted: &[AdoptedContainer]) {
     let running = adopted.iter().filter(|adopted| adopted.parent_container.is_none());
     let running: BTreeSet<&str> = running.map(|adopted| adopted.id.as_str()).collect();

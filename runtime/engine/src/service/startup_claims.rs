@@ -21,7 +21,7 @@ pub(crate) struct ReservedHostResources {
     /// This engine's keeper (container shim), if it is still running but its socket file was deleted.
     pub(crate) lost_keeper: Option<RunningKeeper>,
     pub(crate) keeper_dir: PathBuf,
-    /// Held until this engine's resources are visible to other engines.
+    /// Serializes engine startups on this host. Held until other engines can see which resources this one uses.
     pub(crate) startup_lock: StartupLock,
 }
 
@@ -44,8 +44,8 @@ impl ReservedHostResources {
             cgroup_parent: config.cgroup_parent.clone(),
             subnet: String::new(),
         };
-        // Check for conflicts before selecting and saving a subnet, which could otherwise be copied from a
-        // bridge that belongs to another engine.
+        // Check for conflicts with other engines first. Otherwise the subnet of another engine's bridge could
+        // be selected and saved.
         claims::check_resource_conflicts(&resources, &keeper_dir, &keepers)?;
         let subnet = bridge_subnet(config)?;
         resources.subnet = subnet.to_string();

@@ -135,7 +135,8 @@ pub(crate) fn list_pids(path: &Path) -> Vec<u32> {
 
 /// Kills the processes in a cgroup and its descendants. Best effort: the caller retries.
 fn kill(path: &Path, depth: usize) {
-    // Frozen processes die only once thawed. Only the v1 freezer hierarchy has this file.
+    // Thaw first, since frozen processes cannot die. Ignore errors: only the cgroup v1 freezer hierarchy has
+    // `freezer.state`.
     let _ = write_control_file(&path.join("freezer.state"), "THAWED");
     // cgroup v2 can kill all processes at once.
     if fs::write(path.join("cgroup.kill"), "1").is_ok() {

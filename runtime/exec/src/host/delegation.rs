@@ -53,8 +53,8 @@ fn has_errno(error: &ExecError, errno: Errno) -> bool {
     source.and_then(std::io::Error::raw_os_error) == Some(errno.raw_os_error())
 }
 
-/// Whether the file belongs to the topmost visible cgroup. Processes in any other cgroup were put there
-/// deliberately and must not be moved.
+/// Whether this cgroup control file is in the topmost visible cgroup. Only that cgroup's processes may be
+/// moved; others were placed deliberately.
 fn is_in_root_cgroup(file: &Path) -> bool {
     let above = file.parent().and_then(Path::parent);
     above.is_some_and(|above| !above.join(CGROUP_PROCS).exists())
@@ -86,7 +86,7 @@ pub(crate) fn move_to_cgroup(group: &Path, pid: u32) -> Result<(), ExecError> {
 fn add_process(group: &Path, pid: &str) -> Result<(), ExecError> {
     fs::create_dir_all(group).map_err(ExecError::path("creating cgroup", group))?;
     match write_control_file(&group.join(CGROUP_PROCS), pid) {
-        // The process has already exited.
+        // Ignore `ESRCH`: the process has already exited.
         Err(error) if has_errno(&error, Errno::SRCH) => Ok(()),
         result => result,
     }

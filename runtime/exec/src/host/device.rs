@@ -75,7 +75,7 @@ fn build_device_filter(rules: &[DeviceRule]) -> Vec<BpfInstruction> {
         let (verdict, count) = (return_verdict(1), compare.len());
         for (index, instruction) in compare.iter_mut().enumerate() {
             if instruction.code == BPF_JNE_IMM {
-                // Jump past this rule's return instructions.
+                // On a mismatch, jump past this rule's verdict to the next rule.
                 instruction.offset = i16::try_from(count - index - 1 + verdict.len()).unwrap_or(i16::MAX);
             }
         }

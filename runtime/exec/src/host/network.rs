@@ -16,7 +16,7 @@ use crate::{gate, userns};
 pub(crate) struct NewNamespaces {
     pub(crate) network: OwnedFd,
     pub(crate) users: Option<OwnedFd>,
-    /// Becomes readable once the network interface is attached.
+    /// A pipe that becomes readable once the container's network interface is attached.
     gate: OwnedFd,
 }
 
@@ -29,13 +29,15 @@ pub struct PendingNetwork {
     endpoint: Option<Endpoint>,
     users: Option<IdMap>,
     worker: Option<NetworkSetupThread>,
-    /// Delivers the namespaces early, before the interface is attached.
+    /// Receives the new namespaces from the worker thread as soon as they exist, before the network interface
+    /// is attached.
     receiver: Receiver<io::Result<NewNamespaces>>,
     namespaces: Option<NewNamespaces>,
 }
 
 impl PendingNetwork {
-    /// Starts creating the network namespace. With `users`, it is owned by a user namespace, which is created first.
+    /// Starts creating a network namespace on a background thread. If `users` is set, first creates a user
+    /// namespace to own it.
     #[must_use]
     pub fn start(endpoint: Option<Endpoint>, users: Option<IdMap>) -> Self {
         let (sender, receiver) = sync_channel(1);
@@ -50,7 +52,7 @@ impl PendingNetwork {
         }
     }
 
-    /// Whether the network has this endpoint and ID mapping.
+    /// Whether this network namespace is being set up with the given bridge endpoint and UID/GID mapping.
     pub(super) fn matches(&self, endpoint: Option<&Endpoint>, users: Option<IdMap>) -> bool {
         self.endpoint.as_ref() == endpoint && self.users == users
     }
@@ -62,7 +64,7 @@ impl PendingNetwork {
     pub(super) fn wait_for_namespaces(&mut self) -> Result<(), NetworkError> {
         match self.receiver.recv() {
             Ok(namespaces) => self.namespaces = Some(namespaces.map_err(namespace_error())?),
-            // The worker thread failed before it sent the namespaces.
+            // The worker thread failed before creating the namespaces, so join it to get its error.
             Err(_) => self.finish()?,
         }
         Ok(())
@@ -121,7 +123,7 @@ impl Drop for PendingNetwork {
         let (Some(Ok(())), Some(endpoint)) = (created, &self.endpoint) else {
             return;
         };
-        // Remove the interface now, because its address may be reused soon.
+        // Delete the unused veth now rather than wait for the kernel to, because its IP address may be reused soon.
         if let Err(error) = netlink::delete_veth_pair(&endpoint.host_interface) {
             tracing::error!(interface = endpoint.host_interface, %error, "an unused network interface could not be removed");
         }

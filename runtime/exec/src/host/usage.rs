@@ -75,7 +75,7 @@ pub struct IoCount {
     pub minor: u64,
     /// The kernel's operation name, such as `Read` or `Write`.
     pub operation: String,
-    /// The counter's value.
+    /// The number of bytes or I/O operations counted.
     pub value: u64,
 }
 

@@ -101,7 +101,8 @@ fn parse_key_values(text: &str) -> impl Iterator<Item = (&str, &str)> {
         .map(|(key, value)| (key.trim(), value.trim().trim_matches('"')))
 }
 
-/// Returns the contexts from the file, or the defaults. Contexts that the policy rejects are omitted.
+/// Reads the SELinux container contexts from `file`, falling back to the defaults. Contexts that the policy
+/// rejects are omitted.
 fn resolve_selinux_contexts(file: Option<&str>, is_valid: &dyn Fn(&SelinuxContext) -> bool) -> Selinux {
     let lookup = |key: &str| parse_key_values(file.unwrap_or_default()).find(|(name, _)| *name == key);
     let context_for = |key: &str, default: &str| {
@@ -159,7 +160,7 @@ mod tests {
 
     #[test]
     fn detection_on_this_host_does_not_panic() {
-        // Must succeed whichever security modules the host has.
+        // Detection must not panic, whichever security modules the host has.
         let (_, _) = (detect_apparmor(), detect_selinux());
     }
 }

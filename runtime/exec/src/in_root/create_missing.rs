@@ -44,7 +44,7 @@ impl<'a> RelativePath<'a> {
         Ok(())
     }
 
-    /// Calls `call` with the range as a C string. `end` must be at a slash or the end of the path.
+    /// Calls `call` with bytes `start..end` of the path as a C string. `end` must be at a slash or the end of the path.
     fn with_cstr<T>(&mut self, start: usize, end: usize, call: impl FnOnce(&CStr) -> T) -> T {
         let saved = std::mem::replace(&mut self.bytes[end], 0);
         let part = CStr::from_bytes_until_nul(&self.bytes[start..]).unwrap_or(c"");
@@ -121,7 +121,7 @@ impl<'a> RelativePath<'a> {
         })
     }
 
-    /// Creates the directories between offsets `start` and `until`, and opens the last one.
+    /// Creates the directories named between byte offsets `start` and `until` of the path, and opens the last one.
     fn create_dirs(&mut self, mut start: usize, until: usize, mode: Mode) -> Result<OwnedFd, Errno> {
         while start < until {
             let end = self.component_end(start);

@@ -1,4 +1,4 @@
-//! The keeper's state for one container.
+//! The state that the keeper (container shim) holds for one container.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
@@ -31,9 +31,9 @@ pub(super) enum Phase {
         report: WatchedFd,
         /// The container setup process has finished its steps and is about to exec the command.
         ready: bool,
-        /// The tracked process is the one that will exec the command, not an intermediate process.
+        /// Whether the tracked process will exec the container's command itself, rather than fork once more.
         is_final_process: bool,
-        /// Index and errno of the step that failed.
+        /// Index and errno of the container setup step that failed, if any.
         fault: Option<(u32, i32)>,
         deadline: Instant,
     },
@@ -47,7 +47,7 @@ pub(super) enum Phase {
 #[derive(Debug)]
 pub(super) struct WatchedFd {
     pub(super) fd: OwnedFd,
-    /// `None` while the descriptor is not registered with epoll.
+    /// The epoll token; `None` while the descriptor is not registered with epoll.
     pub(super) token: Option<Token>,
 }
 
@@ -62,7 +62,7 @@ impl WatchedFd {
 /// A container's stdout or stderr.
 #[derive(Debug)]
 pub(super) struct OutputPipe {
-    /// `None` after EOF.
+    /// The descriptor that the container's output is read from; `None` after EOF.
     pub(super) pipe: Option<WatchedFd>,
     pub(super) lines: LineSplitter,
 }
@@ -97,7 +97,7 @@ pub(super) struct Container {
     /// Stdout and stderr, in that order.
     pub(super) outputs: [OutputPipe; 2],
     pub(super) input: Option<StdinPipe>,
-    /// The stdin mode, applied once stdin is connected.
+    /// How the container's stdin is configured. Takes effect once its pipe or terminal is connected.
     pub(super) stdin: StdinMode,
     /// Whether the process has a TTY. `terminal` holds the PTY master while it runs.
     pub(super) has_terminal: bool,
@@ -114,7 +114,8 @@ pub(super) struct Container {
     pub(super) oom_before: u64,
     /// When the container must be killed (its fencing deadline), as time since boot.
     pub(super) kill_deadline: Option<Duration>,
-    /// Kills the container if the keeper dies. Present only while there is a kill deadline.
+    /// A helper process that kills the container if this keeper (container shim) dies. Present only while the
+    /// container has a kill deadline.
     pub(super) watchdog: Option<sys::Watchdog>,
 }
 
@@ -147,7 +148,7 @@ impl Container {
     fn kill_group(&self) {
         let own = Pid::from_raw(self.pid).filter(|pid| getpgid(Some(*pid)) == Ok(*pid));
         if let Some(group) = own {
-            // The group may have just exited.
+            // Ignore errors: the process group may have just exited.
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
@@ -156,8 +157,8 @@ impl Container {
         self.signal(SIGKILL);
     }
 
-    /// Starts a watchdog that kills the container if the keeper dies and so cannot enforce its kill deadline.
-    /// If the watchdog cannot start, the container is killed now.
+    /// If the container has a kill deadline, starts a watchdog process that kills it should this keeper
+    /// (container shim) die. If the watchdog cannot start, the container is killed now.
     pub(super) fn start_watchdog(&mut self) {
         if let Some(process) = self.process.as_ref().filter(|_| self.kill_deadline.is_some()) {
             self.watchdog = sys::Watchdog::spawn(process.fd.as_fd())
@@ -175,8 +176,8 @@ impl Container {
         }
     }
 
-    /// Handles a daemon disconnect during a start. A container is killed, because the next daemon rolls back
-    /// unacknowledged starts. An exec process keeps running.
+    /// Handles the daemon disconnecting while this process is starting. A container is killed, because the
+    /// next daemon rolls back unacknowledged starts; an exec process keeps running.
     pub(super) fn abandon_start(&mut self) {
         if let Phase::Starting { number, .. } = &mut self.phase {
             *number = None;
@@ -196,7 +197,7 @@ impl Container {
             return;
         };
         let mut fds = [PollFd::new(&process.fd, PollFlags::IN)];
-        // On timeout, the next start with this ID fails and reports the conflict.
+        // Ignore a timeout: the following start then fails because the container ID is still in use.
         let _ = poll(&mut fds, Some(&EXIT_TIMEOUT));
     }
 
@@ -230,8 +231,8 @@ impl Container {
         }
     }
 
-    /// Appends complete records to the container's log, if it has one. Returns true if lines were dropped and
-    /// the notice about that is still unwritten.
+    /// Appends complete records to the container's log, if it has one. Returns true if the log has dropped
+    /// lines and has yet to record that.
     pub(super) fn append_to_log(&mut self, records: &[u8]) -> bool {
         let Some(log) = &mut self.log else {
             return false;

@@ -1,4 +1,4 @@
-//! The connection to the daemon: one at a time, a newer one replaces an older one.
+//! The container shim's connection to the daemon. There is only one at a time: a new connection replaces the old one.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, OwnedFd};
@@ -157,8 +157,8 @@ impl Keeper {
         self.respond(number, Response::Version(VERSION));
     }
 
-    /// Discards a container's state, after its exit if it is still running. If it was never started,
-    /// disconnects its clients.
+    /// Discards a container's state, deferring that until exit if it is still running. If it was never
+    /// started, disconnects its attached clients.
     fn forget_container(&mut self, id: &str) {
         match self.containers.get_mut(id) {
             Some(container) => match container.phase {
@@ -167,7 +167,8 @@ impl Keeper {
                     self.remove_container(id);
                 }
             },
-            // Slow clients may still be receiving the output of an earlier run, so drain them.
+            // Disconnect attached clients only after flushing their output: slow ones may still be reading
+            // from the container's previous run.
             None => self.drain_clients(id),
         }
     }

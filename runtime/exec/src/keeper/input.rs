@@ -9,7 +9,8 @@ use super::Keeper;
 use super::poller::EventSource;
 
 impl Keeper {
-    /// Writes as much pending input as the pipe accepts, and resumes reading from clients once all is written.
+    /// Writes as much buffered input to a container's stdin as the pipe accepts. Once all is written, resumes
+    /// reading from attached clients.
     pub(super) fn write_input(&mut self, id: &str) {
         let Some(container) = self.containers.get_mut(id) else {
             return;

@@ -27,9 +27,9 @@ pub(super) struct LogFile {
     file: File,
     path: PathBuf,
     limit: Option<LogLimit>,
-    /// Bytes in the file; counted only with a limit.
+    /// Size of the log file in bytes; tracked only if the log has a size limit.
     size: u64,
-    /// Line counts of this file and of earlier files; tracked only with a limit.
+    /// Line counts of the current and earlier log files; tracked only if the log has a size limit.
     lines: LineCount,
     /// The last record was only partly written. The next one starts a new line, so that only one record is lost.
     torn: bool,
@@ -91,7 +91,7 @@ impl LogFile {
         self.write(&records[start..]);
     }
 
-    /// Whether lines were dropped and the log has no notice of it yet.
+    /// Whether lines were dropped and a notice saying so has yet to be written to the log.
     pub(super) fn has_unreported_dropped_lines(&self) -> bool {
         self.lost.is_some()
     }
@@ -186,7 +186,7 @@ impl LogFile {
             return;
         }
         for number in (1..limit.max_files - 1).rev() {
-            // Rotated files may not exist yet.
+            // Ignore errors: the older rotated log files may not exist yet.
             let _ = fs::rename(rotated_path(&self.path, number), rotated_path(&self.path, number + 1));
         }
         if fs::rename(&self.path, rotated_path(&self.path, 1)).is_ok() {
@@ -200,7 +200,8 @@ impl LogFile {
         let mut name = OsString::from(&self.path);
         name.push(".new");
         let file = open(Path::new(&name))?;
-        // Store the number of lines in earlier log files on the new file before the rename makes it visible to readers.
+        // Tag the new file with the line count of the earlier log files. Do so before the rename makes it
+        // visible to readers.
         let lines = self.lines.start_next_file(&file);
         fs::rename(&name, &self.path)?;
         self.file = file;
@@ -208,7 +209,7 @@ impl LogFile {
         Ok(())
     }
 
-    /// Resets the counters for an empty file.
+    /// Resets the size and line counters after switching to an empty log file.
     fn reset(&mut self, lines: LineCount) {
         (self.lines, self.size, self.torn) = (lines, 0, false);
     }
@@ -225,7 +226,7 @@ impl Drop for LogFile {
 fn open(path: &Path) -> std::io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).append(true).create(true).mode(LOG_FILE_MODE);
-    // A FIFO or device at this path must not block the event loop.
+    // Use `O_NONBLOCK`, so that a FIFO or device at this path cannot block the event loop.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY;
     let file = options.custom_flags(flags.bits().cast_signed()).open(path)?;
     Ok(move_to_high_fd(file.into()).into())
@@ -300,7 +301,7 @@ mod tests {
         let mut log = LogFile::open(&path, None).unwrap();
         log.append(b"1\n");
         assert_eq!(read_log_messages(&path), ["whole", "cu", "1"]);
-        // This pipe accepts one page and is then full.
+        // Simulate a full disk with a non-blocking pipe that holds only one page.
         let (_reader, writer) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::NONBLOCK).unwrap();
         let space = rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();
         log.file = File::from(writer);
@@ -324,7 +325,7 @@ mod tests {
         drop(log);
         LogFile::open(&path, limit).unwrap().append(b"5\n6\n");
         assert_eq!(before(1), Some(4));
-        // Simulate a keeper that died before saving the line count.
+        // Simulate a log writer that died before saving the line count.
         fs::write(&path, "6\n7\n").unwrap();
         LogFile::open(&path, limit).unwrap().append(b"8\n9\n");
         assert_eq!(lines_in_earlier_files(&File::open(&path).unwrap()), Some(8));
@@ -340,7 +341,7 @@ mod tests {
             log.append(format!("{number}\n").as_bytes());
         }
         assert_eq!(read_log_files(&path), ["6\n", "4\n5\n", "2\n3\n"]);
-        // A batch that spans several files, after a restart.
+        // Reopen the log and append a batch that is large enough to rotate it twice.
         let mut log = LogFile::open(&path, limit(3)).unwrap();
         log.append(b"7\n8\n9\na\nb\n");
         assert_eq!(read_log_files(&path), ["a\nb\n", "8\n9\n", "6\n7\n"]);

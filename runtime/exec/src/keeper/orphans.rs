@@ -7,14 +7,14 @@
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
-/// Process groups that contain children whose PIDs the keeper does not know. Each container setup process has
-/// its own group, and leaves it only once its PID has been reported.
+/// Process groups of failed container setup processes, which may contain children whose PIDs were never
+/// reported. Each setup process has its own group, and leaves it only once its PID has been reported.
 #[derive(Debug, Default)]
 pub(super) struct OrphanGroups(Vec<Pid>);
 
 impl OrphanGroups {
-    /// Reaps or kills the remaining members of a failed container setup process's group. Returns true if
-    /// orphans remain and must be polled until they are gone.
+    /// Reaps or kills what is left in the process group of `stage`, a failed container setup process. Returns
+    /// true if orphans remain, in which case `poll` must be called until they are gone.
     pub(super) fn track(&mut self, stage: i32) -> bool {
         let group = Pid::from_raw(stage);
         self.0.extend(group.filter(|group| reap_or_kill(*group)));
@@ -28,13 +28,13 @@ impl OrphanGroups {
     }
 }
 
-/// Reaps or kills the group's processes. Returns false if the group is empty.
+/// Reaps the exited members of a process group and kills the rest. Returns false if the group is empty.
 fn reap_or_kill(group: Pid) -> bool {
     loop {
         match waitid(WaitId::Pgid(Some(group)), WaitIdOptions::EXITED | WaitIdOptions::NOHANG) {
             Ok(Some(_)) | Err(Errno::INTR) => {}
             Ok(None) => {
-                // A child is still in the group, so the group ID has not been reused.
+                // Killing the process group is safe: one of our children is still in it, so its ID has not been reused.
                 let _ = kill_process_group(group, Signal::KILL);
                 return true;
             }

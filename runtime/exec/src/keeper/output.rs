@@ -10,12 +10,12 @@ use super::Keeper;
 use super::poller::EventSource;
 use crate::log::{Stream, format_rfc3339};
 
-/// Maximum chunks read after a container exits; more than a pipe holds. Limited because an outside process
-/// that holds the pipe could write forever.
+/// Maximum chunks of output read after a container exits; enough to empty a full pipe. Without a limit, a
+/// process outside the container that holds the pipe could write forever.
 const MAX_DRAIN_CHUNKS: usize = 32;
 
 impl Keeper {
-    /// Forwards one chunk of output.
+    /// Forwards one chunk of a container's output to its log and attached clients.
     pub(super) fn read_output(&mut self, id: &str, stream: Stream) {
         self.read_chunk(id, stream);
     }
@@ -94,7 +94,8 @@ impl Keeper {
                 (true, Some(_)) => pipe.unwatch(&mut self.poller),
                 (false, None) => {
                     let source = EventSource::Output(id.to_owned(), stream);
-                    // If epoll is out of memory, this is retried when a client next reads a chunk.
+                    // Resume polling the output pipe. If epoll is out of memory, this is retried when a
+                    // client next reads a chunk.
                     pipe.token = self.poller.watch(pipe.fd.as_fd(), source, EventFlags::IN).ok();
                 }
                 (true, None) | (false, Some(_)) => {}

@@ -1,4 +1,4 @@
-//! The keeper's epoll wrapper.
+//! The epoll wrapper for the event loop of the keeper (container shim).
 
 use std::collections::HashMap;
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -55,8 +55,8 @@ impl Poller {
         let number = self.next;
         self.next += 1;
         let flags = if matches!(source, EventSource::Process(_) | EventSource::Helper(_)) {
-            // Edge-triggered: a traced process that exits cannot be reaped until its tracer releases it,
-            // which raises another event. Level-triggered polling would spin.
+            // Watch pidfds edge-triggered. An exited process that is being ptraced cannot be reaped yet, so
+            // level-triggered polling would spin. Another event fires when the tracer releases it.
             flags | EventFlags::ET
         } else {
             flags
@@ -71,7 +71,8 @@ impl Poller {
     }
 
     pub(super) fn modify_interest(&mut self, fd: BorrowedFd<'_>, token: Token, flags: EventFlags) {
-        // Cannot fail for a registered descriptor; if it did, events would be spurious or missed.
+        // Ignore the result: `epoll_ctl` cannot fail for a registered descriptor. At worst, events would be
+        // spurious or missed.
         let _ = epoll::modify(&self.epoll, fd, EventData::new_u64(token.0), flags);
     }
 

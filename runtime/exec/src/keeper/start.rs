@@ -102,7 +102,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Waits for a discarded, dying container to exit, so that its ID can be reused.
+    /// If the daemon has discarded a container with this ID that is still exiting, waits for it, so that the
+    /// ID can be reused.
     fn reap_discarded_container(&mut self, id: &str) {
         if let Some(dying) = self.containers.get(id).filter(|container| container.forgotten) {
             dying.wait_for_exit();
@@ -227,9 +228,9 @@ impl Keeper {
         Some(&mut self.containers.get_mut(id)?.phase)
     }
 
-    /// Handles a message from the container setup process. Returns `None` if it is invalid or cannot be
-    /// handled; the process is then treated as killed. Once it is inside a container, other processes there
-    /// can forge its messages, so later messages cannot register new processes or terminals.
+    /// Handles a message from the container setup process. Returns `None` if the message is invalid or cannot
+    /// be handled; the process is then treated as killed. Once the process is inside the container, its
+    /// messages could be forged, so they may no longer register processes or terminals.
     fn on_setup_status_message(
         &mut self,
         id: &str,
@@ -248,7 +249,7 @@ impl Keeper {
         };
         let (born, has_terminal) = (*born, container.terminal.is_some());
         if message.sender?.as_raw_nonzero().get() != container.pid {
-            // Ignore messages from any other process that obtained the socket.
+            // Ignore messages that do not come from the container setup process.
             return Some(());
         }
         match decoded? {
@@ -264,10 +265,11 @@ impl Keeper {
     }
 
     /// Switches from tracking the container setup process to tracking the process it forked to run the
-    /// command. Both are children of the keeper.
+    /// command. Both are our direct children.
     fn track_forked_process(&mut self, id: &str, pid: i32) -> Option<()> {
         let pid = Pid::from_raw(pid)?;
-        // A child's PID cannot be reused until it is reaped, and only this event loop reaps.
+        // `pidfd_open` cannot race with PID reuse: a child keeps its PID until it is reaped, and only this
+        // event loop reaps.
         let pidfd = pidfd_open(pid, PidfdFlags::empty()).ok();
         let source = || EventSource::Process(id.to_owned());
         let process = pidfd.and_then(|pidfd| register_readable_fd(&mut self.poller, pidfd, source()).ok());
@@ -352,8 +354,8 @@ impl Keeper {
             }
             (None, false) => StartFailure::Died { signal: None, late },
         };
-        // Report the failed start only after the process has exited, so that it cannot block the daemon's
-        // rollback of the host setup.
+        // Kill the process and report the failure only after it has exited. A live process could block the
+        // daemon's rollback of the host setup.
         container.kill();
         container.failed = Some((number, failure));
         container.phase = Phase::Failed;
@@ -373,7 +375,7 @@ fn namespace_clone_flags(plan: &Plan) -> Namespaces {
     own_namespaces(plan)
 }
 
-/// Both ends of a container's stdio pipes: the keeper's (parent) and the container's (child).
+/// Both ends of a container's stdio pipes: `ours` stay in this process, `theirs` go to the container.
 #[derive(Debug, Default)]
 struct StdioPipes {
     ours: KeeperStreams,
@@ -465,18 +467,18 @@ fn create_stdio_pipes(stdin: StdinMode, has_terminal: bool, owner: Option<(u32, 
     })
 }
 
-/// Creates the socket pair on which the container setup process reports its status, with `SO_PASSCRED` so
-/// that the keeper can identify each sender.
+/// Creates the socket pair on which the container setup process reports its status. Sets `SO_PASSCRED`, so
+/// that each message identifies its sender.
 fn create_status_socket_pair() -> Result<(OwnedFd, OwnedFd), Errno> {
     let (ours, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
     rustix::net::sockopt::set_socket_passcred(&ours, true)?;
     Ok((ours, theirs))
 }
 
-/// The plan and descriptors of a start request.
+/// A container start request: its launch plan and the descriptors sent with it.
 struct StartRequest {
     plan: Plan,
-    /// The memfd that holds the serialised plan.
+    /// The memfd that holds the serialised launch plan.
     plan_file: OwnedFd,
     inputs: PlanInputs,
 }
@@ -500,7 +502,7 @@ fn read_plan(descriptors: Vec<OwnedFd>, is_gated: bool) -> Result<StartRequest, 
     })
 }
 
-/// Reads a plan from the beginning of its file.
+/// Reads and parses a launch plan from the start of `file`.
 pub(crate) fn parse_plan(file: OwnedFd) -> Result<Plan, StartFailure> {
     let mut file = File::from(file);
     let length = file.metadata().map_or(0, |metadata| metadata.len().min(MAX_PLAN_BYTES));
@@ -542,7 +544,7 @@ fn prepare_error_to_failure(error: PrepareError) -> StartFailure {
     }
 }
 
-/// Creates an output pipe. Only the keeper's end is non-blocking.
+/// Creates a pipe for a container's stdout or stderr. Only the read end, which stays in this process, is non-blocking.
 fn output_pipe() -> Result<(OwnedFd, OwnedFd), Errno> {
     let (ours, theirs) = pipe_with(PipeFlags::CLOEXEC)?;
     rustix::fs::fcntl_setfl(&ours, OFlags::NONBLOCK)?;
@@ -566,7 +568,7 @@ fn register_readable_fd(poller: &mut Poller, fd: OwnedFd, source: EventSource) -
     Ok(WatchedFd { fd, token: Some(token) })
 }
 
-/// Opens the cgroup for `CLONE_INTO_CGROUP`, if the plan names one.
+/// Opens the cgroup for `CLONE_INTO_CGROUP`, if the launch plan names one.
 fn open_initial_cgroup(plan: &Plan) -> Result<Option<OwnedFd>, Errno> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let open = |path| rustix::fs::open(path, flags, Mode::empty());

@@ -70,8 +70,8 @@ impl Launcher {
         Ok(mount.map_or_else(Vec::new, |mount| host::list_pids(&mount.join(group))))
     }
 
-    /// Thaws all cgroups under the engine's, including untracked ones, because frozen processes cannot be
-    /// killed. The engine must thaw containers with another cgroup parent itself.
+    /// Thaws every child of the engine's cgroup, even unknown ones, because frozen processes cannot be
+    /// killed. The caller must thaw containers that have a different cgroup parent.
     pub(super) fn thaw_all(&self) {
         let Ok(layout) = cgroup_layout() else {
             return;
@@ -94,7 +94,8 @@ impl Launcher {
         }
     }
 
-    /// Removes the engine's cgroup after the keeper was asked to exit. Custom cgroup parents of containers are kept.
+    /// Removes the engine's cgroup. Call it after asking the keeper (container shim) to exit. Cgroups named
+    /// with `--cgroup-parent` on a container are kept.
     pub(super) fn remove_cgroups(&self) -> Result<(), ExecError> {
         let keeper_cgroups = keeper_cgroups(&self.config.cgroup_parent)?;
         host::kill_and_remove(&keeper_cgroups.iter().map(PathBuf::as_path).collect::<Vec<_>>())?;
@@ -114,8 +115,8 @@ impl Launcher {
     }
 }
 
-/// The cgroups for the keeper (container shim). On cgroup v1, only those in hierarchies without controllers,
-/// which service managers use to track processes.
+/// The cgroup directories to move the keeper (container shim) into. On cgroup v1, covers only the
+/// controller-less hierarchies, which service managers use to track processes.
 pub(super) fn keeper_cgroups(parent: &str) -> Result<Vec<PathBuf>, ExecError> {
     let group = Path::new(parent.trim_start_matches('/')).join(keeper_discovery::KEEPER_CGROUP);
     Ok(match cgroup_layout()? {

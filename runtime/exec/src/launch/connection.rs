@@ -24,7 +24,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for sending a message and for receiving the handshake response.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the keeper may take to kill all containers and exit.
+/// How long the keeper (container shim) may take to kill all containers and exit.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The exit code reported when the real one is unknown.
@@ -32,7 +32,7 @@ const UNKNOWN_EXIT_CODE: i32 = 255;
 
 type ResponseWithDescriptor = (Response, Option<OwnedFd>);
 
-/// Optional protocol features that the keeper supports.
+/// Optional protocol features that the keeper (container shim) supports.
 #[derive(Debug, Default)]
 pub(super) struct KeeperFeatures {
     pub(super) deadlines: bool,
@@ -51,7 +51,7 @@ pub(super) struct Connection {
     pending: Mutex<BTreeMap<u64, SyncSender<ResponseWithDescriptor>>>,
     /// Containers whose exit has not been reported yet.
     running: Mutex<BTreeSet<String>>,
-    /// A channel that is closed when the reader thread exits, used to wait for that exit.
+    /// Used to wait for the reader thread, which closes this channel when it exits.
     reader_done: Mutex<Receiver<()>>,
 }
 
@@ -149,7 +149,7 @@ impl Connection {
         send(&self.socket, self.next.fetch_add(1, Ordering::Relaxed), ask, &[])
     }
 
-    /// Asks the keeper to kill all containers and exit, and waits until it has.
+    /// Asks the keeper (container shim) to kill all containers and exit, and waits until it has.
     pub(super) fn stop_keeper(&self) -> Result<(), ExecError> {
         self.closed.store(true, Ordering::Release);
         self.send(KeeperCommand::End)?;
@@ -164,7 +164,7 @@ impl Connection {
     /// Closes the connection; containers keep running.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        // The socket may already be closed.
+        // Ignore errors: the socket may already be closed.
         let _ = shutdown(&self.socket, Shutdown::Both);
     }
 
@@ -207,7 +207,8 @@ impl Connection {
         }
     }
 
-    /// Handles a lost connection. If the keeper died, reports its containers as exited with unknown status.
+    /// Handles a lost connection to the keeper (container shim). If it died, reports its containers as exited
+    /// with unknown status.
     fn on_disconnect(&self, reports: &SyncSender<KeeperEvent>) {
         self.lost.store(true, Ordering::Release);
         lock(&self.pending).clear();
@@ -230,11 +231,11 @@ impl Connection {
 
 fn send(socket: &OwnedFd, number: u64, ask: KeeperCommand, descriptors: &[BorrowedFd<'_>]) -> Result<(), ExecError> {
     let bytes = encode(&Request { number, ask });
-    // Any send error means that the keeper is exiting or gone.
+    // Any send error means that the keeper (container shim) is exiting or gone.
     channel::send(socket.as_fd(), &bytes, descriptors, SendFlags::empty()).map_err(|_| ExecError::KeeperGone)
 }
 
-/// Reads the handshake response: the keeper's containers and features.
+/// Reads the handshake response, in which the keeper (container shim) lists its containers and supported features.
 fn read_handshake(socket: &OwnedFd) -> Result<(Vec<ContainerRecord>, KeeperFeatures), ExecError> {
     let mut buffer = vec![0; MAX_MESSAGE_BYTES];
     let (mut containers, mut features) = (Vec::new(), KeeperFeatures::default());
@@ -258,7 +259,7 @@ fn read_handshake(socket: &OwnedFd) -> Result<(Vec<ContainerRecord>, KeeperFeatu
             }) => {
                 return Err(ExecError::KeeperVersion { found, wanted: VERSION });
             }
-            // An exit that raced with the handshake; the container list includes it too.
+            // Ignore an exit event that raced with the handshake: the handshake's container list reports that exit too.
             Some(Message::Exited { .. }) => {}
             Some(Message::Response { .. } | Message::Replaced) | None => return Err(ExecError::Malformed),
         }

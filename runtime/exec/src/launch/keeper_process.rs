@@ -1,4 +1,4 @@
-//! Finding the keeper by its socket, or starting one from a sealed copy of the executable.
+//! Connects to the running keeper (container shim), or starts one from a sealed memfd copy of the executable.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -25,13 +25,13 @@ use crate::keeper_discovery::{RunningKeeper, SOCKET_NAME};
 use crate::memfd::seal;
 use crate::protocol::ContainerRecord;
 
-/// The argument that runs the executable as a keeper.
+/// The command-line argument that makes the executable run as the keeper (container shim).
 const KEEPER_ARG: &str = "__keeper";
 
-/// Group and other permission bits.
+/// The file mode bits that grant access to anyone but the owner.
 const GROUP_OTHER_BITS: u32 = 0o077;
 
-/// A keeper may exit just as we connect, so connecting is retried.
+/// Maximum attempts to connect to the keeper (container shim), which may be exiting just as we connect.
 const MAX_CONNECT_ATTEMPTS: u32 = 3;
 
 /// The listen backlog. Small, since only one daemon connects at a time.
@@ -41,11 +41,12 @@ const BACKLOG: i32 = 8;
 #[derive(Debug)]
 pub(super) struct KeeperProcess {
     child: Option<Child>,
-    /// A keeper whose socket file was deleted; cleared on connecting.
+    /// A running keeper (container shim) whose socket file was deleted. Cleared on connecting.
     lost: Option<RunningKeeper>,
 }
 
-/// The directory of the keeper's Unix socket, held open after its owner and permissions have been checked.
+/// The directory containing the socket of the keeper (container shim), held open after its owner and
+/// permissions have been checked.
 struct SocketDirectory {
     directory: File,
     path: PathBuf,
@@ -56,7 +57,7 @@ impl KeeperProcess {
         Self { child: None, lost }
     }
 
-    /// Connects to the run directory's keeper, starting one if needed.
+    /// Connects to the keeper (container shim) through its socket in the run directory, starting one if needed.
     pub(super) fn connect(
         &mut self,
         config: &HostConfig,
@@ -90,9 +91,9 @@ impl KeeperProcess {
         outcome
     }
 
-    /// Moves the keeper into its own cgroup. Otherwise a service manager that stops or restarts the engine's
-    /// unit would kill the keeper and all containers. An existing keeper without running containers is not
-    /// moved.
+    /// Moves the keeper (container shim) into its own cgroup. Otherwise a service manager that stops or
+    /// restarts the engine's unit would kill the keeper and all containers. An existing keeper without
+    /// running containers is not moved.
     fn move_to_own_cgroup(&self, config: &HostConfig, state: &[ContainerRecord]) {
         let mut running = state.iter().filter(|state| state.exit.is_none());
         let child = self.child.as_ref().map(Child::id);
@@ -122,16 +123,16 @@ impl KeeperProcess {
             .spawn()
             .map_err(ExecError::path("starting the keeper from", executable))?;
         self.child = Some(child);
-        // The socket is already listening, so this cannot race with the keeper's startup.
+        // Connect right away: the socket was already listening before the keeper was spawned.
         socket_dir.connect()?.ok_or(ExecError::KeeperGone)
     }
 
-    /// Whether this process started the keeper, which then has no earlier containers.
+    /// Whether this process started the keeper (container shim), in which case there are no containers to adopt.
     pub(super) fn is_new(&self) -> bool {
         self.child.is_some()
     }
 
-    /// Reaps the keeper if it has exited.
+    /// Reaps the keeper (container shim) if it has exited.
     fn reap(&mut self) {
         if let Some(mut child) = self.child.take()
             && let Ok(None) = child.try_wait()
@@ -140,7 +141,7 @@ impl KeeperProcess {
         }
     }
 
-    /// Waits for the keeper to exit after a shutdown request, and removes its socket.
+    /// Waits for the keeper (container shim) to exit after a shutdown request, and removes its socket.
     pub(super) fn wait(&mut self, config: &HostConfig) -> Result<(), ExecError> {
         if let Some(mut child) = self.child.take() {
             child.wait().map_err(ExecError::io("waiting for the keeper"))?;
@@ -153,8 +154,8 @@ impl KeeperProcess {
     }
 }
 
-/// Returns a process's parent PID, which for a container is the keeper. `SO_PEERCRED` would only give the
-/// process that called `listen`.
+/// Returns a process's parent PID. Used to find the keeper (container shim) from one of its containers;
+/// `SO_PEERCRED` would only give the process that called `listen`.
 fn parent_pid(pid: i32) -> Option<u32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
@@ -187,7 +188,7 @@ impl SocketDirectory {
         SocketAddrUnix::new(format!("/proc/self/fd/{}/{SOCKET_NAME}", self.directory.as_raw_fd()))
     }
 
-    /// Returns `None` if no keeper is listening.
+    /// Connects to the socket of the keeper (container shim). Returns `None` if nothing is listening.
     fn connect(&self) -> Result<Option<OwnedFd>, ExecError> {
         self.connect_to(self.address())
     }
@@ -236,7 +237,8 @@ fn open_shared_test_executable(executable: &File) -> Option<File> {
     (is_same && crate::memfd::is_sealed(&copy)).then_some(copy)
 }
 
-/// Copies the executable into a sealed memfd, so that a container cannot overwrite the keeper's binary.
+/// Copies the executable into a sealed memfd for the keeper (container shim) to run from, so that a container
+/// cannot overwrite the binary.
 fn copy_to_sealed_memfd(executable: &Path) -> io::Result<OwnedFd> {
     let mut source = File::open(executable)?;
     if let Some(shared) = open_shared_test_executable(&source) {

@@ -12,7 +12,8 @@ use crate::firewall;
 use crate::netlink::{self, HostSubnets, InterfaceMonitor, LinkSnapshot, NetworkError, PortState};
 use crate::nft::{self, ForwardingFilterTables, NetworkConfig};
 
-/// The host network state at the last check. The first check treats everything as changed.
+/// What the last network repair check saw on the host, used to detect changes. The first check treats
+/// everything as changed.
 #[derive(Debug, Default)]
 pub struct NetworkRepairState {
     changes: Option<InterfaceMonitor>,
@@ -45,10 +46,10 @@ impl NetworkRepairState {
     }
 }
 
-/// State of the bridges that were created or adopted.
+/// Tracks the bridges that this engine uses, whether it created them or they already existed.
 #[derive(Debug, Default)]
 pub(super) struct Bridges {
-    /// Newly created bridges. Containers on an earlier bridge of the same name may have lost their interfaces.
+    /// Names of newly created bridges. If one replaces a deleted bridge, its containers may need new interfaces.
     new: Mutex<BTreeSet<String>>,
     /// Externally managed bridges, which are not recreated when deleted.
     external: Mutex<BTreeSet<String>>,
@@ -66,7 +67,7 @@ impl Bridges {
             None => Ok(()),
         };
         if let Err(error) = ipv6 {
-            // Keep a pre-existing bridge: it may have running containers.
+            // Remove the bridge only if this call created it: an older one may have running containers.
             if is_new {
                 drop(netlink::remove_bridge(&network.bridge, network.ipv6));
             }
@@ -86,7 +87,7 @@ impl Launcher {
     /// Repairs the host's container networking if it has changed since the last check. Failures are logged
     /// and retried on the next change.
     pub fn reconcile_networks(&self, last: &mut NetworkRepairState) {
-        // Hold the lock, so that resources removed by teardown are not recreated.
+        // Hold the `networks` lock throughout, so that the repair cannot recreate what a concurrent teardown removes.
         let networks = lock(&self.networks);
         if networks.is_empty() {
             return;
@@ -122,7 +123,8 @@ impl Launcher {
 
     /// Recreates missing bridges and reattaches detached containers.
     fn repair_bridges_and_veths(&self, networks: &[NetworkConfig]) -> Result<bool, ExecError> {
-        // List the endpoints before reading the links, so that a missing link really means that it was deleted.
+        // List the endpoints before the host's interfaces, so that an interface that is still being created
+        // is not mistaken for a deleted one.
         let attachments = self.endpoints.all();
         let endpoints = attachments.iter().flat_map(|(_, plugged)| &plugged.endpoints);
         let ends = endpoints.flat_map(|endpoint| [&endpoint.bridge, &endpoint.host_interface]);
@@ -158,7 +160,8 @@ impl Launcher {
                     PortState::Missing if new.contains(&endpoint.bridge) => {
                         self.recreate_interface(id, &plugged.owner, endpoint)
                     }
-                    // If only one container's interface was deleted, assume that it was deliberate.
+                    // Do not recreate a missing interface if its bridge survived: assume that it was deleted
+                    // on purpose.
                     PortState::Attached | PortState::Missing => continue,
                 };
                 match done {
@@ -166,7 +169,7 @@ impl Launcher {
                         tracing::info!(container = id, bridge = endpoint.bridge, "connected again");
                         repaired = true;
                     }
-                    // The container has exited; its exit event will follow.
+                    // The container has exited, so there is nothing to repair. Its exit event will follow.
                     Err(ExecError::NotRunning { .. }) => {}
                     Err(error) => outcome = outcome.and(Err(error)),
                 }
@@ -187,7 +190,7 @@ impl Launcher {
             NetnsOwner::Container(pid) => {
                 let ended = |_| ExecError::NotRunning { id: id.to_owned() };
                 let namespace = netlink::open_process_netns(*pid).map_err(ended)?;
-                // Guard against PID reuse: the PID is valid as long as the keeper still has the container.
+                // Check that the container is still running, which proves that its PID was not reused.
                 self.signal(id, super::LIVENESS_PROBE_SIGNAL)?;
                 Ok(netlink::add_veth_to_namespace(namespace.as_fd(), endpoint)?)
             }

@@ -43,7 +43,7 @@ impl Launcher {
             if let Some((index, before)) = replaced {
                 networks.insert(index, before);
             }
-            // Keep a pre-existing bridge: it may have running containers.
+            // Remove the bridge only if this call created it: an older one may have running containers.
             if new {
                 drop(netlink::remove_bridge(&network.bridge, network.ipv6));
             }

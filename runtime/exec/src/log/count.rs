@@ -7,8 +7,8 @@ use std::os::unix::fs::FileExt;
 
 use rustix::fs::XattrFlags;
 
-/// The extended attribute with the number of preceding lines. When the writer closes the file, it appends the
-/// file's own line count and size.
+/// The extended attribute in which a log file stores the line count of all earlier files. When the file is
+/// closed, its own line count and size are added to the attribute.
 const LINES_XATTR: &str = "user.berth.lines";
 
 /// Buffer size for the line count attribute: enough for three space-separated numbers.
@@ -20,20 +20,20 @@ const READ_CHUNK_BYTES: usize = 64 * 1024;
 /// Line counts for one file of a rotated log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LineCount {
-    /// Lines in all earlier files.
+    /// Total lines in the log files that were rotated out before this one.
     before: u64,
     /// Lines in this file.
     pub(crate) in_file: u64,
 }
 
 impl LineCount {
-    /// Loads the counts of a file, possibly written by an earlier keeper. Recounts the lines if the saved
-    /// count is missing or stale.
+    /// Loads a log file's line counts from its extended attribute, which an earlier keeper (container shim)
+    /// may have written. Recounts the lines if the saved count is missing or stale.
     pub(crate) fn load(file: &File, size: u64) -> Self {
         let saved = read_xattr(file);
         let here = match saved[..] {
             [_, here, saved_size] if saved_size == size => here,
-            // An unreadable file has no readers, so its count does not matter.
+            // Fall back to 0: if the log file cannot be read, its line count is never used.
             _ => count_lines(file).unwrap_or_default(),
         };
         let before = saved.first().copied();
@@ -46,14 +46,15 @@ impl LineCount {
         }
     }
 
-    /// Returns and saves the counts for the next, empty log file.
+    /// Starts the line count of a new, empty log file after a rotation, and stores the number of earlier
+    /// lines in its extended attribute.
     pub(crate) fn start_next_file(self, file: &File) -> Self {
         let before = self.before + self.in_file;
         write_xattr(file, &before.to_string());
         Self { before, in_file: 0 }
     }
 
-    /// Saves the counts for the file's next writer.
+    /// Saves the line counts in the log file's extended attribute, so that its next writer need not recount.
     pub(crate) fn save(self, file: &File) {
         if let Ok(found) = file.metadata() {
             write_xattr(file, &format!("{} {} {}", self.before, self.in_file, found.len()));
@@ -61,8 +62,8 @@ impl LineCount {
     }
 }
 
-/// The number of log lines before this file. `None` if not recorded, because the keeper was older or the file
-/// system could not store the attribute.
+/// The number of log lines in earlier, rotated files. `None` if an older keeper (container shim) wrote this
+/// file, or the file system could not store the extended attribute.
 #[must_use]
 pub fn lines_in_earlier_files(file: &File) -> Option<u64> {
     read_xattr(file).first().copied()

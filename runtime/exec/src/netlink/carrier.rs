@@ -13,8 +13,8 @@ use super::socket::Socket;
 const CARRIER_TIMEOUT: Duration = Duration::from_millis(100);
 const INITIAL_BACKOFF: Duration = Duration::from_micros(50);
 
-/// Waits until these interfaces are operational; since Linux 6.8 the query itself completes activation. A
-/// timeout or missing interface is ignored, since lost packets are retransmitted.
+/// Polls until these interfaces are operational; since Linux 6.8, querying a link also applies its pending
+/// state change. A timeout or missing interface is ignored, since lost packets are retransmitted.
 pub(super) fn wait_until_operational(socket: &mut Socket, interfaces: &[u32]) {
     let deadline = Instant::now() + CARRIER_TIMEOUT;
     for &index in interfaces {

@@ -114,7 +114,7 @@ impl<'a> VethSetup<'a> {
                 interface_index(inside, name)?,
             ),
         };
-        // Fails harmlessly on a kernel without IPv6.
+        // Ignore the result: disabling IPv6 address generation fails harmlessly on a kernel without IPv6.
         drop(route::disable_ipv6_addr_gen(host, port));
         route::enslave(host, port, self.bridge.index).map_err(bridge_attach_error())?;
         configure_port(host, port, endpoint, self.hairpin)?;
@@ -179,8 +179,8 @@ fn interface_setup_requests(endpoint: &Endpoint, interface: u32) -> impl Iterato
         };
         Some(("giving the container a link-local address", message))
     });
-    // Send a gratuitous ARP only for a custom MAC. With a MAC derived from the IP address, the ARP caches of
-    // the up to a thousand neighbours are already correct.
+    // Send a gratuitous ARP only for a custom MAC. The default MAC is derived from the IP address, so
+    // neighbours (up to a thousand) already have correct ARP entries.
     let [a, b, c, d] = endpoint.address.octets();
     let announced = (endpoint.mac != [0x02, 0x42, a, b, c, d]).then(|| {
         (

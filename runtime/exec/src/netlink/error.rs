@@ -11,7 +11,7 @@ pub enum NetworkError {
     /// A system call or netlink request failed.
     #[error("{doing}: {source}")]
     Kernel {
-        /// The operation that failed, including its target.
+        /// Description of the failed operation and what it was applied to.
         doing: String,
         /// The OS error.
         source: io::Error,

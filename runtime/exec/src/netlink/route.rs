@@ -134,7 +134,7 @@ pub(crate) fn add_veth_pair(
             .nested(IFLA_LINKINFO, |info| {
                 info.string_attribute(IFLA_INFO_KIND, "veth")
                     .nested(IFLA_INFO_DATA, |data| {
-                        // Setting the peer up in this message would fail with `ENOTCONN`.
+                        // Create the veth peer in the down state: setting `IFF_UP` here would fail with `ENOTCONN`.
                         data.nested(VETH_INFO_PEER, |end| {
                             end.fixed_header(&ifinfomsg_header(0, 0, 0))
                                 .string_attribute(IFLA_IFNAME, peer)

@@ -89,7 +89,8 @@ impl SubnetCache {
         })
     }
 
-    /// Applies pending additions. Returns `None` if anything may have been removed.
+    /// Adds the addresses and routes from pending netlink notifications to the cache. Returns `None`, forcing
+    /// a reload, if any may have been removed.
     fn apply_changes(mut self) -> Option<Self> {
         for change in self.changes.take_notifications()? {
             if let Some(address) = route::read_address(&change) {
@@ -128,7 +129,7 @@ pub fn subnet_of_bridge(name: &str) -> Result<Option<UsedSubnet>, NetworkError> 
     };
     let addresses = route::list_ipv4_addresses(&mut socket).map_err(failed())?;
     let mut own = addresses.iter().filter(|found| found.index == link.index);
-    // Berth's bridges have a MAC derived from their IP address.
+    // Accept only a bridge that Berth created, recognised by a MAC derived from its IP address.
     let marked = own.find(|found| link.kind == "bridge" && link.mac == bridge_mac(found.address));
     Ok(marked.map(|found| UsedSubnet {
         address: network_address(found.address, found.prefix_len),

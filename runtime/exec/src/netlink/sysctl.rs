@@ -38,7 +38,7 @@ impl PrivateProcfs {
         })
     }
 
-    /// Returns the current private mount, or `None` if procfs cannot be mounted.
+    /// Returns the current private procfs mount, or `None` if procfs cannot be mounted.
     fn acquire_mount() -> Option<Arc<OwnedFd>> {
         let mut view = PRIVATE_PROCFS.lock().unwrap_or_else(PoisonError::into_inner);
         if view.as_ref().is_none_or(|view| view.uses_left == 0) {

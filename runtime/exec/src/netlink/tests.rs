@@ -310,7 +310,7 @@ fn containers_cannot_reach_host_loopback() {
         ensure_bridge(&bridge).unwrap();
         nft::ensure_table(TABLE, &bridge).unwrap();
         let namespace = create_bridged_namespace(&test_endpoint(&bridge, 2)).unwrap();
-        // Without its own 127.0.0.1 the container sends packets for it to the host.
+        // Delete the container's own 127.0.0.1, so that it routes packets for that address to the host.
         run_in_netns(&namespace, || {
             let delete_address = Message::new(21, 0)
                 .fixed_header(&[2, 8, 0, 0])
@@ -379,7 +379,7 @@ fn publishing_udp_port_redirects_existing_flow() {
             protocol: Protocol::Udp,
             ..tcp_port_forward(Ipv4Addr::UNSPECIFIED, 5300, endpoint.address, 53)
         };
-        // With many ports, only those with conntrack entries are flushed.
+        // Also test publishing many ports at once, which flushes only the ports that have conntrack entries.
         let more = (5290..5310).map(|host_port| PortForward { host_port, ..port });
         for ports in [vec![port], more.collect()] {
             // Create the conntrack entry while the port is unpublished.
@@ -423,7 +423,7 @@ fn default_gateway_is_reachable_except_from_internal_networks() {
             run_in_netns(&namespace, || !is_unreachable(own.address, port))
         };
         assert_eq!([&own, &open, &closed].map(reaches), [true, true, false]);
-        // Adding the networks one at a time gives the same result.
+        // The same networks can reach the gateway when they are added one at a time.
         nft::remove_table(TABLE).unwrap();
         for count in 1..=networks.len() {
             nft::add_network(TABLE, &networks[..count]).unwrap();
@@ -606,7 +606,7 @@ fn external_bridge_is_not_removed() {
 #[test]
 fn new_bridge_is_removed_when_setup_fails() {
     in_host_netns(|| {
-        // Hide the per-interface sysctls from this thread.
+        // Make bridge setup fail by hiding the per-interface sysctls from this thread.
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
         let own = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
         mount_change(c"/", own).unwrap();
@@ -616,7 +616,7 @@ fn new_bridge_is_removed_when_setup_fails() {
         ensure_bridge(&bridge).unwrap_err();
         let mut socket = Socket::open(Family::Route).unwrap();
         assert_eq!(route::link_by_name(&mut socket, &bridge.name).unwrap(), None);
-        // A pre-existing bridge is kept.
+        // A failed setup does not remove a bridge that already existed.
         route::add_bridge(&mut socket, &bridge.name, [0x0a, 1, 2, 3, 4, 5]).unwrap();
         ensure_bridge(&bridge).unwrap_err();
         assert!(route::link_by_name(&mut socket, &bridge.name).unwrap().is_some());

@@ -18,9 +18,9 @@ pub(crate) struct LinkSnapshot {
 /// The state of the host end of a container's veth pair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PortState {
-    /// Attached to its bridge, or the bridge does not exist; nothing to repair.
+    /// The veth is attached to its bridge, or the bridge does not exist. Either way there is nothing to repair.
     Attached,
-    /// Not attached, or attached to another bridge.
+    /// The interface with this index exists but is not attached to the expected bridge.
     Detached(u32),
     /// The interface does not exist.
     Missing,
@@ -61,7 +61,7 @@ impl LinkSnapshot {
         })
     }
 
-    /// The state of an endpoint's bridge port.
+    /// Whether an endpoint's host-side veth interface exists and is attached to its bridge.
     pub(crate) fn port_state(&self, endpoint: &Endpoint) -> PortState {
         let Some(bridge) = self.links.get(&endpoint.bridge) else {
             return PortState::Attached;

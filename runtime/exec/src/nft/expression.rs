@@ -5,15 +5,15 @@ use std::net::{IpAddr, Ipv6Addr};
 use super::sets::Set;
 use crate::netlink::{Message, ipv4_netmask};
 
-/// Register 1, 16 bytes; the verdict has register 0.
+/// The first nftables data register, 16 bytes wide. Register 0 holds the verdict.
 const NFT_REG_1: u32 = 1;
 
-/// The 32-bit registers that alias register 1.
+/// The 32-bit nftables registers that overlap the 128-bit register 1.
 const REG32_00: u32 = 8;
 const REG32_01: u32 = 9;
 const REG32_02: u32 = 10;
 
-/// The 32-bit registers that follow an IPv6 address in register 1.
+/// The first 32-bit nftables registers after the 128-bit register 1, for use when that holds an IPv6 address.
 const REG32_04: u32 = 12;
 const REG32_05: u32 = 13;
 
@@ -79,7 +79,7 @@ pub(super) enum Expression {
     NotIn(Vec<Field>, Set),
     /// The input interface is virtual, such as a bridge or tunnel. Physical devices have no link type.
     InputIsVirtual,
-    /// The output interface is virtual.
+    /// Matches packets that leave through a virtual interface.
     OutputIsVirtual,
     /// The source address is in this subnet.
     From([u8; 4], u32),
@@ -95,11 +95,11 @@ pub(super) enum Expression {
     Translated,
     /// DNAT through this map, keyed by protocol and port.
     DnatByPort(&'static str),
-    /// DNAT through this map, keyed by address, protocol and port.
+    /// IPv4 DNAT through the named map, which is keyed by address, protocol and port.
     DnatByAddress(&'static str),
-    /// IPv6 DNAT, keyed by protocol and port.
+    /// IPv6 DNAT through the named map, which is keyed by protocol and port.
     DnatByPort6(&'static str),
-    /// IPv6 DNAT, keyed by address, protocol and port.
+    /// IPv6 DNAT through the named map, which is keyed by address, protocol and port.
     DnatByAddress6(&'static str),
     /// Rewrites the source to the output interface's address.
     Masquerade,
@@ -117,7 +117,7 @@ pub(super) enum Prefix {
 }
 
 impl Prefix {
-    /// A full IPv6 address.
+    /// The /128 prefix, which matches a single IPv6 address.
     pub(super) const SINGLE_IPV6_ADDRESS: Self = Self::V6(128);
 
     fn mask(self) -> Vec<u8> {

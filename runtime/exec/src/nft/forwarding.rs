@@ -1,5 +1,5 @@
-//! Enables IP forwarding on demand. If Berth enabled it, a guard table stops the host from routing between
-//! physical interfaces.
+//! Enables IP forwarding on demand. If Berth enabled it, an extra nftables table stops the host from routing
+//! between physical interfaces.
 
 use std::fs;
 use std::path::Path;
@@ -49,7 +49,8 @@ const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 /// Identifies the network namespace that the sysctls and tables belong to.
 const NETNS_PATH: &str = "/proc/thread-self/ns/net";
 
-/// The nftables tables that restrict IP forwarding enabled by Berth.
+/// The nftables tables that block routing between physical interfaces, one per IP family for which Berth
+/// enabled forwarding.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardingFilterTables(Vec<&'static IpForwardingConfig>);
 
@@ -75,8 +76,8 @@ impl ForwardingFilterTables {
         }
     }
 
-    /// Loads the saved list of nftables tables that restrict IP forwarding, for the IP families that still
-    /// have forwarding on.
+    /// Loads the saved list of nftables tables that restrict IP forwarding. Skips IP families for which
+    /// forwarding is now off.
     pub(crate) fn load_saved(run_dir: &Path) -> Self {
         let text = fs::read_to_string(run_dir.join(STATE_FILE)).unwrap_or_default();
         let mut lines = text.lines();
@@ -119,8 +120,9 @@ fn boot_and_netns_id() -> Option<String> {
     Some(format!("{} {}", boot.trim(), network.display()))
 }
 
-/// Enables forwarding permanently, since other software may come to rely on it. If it was off, a guard table
-/// keeps blocking traffic between physical interfaces; bridge and tunnel traffic is left to other rules.
+/// Enables IP forwarding and never disables it, since other software may come to rely on it. If it was off,
+/// adds an nftables table that still blocks routing between physical interfaces; bridge and tunnel traffic is
+/// left to other rules.
 pub(super) fn enable_ip_forwarding(socket: &mut Socket, forwarding: &IpForwardingConfig) -> Result<(), NetworkError> {
     let listed = our_tables(socket).map_err(NetworkError::kernel("listing the nftables tables"))?;
     let guarded = listed.iter().any(|table| table == forwarding.guard);
@@ -141,7 +143,8 @@ pub(super) fn enable_ip_forwarding(socket: &mut Socket, forwarding: &IpForwardin
 fn create_forwarding_filter(socket: &mut Socket, forwarding: &IpForwardingConfig) -> Result<(), NetworkError> {
     let mut guard = Transaction::new(forwarding.guard);
     guard.ensure_table();
-    // A physical device has no link type, so it matches neither accept rule.
+    // Accept traffic from or to a virtual interface and drop the rest. A physical device has no link type, so
+    // it does not count as virtual.
     guard.replace_chain(
         "forward",
         FORWARD_HOOK,

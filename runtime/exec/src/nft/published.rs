@@ -9,7 +9,7 @@ use crate::netlink::Protocol;
 const IPPROTO_TCP: u8 = 6;
 const IPPROTO_UDP: u8 = 17;
 
-/// `nft` data type IDs, which it needs to list the maps.
+/// nftables data type IDs. The `nft` tool needs them to display the maps.
 const TYPE_ADDRESS: u32 = 7;
 const TYPE_ADDRESS6: u32 = 8;
 const TYPE_PROTOCOL: u32 = 12;

@@ -9,7 +9,8 @@ use super::published::{ADDRESS_MAP, PortForward};
 use super::transaction::{Transaction, open_netfilter_socket};
 use crate::netlink::{NetworkError, Protocol};
 
-/// The table names. A container with `CAP_NET_ADMIN` can modify these tables.
+/// Names of the nftables tables inside a container's network namespace. A container with `CAP_NET_ADMIN` can
+/// modify them.
 const DNS_TABLE: &str = "berth_names";
 const SERVICES_TABLE: &str = "berth_services";
 

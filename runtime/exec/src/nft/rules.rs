@@ -29,7 +29,7 @@ const LINK_LOCAL_PREFIX_LEN: u8 = 10;
 
 type Rules = Vec<Vec<Expression>>;
 
-/// All chains of the table. The first network is the default network.
+/// Builds all chains of the engine's nftables table. `networks[0]` must be the default network.
 pub(super) fn build_chains(networks: &[NetworkConfig]) -> [(&'static str, Hook, Rules); 5] {
     let prefixes = sets::distinct_prefix_lengths(networks);
     let translation = dnat_rules(has_ipv6(networks));
@@ -72,7 +72,7 @@ fn protect_loopback_rule() -> Vec<Expression> {
 
 /// Drops direct traffic to container addresses, so that only published ports are reachable. Must run before DNAT.
 fn block_direct_access(default_network: &NetworkConfig, prefixes: &BTreeSet<Prefix>) -> Rules {
-    // Other networks may also reach host services on the default bridge's address.
+    // Let containers on any non-internal network reach host services at the default bridge's address.
     let mut rules = vec![vec![
         Ipv4,
         To(default_network.bridge.address.octets(), u32::MAX),
@@ -87,7 +87,7 @@ fn block_direct_access(default_network: &NetworkConfig, prefixes: &BTreeSet<Pref
             NotIn(vec![Destination(prefix), Field::In], Set::OnBridge(prefix)),
         ];
         if matches!(prefix, Prefix::V6(_)) {
-            // Exempt the gateway address, which belongs to the host.
+            // Do not drop traffic to the gateway address, which belongs to the host.
             rule.push(NotIn(vec![Destination(Prefix::SINGLE_IPV6_ADDRESS)], Set::Gateways6));
         }
         rule.push(Drop);
@@ -132,8 +132,8 @@ fn masquerade_rules(prefixes: &BTreeSet<Prefix>) -> Rules {
             NotIn(vec![Source(prefix), Field::Out], Set::OnBridge(prefix)),
             Masquerade,
         ]);
-        // Match by address, because a bridged packet does not always have the bridge as both input and output
-        // interface.
+        // Masquerade DNATed traffic within one subnet (hairpin NAT). Match by address, because a bridged
+        // packet does not always have the bridge as both input and output interface.
         rules.push(vec![
             match_ip_family(prefix),
             Translated,
@@ -144,8 +144,8 @@ fn masquerade_rules(prefixes: &BTreeSet<Prefix>) -> Rules {
     rules
 }
 
-/// Isolates the networks: new connections may leave a bridge, but enter only through DNAT. Internal networks
-/// come first, so that no accept rule overrides their isolation.
+/// The rules that isolate networks: new connections may leave a bridge, but enter only through DNAT. The drop
+/// rules for internal networks come first, so that no accept rule overrides them.
 fn isolation_rules() -> Rules {
     let crosses = || NotIn(vec![Field::In, Field::Out], Set::SameBridge);
     let to_open = || In(vec![Field::Out], Set::Open);

@@ -24,7 +24,7 @@ pub(super) enum Set {
     Hidden(Prefix),
     /// Subnets whose outbound traffic is masqueraded.
     Masqueraded(Prefix),
-    /// `(subnet, bridge)` pairs.
+    /// `(subnet, bridge)` pairs, matching an address together with the bridge that it belongs on.
     OnBridge(Prefix),
     /// `(subnet, subnet)` pairs, matching packets that stay in one subnet.
     SameSubnet(Prefix),
@@ -80,7 +80,7 @@ pub(super) fn distinct_prefix_lengths(networks: &[NetworkConfig]) -> BTreeSet<Pr
         .collect()
 }
 
-/// The keys of every set that these networks' rules use. Some sets may be empty.
+/// Computes the elements of each nftables set for these networks. Some sets may be empty.
 pub(super) fn elements_for_networks(networks: &[NetworkConfig]) -> BTreeMap<Set, BTreeSet<Vec<u8>>> {
     let mut sets: BTreeMap<Set, BTreeSet<Vec<u8>>> = BTreeMap::new();
     let mut add = |set, parts: &[&[u8]], belongs: bool| {
@@ -94,8 +94,8 @@ pub(super) fn elements_for_networks(networks: &[NetworkConfig]) -> BTreeMap<Set,
         add(Set::SameBridge, &[&bridge, &bridge], true);
         for (address, prefix) in gateway_addresses(network) {
             let subnet = prefix.network_address(address);
-            // Without masquerading, replies are addressed directly to containers, so filtering is left to the
-            // forward chain.
+            // Block direct access only to masqueraded and internal subnets. On others, replies are addressed
+            // directly to containers, so the forward chain does the filtering.
             add(Set::Hidden(prefix), &[&subnet], network.masquerade || internal);
             add(Set::Masqueraded(prefix), &[&subnet], network.masquerade && !internal);
             add(Set::OnBridge(prefix), &[&subnet, &bridge], true);

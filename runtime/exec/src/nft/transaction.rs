@@ -64,7 +64,7 @@ pub(super) struct Map {
     pub(super) data_bytes: u32,
 }
 
-/// A key with its value, which is empty in a set.
+/// An element of an nftables map or set. In a set, `data` is empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Element {
     pub(super) key: Vec<u8>,
@@ -96,7 +96,7 @@ impl Transaction {
         self.messages.push(message);
     }
 
-    /// Creates a table without Berth's marker.
+    /// Creates a table without the comment that marks it as Berth's, to simulate another program's table.
     #[cfg(test)]
     pub(super) fn create_foreign_table(&mut self) {
         let message = self.message(NEW_TABLE, NLM_F_CREATE);
@@ -130,9 +130,9 @@ impl Transaction {
 
     /// Creates the set, or flushes it if it exists.
     pub(super) fn create_or_flush_set(&mut self, set: Set) {
-        /// User data (type 0, length, value) that marks the keys as host byte order for `nft`.
+        /// The set's user data, as a TLV of type 0. It makes the `nft` tool display the keys in host byte order.
         const HOST_BYTE_ORDER_USERDATA: [&[u8]; 2] = [&[0, 4], &1_u32.to_ne_bytes()];
-        /// Set IDs start above the map IDs.
+        /// The lowest transaction-local ID for nftables sets, chosen not to collide with the maps' IDs.
         const FIRST_SET_ID: u32 = 100;
         let (name, key) = (set.name(), set.key_fields());
         let numbers = [
@@ -261,9 +261,9 @@ pub(super) fn open_netfilter_socket() -> Result<Socket, NetworkError> {
 pub(super) enum TableOwner {
     /// There is no such table.
     Missing,
-    /// The table has Berth's marker.
+    /// Berth created the nftables table, as shown by its comment.
     Ours,
-    /// The table lacks Berth's marker.
+    /// The nftables table belongs to another program: it lacks the comment that marks it as Berth's.
     Foreign,
 }
 
@@ -280,7 +280,7 @@ pub(super) fn table_owner(socket: &mut Socket, table: &str) -> io::Result<TableO
     Ok(if ours { TableOwner::Ours } else { TableOwner::Foreign })
 }
 
-/// The names of all tables with Berth's marker.
+/// Lists the nftables tables whose comment marks them as Berth's.
 pub(super) fn our_tables(socket: &mut Socket) -> io::Result<Vec<String>> {
     let replies = socket.dump(|| Message::new(GET_TABLE, 0).fixed_header(&[INET, 0, 0, 0]))?;
     Ok(replies
@@ -330,7 +330,7 @@ pub(super) fn read_ruleset_generation(socket: &mut Socket) -> io::Result<Option<
     Ok(number.and_then(|bytes| Some(u32::from_be_bytes(bytes.try_into().ok()?))))
 }
 
-/// The table's name, if it has Berth's marker.
+/// Parses an nftables table message; returns the table's name if its comment marks it as Berth's.
 fn berth_table_name(payload: &[u8]) -> Option<String> {
     let parts = payload.get(4..)?;
     (find_attribute(parts, TABLE_USERDATA)? == OWNER_MARKER).then_some(())?;

@@ -16,7 +16,7 @@ fn plan_from_steps(stage: Vec<StageStep>) -> Plan {
     }
 }
 
-/// A minimal container plan with one extra step before the exec.
+/// A minimal container launch plan with `step` inserted before the exec.
 fn plan_with(step: StageStep) -> Plan {
     let exec = StageStep::Exec(Command {
         candidates: vec!["/bin/true".to_owned()],
@@ -171,14 +171,14 @@ fn user_namespace_plan_forks_at_most_once() {
     for (first, last, forks_again) in [
         (vec![users(None)], vec![], Some(true)),
         (vec![users(Some("a"))], vec![], Some(true)),
-        // Uses the host's PID namespace.
+        // With the host's PID namespace, no second fork is needed.
         (vec![users(None), share(None)], vec![], Some(false)),
         (vec![users(Some("a")), share(Some("a"))], vec![fork()], Some(true)),
-        // Invalid: forks twice, too early, or not at all.
+        // Invalid launch plans, which fork twice, too early, or not at all.
         (vec![users(None)], vec![fork()], None),
         (vec![users(Some("a")), fork(), share(Some("a"))], vec![], None),
         (vec![users(Some("a")), share(Some("a"))], vec![], None),
-        // Invalid: a step would run with host privileges that the container lacks.
+        // Invalid: a step comes before entering the user namespace, so it would run with host privileges.
         (vec![share(Some("a")), users(Some("a"))], vec![fork()], None),
         (vec![StageStep::Umask { mode: 0 }, users(None)], vec![], None),
     ] {

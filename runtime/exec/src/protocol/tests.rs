@@ -141,7 +141,8 @@ proptest! {
     }
 }
 
-/// The wire format must stay stable, because an engine adopts keepers started by earlier releases.
+/// The wire format must stay stable, because an upgraded engine talks to a keeper (container shim) started by
+/// an earlier release.
 #[test]
 fn protocol_2_wire_format_is_stable() {
     let ended = ExitRecord {
@@ -194,7 +195,7 @@ fn protocol_2_wire_format_is_stable() {
     };
     let text = r#"{"number":1,"ask":{"Hello":{"version":2}}}"#;
     assert_eq!(String::from_utf8(encode(&request)).unwrap(), text);
-    // A request from an older daemon.
+    // An older daemon's request, which lacks the `patient` field, still decodes.
     let text = r#"{"number":1,"ask":{"Attach":{"id":"a","stdin":true,"stdout":true,"stderr":true,"raw":false}}}"#;
     let request: Request = decode(text.as_bytes()).unwrap();
     assert!(matches!(request.ask, KeeperCommand::Attach { patient: false, .. }));

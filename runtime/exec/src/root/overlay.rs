@@ -18,8 +18,8 @@ use super::{FULL_COPY_UP_OPTIONS, RootLayers};
 use crate::sys::{self, Namespaces};
 use crate::userns::UserRemap;
 
-/// Layers are named by descriptor number relative to this directory, which keeps the names short and free of
-/// colons and commas.
+/// The overlay mount options refer to layers by descriptor number relative to this directory, which keeps the
+/// paths short and free of colons and commas.
 const PROC_FD_DIR: &str = "/proc/self/fd";
 
 /// The kernel silently truncates mount options beyond this size.

@@ -1,10 +1,10 @@
 //! A fork that costs the same however many descriptors the caller holds.
 //!
-//! A plain fork copies all descriptors, which the child must then close: 2 ms in a keeper with 1,000
-//! containers. Instead, an intermediate process shares the caller's memory and descriptor table, unshares
-//! only the low descriptors, forks the child as its sibling, and exits. The caller is suspended meanwhile, as
-//! in `vfork`. The child could unshare the table itself, but the caller would then wait on a process that its
-//! cgroup may throttle.
+//! A plain fork copies all descriptors, which the child must then close: 2 ms in a keeper (container shim)
+//! with 1,000 containers. Instead, an intermediate process shares the caller's memory and descriptor table,
+//! unshares only the low descriptors, forks the child as its sibling, and exits. The caller is suspended
+//! meanwhile, as in `vfork`. The child could unshare the table itself, but the caller would then have to wait
+//! for the child, which its cgroup may throttle.
 
 use std::ffi::{c_int, c_uint, c_void};
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
@@ -24,7 +24,7 @@ const STACK_BYTES: usize = 2 << 20;
 /// Size of the stack guard region; a multiple of every page size.
 const GUARD_BYTES: usize = 64 << 10;
 
-/// The stack of the intermediate process. The child runs on a copy of it.
+/// The stack of the short-lived intermediate process that performs the fork. The forked child runs on a copy of it.
 #[derive(Debug)]
 pub(crate) struct ChildStack(*mut c_void);
 
@@ -63,7 +63,7 @@ pub(crate) struct Fork<'a> {
     pub(crate) child: &'a dyn Fn(),
 }
 
-/// State shared by the caller and the intermediate process.
+/// State shared between the caller and the intermediate process that forks on its behalf.
 struct ForkRequest<'a> {
     fork: Fork<'a>,
     outcome: Result<Pid, Errno>,
@@ -74,7 +74,7 @@ impl Fork<'_> {
     pub(crate) fn run(self, stack: &mut ChildStack) -> Result<Pid, Errno> {
         let mut request = ForkRequest {
             fork: self,
-            // The result if the intermediate process is killed.
+            // This default remains if the intermediate process is killed before it stores a result.
             outcome: Err(Errno::INTR),
         };
         // The child inherits `SIGCHLD` as its exit signal.
@@ -85,12 +85,12 @@ impl Fork<'_> {
         let pid = unsafe { libc::clone(intermediate_main, top, flags, ptr::from_mut(&mut request).cast()) };
         check_syscall_result(pid.into())?;
         let pid = Pid::from_raw(pid).ok_or(Errno::INVAL)?;
-        // Cannot fail, since only we reap this child.
+        // `waitid` cannot fail, since nothing else reaps this child.
         let _ = rustix::io::retry_on_intr(|| waitid(WaitId::Pid(pid), WaitIdOptions::EXITED));
         request.outcome
     }
 
-    /// Runs in the intermediate process. Never returns in the child.
+    /// Called in the intermediate process to fork the actual child as its sibling. Never returns in that child.
     fn clone_as_sibling(&self) -> Result<Pid, Errno> {
         let cgroup = self.cgroup.map(|cgroup| cgroup.as_raw_fd());
         let first_other = self.last_descriptor.max(cgroup.unwrap_or(0)).cast_unsigned() + 1;
@@ -117,7 +117,8 @@ impl Fork<'_> {
     }
 }
 
-/// Entry point of the intermediate process. A panic in the child aborts at this `extern "C"` boundary.
+/// Entry point of the intermediate process, which forks the actual child. A panic in that child aborts at
+/// this `extern "C"` boundary.
 extern "C" fn intermediate_main(request: *mut c_void) -> c_int {
     // SAFETY: `Fork::run` passes a valid request and is suspended meanwhile.
     let request = unsafe { &mut *request.cast::<ForkRequest<'_>>() };

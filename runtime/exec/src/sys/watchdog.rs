@@ -13,16 +13,17 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 use super::{borrow_static_fd, check_syscall_result, close_from, dup_to, exit_now, signal_process};
 
-/// The write end of the watchdog's pipe. When it closes, the container is killed.
+/// The write end of a pipe to a watchdog process, which kills the container when the pipe closes.
 #[derive(Debug)]
 pub(crate) struct Watchdog(OwnedFd);
 
 impl Watchdog {
-    /// Spawns the watchdog. Only for the keeper, which is single-threaded and has its standard streams open.
+    /// Spawns the watchdog process. The caller must be single-threaded and have its standard streams open, as
+    /// the keeper (container shim) does.
     pub(crate) fn spawn(container: BorrowedFd<'_>) -> Result<Self, Errno> {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
         let Some(child) = fork()? else {
-            // Double-fork, so that the keeper need not reap the watchdog.
+            // Double-fork, so that the calling process need not reap the watchdog.
             match fork() {
                 Ok(None) => exit_now(kill_container_on_pipe_close(reader.as_fd(), container).map_or(1, |()| 0)),
                 forked => exit_now(i32::from(forked.is_err())),
@@ -51,7 +52,8 @@ fn kill_container_on_pipe_close(pipe: BorrowedFd<'_>, container: BorrowedFd<'_>)
     dup_to(pipe, 0)?;
     dup_to(container, 1)?;
     close_from(2)?;
-    // Change session and name, so that `pkill berth` and signals to the keeper's process group miss the watchdog.
+    // Start a new session and rename this process, so that it survives `pkill berth` and signals to the
+    // process group of the keeper (container shim).
     rustix::process::setsid()?;
     rustix::thread::set_name(c"fence")?;
     let (pipe, container) = (borrow_static_fd(0), borrow_static_fd(1));

@@ -90,7 +90,7 @@ fn output_reaches_the_log(world: &LaunchFixture) {
     assert_eq!(log, "hi\n");
     let (_, log) = world.run("both", &["sh", "-c", "echo out; echo err >&2; printf end"]);
     assert_eq!(log.len(), "out\nerr\nend".len());
-    // More output than a pipe holds, written just before exit.
+    // Output written just before exit must be logged in full, even if it exceeds the pipe's capacity.
     let (_, log) = world.run(
         "much",
         &[
@@ -111,7 +111,7 @@ fn exit_codes_and_signals_are_reported(world: &LaunchFixture) {
     let plan = world.plan("sleeper", &["sleep", "100"]);
     let started = world.start(&plan).unwrap();
     assert!(started.pid > 1);
-    // PID 1 ignores signals for which it has no handler.
+    // The `SIGTERM` has no effect, because PID 1 ignores signals for which it has no handler.
     world.with_launcher(|launcher| launcher.signal("sleeper", 15)).unwrap();
     world.with_launcher(|launcher| launcher.signal("sleeper", 9)).unwrap();
     let exit = world.wait_for_exit("sleeper");
@@ -260,7 +260,7 @@ fn cgroup2_mount_point() -> Option<std::path::PathBuf> {
     line.split(' ').nth(4).map(Into::into)
 }
 
-/// Covers `CLONE_INTO_CGROUP`, the BPF device filter and `cgroup.kill`.
+/// Tests cgroup v2 support: `CLONE_INTO_CGROUP`, the BPF device filter and `cgroup.kill`.
 fn cgroup_v2_filters_devices_and_kills(world: &LaunchFixture) {
     let Some(unified) = cgroup2_mount_point() else {
         println!("skipped: cgroup_v2 needs cgroup2 to be mounted");
@@ -473,7 +473,7 @@ fn failed_step_is_reported_and_rolled_back(world: &LaunchFixture) {
         );
     });
     assert_eq!(error.to_string(), "hide ../up: the path is not absolute and clean");
-    // This profile is not loaded, so the step fails with or without AppArmor.
+    // Applying an unknown AppArmor profile fails whether or not the host has AppArmor.
     let error = fail(|plan| {
         let index = plan.stage.len() - 5;
         let profile = "no-such-profile".to_owned();
@@ -505,7 +505,7 @@ fn launch_plan_with_stdin(world: &LaunchFixture, id: &str, stdin: StdinMode, com
     plan
 }
 
-/// Reads one frame: its stream and content.
+/// Reads one frame of Docker's multiplexed attach stream; returns its stream number and content.
 fn read_frame(socket: &mut impl Read) -> Option<(u8, String)> {
     let mut header = [0; 8];
     socket.read_exact(&mut header).ok()?;
@@ -555,7 +555,8 @@ fn input_stays_open(world: &LaunchFixture) {
     assert_eq!(read_frame(&mut first), Some((1, "a\n".to_owned())));
     drop(first);
     let mut second = world.attach("open", true);
-    // Wait past the half-close grace period, to show that the disconnect did not close stdin.
+    // Wait longer than the delay after which a half-close would close stdin, to show that the first client's
+    // disconnect did not.
     thread::sleep(Duration::from_millis(300));
     second.write_all(b"b\n").unwrap();
     assert_eq!(read_frame(&mut second), Some((1, "b\n".to_owned())));
@@ -570,7 +571,7 @@ fn slow_reader_blocks_only_its_container(world: &LaunchFixture) {
     let plan = world.plan("flood", &["sh", "-c", script]);
     world.start(&plan).unwrap();
     let mut client = world.attach("flood", false);
-    // The flooding container is blocked by its reader; other containers are not.
+    // A client that does not read blocks only the container it is attached to; others still run.
     assert_eq!(world.run("other", &["echo", "quick"]).1, "quick\n");
     let mut got = 0;
     while let Some((_, content)) = read_frame(&mut client) {
@@ -582,7 +583,7 @@ fn slow_reader_blocks_only_its_container(world: &LaunchFixture) {
     assert_eq!(world.log("flood").len(), 33 * 100_000);
 }
 
-/// Number of lines that the noisy script prints.
+/// Number of lines printed by `noisy_script`, which floods a container's output.
 const NOISE_LINES: usize = 40_000;
 
 fn noisy_script(then: &str) -> String {
@@ -613,7 +614,7 @@ fn stalled_reader_blocks_output_without_loss(world: &LaunchFixture) {
     world.with_launcher(|launcher| launcher.signal("held", 9)).unwrap();
     world.wait_for_exit("held");
     world.clean_up_container(&plan);
-    // The client still gets all output after the process has exited and been forgotten.
+    // A slow client still gets all output after the process has exited and its state has been discarded.
     let plan = world.plan("killed", &["sh", "-c", &noisy_script("true")]);
     // Attach before the start, to receive the first line too.
     let mut client = world.attach("killed", false);
@@ -626,7 +627,7 @@ fn stalled_reader_blocks_output_without_loss(world: &LaunchFixture) {
     world
         .with_launcher(|launcher| launcher.forget_container("killed"))
         .unwrap();
-    // The old client does not block a new process with the same ID.
+    // A client still attached to the exited process does not block a new process with the same ID.
     world.start(&plan).unwrap();
     assert_eq!(world.wait_for_exit("killed").code, 0);
     let mut got = 0;
@@ -685,7 +686,7 @@ fn keeper_outlives_daemon(world: &LaunchFixture) {
     world.clean_up_container(&ends);
     world.with_launcher(|launcher| launcher.signal("runs", 9)).unwrap();
     assert_eq!(world.wait_for_exit("runs").code, 137);
-    // The exit was not acknowledged with `forget`, so the next daemon receives it again.
+    // The exit was not acknowledged with `forget_container`, so a restarted daemon receives it again.
     world.simulate_daemon_crash();
     let adopted = world.open_launcher();
     assert!(adopted.len() == 1 && adopted[0].exit.as_ref().unwrap().code == 137);
@@ -707,10 +708,11 @@ fn dead_keeper_is_replaced(world: &LaunchFixture) {
     assert_eq!(fs::read(format!("/proc/{parent}/environ")).unwrap(), b"");
     let pid = nix::unistd::Pid::from_raw(parent.parse().unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL).unwrap();
-    // The exit status is unknown. Cleanup kills the container before its record is dropped.
+    // With the keeper (container shim) dead, the exit status is unknown (255). Cleanup kills the container
+    // before its record is dropped.
     assert_eq!(world.wait_for_exit("orphan").code, 255);
     world.clean_up_container(&plan);
-    // The orphan's new parent may not have reaped it yet.
+    // Accept a zombie: the orphaned container process may not have been reaped by its new parent yet.
     let status = fs::read_to_string(format!("/proc/{}/status", started.pid)).unwrap_or_default();
     assert!(status.is_empty() || status.contains("State:\tZ"), "{status}");
     assert_eq!(world.run("next", &["echo", "on"]).1, "on\n");

@@ -37,7 +37,7 @@ fn attach_raw(world: &LaunchFixture, id: &str) -> UnixStream {
     socket
 }
 
-/// Adds a devpts mount and a terminal to a plan.
+/// Adds a devpts mount and a terminal to a launch plan.
 fn with_terminal(mut plan: Plan) -> Plan {
     let position = |wanted: fn(&StageStep) -> bool| plan.stage.iter().position(wanted);
     let pivot = position(|step| *step == StageStep::PivotRoot).unwrap();
@@ -63,7 +63,7 @@ fn terminal_setup_step(console: bool) -> StageStep {
     }
 }
 
-/// An exec plan for the container `inside`.
+/// Builds a launch plan that execs `command` in the running container whose ID is `inside`.
 pub(crate) fn exec_plan(world: &LaunchFixture, id: &str, inside: &str, command: &[&str]) -> Plan {
     let tasks = |mount: &std::path::Path| mount.join(&world.tag).join(inside).join("tasks");
     let joins = world
@@ -194,7 +194,7 @@ pub(crate) fn exec_runs_inside_container(world: &LaunchFixture) {
 const EXEC_THREADS: usize = 8;
 const EXECS_PER_THREAD: usize = 40;
 
-/// A short-lived exec may exit before its intermediate process does; its report must not be lost.
+/// The result of an exec must be reported even if it exits before the intermediate process that forked it.
 pub(crate) fn every_exec_gets_a_response(world: &LaunchFixture) {
     let plan = world.plan("base", &["sleep", "1000"]);
     world.start(&plan).unwrap();

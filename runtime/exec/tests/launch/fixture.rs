@@ -1,4 +1,4 @@
-//! Test fixture: a launcher with its host resources, and plan builders.
+//! Test fixture: a container launcher with its host resources, and helpers that build launch plans.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -114,7 +114,7 @@ impl LaunchFixture {
         }
     }
 
-    /// Opens the first launcher. [`LaunchFixture::tear_down`] cleans up even if this fails.
+    /// Opens the fixture's initial `Launcher`. [`LaunchFixture::tear_down`] cleans up even if this fails.
     pub(crate) fn set_up(&self) {
         assert!(self.open_launcher().is_empty(), "a new keeper has no containers");
     }
@@ -258,7 +258,7 @@ impl LaunchFixture {
         socket
     }
 
-    /// A plan for an ordinary container with only a loopback interface.
+    /// Builds a launch plan for an ordinary container with only a loopback interface.
     pub(crate) fn plan(&self, id: &str, command: &[&str]) -> Plan {
         Plan {
             version: PLAN_VERSION,

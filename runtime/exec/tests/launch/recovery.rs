@@ -80,7 +80,7 @@ pub(crate) fn deleted_network_is_restored(world: &LaunchFixture) {
             "nothing is left to repair"
         );
     }
-    // Without an explicit repair, the next container start restores the network.
+    // Starting a container restores the deleted bridge and nftables table, even without an explicit repair.
     run_command("nft", &table);
     run_command("ip", &bridge);
     let (two, other) = &plans[1];

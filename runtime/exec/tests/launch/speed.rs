@@ -69,7 +69,7 @@ pub(crate) fn benchmark_start_latency() {
     }
 }
 
-/// Times network setup alone, using a copy of the plan's endpoint.
+/// Measures network setup on its own, using a copy of the launch plan's bridge endpoint.
 fn time_network(plan: &Plan) -> Duration {
     let endpoint = plan.host.iter().find_map(|step| {
         if let HostStep::Network { endpoint } = step {

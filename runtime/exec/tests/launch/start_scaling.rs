@@ -48,7 +48,8 @@ pub(crate) fn no_command_runs_without_its_network(world: &LaunchFixture) {
     });
 }
 
-/// A descriptor table never shrinks, so `FDSize` shows how many descriptors were copied.
+/// Reads `FDSize` from `/proc/PID/status` to see how many descriptors the fork copied, since a descriptor
+/// table never shrinks.
 pub(crate) fn fork_does_not_copy_other_containers_fds(world: &LaunchFixture) {
     let plans: Vec<_> = (0..20)
         .map(|number| world.plan(&format!("other{number}"), &["sleep", "100"]))

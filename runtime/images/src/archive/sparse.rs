@@ -52,9 +52,9 @@ impl SparseMap {
 #[derive(Debug)]
 pub(super) enum PaxSparse {
     NotSparse,
-    /// The records contain the sparse map.
+    /// The PAX records contain the whole sparse map.
     Parts(SparseMap),
-    /// The records give only the file size; the sparse map precedes the content.
+    /// The PAX records give only the file size; the sparse map is at the start of the entry's content.
     InContent(u64),
 }
 

@@ -45,7 +45,7 @@ fn built_lazily_once_per_executable() {
         .map(|image| image.id)
         .collect();
     assert_eq!(outdated, [first.id]);
-    // Once removed, the image is not rebuilt until the store is reopened.
+    // Once removed, the built-in image is not rebuilt until the image store is reopened.
     store
         .remove(IMAGE_NAME, RemoveImageOptions::default(), |_| None)
         .unwrap();

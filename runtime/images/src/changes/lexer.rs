@@ -241,7 +241,7 @@ pub(crate) fn expand_variables(text: &str, scope: ExpansionScope<'_>) -> Result<
 /// Strips the prefix (if `at_front`) or suffix that matches a glob pattern.
 fn strip_pattern<'a>(text: &'a str, pattern: &str, at_front: bool, longest: bool) -> &'a str {
     let mut ends: Vec<usize> = text.char_indices().map(|(at, _)| at).chain([text.len()]).collect();
-    // Order the cut points so that the requested match (shortest or longest) is found first.
+    // Order the candidate split positions so that the requested match (shortest or longest) is found first.
     if at_front == longest {
         ends.reverse();
     }

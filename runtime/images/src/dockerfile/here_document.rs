@@ -12,7 +12,7 @@ const MAX_HEREDOCS: usize = 100;
 pub struct HereDocument {
     /// The delimiter, also used as the name of the resulting file.
     pub name: String,
-    /// The body, including the final newline.
+    /// The heredoc's body, including the final newline.
     pub content: String,
     /// Whether variables are expanded, which is the case if the delimiter is unquoted.
     pub expand: bool,
@@ -83,7 +83,7 @@ fn find_markers(line: &str, escape: char) -> Vec<HeredocMarker> {
                 if run == 2 {
                     markers.extend(parse_marker(&line[at + 2..]));
                 }
-                // Skip the remaining `<` characters.
+                // Skip the rest of this run of `<`, so that the tail of `<<<` is not mistaken for a heredoc marker.
                 for _ in 1..run {
                     chars.next();
                 }

@@ -273,7 +273,7 @@ fn aborted_pull_keeps_downloads_for_reuse() {
         .remove("config.json")
         .unwrap();
     let expected = store.start_ingest(config, None).unwrap();
-    // Only the first layer has been downloaded.
+    // Simulate a pull that is aborted after downloading only the first layer.
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     packed.write_all(&layers[0]).unwrap();
     let packed = packed.finish().unwrap();
@@ -283,7 +283,7 @@ fn aborted_pull_keeps_downloads_for_reuse() {
     let file = File::open(&partial).unwrap();
     store.ingest_layer(layer, file, &partial).unwrap();
     assert!(!partial.exists() && !store.needs_layer(layer));
-    // Another pull of the same image is still running.
+    // Aborting must keep the layer while `expected` is alive, which stands for another pull of the same image.
     store.abort_pull();
     assert!(!store.needs_layer(layer));
     let layer = layer.clone();

@@ -13,7 +13,8 @@ use super::{ConfigDocument, ImageStore, LayerPin, PRIVATE_DIR_MODE, create_direc
 use crate::digest;
 use crate::error::ImageError;
 
-/// The build cache may use 1/N of the disk. Beyond that, the least recently used entries are evicted.
+/// The build cache may use the disk's size divided by this number. Beyond that, the least recently used
+/// entries are evicted.
 const DISK_SHARE_DIVISOR: u64 = 10;
 
 /// Maximum number of cached steps, regardless of their size.
@@ -67,7 +68,7 @@ impl ImageStore {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             created => created,
         };
-        // The directory's mtime records its last use.
+        // Update the cache directory's mtime, which records its last use.
         let used = created.and_then(|()| File::open(&path)?.set_modified(SystemTime::now()));
         used.map_err(ImageError::io(format!("creating {path:?}")))?;
         Ok((path, pin))
@@ -86,7 +87,7 @@ impl ImageStore {
                 path,
             })
         };
-        // Running build commands may delete files during the scan.
+        // Ignore `NotFound`: a running build may delete files while the cache mounts are being scanned.
         let found = found.map(read).filter(|read: &io::Result<CacheMount>| {
             !read
                 .as_ref()
@@ -156,7 +157,8 @@ impl ImageStore {
         Ok(size)
     }
 
-    /// Moves an unpinned cache mount to the trash. Its files are deleted later, outside the lock.
+    /// Moves a `RUN --mount=type=cache` directory to the trash, unless a build is using it. Its files are
+    /// deleted later, without holding the store's write lock.
     fn remove_cache_mount(&self, path: &Path, size: u64) -> io::Result<u64> {
         if self.is_pinned(&path.to_string_lossy()) {
             return Ok(0);
@@ -182,7 +184,8 @@ impl ImageStore {
 
     /// Evicts the least recently used entries until the cache holds at most `limit` bytes.
     pub(super) fn trim_build_cache_to(&self, limit: u64) -> io::Result<()> {
-        // Measure the directories before taking the lock, so that the scan blocks no other writer.
+        // Measure the cache mount directories before taking the store's write lock, so that the scan blocks
+        // no other writer.
         let directories = self.cache_directories()?;
         let mut mount_bytes: u64 = directories.iter().map(|directory| directory.size).sum();
         let _write_guard = self.lock_for_write();
@@ -239,7 +242,7 @@ mod tests {
     /// Size of each test cache entry, in bytes.
     const ENTRY_BYTES: usize = 1000;
 
-    /// Caches a step with a one-file layer, last used `ago` seconds ago.
+    /// Adds a build cache entry with a one-file layer, last used `ago` seconds ago.
     fn cache_step(store: &ImageStore, name: &str, ago: u64) -> String {
         let upper = store.temp_path();
         fs::create_dir_all(&upper).unwrap();

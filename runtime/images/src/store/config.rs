@@ -57,11 +57,11 @@ struct HistoryRecord {
 pub struct ImageHistoryEntry {
     /// Creation time, RFC 3339; empty if unknown.
     pub created: String,
-    /// The instruction that created the entry.
+    /// The Dockerfile instruction that created this history entry.
     pub created_by: String,
     /// The commit message.
     pub comment: String,
-    /// The diff ID of the layer that this entry created, if any.
+    /// The diff ID of the layer that this image history entry created, if any.
     pub layer: Option<String>,
 }
 
@@ -165,7 +165,7 @@ impl ConfigDocument {
         serde_json::to_vec(self).expect("a document of strings and maps can be written")
     }
 
-    /// Whether this image's history is that of `other` plus one entry.
+    /// Whether `other` is this image's parent: it has the same history except for the last entry.
     pub(crate) fn is_child_of(&self, other: &Self) -> bool {
         let steps = self.history.split_last();
         steps.is_some_and(|(_, before)| before == other.history)
@@ -205,7 +205,7 @@ impl ConfigDocument {
 }
 
 fn now_rfc3339() -> String {
-    // Formatting fails for years with more than four digits only.
+    // Formatting fails only for years with more than four digits.
     OffsetDateTime::now_utc().format(&Rfc3339).unwrap_or_default()
 }
 

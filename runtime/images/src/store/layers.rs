@@ -44,15 +44,16 @@ pub(super) struct Layer {
 #[derive(Default)]
 pub(super) struct LayerPinCounts {
     counts: Mutex<BTreeMap<String, PinCount>>,
-    /// Callback that requests garbage collection when an unreferenced layer loses its last pin. Set by
-    /// [`ImageStore::on_unused_layers`].
+    /// Callback that requests garbage collection when the last operation using an unreferenced layer releases
+    /// it. Set by [`ImageStore::on_unused_layers`].
     notify: std::sync::OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 #[derive(Debug, Default)]
 struct PinCount {
     pins: usize,
-    /// Whether garbage collection found the layer unreferenced and skipped it because it was pinned.
+    /// Whether garbage collection found that no image uses the layer, but had to skip it because a `LayerPin`
+    /// protects it.
     is_unused: bool,
 }
 
@@ -97,8 +98,8 @@ impl Drop for LayerPin {
 }
 
 impl ImageStore {
-    /// Registers `notify`, called when [`Self::collect_garbage`] is due because an image was removed while it
-    /// was being read. It must not block.
+    /// Registers a callback that signals when to run [`Self::collect_garbage`], which is needed after an
+    /// image was removed while its layers were being read. `notify` must not block.
     pub fn on_unused_layers(&self, notify: impl Fn() + Send + Sync + 'static) {
         self.pins.notify.get_or_init(|| Box::new(notify));
     }
@@ -129,8 +130,8 @@ impl ImageStore {
     pub(super) fn load_layers(&self) -> Result<BTreeMap<String, Layer>, ImageError> {
         let mut layers = BTreeMap::new();
         for (digest, path) in files::list_digests(&self.root.join("layers"))? {
-            // An incomplete layer without an image is left over from a power failure during a pull, and is
-            // garbage collected. An image's layers are complete or get pulled again.
+            // A power failure during a pull can leave an incomplete layer. Load it anyway: it is garbage
+            // collected if no image uses it, and must be pulled again otherwise.
             let size = files::read_size(&path).unwrap_or_else(|| {
                 tracing::warn!(?path, "incomplete layer");
                 0
@@ -160,8 +161,8 @@ impl ImageStore {
         self.collect_garbage();
     }
 
-    /// Moves the archives of unreferenced layers back to `partial` for the next pull. The caller must hold
-    /// the write lock.
+    /// Moves the archives of unreferenced layers back to the `partial` downloads directory, so that the next
+    /// pull can reuse them. The caller must hold the write lock.
     pub(super) fn keep_archives_for_next_pull(&self) -> io::Result<()> {
         let unused = self.state().unused_layers();
         for layer in unused {
@@ -245,8 +246,8 @@ impl ImageStore {
         }
     }
 
-    /// Moves an unpacked layer and its optional archive into the store. The layer must be pinned. It is
-    /// synced to disk when its image is added.
+    /// Moves an unpacked layer and its optional archive into the store. The caller must hold a `LayerPin` to
+    /// protect the layer from garbage collection. The layer is synced to disk later, when its image is added.
     pub(crate) fn add_layer(
         &self,
         temp_dir: &Path,
@@ -259,7 +260,7 @@ impl ImageStore {
         let is_known = self.state().layers.contains_key(&layer.diff_id);
         if !is_known || !self.diff_dir(&layer.diff_id).is_dir() {
             let directory = self.layer_dir(&layer.diff_id);
-            // Remove the remains of a layer whose files are missing.
+            // The layer's directory may exist but be incomplete; remove it before moving the new one into place.
             erase::erase(&directory).map_err(failed())?;
             fs::rename(temp_dir, &directory).map_err(failed())?;
             let fresh = Layer {
@@ -317,7 +318,8 @@ impl ImageStore {
         self.state().layers.contains_key(layer) && self.diff_dir(layer).is_dir()
     }
 
-    /// Makes the implicit directories of new layers inherit their metadata from lower layers.
+    /// For directories that a new layer's tar had no entry for, copies the owner, mode and other metadata
+    /// from the lower layers.
     pub(super) fn fix_implicit_dirs(&self, layers: &[String]) -> io::Result<()> {
         for (index, layer) in layers.iter().enumerate() {
             let recorded = self.state().layers.get(layer).map(|layer| layer.implicit_dirs.clone());
@@ -436,7 +438,7 @@ impl ImageStore {
         self.is_pinned(layer) || self.state().protected_layers.contains(layer)
     }
 
-    /// Whether a layer or cache mount is currently pinned.
+    /// Whether a layer or cache mount is in use, and so protected from garbage collection.
     pub(super) fn is_pinned(&self, key: &str) -> bool {
         self.pins.lock_counts().contains_key(key)
     }

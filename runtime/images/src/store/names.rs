@@ -49,8 +49,8 @@ impl ImageStore {
         self.root.join("named").join(digest.trim_start_matches("sha256:"))
     }
 
-    /// Records the tag time of the `given` names and of the image. The config file is immutable, so its mtime
-    /// can hold the image's tag time.
+    /// Records the current time as the last tag time of the image and of the `given` names. For the image, it
+    /// is stored as the mtime of its config file, which never changes otherwise.
     pub(super) fn record_tag_time(&self, id: &str, given: &[Reference]) {
         let names: Vec<Reference> = self.state().names_of(id).cloned().collect();
         let record = || {

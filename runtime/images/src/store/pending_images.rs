@@ -30,7 +30,7 @@ pub struct PendingImage {
     pins: Vec<std::sync::Arc<LayerPin>>,
 }
 
-/// A layer created by a build step, pinned until this is dropped.
+/// A layer created by a build step. It is protected from garbage collection until this value is dropped.
 #[derive(Debug)]
 pub struct BuiltLayer {
     diff_id: String,
@@ -42,7 +42,7 @@ pub struct BuiltLayer {
 pub struct BuildTempDir(PathBuf);
 
 impl BuildTempDir {
-    /// The directory's path.
+    /// The path of the temporary build directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
@@ -58,7 +58,7 @@ impl Drop for BuildTempDir {
 }
 
 impl PendingImage {
-    /// The image's current container defaults.
+    /// The image's config (command, environment and so on) after the build steps so far.
     #[must_use]
     pub fn config(&self) -> &ImageConfig {
         self.document.config()
@@ -102,7 +102,7 @@ impl PendingImage {
         self.document.layers()
     }
 
-    /// The image ID for the current config.
+    /// The ID of the image as built so far: the digest of its config.
     #[must_use]
     pub fn id(&self) -> String {
         digest::sha256(&self.document.encode())
@@ -161,7 +161,7 @@ impl ImageStore {
     #[must_use]
     pub fn register_temporary_image(&self, pending: &PendingImage, config: ImageConfig) -> String {
         let mut document = pending.document.clone();
-        // Make the ID unique, since two builds may be at the same step.
+        // Add a unique comment so that the image ID is unique, even if two builds are at an identical step.
         document.set_comment(&format!("build step {}", self.temp_path().display()));
         document.set_config(config);
         let id = digest::sha256(&document.encode());
@@ -229,7 +229,8 @@ fn move_upper_dir_to_layer(upper: &Path, temp_dir: &Path) -> io::Result<Unpacked
     create_directory(temp_dir, PRIVATE_DIR_MODE)?;
     let files = temp_dir.join("diff");
     match fs::rename(upper, &files) {
-        // Containers may be on a different filesystem; fall back to copying.
+        // Renaming fails if the container's directory and the image store are on different filesystems, so
+        // copy instead.
         Err(error) if error.raw_os_error() == Some(Errno::XDEV.raw_os_error()) => {
             fs::create_dir(&files)?;
             let (from, to) = (fs::File::open(upper)?, fs::File::open(&files)?);

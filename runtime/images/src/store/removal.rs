@@ -22,7 +22,7 @@ pub struct ContainerUsingImage {
 /// Options for removing an image.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RemoveImageOptions {
-    /// Proceed even if the image has several names or a stopped container uses it.
+    /// Remove the image even if it has several names or a stopped container uses it.
     pub force: bool,
     /// Do not prune untagged parent images.
     pub keep_parents: bool,
@@ -31,7 +31,7 @@ pub struct RemoveImageOptions {
 /// An action taken by [`ImageStore::remove`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RemovedImageItem {
-    /// This reference was removed.
+    /// The image name (tag or digest reference) that was removed.
     Untagged(String),
     /// The image with this ID was deleted.
     Deleted(String),
@@ -46,9 +46,9 @@ struct RemovalPlan {
 }
 
 impl ImageStore {
-    /// Untags an image by name, or removes it by ID. Removing the last name deletes the image, unless
-    /// `in_use` reports a container that uses it. `force` then removes just the names; a forced removal by ID
-    /// also requires that container to be stopped.
+    /// Untags an image by name, or removes it by ID. Removing the last name also deletes the image. If
+    /// `in_use` reports a container that uses the image, `force` is required and removes only the names; for
+    /// a removal by ID, that container must also be stopped.
     ///
     /// # Errors
     /// If the reference does not resolve to an image, or the image is in use or has several names.

@@ -11,7 +11,7 @@ use super::pending_images::PendingImage;
 use super::{ConfigDocument, ImageStore, PRIVATE_DIR_MODE, create_directory, digest_hex, files};
 use crate::error::ImageError;
 
-/// Maps each cache key to the image's layers after that step.
+/// Maps the cache key of each build step to the image's layers after that step.
 pub(super) type StepIndex = BTreeMap<String, Vec<String>>;
 
 impl ImageStore {
@@ -41,7 +41,8 @@ impl ImageStore {
     #[must_use]
     pub fn cached_step(&self, key: &str) -> Option<PendingImage> {
         let layers = self.state().steps.get(key).cloned()?;
-        // Pin the layers before checking that they exist.
+        // Protect the layers from garbage collection first, so that they cannot disappear after the existence
+        // check below.
         let pin = self.pin(&layers);
         let path = self.step_path(key);
         let document: ConfigDocument = serde_json::from_slice(&fs::read(&path).ok()?).ok()?;
@@ -65,7 +66,7 @@ impl ImageStore {
         let failed = || ImageError::io("caching build steps");
         for (_, pending) in steps {
             self.fix_implicit_dirs(pending.layers()).map_err(failed())?;
-            // The first `syncfs` writes out the data of all steps.
+            // Syncing once per build step is cheap: the first `syncfs` already flushes the layers of all steps.
             self.sync_layers(pending.layers()).map_err(failed())?;
         }
         let _write_guard = self.lock_for_write();

@@ -311,7 +311,7 @@ fn missing_layer_is_reported_and_can_be_restored() {
         assert!(store.diff(&parent.id, &directory).is_err());
     };
     check(&store);
-    // Reopening the store keeps the tags and the other layer.
+    // Reopening the store with a layer missing must not drop the tags or the intact layer.
     let store = ImageStore::open(&root).unwrap();
     check(&store);
     fs::rename(&aside, &lost).unwrap();
@@ -319,7 +319,7 @@ fn missing_layer_is_reported_and_can_be_restored() {
     let layers = store.container_layers("more", &directory).unwrap().lower;
     assert_eq!(fs::read_to_string(layers[1].join("new")).unwrap(), "b");
     assert_eq!(fs::read_to_string(layers[2].join("file")).unwrap(), "a");
-    // Importing the same files again also restores the layer, even over a partial directory.
+    // Importing the same files again restores the missing layer, even if part of its directory still exists.
     for all in [true, false] {
         fs::remove_dir_all(if all { &lost } else { &files }).unwrap();
         import(&store, "a", None);
@@ -345,7 +345,7 @@ fn corrupt_config_affects_only_its_image() {
     assert_eq!(store.list().unwrap(), [intact]);
     import(&store, "c", Some("new"));
     drop(store);
-    // Once the config is restored, the image has its layer and tag again.
+    // Once the corrupt config file is repaired, the image has its layer and tag again.
     fs::write(&config, bytes).unwrap();
     let store = ImageStore::open(root).unwrap();
     assert_eq!(store.resolve("app").unwrap(), damaged);
@@ -519,7 +519,8 @@ fn format_1_store_opens_with_all_data() {
         assert!(crate::merged::lookup_in_layers(&lower, Path::new("etc/gone")).is_none());
         assert_eq!(fs::read_to_string(root.join("format")).unwrap(), "berth images 2\n");
     }
-    // The images can be saved too. A layer whose original archive was not kept gets a new, deterministic diff ID.
+    // Images from the old store format can be saved too. A layer whose original archive was not kept gets a
+    // new, deterministic diff ID.
     let store = ImageStore::open(&root).unwrap();
     let save = || {
         let mut archive = Vec::new();
@@ -542,7 +543,7 @@ fn format_1_store_opens_with_all_data() {
     assert!(crate::merged::lookup_in_layers(&lower, Path::new("etc/gone")).is_none());
 }
 
-/// Counts calls to `pause`.
+/// A fake unpack throttle that counts how often it is asked to pause.
 #[derive(Debug, Default)]
 struct CountingThrottle(AtomicUsize);
 

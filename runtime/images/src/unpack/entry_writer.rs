@@ -19,7 +19,8 @@ use crate::permissions::ChmodSpec;
 
 const USER_XATTR_PREFIX: &[u8] = b"user.";
 
-/// Reserved for overlayfs: an archive that set these xattrs could hide or expose files.
+/// Prefix of xattrs that are reserved for overlayfs. An archive must not set them, since they could hide or
+/// expose files.
 const OVERLAY_XATTR_PREFIX: &[u8] = b"user.overlay.";
 
 const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
@@ -36,7 +37,7 @@ const COPY_BUFFER_BYTES: usize = 128 * 1024;
 /// Minimum disk usage assumed per file, in bytes.
 const MIN_FILE_DISK_BYTES: u64 = 4096;
 
-/// An entry's mode, owner, mtime and xattrs.
+/// A tar entry's mode, owner, mtime and xattrs.
 #[derive(Debug)]
 pub(super) struct EntryMetadata {
     mode: u32,
@@ -65,7 +66,7 @@ impl EntryMetadata {
         }
     }
 
-    /// Overrides the owner, if one is given.
+    /// Replaces the tar entry's UID and GID with `owner`, if given.
     pub(super) fn owned_by(mut self, owner: Option<(u32, u32)>) -> Self {
         if let Some((uid, gid)) = owner {
             (self.uid, self.gid) = (uid, gid);
@@ -128,7 +129,8 @@ pub(super) struct EntryWriter {
     path: Vec<Vec<u8>>,
     directory: Option<OwnedFd>,
     buffer: Vec<u8>,
-    /// Bytes written since the last free space check. `None` disables the check, for copies into a container.
+    /// Bytes written since free disk space was last checked. `None` when copying into a container, where it
+    /// is not checked.
     bytes_since_check: Option<u64>,
     /// The `openat2` resolve flags for opening directories.
     resolve: ResolveFlags,
@@ -136,7 +138,7 @@ pub(super) struct EntryWriter {
     keep_files: bool,
     /// Owner of directories that have no tar entry; root if `None`.
     owner: Option<(u32, u32)>,
-    /// Directories created implicitly as parents of other entries.
+    /// Directories created only because a tar entry's path needed them as parents.
     created_parents: BTreeSet<Vec<Vec<u8>>>,
 }
 
@@ -145,7 +147,7 @@ impl EntryWriter {
         let inside = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         let (resolve, keep_files, owner) = match destination {
             UnpackTarget::Layer => (inside | ResolveFlags::NO_XDEV, false, None),
-            // Allow crossing mount points, since they are the container's own mounts.
+            // Omit `NO_XDEV` here: extraction into a container may cross that container's own mount points.
             UnpackTarget::ExistingDir(options) => {
                 let owner = options.ids.and_then(|ids| ids.to_host(0, 0));
                 let in_root = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
@@ -199,7 +201,8 @@ impl EntryWriter {
                 Err(Errno::EXIST) => false,
                 Err(errno) => return Err(errno.into()),
             };
-            // Resolve from the root, since a symlink may point anywhere beneath it.
+            // Open the path from the extraction root rather than from its parent, since a symlink in it may
+            // point anywhere under that root.
             let next = open_directory(self.root.as_fd(), &path[..=index], self.resolve);
             let next = next.map_err(parent_dir_error)?;
             if let (true, Some(next)) = (is_new, &next) {
@@ -394,13 +397,13 @@ impl EntryWriter {
     pub(super) fn finish_directory(&mut self, path: &[Vec<u8>], meta: &EntryMetadata) -> Result<(), EntryError> {
         match open_directory(self.root.as_fd(), path, self.resolve) {
             Ok(directory) => meta.apply(directory.as_ref().unwrap_or(&self.root).as_fd()),
-            // A later archive entry replaced the directory.
+            // Nothing to do if a later tar entry has replaced the directory.
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(()),
             Err(errno) => Err(errno.into()),
         }
     }
 
-    /// Sets an implicit directory's timestamps to the Unix epoch.
+    /// Sets the timestamps of a parent directory that has no tar entry to the Unix epoch.
     pub(super) fn zero_timestamps(&self, path: &[Vec<u8>]) -> rustix::io::Result<()> {
         let time = Timespec { tv_sec: 0, tv_nsec: 0 };
         let times = Timestamps {

@@ -138,7 +138,7 @@ fn mcs_levels_are_unique_category_pairs() {
     assert_eq!(nth_mcs_level(last), "s0:c1020,c1021");
     let mut taken = BTreeSet::new();
     for _ in 0..300 {
-        // The same container ID makes every search start at the same level.
+        // Reuse one container ID to force collisions: the ID determines the first MCS level tried.
         assert!(taken.insert(find_unused_mcs_level("ffffffff00", &taken).unwrap()));
     }
     let all_levels = (0..=last).map(nth_mcs_level).collect::<BTreeSet<_>>();

@@ -1,4 +1,4 @@
-//! The SELinux label of a new container.
+//! Chooses the SELinux labels of a new container.
 
 use berth_wire::docker::HostConfig;
 
@@ -23,9 +23,9 @@ pub(super) fn resolve_selinux_labels(
     lsm::compute_selinux_labels(selinux, &options, || lsm::find_unused_mcs_level(id, &context.levels))
 }
 
-/// Returns the `label=` security options. By default, a container that shares another's PID or IPC namespace
-/// takes its label to get access. Sharing the host's disables labeling, since no container label may access
-/// those.
+/// Returns the container's SELinux `label=` options. By default, a container that joins another's PID or IPC
+/// namespace uses that container's label, to be allowed access. Joining the host's PID or IPC namespace
+/// disables labeling, since no container label may access those.
 fn label_options(
     host: &HostConfig,
     shared: &NamespaceModes,

@@ -202,7 +202,8 @@ fn quota_from_nano_cpus(host: &HostConfig, features: &HostFeatures) -> Result<Cp
     })?;
     require_cpu_quota(features)?;
     Ok(CpuQuota {
-        // Convert nanoseconds per second to microseconds per 100 ms period, which divides by 10,000.
+        // Convert `NanoCpus` (CPU nanoseconds per second) to a CFS quota (microseconds per 100 ms period), a
+        // division by 10,000.
         quota: Some(nanos / NANOS_PER_MICRO / (1_000_000 / DEFAULT_CPU_PERIOD)),
         period: DEFAULT_CPU_PERIOD,
     })
@@ -227,7 +228,7 @@ fn resolve_cpuset(kind: &'static str, text: &str, host_list: &str) -> Result<Opt
         kind,
         value: text.to_owned(),
     })?;
-    // If the available set is unknown, leave validation to the kernel.
+    // If the host's list of CPUs or memory nodes is unknown, leave validation to the kernel.
     let available = parse_ranges(host_list).unwrap_or_default();
     let has = |number: u16| available.iter().any(|span| span.contains(&number));
     if !available.is_empty() && !requested.into_iter().flatten().all(has) {

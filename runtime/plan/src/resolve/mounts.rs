@@ -65,7 +65,8 @@ pub(super) fn resolve_user_mounts(
     }
     targets.extend(others.iter().map(|mount| mount.target.clone()));
     mounts.extend(others);
-    // Clients also list bind mount targets in `Volumes`.
+    // Create anonymous volumes only for paths that have no mount yet, because clients also list bind mount
+    // targets in `Volumes`.
     for text in request.config.volumes.keys().chain(image.volumes.keys()) {
         let path = validate_target(text)?;
         if targets.insert(path.clone()) {

@@ -81,7 +81,7 @@ pub(super) fn resolve_port_bindings(
     Ok(ranges)
 }
 
-/// The number of IPv4 or IPv6 bindings, whichever is larger.
+/// Counts IPv4 and IPv6 port bindings separately and returns the larger count.
 fn max_per_family(ports: &[PublishedPort]) -> usize {
     let ipv6_count = ports.iter().filter(|port| port.host_ip.is_ipv6()).count();
     ipv6_count.max(ports.len() - ipv6_count)
@@ -91,7 +91,8 @@ fn max_per_family(ports: &[PublishedPort]) -> usize {
 /// by container port.
 fn merge_into_ranges(ports: Vec<PublishedPort>) -> Vec<PublishedPort> {
     let mut ranges: Vec<PublishedPort> = Vec::new();
-    // Index of the latest range for each protocol, host address and host-to-container port offset.
+    // For each protocol, host address and difference between host and container port: the index in `ranges`
+    // of the latest range, which the next port may extend.
     let mut last: BTreeMap<(Protocol, IpAddr, u16), usize> = BTreeMap::new();
     for port in ports {
         if port.host_port == 0 || port.last_port > 0 {

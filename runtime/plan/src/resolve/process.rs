@@ -169,7 +169,7 @@ pub(super) fn resolve_sysctls(
         if !is_network && (if is_uts { host_uts } else { *ipc == IpcMode::Host }) {
             return Err(PlanError::SharedSysctl(name.clone()));
         }
-        // Some sysctl parsers treat `+` or a newline as the start of another setting.
+        // Reject separator characters: some sysctl parsers treat `+` or a newline as the start of another setting.
         if value.contains(['+', '\n', '\r', '\0']) {
             return Err(PlanError::Invalid {
                 option: "Sysctls",

@@ -88,7 +88,7 @@ pub(super) fn resolve_security_options(
         return Err(PlanError::NoSeccomp);
     }
     if let (Some(profile), Some(architecture)) = (&security.profile, features.architecture) {
-        // The filter is compiled at every start. Compile it now too, to report errors at create time.
+        // Compile the seccomp profile only to report errors at create time; it is compiled again at every start.
         crate::seccomp::compile_custom(profile, architecture, u64::MAX, features)?;
     }
     Ok(security)

@@ -18,13 +18,13 @@ pub struct ResolveContext {
     pub ids: BTreeMap<String, String>,
     /// The host name of the container whose network is joined.
     pub hostname: Option<String>,
-    /// IDs of the referenced containers that use the host's user namespace.
+    /// IDs of the containers that the request references and that run in the host's user namespace.
     pub host_users: Vec<String>,
     /// `VolumesFrom` mounts, in order. The request's own mounts take precedence at the same target.
     pub inherited: Vec<crate::spec::UserMount>,
     /// SELinux process labels, by container ID.
     pub labels: BTreeMap<String, String>,
-    /// The SELinux MCS levels already in use.
+    /// The SELinux MCS levels already used by other containers.
     pub levels: BTreeSet<String>,
 }
 
@@ -137,9 +137,9 @@ fn check_conflicts(request: &CreateRequest, host_uts: bool, joined: bool) -> Res
     Ok(())
 }
 
-/// Rejects options that conflict with user namespace remapping, using Docker's messages where it has them.
-/// Joining another container's PID or IPC namespace requires its user namespace, which is joined together
-/// with its network.
+/// Rejects options that conflict with user namespace remapping, using Docker's messages where it has them. A
+/// container may join another's PID or IPC namespace only if it also joins its network, since only then do
+/// they share a user namespace.
 pub(super) fn check_userns_conflicts(
     host: &HostConfig,
     features: &HostFeatures,
@@ -153,8 +153,8 @@ pub(super) fn check_userns_conflicts(
     let other = |id: &str| shared.network_of.as_deref() != Some(id);
     let foreign = matches!(&shared.processes, NamespaceMode::Container(id) if other(id))
         || matches!(&shared.ipc, IpcMode::Container(id) if other(id));
-    // Only the container whose network namespace is joined needs checking, since PID and IPC namespaces may
-    // be shared only with that same container.
+    // Check whether the target of `--network=container:` uses the host's user namespace. That covers `--pid`
+    // and `--ipc` too, since they may only name the same container.
     let with_host = shared
         .network_of
         .as_ref()

@@ -248,7 +248,7 @@ fn many_ports_are_merged_into_ranges() {
             .map(|row| (row.container_port, row.host_port, row.more))
             .collect::<Vec<_>>()
     };
-    // Up to the socket reservation limit, ports are not merged.
+    // Up to 4096 ports, each is reserved with its own socket and none are merged into ranges.
     let few = published((1..=4096).map(|port| binding(port, port)).collect());
     assert_eq!((few.len(), few[0]), (4096, (1, 1, 0)));
     let all = published((1..=65_535).map(|port| binding(port, port)).collect());
@@ -304,7 +304,7 @@ fn unknown_syscalls_in_deny_rules_are_reported() {
                 {"names":["s390_runtime_instr"],"action":"SCMP_ACT_ERRNO","includes":{"arches":["s390x"]}}]}"#,
             vec!["Mount", "ptrce"],
         ),
-        // With a default-deny profile, a misspelled syscall is blocked anyway.
+        // A misspelled syscall is not reported for a default-deny profile, which blocks the real one anyway.
         (
             r#"{"defaultAction":"SCMP_ACT_ERRNO","syscalls":[{"names":["ptrce"],"action":"SCMP_ACT_KILL"}]}"#,
             vec![],

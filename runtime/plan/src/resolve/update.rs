@@ -8,8 +8,8 @@ use crate::error::PlanError;
 use crate::host_features::HostFeatures;
 use crate::spec::Limits;
 
-/// Validates the updatable options: limits and the restart policy. `host` holds the existing options with the
-/// changes applied.
+/// Validates the options of `docker update`: resource limits and the restart policy. `host` is the
+/// container's `HostConfig` with the update already applied.
 ///
 /// # Errors
 /// If an option is unsupported or invalid.

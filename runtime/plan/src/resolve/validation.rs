@@ -170,7 +170,8 @@ fn unsupported_resource_options(host: &HostConfig, features: &HostFeatures) -> V
     ]
 }
 
-/// Options for which only a few values are supported: the defaults, including their spelling in inspect output.
+/// Lists the `HostConfig` options that support only a few values, as `(name, requested, allowed)`. A default
+/// is also allowed as `docker inspect` spells it.
 fn options_with_allowed_values(host: &HostConfig) -> [(&'static str, &str, &'static [&'static str]); 3] {
     [
         ("VolumeDriver", &host.volume_driver, &["", "local"]),

@@ -45,7 +45,7 @@ const ALLOWED_SYSCALLS: [&str; 43] = [
     "madvise",
     "mremap",
     "munmap",
-    // Setup, signals and exit of existing threads.
+    // Syscalls that already spawned threads need to initialize, handle signals and exit.
     "exit",
     "exit_group",
     "getpid",
@@ -59,7 +59,7 @@ const ALLOWED_SYSCALLS: [&str; 43] = [
     "sigaltstack",
     // Randomness for TLS keys.
     "getrandom",
-    // Legacy equivalents of the syscalls above.
+    // Legacy clock and CPU queries.
     "time",
     "getcpu",
 ];
@@ -182,7 +182,8 @@ pub fn api_listener_filter(architecture: Architecture) -> Vec<u64> {
     program::compile_with_default_action(&[(native.audit, actions)], &missing, NEWEST_KNOWN_SYSCALL)
 }
 
-/// Conditionally allowed syscalls. Each needs one alternative in which all comparisons match.
+/// Syscalls allowed only with certain arguments. Each has several lists of comparisons, and is allowed if all
+/// comparisons of any one list match.
 fn conditional_syscalls() -> Vec<(&'static str, Vec<Vec<Comparison>>)> {
     let equal = Comparison::equal;
     let not_executable = || vec![vec![Comparison::masked(2, PROT_EXEC, 0)]];

@@ -18,7 +18,7 @@ pub(crate) enum Action {
     Allow,
     /// Fail with this errno.
     Fail(u16),
-    /// Allow if the argument passes the test, otherwise fail with `EPERM`.
+    /// Allow the syscall if the given argument passes `test`; otherwise fail it with `EPERM`.
     Check {
         /// The 0-based argument index.
         argument: u32,
@@ -29,7 +29,7 @@ pub(crate) enum Action {
     Return(u32),
     /// The first matching rule determines the return value.
     Rules {
-        /// The rules, in evaluation order.
+        /// The seccomp rules for the syscall, in evaluation order.
         rules: Vec<Rule>,
         /// The return value if no rule matches.
         otherwise: u32,
@@ -50,7 +50,7 @@ pub(crate) struct Comparison {
     order: ComparisonOp,
     value: u64,
     mask: u64,
-    /// Whether the result is inverted.
+    /// Whether the result of the argument comparison is negated.
     negated: bool,
 }
 
@@ -104,7 +104,8 @@ impl Comparison {
         }
     }
 
-    /// Emits BPF that falls through on a match and otherwise skips `miss` further instructions.
+    /// Emits BPF for this argument comparison. On a match, execution continues with the next instruction;
+    /// otherwise it skips the next `miss` instructions.
     fn emit_bpf(&self, miss: usize) -> Option<Vec<u64>> {
         let halves = |number: u64| {
             let (high, low) = (number >> 32, number & u64::from(u32::MAX));
@@ -115,7 +116,7 @@ impl Comparison {
         };
         let ((high, low), (high_mask, low_mask)) = (halves(self.value), halves(self.mask));
         let offset = ARGS_OFFSET + ARGUMENT_SIZE * self.argument;
-        // Jump distances for true and false, measured from the end of this block.
+        // Instructions to skip after this comparison's BPF code when the test is true (`yes`) or false (`no`).
         let (yes, no) = if self.negated { (miss, 0) } else { (0, miss) };
         let short = |distance: usize| u8::try_from(distance).ok();
         let low_test = match self.order {
@@ -136,7 +137,7 @@ impl Comparison {
         if self.order == ComparisonOp::Equal {
             code.push(encode_instruction(BPF_JUMP_IF_EQUAL, high, 0, short(tail_len + no)?));
         } else {
-            // The high 32 bits decide the result unless they are equal.
+            // Compare the argument's high 32 bits first; the low 32 bits matter only if those are equal.
             code.push(encode_instruction(
                 BPF_JUMP_IF_GREATER,
                 high,
@@ -263,8 +264,8 @@ fn emit_action(action: &Action) -> Vec<u64> {
 fn emit_rule(rule: &Rule) -> Vec<u64> {
     let mut program = vec![encode_statement(BPF_RETURN, rule.return_value)];
     for comparison in rule.comparisons.iter().rev() {
-        // BPF conditional jumps have 8-bit offsets. One comparison for each of the six syscall arguments
-        // fits, but a rule that tests arguments repeatedly may not.
+        // If a jump does not fit BPF's 8-bit offset, return an oversized program so that the profile is
+        // rejected. One comparison for each of the six syscall arguments fits, but more may not.
         let Some(mut code) = comparison.emit_bpf(program.len()) else {
             return vec![encode_statement(BPF_RETURN, SECCOMP_RET_KILL_PROCESS); OVERSIZED_PROGRAM_LEN];
         };
@@ -274,7 +275,8 @@ fn emit_rule(rule: &Rule) -> Vec<u64> {
     program
 }
 
-/// A length above the kernel's limit, used to make the caller reject the program.
+/// A BPF program length above the kernel's instruction limit. Emitting this many instructions makes the
+/// caller reject the filter as too large.
 const OVERSIZED_PROGRAM_LEN: usize = 5000;
 
 fn emit_argument_test(test: &ArgumentTest) -> Vec<u64> {
@@ -312,8 +314,8 @@ fn encode_statement(code: u16, k: u32) -> u64 {
     encode_instruction(code, k, 0, 0)
 }
 
-/// An unconditional forward jump. Any program long enough to overflow the offset is rejected for exceeding
-/// the kernel's limit.
+/// Encodes an unconditional forward BPF jump. Clamping the offset is safe: a program that long is rejected
+/// for exceeding the kernel's instruction limit.
 fn encode_jump(distance: usize) -> u64 {
     encode_statement(BPF_JUMP, u32::try_from(distance).unwrap_or(u32::MAX))
 }

@@ -10,7 +10,7 @@ use crate::host_features::Architecture;
 pub(crate) struct SyscallTable {
     /// The kernel's `AUDIT_ARCH_*`.
     pub(crate) audit: u32,
-    /// The libseccomp names of the native ABI and, if different, of this ABI.
+    /// libseccomp architecture names: that of the host's native ABI and, if different, that of this table's ABI.
     pub(crate) names: &'static [&'static str],
     /// The architecture names that select profile rules for this ABI: its own and the native one.
     pub(crate) profile_arches: &'static [&'static str],

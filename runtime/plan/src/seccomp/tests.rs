@@ -180,7 +180,8 @@ fn personality_and_socket_are_filtered_by_argument() {
 fn unknown_syscalls_fail_and_foreign_abis_kill() {
     let filter = default_x86_64_filter();
     let verdict = |abi, number| evaluate_filter(&filter.program, abi, number, [0; 6]).0;
-    // Unassigned gaps get `EPERM`. Numbers above the newest known syscall may be assigned later, so they get `ENOSYS`.
+    // Unassigned syscall numbers below the newest known one get `EPERM`. Higher numbers may belong to future
+    // syscalls, so they get `ENOSYS`.
     assert_eq!(verdict(X86_64, 400), EPERM_VERDICT);
     assert_eq!(verdict(X86_64, NEWEST_KNOWN_SYSCALL), EPERM_VERDICT);
     for number in [NEWEST_KNOWN_SYSCALL + 1, 1000, u32::MAX] {
@@ -314,7 +315,7 @@ fn syscall_tables_and_profile_are_consistent() {
             let number: u32 = number.parse().unwrap();
             assert!(
                 numbers.insert(number, name).is_none_or(|other| {
-                    // One ARM syscall has two names.
+                    // Syscall numbers must be unique, except for this ARM syscall with two names.
                     other == "arm_sync_file_range" && name == "sync_file_range2"
                 }),
                 "{line}"

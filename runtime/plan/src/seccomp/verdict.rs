@@ -6,7 +6,7 @@ const SECCOMP_DATA_BYTES: usize = 64;
 /// A syscall as presented to a seccomp filter.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Syscall {
-    /// The kernel's `AUDIT_ARCH_*`.
+    /// The syscall's ABI, as a kernel `AUDIT_ARCH_*` value.
     pub(crate) abi: u32,
     /// The syscall number in that ABI.
     pub(crate) number: u32,

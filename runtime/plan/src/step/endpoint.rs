@@ -17,7 +17,7 @@ pub struct Endpoint {
     pub address: Ipv4Addr,
     /// The length of the subnet's prefix, in bits.
     pub prefix_len: u8,
-    /// The bridge's own address.
+    /// The bridge's IPv4 address, which is the container's gateway.
     pub gateway: Ipv4Addr,
     /// The container's MAC address.
     pub mac: [u8; 6],
@@ -56,7 +56,7 @@ pub struct Ipv6Endpoint {
     pub address: Ipv6Addr,
     /// The length of the subnet's prefix, in bits.
     pub prefix_len: u8,
-    /// The bridge's own address.
+    /// The bridge's IPv6 address, which is the container's gateway.
     pub gateway: Ipv6Addr,
 }
 
@@ -72,14 +72,14 @@ fn default_true() -> bool {
     true
 }
 
-/// The local address and port at which a container reaches a linked remote service.
+/// A loopback address and port inside a container, through which it reaches a linked cluster service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServicePort {
-    /// The name of the service.
+    /// The name of the cluster service that the container links to.
     pub service: String,
-    /// An address of the container's own loopback interface.
+    /// The loopback address inside the container at which the linked service is reachable.
     pub address: Ipv4Addr,
-    /// The port, which is the same locally and on the service's containers.
+    /// The linked service's port, which is the same on the local loopback address and on the service's containers.
     pub port: u16,
     /// TCP or UDP.
     pub protocol: Protocol,

@@ -4,16 +4,16 @@ use serde::Serializer;
 
 use super::{HostStep, Namespace, Plan, StageStep};
 
-/// Serializes only the host steps that can be undone, so that older versions of the engine and the keeper
-/// (container shim) need not understand the others.
+/// Serializes only the host-side setup steps that can be undone. The others are omitted so that older
+/// versions of the engine and the container shim can still parse the result.
 pub(super) fn serialize_undoable_steps<S: Serializer>(steps: &[HostStep], serializer: S) -> Result<S::Ok, S::Error> {
     let undone = |step: &&HostStep| !matches!(step, HostStep::Services { .. });
     serializer.collect_seq(steps.iter().filter(undone))
 }
 
 impl Plan {
-    /// A copy of the plan without the steps that run in the container's process. The rest is enough to undo
-    /// its host changes.
+    /// A copy of this start plan without the steps that run in the container's process. The remaining
+    /// host-side steps are all that cleanup needs.
     #[must_use]
     pub fn with_host_steps_only(&self) -> Self {
         Self {
@@ -41,8 +41,8 @@ impl Plan {
         })
     }
 
-    /// The user namespace entered before other namespaces are created: `Some(Some(id))` for a container's,
-    /// `Some(None)` for the one created by the host steps.
+    /// The user namespace that the process enters first, if any: `Some(Some(id))` for that of container `id`,
+    /// `Some(None)` for a new one created by a `HostStep`.
     #[must_use]
     pub fn user_namespace(&self) -> Option<Option<&str>> {
         self.stage.iter().find_map(|step| {
@@ -66,8 +66,8 @@ impl Plan {
         })
     }
 
-    /// Returns `None` for a private namespace, `Some(None)` for the host's and `Some(Some(id))` for another
-    /// container's.
+    /// Whose namespace of this kind the container joins: `Some(None)` for the host's, `Some(Some(id))` for
+    /// another container's, and `None` if it gets its own.
     #[must_use]
     pub fn shared_namespace(&self, kind: Namespace) -> Option<Option<&str>> {
         self.stage.iter().find_map(|step| {

@@ -1,4 +1,4 @@
-//! The handover protocol between the two agents of a planned move (ADR 25).
+//! The protocol by which the source and target hosts move a container in a drain or rebalance (ADR 25).
 //!
 //! ```text
 //!   new host   create ─► "created" ·····················► start ─► claim, which evicts the old instance
@@ -8,7 +8,7 @@
 //!   a container exits before the move has stopped any ─► the old host reverts its placement, so that it does not run again
 //! ```
 //!
-//! The containers of a group take each of these steps together.
+//! Containers that must share a host take each of these steps together.
 
 use super::{Agent, Instance, LocalState, ReconcileStep};
 use crate::documents::{ContainerReport, Handover, PlacementFailure, RunState};
@@ -26,8 +26,8 @@ impl Agent<'_> {
         writes
     }
 
-    /// Reverts the placement of a container that has exited. The scheduler then aborts the move for the rest
-    /// of its group.
+    /// Assigns a container that exited during a move back to its original host. The scheduler then aborts the
+    /// move for the containers colocated with it.
     fn revert_exited(&self, id: &str, container: &Container, instance: &Instance) -> Option<ReconcileStep> {
         let report = ContainerReport {
             observed: instance.observed.clone(),
@@ -41,7 +41,7 @@ impl Agent<'_> {
         Some(ReconcileStep::Write(writes.build()))
     }
 
-    /// The old host's next step in a handover.
+    /// The next action of the source host while a drain or rebalance moves a container away from it.
     pub(super) fn next_step_as_move_source(
         &self,
         state: &State,
@@ -49,13 +49,13 @@ impl Agent<'_> {
         id: &str,
         container: &Container,
     ) -> Option<ReconcileStep> {
-        // The instance is missing if the store was restored from a backup taken during the move.
+        // This host may no longer have the container, if the store was restored from a backup taken during the move.
         let instance = local.instances.get(id);
         if instance.is_some_and(|instance| instance.observed.is_none()) {
             return Some(self.delete_records(state, local, id, container));
         }
-        // The scheduler decided the move from the last reported status. If this host was down or partitioned,
-        // a container may have exited since.
+        // Check whether a moving container has exited. The scheduler decided the move from the last reported
+        // status, which may be stale if this host was down or partitioned.
         let has_exited = |(id, other): (&str, &Container)| {
             other.run_state() == RunState::Running
                 && local.instances.get(id).and_then(Instance::run_state) == Some(RunState::Ended)
@@ -77,7 +77,8 @@ impl Agent<'_> {
         if container.is_old_instance_stopped() || !state.containers_in_same_move(container).all(is_created) {
             return None;
         }
-        // A client may have restarted the container.
+        // Check the current run state too, because a client may have restarted the container after this host
+        // stopped it.
         let is_stopped = |instance: &Instance| {
             local.has_completed_start_or_stop(id, container) && instance.run_state() != Some(RunState::Running)
         };
@@ -88,7 +89,7 @@ impl Agent<'_> {
         })
     }
 
-    /// The new host's next step in a handover.
+    /// The next action of the target host while a drain or rebalance moves a container to it.
     pub(super) fn next_step_as_move_target(
         &self,
         state: &State,
@@ -100,8 +101,8 @@ impl Agent<'_> {
         let is_incoming = |(_, other): &(&str, &Container)| other.is_handing_over() && other.host() == Some(self.host);
         let group: Vec<(&str, &Container)> = state.containers_in_same_move(container).filter(is_incoming).collect();
         let instance = local.instances.get(id);
-        // Remove the new container before reporting the failure: the scheduler takes that report to mean that
-        // it is not running on this host.
+        // If the move to this host failed, remove the local container before reporting the failure, because
+        // the scheduler then assumes that it is not running here.
         if let Some(failure) = local.current_failure(id, container) {
             return match instance {
                 Some(_) => Some(ReconcileStep::Remove),

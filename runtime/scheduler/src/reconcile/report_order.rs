@@ -1,12 +1,13 @@
-//! Orders a host's container status reports. The scheduler must never see a container as stopped while
-//! another that depends on it still appears running and movable, since the dependent could not start on any
-//! other host.
+//! Decides the order in which a host writes container statuses to the store. A container must not appear
+//! stopped while one that depends on it still appears running and movable: the scheduler could move the
+//! dependent, which could not start on its new host.
 
 use super::LocalState;
 use crate::documents::{ContainerStatus, LocalResource, RunState};
 use crate::state::{Container, State};
 
-/// Whether the report of another container on the same host has to be written before `observed`.
+/// Whether writing this container's new status (`observed`) must wait until the status of another container
+/// on the same host is written.
 pub(super) fn must_defer_report(
     state: &State,
     local: &LocalState,

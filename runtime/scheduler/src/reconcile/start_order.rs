@@ -22,12 +22,13 @@ fn referenced_containers<'a>(state: &'a State, container: &'a Container) -> impl
     let named = ties
         .filter_map(LocalResource::container)
         .filter_map(|id| Some((id, state.containers.get(id)?)));
-    // In a drain or rebalance, wait only for containers that are also moving to this host: the old host is
-    // itself waiting for this one, so waiting for others could deadlock.
+    // In a drain or rebalance, wait only for dependencies that are assigned to the same target host. The
+    // source host is waiting for this container, so waiting for others could deadlock.
     named.filter(|(_, other)| !container.is_handing_over() || other.host() == container.host())
 }
 
-/// The containers of Compose's `depends_on` on the same host, and whether each has to be healthy.
+/// The containers on the same host that `container` names in Compose's `depends_on`, each with whether it
+/// must be healthy first.
 fn compose_dependencies<'a>(state: &'a State, container: &Container) -> Vec<(ContainerWithId<'a>, bool)> {
     let (project, mut found) = (compose_label(container, "project"), Vec::new());
     // Compose's `depends_on` label holds comma-separated `SERVICE:CONDITION:RESTART` entries.
@@ -45,7 +46,8 @@ fn compose_dependencies<'a>(state: &'a State, container: &Container) -> Vec<(Con
     found
 }
 
-/// Whether a container transitively depends on `target`. Hand-written labels can form a cycle.
+/// Whether container `from` transitively depends on `target`. Tolerates cycles, which hand-written
+/// `depends_on` labels can create.
 fn depends_transitively_on<'a>(state: &'a State, from: ContainerWithId<'a>, target: &str) -> bool {
     let (mut pending, mut visited) = (vec![from], BTreeSet::new());
     while let Some((id, container)) = pending.pop() {
@@ -62,7 +64,8 @@ fn depends_transitively_on<'a>(state: &'a State, from: ContainerWithId<'a>, targ
     visited.contains(target)
 }
 
-/// The dependency chain from a failed container to this one; `None` if no failure blocks it.
+/// Finds a failed container that blocks the given one from starting, and returns the dependency chain between
+/// them. `None` if there is none.
 pub(crate) fn failed_dependency_chain<'a>(
     state: &'a State,
     (id, container): ContainerWithId<'a>,
@@ -74,8 +77,8 @@ pub(crate) fn failed_dependency_chain<'a>(
     if !container.is_moving() || !visited.insert(id) {
         return None;
     }
-    // Follow `depends_on` only for a container that has to start. One that only has to be created waits just
-    // for the containers whose namespaces, volumes or links it uses.
+    // Compose's `depends_on` matters only if the container must be started. To be created, it needs only the
+    // containers whose namespaces, volumes or links it uses.
     let needs_start = container.run_state() == RunState::Running;
     let dependencies = compose_dependencies(state, container)
         .into_iter()
@@ -90,7 +93,7 @@ pub(crate) fn failed_dependency_chain<'a>(
 }
 
 impl Agent<'_> {
-    /// Whether this host has the instance for the container's current placement.
+    /// Whether this host has created the container for its current assignment.
     fn has_instance(&self, local: &LocalState, (id, container): ContainerWithId<'_>) -> bool {
         let is_created = local
             .instances

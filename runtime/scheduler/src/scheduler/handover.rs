@@ -1,5 +1,6 @@
-//! Planned moves for a drain or rebalance: the scheduler starts and aborts them, and the two agents carry
-//! them out (ADR 25). Groups leave a host one at a time, each after the previous one is ready for requests.
+//! Container moves for a drain or rebalance: the scheduler starts and aborts them, and the source and target
+//! hosts carry them out (ADR 25). Groups of colocated containers leave a host one at a time, each after the
+//! previous one is ready for requests.
 
 use std::collections::BTreeMap;
 
@@ -11,20 +12,22 @@ use crate::host_selection::HostCheck;
 use crate::keys;
 use crate::state::Stored;
 
-/// Reasons why a group stays on a drained host.
+/// User-facing reasons why containers stay on a drained host.
 const REASON_STOPPED: &str = "it does not run";
 const REASON_STARTED_AFTER_DRAIN: &str = "it was started after the drain; repeat berth drain to move it";
 const REASON_HOST_UNRESPONSIVE: &str = "its host was silent; repeat berth drain to move it";
 
 impl<'a> SchedulingRound<'a, '_> {
-    /// Moves a group off a live host, either to the target of a move order or because the host is drained.
+    /// Moves a group of colocated containers off a live host, because an operator requested the move
+    /// (`order`) or drained the host.
     pub(super) fn move_group_off_live_host(
         &mut self,
         group: &ColocationGroup<'a>,
         order: Option<&'a Stored<MoveOrder>>,
     ) {
         let (state, source) = (self.state, group.current_host());
-        // Ignore failures from before the operator's command, so that repeating the command retries.
+        // Ignore failures from before the operator's latest move or drain command, so that repeating the
+        // command retries the move.
         let since = order
             .map(|order| order.index)
             .or(state.availability_index(source))
@@ -104,8 +107,8 @@ impl<'a> SchedulingRound<'a, '_> {
         if matches!(stays, Some(REASON_STOPPED | REASON_STARTED_AFTER_DRAIN)) {
             return Some(REASON_STARTED_AFTER_DRAIN.to_owned());
         }
-        // Do not move a container that stayed assigned to its host while that host was down: recreating it
-        // elsewhere would lose its files.
+        // Do not move a container that did not fail over while its host was down: recreating it elsewhere
+        // would lose its files.
         let was_lost = plan.is_some_and(|plan| plan.waits.ends_with(REASON_NO_RESTART_POLICY));
         let is_away = !self.state.is_host_ready(group.current_host()) && !group.fails_over();
         if stays == Some(REASON_HOST_UNRESPONSIVE) || was_lost || is_away {
@@ -116,8 +119,8 @@ impl<'a> SchedulingRound<'a, '_> {
         self.unhealthy_after_move.iter().find_map(|other| {
             let (placement, service) = (other.placement.as_ref()?, &other.request.as_ref()?.service);
             let is_replica = group.members.iter().any(|member| member.request.service == *service);
-            // A moved replica that is unhealthy blocks further moves until it recovers. One that has exited
-            // blocks only the current drain or rebalance command.
+            // An already moved replica that is unhealthy blocks moving the service's other replicas until it
+            // recovers. One that has exited blocks them only during the current drain or rebalance command.
             let has_left = (placement.index > since || other.run_state() == RunState::Running)
                 && placement.host != group.current_host()
                 && other.plan.as_ref()?.from == group.current_host();
@@ -168,12 +171,13 @@ impl<'a> SchedulingRound<'a, '_> {
         if incoming.all(|(_, other)| other.current_failure().is_some()) {
             return container.current_failure().map(|failure| failure.message.clone());
         }
-        // A large group takes several transactions, and the store may have rejected one.
+        // Check whether only some of the containers were assigned to the target host. Moving a large group
+        // takes several transactions, and the store may have rejected one.
         let is_incomplete = state
             .containers_in_same_move(container)
             .any(|(_, other)| other.host() != Some(target));
-        // Abort the move for an unready target host only if no container of the group has stopped yet. After
-        // that, wait for the target, because the other containers may be about to stop too.
+        // If the target host is not ready, abort the move only while none of the moving containers has
+        // stopped. Once one has, the others may be about to stop too, so wait for the target.
         let has_paused = !state.is_host_ready(target)
             && state
                 .containers_in_same_move(container)
@@ -182,7 +186,7 @@ impl<'a> SchedulingRound<'a, '_> {
             .then(|| "the cluster has changed".to_owned())
     }
 
-    /// Whether the group's host is creating a container that will join the group.
+    /// Whether the group's host is still creating a new container that must be colocated with this group.
     fn has_pending_member(&self, group: &ColocationGroup<'a>) -> bool {
         let containers = self
             .ledger()

@@ -22,7 +22,7 @@ use crate::writes::TransactionBuilder;
 /// Maximum containers moved per transaction. The store allows 100 conditions and writes, and a container
 /// needs at most eight.
 pub(super) const MAX_MOVES_PER_TRANSACTION: usize = 12;
-/// The reason reported when a running container waits for its lost host instead of failing over.
+/// The reason shown for a running container that is not failed over when its host goes down.
 pub(super) const REASON_NO_RESTART_POLICY: &str = "no restart policy";
 /// Milliseconds before a host retries a container that it failed to create, when no other host fits.
 const RETRY_DELAY_MS: u64 = 5_000;
@@ -81,7 +81,7 @@ impl<'a> SchedulingRound<'a, '_> {
         )
     }
 
-    /// The group's previous host, if it has recovered and still has all the group's instances.
+    /// The host that these containers are failing over from, if it has recovered and still has all of them.
     fn recovered_host(&self, group: &ColocationGroup<'a>) -> Option<&'a str> {
         let holder = group.first().container.unevicted_instance()?.host.as_str();
         let has_all = group.members.iter().all(|member| {
@@ -143,8 +143,8 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    /// Deletes the records of a group whose host was removed by an operator. If that host is still running,
-    /// it keeps the containers.
+    /// Deletes a group's container records from the store after an operator removed their host from the
+    /// cluster. If that host is still running, it keeps the containers.
     fn delete_group_records(&mut self, group: &ColocationGroup<'a>) {
         let current_host = group.current_host();
         for member in group
@@ -165,8 +165,8 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    /// Selects a new host for a group, preferring one where it has not failed, its ports are free and its
-    /// images are present.
+    /// Selects a new host for a group of colocated containers. Prefers a host where they have not failed
+    /// before, their ports are free and their images are present.
     pub(super) fn select_host_for_group(
         &self,
         group: &ColocationGroup<'a>,
@@ -189,7 +189,7 @@ impl<'a> SchedulingRound<'a, '_> {
         query.select_host(self.ledger())
     }
 
-    /// Handles the new host's failure to create or start a group member.
+    /// Handles a moved container that its new host failed to create or start.
     fn handle_failure(&mut self, group: &ColocationGroup<'a>, member: GroupMember<'a>) {
         self.mark_moving(group);
         let message = member
@@ -202,15 +202,16 @@ impl<'a> SchedulingRound<'a, '_> {
             .chain([&member.placement.value.host]);
         let others = HostCheck::NoneOf(message.to_owned(), failed.map(String::as_str).collect());
         let choice = self.select_host_for_group(group, vec![others]);
-        // Containers restarting after an aborted move are the originals and still have their files, so keep
-        // them on this host.
+        // After an aborted move, containers restart on their original host, which still has their files, so
+        // do not move them elsewhere.
         let is_resuming = |member: &GroupMember<'_>| member.container.state() == ContainerState::Resuming;
         let has_started = group.members.iter().any(|member| {
             member.container.is_created_on_assigned_host()
                 && member.is_running()
                 && member.observed.health != Health::Starting
         });
-        // Once the group has been retried on this host, moving it would lose the running members' files.
+        // If the group was already retried on this host and some of its containers are running, keep it here:
+        // a move would lose their files.
         let has_retried = |member: &GroupMember<'_>| {
             let plan = member.container.plan.as_ref();
             plan.is_some_and(|plan| plan.failed.contains_key(&member.placement.host))
@@ -224,11 +225,11 @@ impl<'a> SchedulingRound<'a, '_> {
         let is_due = self
             .timers
             .has_elapsed(Timer::Failed(member.placement.index), RETRY_DELAY_MS);
-        // Do not cycle through the other hosts again if the group has anonymous volumes or running
-        // containers: each attempt would orphan volumes and restart those containers.
+        // Do not retry hosts that failed earlier if the group has anonymous volumes or running containers:
+        // each move would orphan those volumes and restart those containers.
         let has_volumes = |member: &GroupMember<'_>| !member.observed.anonymous_volumes.is_empty();
         let tries_others = !stays && !has_started && !group.members.iter().any(has_volumes);
-        // Retry all failed members together, so that the group does not wait one delay per member.
+        // Retry all failed containers of the group together, so that their retry delays do not add up.
         for member in &group.members {
             match member.container.current_failure() {
                 Some(_) if is_due => self.retry(member, tries_others),
@@ -242,8 +243,8 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    /// Triggers a retry by rewriting the same placement at a new index. With `tries_others`, hosts that
-    /// failed earlier become eligible again.
+    /// Makes the assigned host retry a container, by rewriting its placement unchanged so that the store
+    /// index advances. With `tries_others`, hosts that failed earlier become eligible again.
     fn retry(&mut self, member: &GroupMember<'a>, tries_others: bool) {
         let mut plan = member.container.clone_plan();
         if tries_others {
@@ -260,7 +261,8 @@ impl<'a> SchedulingRound<'a, '_> {
         self.queue_transaction(writes.set(keys::container(member.id, "place"), &**member.placement));
     }
 
-    /// Brings a group back onto one host after only some transactions of its move were applied.
+    /// Moves a group of colocated containers onto one host again, after a partly applied move left it split
+    /// across hosts.
     fn colocate_split_group(&mut self, group: &ColocationGroup<'a>) {
         let filters = vec![HostCheck::OneOf(
             "has a part of its group".to_owned(),
@@ -279,7 +281,8 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    /// Keeps a group on its host. If it can fail over, assigns a standby host to prefetch its images.
+    /// Leaves a group of colocated containers on its current host. If the group can fail over, picks a
+    /// standby host to prefetch its images.
     pub(super) fn keep_on_host(&mut self, group: &ColocationGroup<'a>, stays: &str) {
         let (state, current_host) = (self.state, group.current_host());
         let current_standby = group
@@ -325,8 +328,8 @@ impl<'a> SchedulingRound<'a, '_> {
 
     pub(super) fn update_plans(&mut self, group: &ColocationGroup<'a>, standby: &str, waits: &str, stays: &str) {
         for member in &group.members {
-            // After each operator command on the host, rewrite the reason why the container stays there,
-            // because `berth drain` ignores reasons older than the command.
+            // Rewrite the container's reason for staying (`stays`) whenever an operator changes the host's
+            // settings, because `berth drain` ignores reasons written before its own change.
             let command_index = self
                 .state
                 .settings
@@ -362,9 +365,9 @@ impl<'a> SchedulingRound<'a, '_> {
         }
     }
 
-    /// Finds a container's leftover instance on a recovered host, when its failover target was also lost
-    /// before taking over. The container cannot move back, because the rest of its group has moved, and no
-    /// new host exists to evict the leftover.
+    /// Finds a container's stale copy on its recovered original host, when the failover target went down
+    /// before taking over. The container cannot move back, because those colocated with it have moved, and
+    /// there is no live new host to order the copy's removal.
     fn stranded_instance(&self, member: &GroupMember<'a>) -> Option<&'a Placement> {
         let is_stranded = |instance: &&Placement| {
             self.state.is_host_ready(&instance.host) && self.state.is_host_lost(&member.placement.host)
@@ -372,8 +375,8 @@ impl<'a> SchedulingRound<'a, '_> {
         member.container.unevicted_instance().filter(is_stranded)
     }
 
-    /// Moves to `host` the members that are not there yet. For a planned move, `handover` lists the hosts
-    /// that have failed so far.
+    /// Moves the containers of `group` to `host`, except those already there. In a drain or rebalance,
+    /// `handover` lists the target hosts that have failed so far.
     pub(super) fn relocate(
         &mut self,
         group: &ColocationGroup<'a>,
@@ -438,8 +441,8 @@ impl<'a> SchedulingRound<'a, '_> {
         if is_lost {
             writes.if_lost_and_unregistered(from);
         }
-        // If the move does not use the handover protocol and the old host is alive, that host must remove the
-        // container before the new host creates it.
+        // If the old host is alive, it must remove the container before the new host creates it, unless the
+        // move is a handover (create on the new host first, then stop on the old one).
         let evicts = !is_lost && container.is_accepted_by_host() && plan.handover.is_empty();
         let reverted = member
             .container
@@ -468,14 +471,15 @@ impl<'a> SchedulingRound<'a, '_> {
     }
 }
 
-/// The explanation that lists the anonymous volumes which a move leaves behind.
+/// Builds the user-facing message that lists the anonymous volumes that a moved container leaves on its old host.
 fn describe_abandoned_volumes(
     state: &State,
     group: &ColocationGroup<'_>,
     member: &GroupMember<'_>,
     to: &str,
 ) -> Option<String> {
-    // If the container's previous move did not succeed, its volume data is still on the host from before that move.
+    // If the container's previous move did not complete, its volume data is still on the original host, so
+    // reuse that move's message.
     let has_failed = |other: &GroupMember<'_>| other.container.current_failure().is_some();
     let container = member.container;
     if container.is_accepted_by_host()

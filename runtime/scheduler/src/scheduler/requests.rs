@@ -9,12 +9,13 @@ use crate::host_selection::{HostCheck, PlacementQuery};
 use crate::keys;
 use crate::state::{Container, Stored};
 
-/// Milliseconds that a request waits for capacity before it is rejected, because `docker rm` returns before
-/// the scheduler sees the removal.
+/// Milliseconds that a create request waits for capacity before it is rejected. This lets the scheduler see
+/// capacity freed by a `docker rm` that has just returned.
 const REJECTION_GRACE_MS: u64 = 1_000;
-/// Milliseconds before a host that has not claimed a new container is skipped; it may be dead with an unexpired lease.
+/// Milliseconds that a host has to accept a new container before another host is tried. The host may be dead
+/// although its lease has not expired yet.
 const CLAIM_TIMEOUT_MS: u64 = 2_000;
-/// Seconds for which `berth why` can show a rejection.
+/// Seconds that a rejected create request stays in the store, so that `berth why` can explain it.
 const REJECTION_TTL: u64 = 3_600;
 
 const HTTP_CONFLICT: u16 = 409;
@@ -32,7 +33,7 @@ struct PendingContainer<'a> {
 /// The containers that use each network, container or volume, with their hosts.
 type ResourceUsers<'a> = BTreeMap<&'a LocalResource, Vec<(&'a str, &'a str)>>;
 
-/// Records the networks, containers and volumes that a container on `host` uses.
+/// Adds the container to `users` under each network, container and volume that it depends on.
 fn record_resource_use<'a>(users: &mut ResourceUsers<'a>, id: &'a str, container: &'a Container, host: &'a str) {
     let pins = container.request.iter().flat_map(|request| &request.value.pins);
     let volumes = pins
@@ -113,7 +114,7 @@ impl<'a> SchedulingRound<'a, '_> {
         false
     }
 
-    /// Handles a container that is placed but not yet created. Returns the new host if it is reassigned.
+    /// Handles a container that is assigned to a host but not yet created. Returns the new host if it is reassigned.
     fn reconcile_assigned_request(
         &mut self,
         pending: PendingContainer<'a>,
@@ -121,8 +122,8 @@ impl<'a> SchedulingRound<'a, '_> {
         users: &ResourceUsers<'a>,
     ) -> Option<&'a str> {
         let host = self.state.host_name(&placement.host);
-        // A container that shares resources cannot be reassigned: others may have been placed on its host
-        // because of it.
+        // A container that shares a host-local resource, such as a network or volume, cannot be reassigned:
+        // other containers may have been placed on its host because of it.
         let is_soft = pending
             .container
             .current_failure()
@@ -163,12 +164,13 @@ impl<'a> SchedulingRound<'a, '_> {
             }
         }
         if is_soft && self.state.is_host_ready(&placement.host) {
-            // Retry on the same host, which only predicted a start failure. It now creates the container, and
-            // the client gets the error when starting it.
+            // The host declined only because it expects the container to fail at start. Assign it there
+            // again: this time the host creates it, and the client gets the error on start.
             self.write_placement(pending, &placement.value.host, &plan);
             return None;
         }
-        // Reject the request only if its host failed or is lost; keep waiting for a host that is merely slow.
+        // Reject the create request only if the assigned host reported a failure or is down; keep waiting for
+        // a host that is merely slow.
         if pending.container.current_failure().is_some() || self.state.is_host_lost(&placement.host) {
             self.reject(pending, status, why);
         }
@@ -200,7 +202,8 @@ impl<'a> SchedulingRound<'a, '_> {
         Some(self.write_placement(pending, host, &plan))
     }
 
-    /// The placement query for a request; `None` while containers that it must be colocated with are moving.
+    /// Builds the host selection criteria for a new container; `None` while containers that must share its
+    /// host are moving.
     fn placement_query(&self, pending: PendingContainer<'a>, users: &ResourceUsers<'a>) -> Option<PlacementQuery<'a>> {
         let mut query = PlacementQuery::new(self.ledger(), [(pending.id, pending.container)].into_iter());
         for pin in &pending.request.value.pins {
@@ -225,8 +228,8 @@ impl<'a> SchedulingRound<'a, '_> {
         Some(query)
     }
 
-    /// The placed containers that determine a resource's current host. Networks and containers move with
-    /// them; a volume with data stays where it was at request time.
+    /// The containers, with their hosts, that determine where the resource `pin` is now, since it moves with
+    /// them. Empty for a volume with data, which never moves.
     fn containers_using_resource(
         &self,
         pin: &'a ResourceLocation,

@@ -1,4 +1,4 @@
-//! One scheduling pass over the whole state: first groups that must move, then new requests.
+//! One scheduling pass over the whole cluster: first moves existing containers where needed, then places new ones.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -13,28 +13,30 @@ use crate::ledger::ResourceLedger;
 use crate::state::{Container, ContainerState, State};
 use crate::writes::TransactionBuilder;
 
-/// Maximum transactions per round; the rest are deferred to the next round.
+/// Maximum transactions per scheduling pass; the rest are deferred to the next pass.
 const MAX_TRANSACTIONS: usize = 1_000;
-/// Milliseconds that an older-version host gets to correct its records after a restore; longer than one lease TTL.
+/// Milliseconds that a host running an older Berth version gets to correct its container records after a
+/// restore from backup. Longer than one lease TTL.
 const RESTORE_GRACE_MS: u64 = 15_000;
 
-/// The inputs and decisions of one scheduling round. Capacity freed by a move is not reused until the next
-/// round, because the store may reject the move.
+/// The inputs and decisions of one scheduling pass. Capacity freed by moving a container is not reused until
+/// the next pass, because the store may reject the move.
 #[derive(Debug)]
 pub(super) struct SchedulingRound<'a, 't> {
     pub(super) state: &'a State,
-    /// Built lazily: it is the most expensive part of a round, and an idle round does not need it.
+    /// Resource usage per host. Computed lazily: it is the most expensive part of a scheduling pass, and an
+    /// idle pass does not need it.
     ledger: OnceCell<ResourceLedger<'a>>,
     pub(super) timers: &'t mut Timers,
     pub(super) losses: HostLosses,
     /// Containers that are moving, or about to move, to another host.
     pub(super) moving: BTreeSet<&'a str>,
-    /// Hosts that are handing over a group. Each moves one group at a time, so a service loses only one
-    /// replica at a time.
+    /// Hosts from which a drain or rebalance is currently moving containers. Each moves one colocated group
+    /// at a time, so a service loses only one replica at a time.
     pub(super) handing_over: BTreeSet<&'a str>,
     /// Containers that have moved, and are unhealthy or have failed since.
     pub(super) unhealthy_after_move: Vec<&'a Container>,
-    /// Lost hosts whose service discovery entries this scheduling round removes.
+    /// Hosts that are down and whose service discovery entries this scheduling pass removes.
     unregistered: BTreeSet<&'a str>,
     transactions: Vec<Transaction>,
 }
@@ -45,7 +47,8 @@ impl<'a, 't> SchedulingRound<'a, 't> {
             let is_under_way = container.is_handing_over()
                 || container.current_failure().is_none()
                     && (!container.is_created_on_assigned_host() || container.is_starting_after_move());
-            // A host whose process restarts keeps its containers, and reports their health when it is back.
+            // Keep waiting for a starting container while its host's daemon restarts: the container keeps
+            // running, and its health is reported afterwards.
             let is_awaited =
                 |host| state.is_host_ready(host) || container.is_starting_after_move() && !state.is_host_lost(host);
             is_under_way && container.host().is_some_and(is_awaited)
@@ -100,7 +103,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         self.transactions.len() >= MAX_TRANSACTIONS
     }
 
-    /// Starts a transaction that is conditional on the current scheduler term.
+    /// Starts a transaction that applies only if this process is still the active scheduler.
     pub(super) fn new_transaction(&self) -> TransactionBuilder {
         let mut writes = TransactionBuilder::default();
         writes.if_key_unchanged(keys::active_scheduler(), self.state.scheduler.as_ref());
@@ -119,7 +122,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         self.transactions.push(writes.build());
     }
 
-    /// Applies `change` to a container's plan, and writes the plan if it differs.
+    /// Applies `change` to the scheduler's `Plan` record for a container, and writes it to the store if it changed.
     pub(super) fn modify_plan(&mut self, id: &str, container: &Container, change: impl FnOnce(&mut Plan)) {
         let mut plan = container.clone_plan();
         change(&mut plan);
@@ -137,8 +140,8 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         );
     }
 
-    /// Removes a lost host's service discovery entries by deleting the lease they are attached to. Returns
-    /// true if it has none.
+    /// Queues the removal of a lost host's service discovery entries, by deleting the lease they are attached
+    /// to. Returns true if they are already gone.
     pub(super) fn unregister_host_services(&mut self, host: &'a str) -> bool {
         let Some(lease) = self.state.registrations.get(host) else {
             return true;
@@ -154,7 +157,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         false
     }
 
-    /// Service lookups must not return a lost host, even if none of its containers moves.
+    /// Removes hosts that are down from service discovery, even if none of their containers fails over.
     fn unregister_lost_hosts(&mut self) {
         let state = self.state;
         for host in state.registrations.keys().filter(|host| state.is_host_lost(host)) {
@@ -164,8 +167,8 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         }
     }
 
-    /// Deletes the restore markers of hosts that were removed or are too old to support them. Other hosts
-    /// delete their own.
+    /// Deletes the "restored from backup" marker of hosts that have left the cluster, or whose Berth version
+    /// is too old to know the marker. Other hosts delete their own.
     fn unmark_restored_hosts(&mut self) {
         let state = self.state;
         for host in state.restored.keys() {
@@ -182,9 +185,9 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         }
     }
 
-    /// Deletes container records restored from a backup whose name now belongs to another, confirmed
-    /// container: they were removed or renamed after the backup. A renamed container's host re-adds it to the
-    /// store.
+    /// After a restore from backup, deletes stale container records whose name now belongs to another
+    /// container that its host has confirmed. The recorded container was removed or renamed after the backup;
+    /// if renamed, its host re-adds it.
     fn delete_replaced_records(&mut self) {
         let state = self.state;
         if state.restored.is_empty() {
@@ -213,7 +216,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         }
     }
 
-    /// Garbage-collects evictions for hosts that have left the cluster and will never carry them out.
+    /// Deletes container removal orders for hosts that have left the cluster and will never carry them out.
     fn delete_orphaned_evictions(&mut self) {
         let state = self.state;
         for ((host, id), eviction) in &state.evictions {

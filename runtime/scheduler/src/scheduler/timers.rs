@@ -1,4 +1,5 @@
-//! Tracks how long the scheduler has observed a condition. A timer keeps running only while every round queries it.
+//! Timers for scheduler timeouts and delays. Each measures how long a condition has held, and is discarded if
+//! a scheduling pass does not query it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,26 +14,27 @@ const MAJORITY_DOWN_FAILOVER_MS: u64 = 60_000;
 /// never find a standby.
 const STANDBY_SEARCH_INTERVAL_MS: u64 = 2_000;
 
-/// A timed condition. The numbers are store indexes, which distinguish one occurrence from the next.
+/// A condition whose duration the scheduler tracks for a timeout. The numeric fields are store indexes, which
+/// distinguish one occurrence from the next.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
-    /// A host has no lease.
+    /// Measures how long a host has been without its liveness lease.
     HostLost(String),
-    /// A host has regained its lease after a restore.
+    /// Measures how long a host has held its lease again since the store was restored from a backup.
     HostReturned(String),
-    /// There has been no active scheduler since this term.
+    /// Measures how long the cluster has had no active scheduler since the given leadership term.
     NoScheduler(u64),
-    /// A request is still unscheduled in this term.
+    /// Measures how long a create request has stayed unscheduled under the current scheduler.
     Unscheduled(u64, u64),
-    /// No host fits a request.
+    /// Measures how long a create request has had no suitable host.
     Unschedulable(u64),
-    /// The assigned host has not claimed a placement.
+    /// Measures how long a host has not accepted a container assigned to it.
     Unclaimed(u64),
-    /// A placement failed on its host, and no other host fits.
+    /// Measures the retry delay for a container that failed on its assigned host and fits no other host.
     Failed(u64),
 }
 
-/// Lost hosts whose containers must not fail over yet.
+/// Hosts whose lease has expired, but whose containers must not fail over yet.
 #[derive(Debug, Default)]
 pub(super) struct HostLosses {
     /// Hosts whose lease has only just expired.
@@ -44,11 +46,11 @@ pub(super) struct HostLosses {
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     now: u64,
-    /// The start time of each timer, in the previous round and in the current one.
+    /// The start time of each timer, as of the previous scheduling pass and of the current one.
     previous: BTreeMap<Timer, u64>,
     running: BTreeMap<Timer, u64>,
     due: Option<u64>,
-    /// Placements (by store index) for which no standby host was found since `last_search`.
+    /// Store indexes of the container placements for which no standby (failover) host was found since `last_search`.
     without_standby: BTreeSet<u64>,
     last_search: (u64, u64),
 }
@@ -82,8 +84,8 @@ impl Timers {
         self.due = Some(self.due.map_or(time, |due| due.min(time)));
     }
 
-    /// Rate-limits searches for a standby host: whether to search now for the placement with this store
-    /// index. If not, a later round is scheduled for the search.
+    /// Whether the rate limit allows searching for a container's standby (failover) host now; `placement` is
+    /// the store index of its placement. If not, schedules a wakeup for the search.
     pub(super) fn may_search_for_standby(&mut self, placement: u64, state: &State) -> bool {
         if self.now >= self.last_search.0 + STANDBY_SEARCH_INTERVAL_MS {
             self.without_standby.clear();
@@ -101,11 +103,13 @@ impl Timers {
         self.without_standby.insert(placement);
     }
 
-    /// Every host tracks how long others have been lost, so that a new scheduler already has those times.
+    /// Tracks how long each host has been without a lease. This runs on every host, so that a newly elected
+    /// scheduler already has those durations.
     pub(super) fn track_host_losses(&mut self, state: &State) -> HostLosses {
         let mut losses = HostLosses::default();
         let mut old = 0;
-        // Merge the two sorted lists instead of looking up each host, because every host runs this on every change.
+        // Find hosts without a lease by walking both sorted maps together. This is faster than a lookup per
+        // host, and every host runs it on every state change.
         let mut leases = state.leases.keys().peekable();
         for host in state.hosts.keys() {
             while leases.next_if(|lease| *lease < host).is_some() {}

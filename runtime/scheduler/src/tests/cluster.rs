@@ -24,7 +24,7 @@ pub(super) struct Cluster {
     scheduler: Scheduler,
     now: u64,
     pub(super) locals: BTreeMap<String, LocalState>,
-    /// Hosts whose agents do nothing, though they may have a lease.
+    /// Hosts simulated as hung: their agents take no steps, even while their leases are valid.
     pub(super) stalled: BTreeSet<&'static str>,
     /// Hosts whose engines fail every create, with the HTTP status they return.
     pub(super) broken: BTreeMap<&'static str, u16>,
@@ -64,7 +64,8 @@ pub(super) fn request_preferring_host(name: &str, host: &str) -> Request {
     })
 }
 
-/// A request for a container in a network that exists on `host` and may still be unused.
+/// Builds a create request for a container on network `net`, which exists on `host` but can be recreated
+/// elsewhere while it is unused.
 pub(super) fn request_in_network(name: &str, host: &str) -> Request {
     request_with(name, |request| {
         let tie = LocalResource::Network("net".to_owned());
@@ -210,7 +211,7 @@ impl Cluster {
         assert!((0..200).any(|_| !self.step()), "the cluster does not converge");
     }
 
-    /// One round of the scheduler and of each agent; false if all were idle.
+    /// Runs the scheduler and each host's agent once. Returns false if none had anything to do.
     pub(super) fn step(&mut self) -> bool {
         let transactions = self.decide();
         let mut has_acted = !transactions.is_empty();

@@ -1,4 +1,4 @@
-//! Tests of planned moves and of the scheduler's use of host reports.
+//! Tests of moving containers in a drain or rebalance, and of how the scheduler uses hosts' status reports.
 
 use berth_wire::cluster::Availability;
 use serde_json::json;
@@ -108,7 +108,7 @@ fn partially_started_group_tries_each_host_once() {
     for _ in 0..5 {
         cluster.wait(5_000);
     }
-    // A recovered host must not trigger a move that loses the running member's files.
+    // When host `a` recovers, the group must not move again: its running container would lose its files.
     cluster.revive("a");
     cluster.wait(5_000);
     let creations = cluster.steps.iter().filter(|step| step.ends_with("Create db"));
@@ -312,7 +312,7 @@ fn aborted_move_does_not_restart_a_container_that_exited_on_its_own() {
     let mut cluster = Cluster::with_hosts(&["a", "b", "c"]);
     cluster.set_availability("c", Availability::Pause);
     cluster.run_container(&request_preferring_host("job", "a"));
-    // An earlier aborted move stops and restarts the container.
+    // Setup: a first move is aborted, which stops the container and restarts it on host `a`.
     cluster.unstartable.push(("b", "job"));
     drain(&mut cluster);
     assert_eq!(cluster.hosts_running("job"), ["a"]);
@@ -386,7 +386,7 @@ fn start_is_cancelled_only_while_blocked_by_a_failure() {
     let cancel = |cluster: &Cluster, id| crate::cancel_start(&cluster.state, id);
     let (cancel_api, cancel_web) = (cancel(&cluster, "api").unwrap(), cancel(&cluster, "web").unwrap());
     assert!(cluster.write(&cancel_api));
-    // The agent may now be starting `web`, so cancelling that start must fail.
+    // With the start of `api` cancelled, the host may already be starting `web`, so cancelling that start must fail.
     assert!(!cluster.write(&cancel_web));
     assert_eq!(cancel(&cluster, "web"), None);
 }

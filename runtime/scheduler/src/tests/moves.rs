@@ -338,7 +338,7 @@ fn after_a_restore_containers_wait_until_their_host_has_confirmed_them_or_is_rem
         "waits for host a: it has not confirmed its containers since the store was restored"
     );
     assert!(row.host == "a" && row.fail_over.starts_with("it waits"), "{row:?}");
-    // Regaining the lease does not by itself confirm the host's containers.
+    // The container keeps waiting while host `a` has its lease back but has not yet confirmed which containers it has.
     cluster.stalled.insert("a");
     cluster.revive("a");
     cluster.wait(0);

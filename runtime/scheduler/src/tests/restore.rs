@@ -1,4 +1,5 @@
-//! Tests that restoring a backup neither repeats earlier commands nor undoes later ones.
+//! Tests that restoring a store backup neither repeats container operations from before the backup nor undoes
+//! later ones.
 
 use berth_wire::cluster::Availability;
 
@@ -127,7 +128,8 @@ fn re_adding_a_container_after_restore_evicts_its_pre_failover_copy() {
     assert!(cluster.hosts_running("web").is_empty() && cluster.state.evictions.is_empty());
 }
 
-/// Moves `web` until it runs on host b, then loses b before it has claimed the container.
+/// Causes an aborted move: moves `web` until it runs on host `b`, then fails `b` before it records the move
+/// as complete.
 fn abort_a_move(cluster: &mut Cluster) {
     move_web(cluster, "b");
     assert!((0..10).any(|_| cluster.step() && cluster.hosts_running("web") == ["b"]));

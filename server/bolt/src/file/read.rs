@@ -15,7 +15,7 @@ const MAX_DEPTH: usize = 64;
 /// Where a bucket's keys are stored.
 #[derive(Clone, Debug)]
 pub(crate) enum Bucket {
-    /// A tree whose root is this page.
+    /// A bucket stored as a B+tree, with the id of its root page.
     Tree(u64),
     /// An inline bucket: the id of the containing page, and the bytes of its leaf.
     Inline(u64, Vec<u8>),
@@ -50,7 +50,7 @@ pub(crate) struct Reader<R> {
 }
 
 impl<R: Read + Seek> Reader<R> {
-    /// Opens a file whose database has `bytes` bytes.
+    /// Opens the bbolt database that occupies the first `bytes` bytes of `file`.
     pub(crate) fn new(mut file: R, bytes: u64) -> Result<Self, ReadError> {
         // Require both meta pages to be valid. bbolt would fall back to the other one, silently reverting to
         // an earlier state.
@@ -136,7 +136,7 @@ impl<R: Read + Seek> Reader<R> {
                 .filter(|_| start == used);
             let key = key.ok_or(corrupt_page(page, "an element has an invalid offset or length"))?;
             used += key.len();
-            // A branch repeats the first key of each child.
+            // Verify that each key in a branch page equals the first key of its child subtree.
             let mut is_first_key = None;
             self.visit_tree(read_u64(child, 8), depth + 1, &mut |entry| {
                 is_first_key.get_or_insert_with(|| entry.key == key);
@@ -213,7 +213,7 @@ fn read_meta_page(file: &mut (impl Read + Seek), bytes: u64, page: u64, offset: 
     })
 }
 
-/// The element table of a node.
+/// Returns the array of element headers that follows a branch or leaf page's header.
 fn element_table(page: u64, node: &[u8]) -> Result<&[u8], ReadError> {
     let end = HEADER_BYTES + usize::from(read_u16(node, 10)) * HEADER_BYTES;
     node.get(HEADER_BYTES..end)
@@ -225,8 +225,8 @@ fn visit_leaf(page: u64, node: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()
         return Err(corrupt_page(page, "it is neither a branch nor a leaf"));
     }
     let table = element_table(page, node)?;
-    // bbolt packs keys and values directly after the element table. A gap means a corrupt count or length,
-    // and overlapping elements could expand one node to gigabytes.
+    // Require keys and values to follow the element headers contiguously, as bbolt writes them. A gap means a
+    // corrupt count or length, and overlaps could expand one page to gigabytes.
     let mut used = HEADER_BYTES + table.len();
     for (number, element) in table.chunks_exact(HEADER_BYTES).enumerate() {
         let [offset, key, value] = [4, 8, 12].map(|at| read_u32(element, at) as usize);
@@ -243,7 +243,7 @@ fn visit_leaf(page: u64, node: &[u8], visit: &mut EntryVisitor<'_>) -> Result<()
             value,
         })?;
     }
-    // bbolt writes nodes into zeroed pages, so the remainder must be zero.
+    // bbolt zeroes a page before filling it, so non-zero bytes after the last element mean corruption.
     if node.iter().skip(used).any(|byte| *byte != 0) {
         return Err(corrupt_page(page, "it has bytes that belong to no element"));
     }
@@ -254,7 +254,8 @@ fn corrupt_page(page: u64, reason: &'static str) -> ReadError {
     ReadError::Page { page, reason }
 }
 
-/// Reads a fixed-size field. Returns zeros if the input is too short, which no valid node header has.
+/// Reads `N` bytes at `offset`. Returns zeros if the input is too short; a zeroed page header is invalid, so
+/// it is still rejected.
 fn read_field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
     let chunk = bytes.get(offset..).and_then(<[u8]>::first_chunk);
     chunk.copied().unwrap_or([0; N])

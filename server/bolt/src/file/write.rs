@@ -9,10 +9,11 @@ use super::{
 
 const PAGE_BYTES: usize = 4096;
 
-/// The empty freelist page follows the two meta pages and precedes the trees.
+/// Page id of the empty freelist, which comes after the two meta pages and before the B+tree pages.
 const FREE_LIST_PAGE: u64 = 2;
 
-/// The values stored in the meta pages. These come first in the file, so a dry run must compute them before writing.
+/// The root page id and page count for bbolt's meta pages. Those pages are written first, so a dry run must
+/// compute these values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FileLayout {
     root: u64,
@@ -29,11 +30,11 @@ impl FileLayout {
 #[derive(Debug)]
 struct Element {
     key: Vec<u8>,
-    /// In a branch: the child's page id.
+    /// The record's value in a leaf page, or the child's page id in a branch page.
     value: Vec<u8>,
 }
 
-/// A node that is not written yet.
+/// A B+tree leaf or branch node that is still being filled in memory.
 #[derive(Debug, Default)]
 struct Node {
     elements: Vec<Element>,
@@ -124,8 +125,8 @@ impl<W: Write> Writer<W> {
     }
 
     fn add(&mut self, level: usize, element: Element, flags: u32) -> io::Result<()> {
-        // bbolt panics when rebalancing under a branch with one child, so hold one element back to start the
-        // next branch with two.
+        // When a branch page is full, carry its last element over, so that the next one starts with two
+        // children. bbolt panics when rebalancing under a branch with one child.
         let (min_elements, held_back) = if level == 0 { (1, 0) } else { (3, 1) };
         let node = &mut self.levels[level];
         if node.elements.len() >= min_elements && HEADER_BYTES + node.bytes + element.bytes() > PAGE_BYTES {
@@ -140,7 +141,7 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    /// Adds a written node to its parent level.
+    /// Adds a B+tree node's first key and page id to its parent node at `level`, creating that level if needed.
     fn add_to_parent(&mut self, level: usize, (key, page): (Vec<u8>, u64), flags: u32) -> io::Result<()> {
         if level == self.levels.len() {
             self.levels.push(Node::default());

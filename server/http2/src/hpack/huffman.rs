@@ -26,9 +26,9 @@ const MAX_CODE_BITS: u8 = 30;
 /// The range of Huffman codes that have the same length.
 #[derive(Clone, Copy)]
 struct CodeRange {
-    /// One past the last code of this length.
+    /// The exclusive upper bound of the Huffman codes that have this range's bit length.
     end: u64,
-    /// How many codes are this long or shorter.
+    /// The number of Huffman codes with this range's bit length or fewer bits.
     cumulative_count: usize,
 }
 
@@ -64,7 +64,7 @@ static DECODE_TABLE: ([CodeRange; MAX_CODE_BITS as usize + 1], [u8; 256]) = {
 /// Decodes and appends to `text`. `None` if the input contains EOS, or its padding is anything but up to seven 1 bits.
 pub(super) fn decode(encoded: &[u8], text: &mut Vec<u8>) -> Option<()> {
     let (rows, bytes) = &DECODE_TABLE;
-    // Unread bits are kept left-aligned in `bits`.
+    // The top `count` bits of `bits` hold input that has not been decoded yet.
     let (mut bits, mut count, mut encoded) = (0_u64, 0_u8, encoded.iter());
     loop {
         while count <= 56

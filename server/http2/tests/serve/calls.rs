@@ -168,7 +168,8 @@ async fn stalled_calls_do_not_block_other_calls() {
             );
         }
         assert_echoes(&client, 2 << 20).await;
-        // Cancelling must return the calls' bytes to the connection window, or later rounds would hang.
+        // Cancelling the stalled calls must free their part of the connection's flow-control window, or later
+        // iterations would hang.
         not_reading.1.send_reset(Reason::CANCEL);
         drop((unread, not_reading));
         wait_until_idle().await;

@@ -67,7 +67,8 @@ async fn read_payloads(socket: &mut DuplexStream, kind: u8) -> Vec<Vec<u8>> {
     frames.filter(|frame| frame.0 == kind).map(|frame| frame.2).collect()
 }
 
-/// A call that uses the optional protocol features: padding, priority, CONTINUATION, extensions and trailers.
+/// Builds the frames of a gRPC call that uses HTTP/2's optional features: padding, priority, CONTINUATION,
+/// extension frames and trailers.
 fn call_with_optional_features() -> Vec<u8> {
     let fields = header_block("/echo");
     let (first, second) = fields.split_at(5);

@@ -87,7 +87,7 @@ impl Server {
         (server, client)
     }
 
-    /// The number of live calls. Valid only while the connection is open.
+    /// The number of gRPC calls in progress on the server. Valid only while the connection is open.
     pub(crate) fn live_call_count(&self) -> usize {
         Arc::strong_count(&self.service.chunks) - 2
     }

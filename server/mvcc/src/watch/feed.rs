@@ -18,30 +18,32 @@ pub(super) struct BatchRequest {
     pub(super) max_bytes: u64,
 }
 
-/// The changes of whole revisions, their size in bytes, and the first revision not included.
+/// A batch for one watch: the changes (never a partial revision), their size in bytes, and the first revision
+/// not included.
 pub(super) type ChangeBatch = (Arc<[Change]>, u64, Option<i64>);
 
 #[derive(Debug, Default)]
 pub(super) struct KeyRangeFeed {
     /// The number of open watches on this key range.
     pub(super) watches: usize,
-    /// The slots of watches with no pending changes.
+    /// The watches on this key range that have no pending changes.
     pub(super) idle: IdleWatches,
-    /// How many watches received this feed's most recent change, including watches of other key ranges that
-    /// contain the key.
+    /// How many watches received this key range's most recent change, including watches on other ranges that
+    /// contain the changed key.
     pub(super) fanout: usize,
     /// The number of watches reading the queue, by the next revision they need.
     readers: BTreeMap<i64, usize>,
     queue: VecDeque<Change>,
     /// The latest revision evicted from the queue. Watches that still need it must scan the history.
     dropped: i64,
-    /// The last batch, cached because the next watch usually requests the same one.
+    /// The last batch of changes returned, cached because the next watch on this key range usually requests
+    /// the same one.
     cached_batch: Option<(BatchRequest, ChangeBatch)>,
 }
 
 impl KeyRangeFeed {
-    /// Registers a reader starting at `from`. If the queue has dropped part of that revision, the watch must
-    /// scan the history instead.
+    /// Registers a watch that reads the change queue from revision `from`. If the queue has dropped part of
+    /// that revision, the watch must scan the history instead.
     pub(super) fn add_reader(&mut self, from: i64) -> WatchCursor {
         if from <= self.dropped {
             return WatchCursor::Behind(from);
@@ -50,7 +52,7 @@ impl KeyRangeFeed {
         WatchCursor::Queued(from)
     }
 
-    /// Unregisters a reader that joined at this revision.
+    /// Unregisters a watch that was reading the change queue from revision `from`.
     pub(super) fn remove_reader(&mut self, from: i64) {
         let Some(count) = self.readers.get_mut(&from) else {
             return;
@@ -62,7 +64,7 @@ impl KeyRangeFeed {
         }
     }
 
-    /// Whether the queue still has everything for a watch that joined at this revision.
+    /// Whether the queue still holds all changes for a watch that registered to read from revision `from`.
     pub(super) fn can_serve_from(&self, from: i64) -> bool {
         self.readers.contains_key(&from)
     }
@@ -87,7 +89,8 @@ impl KeyRangeFeed {
             .sum()
     }
 
-    /// Drops the readers that still need this revision; they become lagging watches.
+    /// Drops queued changes up to `revision`. Watches that still need them are unregistered and must scan the
+    /// history instead.
     pub(super) fn drop_through_revision(&mut self, revision: i64) {
         self.dropped = self.dropped.max(revision);
         self.readers = self.readers.split_off(&(revision + 1));
@@ -125,7 +128,7 @@ impl KeyRangeFeed {
             .partition_point(|change| change.version.mod_revision() < revision)
     }
 
-    /// Drops queued changes that no reader needs.
+    /// Drops the queued changes that every watch on this key range has already read.
     fn trim(&mut self) {
         match self.readers.first_key_value() {
             Some((first, _)) => drop(self.queue.drain(..self.queue_index_of_revision(*first))),

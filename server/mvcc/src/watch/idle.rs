@@ -5,7 +5,8 @@ use super::WatchSpec;
 use crate::version::Version;
 use std::collections::BTreeSet;
 
-/// The `no_puts` and `no_deletes` filters, the start revision, and the watch slot.
+/// Sort key of an idle watch: its `[no_puts, no_deletes]` filters, its start revision, and its index in the
+/// watch table.
 type IdleWatchKey = ([bool; 2], i64, usize);
 
 const NO_EVENT_FILTERS: [bool; 2] = [false; 2];
@@ -30,7 +31,7 @@ impl IdleWatches {
         std::mem::take(&mut self.0).into_iter().map(|(.., slot)| slot).collect()
     }
 
-    /// Removes and returns the watches that match this version.
+    /// Removes and returns the idle watches whose filters and start revision match this put or delete.
     pub(super) fn take_matching(&mut self, version: &Version) -> Vec<usize> {
         let matching_range = |filters| (filters, i64::MIN, 0)..=(filters, version.mod_revision(), usize::MAX);
         if self

@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 /// Maximum history blocks that a lagging watch skips per call, so that it does not block the event loop for long.
 const MAX_SKIPPED_BLOCKS: usize = 64;
 
-/// A block of consecutive whole revisions.
+/// The keys changed in a run of consecutive revisions.
 #[derive(Debug)]
 struct Block {
     first: i64,
@@ -24,8 +24,8 @@ struct Block {
 pub(super) struct HistorySummary(BTreeMap<i64, Block>);
 
 impl HistorySummary {
-    /// Skips ahead from `from` over revisions that change nothing in the span. `Break` means that the
-    /// per-call work limit was reached.
+    /// Returns the revision at which a history scan should resume, skipping blocks after `from` that change
+    /// no key in `span`. `Break` means that the per-call work limit was reached.
     pub(super) fn skip_unrelated_revisions(
         &mut self,
         keyspace: &Keyspace,
@@ -55,14 +55,14 @@ impl HistorySummary {
         ControlFlow::Break(from)
     }
 
-    /// Drops blocks that are wholly or partly compacted.
+    /// Drops the index blocks that cover any revision before the compaction `revision`.
     pub(super) fn compact(&mut self, revision: i64) {
         self.0.retain(|_, block| block.first >= revision);
     }
 }
 
-/// Builds the block that starts at `first` and ends no later than `until`. `None` if too little history
-/// remains for a full block.
+/// Indexes the keys changed in one block of history, from revision `first` to at most `until`. `None` if too
+/// little history remains for a full block.
 fn build_block(keyspace: &Keyspace, first: i64, until: i64) -> Option<(i64, Block)> {
     let last = keyspace
         .history

@@ -62,13 +62,13 @@ impl Principal {
     }
 }
 
-/// Closes a watch when its client loses read permission.
+/// What is needed to recheck an open watch's read permission, so that it can be closed if its client loses access.
 #[derive(Debug)]
 pub(crate) struct WatchPermissionCheck {
     principal: Principal,
     path: Box<[u8]>,
     recursive: bool,
-    /// The auth state version at the last check.
+    /// The version of the users and roles when the watcher's permissions were last checked.
     auth_version: u64,
 }
 
@@ -103,7 +103,7 @@ impl WatchPermissionCheck {
     }
 }
 
-/// Whether the request carries a valid host key.
+/// Whether the request comes from a container host, i.e. carries the hosts' shared secret key.
 pub(crate) fn authenticate_by_host_key(app: &AppState, credentials: RequestCredentials<'_>) -> bool {
     let key = app.hosts_key.as_ref();
     let is_host = key.is_some_and(|key| key.authenticates(credentials.headers));

@@ -73,7 +73,7 @@ impl http_body::Body for Body {
 /// Why a request body could not be read.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum FormError {
-    /// Larger than the limit.
+    /// The request body exceeds the size limit.
     TooLarge,
     /// The body ended prematurely.
     Truncated,
@@ -83,8 +83,8 @@ pub(crate) enum FormError {
     Overloaded,
 }
 
-/// Whether a request body may be so large that reading it has to wait for memory. If so, it matters whether
-/// the sender is unauthenticated, a user or a cluster host.
+/// Whether a request body may be so large that reading it has to wait for memory. The memory quota for such a
+/// body depends on whether the sender is unauthenticated, a user or a cluster host.
 pub(crate) fn may_be_large(incoming: &Incoming) -> bool {
     incoming
         .size_hint()

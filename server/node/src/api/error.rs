@@ -22,13 +22,13 @@ const STALE_DATA_MESSAGE: &str = "this member has old data, as after a restore o
 /// A failed `/v2/keys` request.
 #[derive(Debug)]
 pub(crate) enum KeysError {
-    /// Rejected by the store or by parameter validation; no effect.
+    /// The store or parameter validation rejected the request; it had no effect.
     Store(StoreError),
     /// The request reached the Raft replica, which returned an error.
     Reply(ReplyError),
-    /// Rejected before reaching the replica; no effect.
+    /// The request was rejected before it reached Raft, and had no effect.
     Rejected(AdmissionError),
-    /// The form could not be read: no effect.
+    /// The form body could not be read; the request had no effect.
     Form(FormError),
     /// A directory listing exceeds the response size limit.
     ResponseTooLarge,
@@ -111,7 +111,7 @@ impl KeysError {
     }
 }
 
-/// A request validation error, with index 0.
+/// Builds a v2 error for an invalid request. Its `index` field is 0, since the store was not consulted.
 pub(crate) fn request_error(code: u16, cause: impl std::fmt::Display) -> StoreError {
     StoreError::new(code, cause, 0)
 }
@@ -352,11 +352,11 @@ pub(crate) enum LockError {
     Route(RouteError),
     /// The path has no lock name.
     NoRoute,
-    /// A parameter is missing or wrong: no effect.
+    /// A request parameter is missing or invalid; the request had no effect.
     Parameter(StoreError),
-    /// The credentials are insufficient or could not be checked; no effect.
+    /// The credentials are insufficient or could not be checked; the request had no effect.
     NotPermitted(KeysError),
-    /// The form is too large or truncated; no effect.
+    /// The form body is too large or truncated; the request had no effect.
     Unreadable,
     /// Timed out waiting for the lock; the queue entry was removed.
     TimedOut,
@@ -402,7 +402,7 @@ impl IntoResponse for LockError {
             }
             LockError::Failed(failure) => {
                 let (status, error) = failure.into_status_and_error();
-                // The lock module reports store errors as 500.
+                // The v2 lock API returns 500 even for store errors that the keys API reports as 4xx.
                 let status = if status.is_client_error() {
                     StatusCode::INTERNAL_SERVER_ERROR
                 } else {

@@ -8,18 +8,18 @@ use http::HeaderMap;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
-/// The header that carries the host key.
+/// The HTTP header that carries the host key, the secret that grants access to `/_berth/cluster`.
 pub(crate) const HOST_KEY_HEADER: &str = "berth-hosts-key";
 
-/// The reserved directory.
+/// The v2 directory with the container hosts' shared state, which only those hosts may access.
 const CLUSTER_DIR: &[u8] = b"/_berth/cluster";
 
 #[derive(Debug)]
 pub(crate) struct HostKeyAuthenticator(pub(crate) watch::Receiver<AcceptedHostKeys>);
 
 impl HostKeyAuthenticator {
-    /// A host key that rejects every request. Used after leaving a cluster, when the store's history may
-    /// still contain cluster records that must stay protected.
+    /// Accepts no key, so that no client can access `/_berth/cluster`. Used after leaving a container
+    /// cluster, since the store's history may still contain that cluster's records.
     pub(crate) fn reject_all() -> HostKeyAuthenticator {
         HostKeyAuthenticator(watch::channel(AcceptedHostKeys::default()).1)
     }
@@ -44,7 +44,8 @@ pub(crate) fn deny_cluster_dir_access(path: &[u8], access: Access, recursive: bo
             .is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
     };
     let path = path.trim_ascii_end().strip_suffix(b"/").unwrap_or(path);
-    // The root is exempt: its listings omit hidden keys, and it cannot be modified.
+    // Also reject writes and recursive reads on ancestors of `/_berth/cluster`, except `/`: its listings omit
+    // hidden keys, and it cannot be modified.
     let covers_reserved = !path.is_empty() && is_below(CLUSTER_DIR, path) && (recursive || access == Access::Write);
     if is_below(path, CLUSTER_DIR) || covers_reserved {
         return Err(request_error(

@@ -1,6 +1,6 @@
 //! Validation of member URLs, with etcd's error messages.
 
-/// Limits on the number and length of a member's URLs, matching those of the replicated state.
+/// Limits on the number and length of a member's URLs. The Raft-replicated member list has the same limits.
 const MAX_URLS: usize = 8;
 const MAX_URL_BYTES: usize = 512;
 

@@ -79,7 +79,7 @@ impl WatchBody {
 
 impl Drop for WatchBody {
     fn drop(&mut self) {
-        // The connection is idle again, so start its keep-alive timeout.
+        // The watch response has ended, so start the connection's keep-alive timeout.
         self.state.set_idle();
     }
 }

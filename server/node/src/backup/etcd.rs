@@ -21,7 +21,7 @@ pub enum EtcdSnapshotError {
     Users {
         /// The user or role that failed.
         subject: String,
-        /// The error that a client would receive.
+        /// The etcd error from creating the user or role, as the auth API would return it.
         error: berth_etcd3::Error,
     },
 }
@@ -39,7 +39,8 @@ impl EtcdHistory<'_> {
 impl History for EtcdHistory<'_> {
     fn versions(&self) -> impl Iterator<Item = berth_bolt::Version> {
         let compacted = self.0.compacted_revision();
-        // Nested transactions can change a key twice in the compacted revision, and etcd keeps the second.
+        // Nested transactions can change a key twice in one revision. At the compaction revision, export only
+        // the last change, as etcd keeps only that one.
         let changes = self.0.changes_since(compacted).map(|change| &change.version);
         let changes = changes.take_while(|version| version.mod_revision() == compacted);
         let last: BTreeMap<&[u8], u32> = changes.map(|version| (version.key(), version.sub_revision())).collect();
@@ -146,7 +147,8 @@ fn import_users(store: &mut Store, tables: &SnapshotTables) -> Result<(), EtcdSn
         }
     }
     if tables.is_auth_enabled {
-        // Without an existing guest role, enabling auth would create one that gives everyone access to v2.
+        // Create an empty guest role first. Otherwise enabling auth would create a default one that gives
+        // everyone access to the v2 keys.
         if !is_role(GUEST) {
             apply("role", GUEST, UserChange::AddRole(GUEST.to_owned()))?;
         }

@@ -65,7 +65,7 @@ pub enum RestoreError {
     Backup {
         /// The backup file.
         path: PathBuf,
-        /// The validation error.
+        /// Why the backup file is invalid.
         source: BackupError,
     },
     /// The file is an incomplete or invalid etcd database.
@@ -73,7 +73,7 @@ pub enum RestoreError {
     Etcd {
         /// The snapshot file.
         path: PathBuf,
-        /// The validation error.
+        /// Why the etcd snapshot is invalid.
         source: EtcdSnapshotError,
     },
     /// The records of the cluster cannot be decrypted.
@@ -101,7 +101,7 @@ pub enum RestoreError {
     /// The initial cluster configuration is invalid.
     #[error(transparent)]
     Cluster(#[from] BootstrapError),
-    /// The data cannot be written.
+    /// The restored data cannot be written to disk.
     #[error("cannot create the data directory")]
     Disk(#[from] DiskError),
     /// The data directory cannot be created or renamed into position.
@@ -174,7 +174,8 @@ fn lock_temp_dir(temp_dir: &Path) -> io::Result<File> {
         fs::create_dir_all(temp_dir)?;
         let lock = File::open(temp_dir)?;
         rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
-        // The previous lock holder may have renamed or removed the directory.
+        // Retry if the locked directory is no longer at `temp_dir`: the previous lock holder may have renamed
+        // or removed it.
         let is_same_inode = fs::metadata(temp_dir).is_ok_and(|current| {
             lock.metadata()
                 .is_ok_and(|locked| (locked.dev(), locked.ino()) == (current.dev(), current.ino()))
@@ -235,7 +236,7 @@ fn read_backup_file(path: &Path, skip_hash_check: bool) -> Result<(BackupHeader,
     if berth_bolt::is_database(&prefix) {
         return read_etcd(path, file, skip_hash_check);
     }
-    // The backup may come from a pipe, which cannot seek.
+    // Prepend the bytes already read instead of rewinding, because the backup may come from a pipe.
     let mut file = prefix.chain(file);
     let mut verifier = BackupVerifier::default();
     let mut restorer = Restorer::new();
@@ -269,9 +270,9 @@ fn read_etcd(path: &Path, file: File, skip_hash_check: bool) -> Result<(BackupHe
     Ok((header, digest, store))
 }
 
-/// Derives the new cluster's members. The backup's digest is hashed into their IDs, so that they differ from
-/// the old IDs even with the same URLs and token. So is `changes`, the number of writes that the restore
-/// made, so that Berth versions that restore a backup differently cannot form one cluster.
+/// Derives the new cluster's members. Their IDs hash the backup's digest, so that they differ from the old
+/// IDs even with the same URLs and token. They also hash `changes`, the number of writes made by the restore,
+/// so that Berth versions that restore a backup differently cannot form one cluster.
 fn new_member(options: &RestoreOptions, digest: &[u8; 32], changes: u64) -> Result<NewMember, RestoreError> {
     let Some(initial) = &options.initial_cluster else {
         return Ok(NewMember::default());

@@ -11,8 +11,8 @@ use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::PemObject as _;
 use std::path::Path;
 
-/// Removes or encrypts the secrets in a copy of the store, and returns whether records were encrypted. `None`
-/// if the key is missing. Blocking.
+/// Removes or encrypts the secrets in a copy of the store, and returns whether any records were encrypted.
+/// `None` if the CA private key needed for encryption is missing. Blocking.
 pub(crate) fn protect_secrets(store: &mut Store, ca_keys: Option<&Path>, backup_id: &str) -> Option<bool> {
     let directory = cluster_directory();
     store.redact_secrets(&directory);

@@ -235,7 +235,8 @@ fn concurrent_restore_to_the_same_directory_fails() {
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).unwrap();
     assert!(restore(&file, &options(scratch.path(), "a", None)).is_err());
     assert!(temp_dir.join("half").exists() && !scratch.path().join("a").exists());
-    // The other restore is interrupted; its leftovers must not appear in the next one.
+    // Simulate the concurrent restore being interrupted. Its partial files must not end up in the next
+    // restore's result.
     drop(lock);
     restore(&file, &options(scratch.path(), "a", None)).unwrap();
     assert!(!temp_dir.exists() && !scratch.path().join("a").join("half").exists());

@@ -51,7 +51,7 @@ enum DiscoveryError {
 /// HTTP client for the discovery directory.
 struct DiscoveryClient {
     url: String,
-    /// Set for HTTPS; trusts the system CAs.
+    /// TLS connector that trusts the system CAs; set only for an HTTPS discovery URL.
     tls: Option<Arc<ClientTls>>,
     address: String,
     path: String,
@@ -262,7 +262,7 @@ impl DiscoveryClient {
             }
         };
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
-        // The connection task exits when the sender is dropped.
+        // Drive hyper's connection on its own task, which exits when `sender` is dropped.
         let driver = tokio::spawn(connection);
         let form = value.map_or(String::new(), |value| {
             let encoded = percent_encoding::utf8_percent_encode(value, percent_encoding::NON_ALPHANUMERIC);

@@ -14,7 +14,8 @@ use berth_store::Store;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Iteration limit for applying the log. Each iteration applies megabytes, and the whole log fits in memory.
+/// Safety limit on loop iterations while replaying the Raft log. Each applies megabytes and the whole log
+/// fits in memory, so it should never be reached.
 const MAX_APPLY_ITERATIONS: usize = 1 << 20;
 
 /// The state after applying the entire on-disk log.
@@ -70,8 +71,8 @@ pub(crate) async fn force_new_cluster(config: &NodeConfig, tls: Option<&Arc<Tls>
     .await?;
     let persist = single_member_snapshot(&saved_state, id);
     run_blocking(move || {
-        // Change the cluster ID first: if interrupted, the member is cut off from the old cluster and can be
-        // forced again.
+        // Change the cluster ID first. After a crash here, the member can no longer talk to the old cluster,
+        // and `--force-new-cluster` can be run again.
         let cluster = disk.leave_cluster(&origin)?;
         disk.persist(&persist)?;
         disk.record_force_new_cluster()?;
@@ -231,7 +232,7 @@ mod tests {
     fn create_surviving_member(dir: &Path) {
         let member = |id| Member {
             name: format!("m{id}"),
-            // Nothing listens on this port.
+            // A deliberately unreachable peer URL: nothing listens on this port.
             peer_urls: vec![format!("http://127.0.0.1:{id}")],
             ..Member::with_id(id)
         };
@@ -263,7 +264,7 @@ mod tests {
         runtime.expect("a runtime").block_on(force_new_cluster(&config, None))
     }
 
-    /// Asserts the state expected after forcing and returns the cluster ID.
+    /// Asserts the data directory's state after `--force-new-cluster`, and returns the cluster ID.
     fn assert_forced_new_cluster(dir: &Path) -> u64 {
         let opened = Disk::open(dir, &NewMember::default()).expect("a directory");
         let (mark, store) = opened.recovered.snapshot.expect("a snapshot");
@@ -288,7 +289,7 @@ mod tests {
         run_force_new_cluster(dir.path()).expect("a new cluster");
         let cluster = assert_forced_new_cluster(dir.path());
         assert_ne!(cluster, 9);
-        // Forcing again is a no-op.
+        // Running `--force-new-cluster` again changes nothing.
         run_force_new_cluster(dir.path()).expect("the same cluster");
         assert_eq!(assert_forced_new_cluster(dir.path()), cluster);
     }
@@ -300,7 +301,8 @@ mod tests {
         let opened = Disk::open(dir.path(), &NewMember::default()).expect("a directory");
         let interim_id = opened.disk.leave_cluster(&opened.origin).expect("another id");
         drop(opened);
-        // Without the flag, the member has no peers under its new cluster ID and cannot reach a quorum.
+        // Until `--force-new-cluster` is run again, the member still expects three voters, and cannot reach a
+        // quorum under its new cluster ID.
         let opened = Disk::open(dir.path(), &NewMember::default()).expect("a directory");
         assert_eq!(opened.origin.initial_members.len(), 3);
         assert!(opened.recovered.snapshot.is_none());

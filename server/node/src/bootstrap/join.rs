@@ -130,7 +130,7 @@ fn format_members(members: &[Member]) -> String {
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// Fills in the names of unstarted members from the flags.
+/// Copies names from `--initial-cluster` to members that have not started yet and so have no name.
 fn fill_names(initial: &InitialCluster, mut members: Vec<Member>) -> Vec<Member> {
     for member in &mut members {
         let configured = initial

@@ -30,7 +30,8 @@ impl Target {
 }
 
 impl SrvDiscovery {
-    /// The initial cluster. This member is identified by its address; the others are named by their index.
+    /// Builds the initial cluster from DNS SRV records. The record that matches this member's address gets
+    /// `name`; the other members are named by their index.
     pub(crate) async fn lookup_initial_cluster(
         &self,
         name: &str,
@@ -91,10 +92,10 @@ impl SrvDiscovery {
         }
     }
 
-    /// The client URLs.
+    /// Looks up the cluster's client URLs in DNS SRV records.
     ///
     /// # Errors
-    /// There are no matching records, or no DNS server is reachable.
+    /// Fails if there are no matching records, or no DNS server is reachable.
     pub async fn lookup_client_urls(&self) -> Result<Vec<String>, BootstrapError> {
         let targets = SrvLookup::new(self)?.targets("etcd-client").await?;
         Ok(targets.iter().map(Target::url).collect())

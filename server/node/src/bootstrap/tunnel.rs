@@ -5,7 +5,7 @@ use std::io;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Used when the proxy address has no port.
+/// The port used when the HTTP proxy's address has none.
 const DEFAULT_PORT: u16 = 80;
 /// Size limit for the headers of the proxy's CONNECT response.
 const MAX_HEADER_BYTES: usize = 8 << 10;

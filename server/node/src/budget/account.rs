@@ -1,5 +1,5 @@
-//! Tracks the memory that each connection allocates without waiting for a pool: buffers, gRPC calls, small
-//! requests and watches.
+//! Per-connection memory accounting for allocations that are counted but never wait for free memory: buffers,
+//! gRPC calls, small requests and watches.
 
 use super::{MemoryBudget, MemoryShares, Pool, lock};
 use futures_util::task::AtomicWaker;
@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicIsize, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::task::{Context, Poll};
 
-/// Divides a memory pool's size to give the quota of one connection. All unauthenticated connections share a
-/// single such quota.
+/// One connection may use at most `1 / ALLOWANCE_DIVISOR` of a memory pool. All unauthenticated connections
+/// together count as one.
 const CONNECTION_QUOTA_DIVISOR: usize = 4;
 
-/// Flag bit in [`ConnectionMemory::bytes`]: the connection is closing, and its bytes count as free.
+/// Flag bit in [`ConnectionMemory::bytes`]: the connection is closing, and its memory no longer counts
+/// towards the total.
 const CLOSED_FLAG_BIT: usize = 1 << (usize::BITS - 1);
 
 /// The highest privilege level a connection has authenticated with.
@@ -66,7 +67,7 @@ pub(crate) struct ConnectionMemory {
     pub(super) budget: Arc<MemoryBudget>,
     pub(super) id: u64,
     bytes: AtomicUsize,
-    /// Total bytes received for large requests.
+    /// Total bytes of large request bodies received on this connection, used to detect stalled uploads.
     pub(super) received: AtomicUsize,
     class: AtomicU8,
     allowance: OnceLock<ConnectionQuota>,
@@ -95,7 +96,7 @@ impl MemoryBudget {
         account
     }
 
-    /// Closes connections that authenticated with the host key, after that key has become invalid.
+    /// Closes all connections that authenticated with the container hosts' shared key. Called when that key is revoked.
     pub(crate) fn close_host_connections(&self) {
         self.accounts
             .all()
@@ -104,9 +105,9 @@ impl MemoryBudget {
             .for_each(|account| account.close());
     }
 
-    /// Closes the connections using the most memory until 1/16 of the memory for connections is free, so that
-    /// this scan of all connections runs rarely. Unauthenticated connections are closed first while they
-    /// exceed their shared quota.
+    /// Reclaims memory by closing the connections that use the most, starting with unauthenticated ones while
+    /// those exceed their shared quota. Continues until 1/16 of the connection memory limit is free, so that
+    /// this full scan runs rarely.
     fn close_largest_connections(&self) {
         let share = self.shares.connections;
         let accounts = self
@@ -166,7 +167,8 @@ impl ConnectionMemory {
         self.bytes.load(Ordering::Acquire) & CLOSED_FLAG_BIT != 0
     }
 
-    /// Ready when the connection has to be closed. Only its own task may call this.
+    /// Returns `Ready` once the connection must be closed to reclaim memory. Only the connection's own task
+    /// may call this, because only one waker is stored.
     pub(crate) fn poll_closed(&self, context: &Context<'_>) -> Poll<()> {
         self.task.register(context.waker());
         if self.is_closed() {

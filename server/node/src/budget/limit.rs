@@ -18,8 +18,8 @@ pub(crate) fn memory_limit() -> u64 {
 }
 
 /// The lowest memory limit of the process's cgroup and its ancestors. `own` is the content of
-/// `/proc/self/cgroup`. In a container the paths listed there may not exist, and the mount root is the
-/// process's cgroup.
+/// `/proc/self/cgroup`. Inside a container, the paths it lists may not exist, because the process's own
+/// cgroup is mounted as the root.
 pub(super) fn cgroup_limit(mounts: &Path, own: &str) -> Option<u64> {
     let of_hierarchy = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(super) struct PinnedStoreVersions {
-    /// The active pins on old store versions, by ID, oldest first.
+    /// The reads that currently keep an old store version in memory, by ID, oldest first.
     open: BTreeMap<u64, PinnedStoreVersion>,
     /// Total bytes written to the store since the member started.
     written: u64,
@@ -17,7 +17,7 @@ pub(super) struct PinnedStoreVersions {
 
 #[derive(Debug)]
 struct PinnedStoreVersion {
-    /// [`PinnedStoreVersions::written`] when the pin was created.
+    /// Total bytes written to the store ([`PinnedStoreVersions::written`]) when the reader pinned its store version.
     since: u64,
     bytes: u64,
     account: Arc<ConnectionMemory>,
@@ -31,7 +31,8 @@ pub(crate) struct StoreVersionPin {
 }
 
 impl ConnectionMemory {
-    /// Records that the connection pins up to `bytes` of the current store version.
+    /// Records that a read on this connection keeps up to `bytes` of the current store version in memory,
+    /// until the returned guard is dropped.
     pub(crate) fn pin_store_version(self: &Arc<Self>, bytes: u64) -> StoreVersionPin {
         let mut pins = lock(&self.budget.pins);
         let (id, since) = (self.budget.new_id(), pins.written);
@@ -52,8 +53,9 @@ impl ConnectionMemory {
 
 impl MemoryBudget {
     /// Closes connections whose reads may keep too much old store data in memory. `counter` is the store's
-    /// bytes-written counter and `stored` the current size of its keys. The estimate is an upper bound: the
-    /// bytes written since their creation for all recent pins together, and its own size for each older pin.
+    /// bytes-written counter and `stored` the current size of its keys. Half of the available memory covers
+    /// recent reads, which together retain at most the bytes written since they began. Older reads count at
+    /// their full size and must fit in the other half.
     pub(crate) fn limit_pinned_store_versions(&self, counter: u64, stored: u64) {
         let half = self.shares.keys.saturating_sub(stored) / 2 + self.shares.pinned / 2;
         let mut pins = lock(&self.pins);

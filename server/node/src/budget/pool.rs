@@ -31,7 +31,7 @@ impl Pool {
     }
 
     pub(crate) async fn take(&self, bytes: usize) -> Permit {
-        // The semaphore is never closed.
+        // Acquiring cannot fail, because the semaphore is never closed.
         Permit(
             Arc::clone(&self.free)
                 .acquire_many_owned(self.permit_count(bytes))

@@ -20,14 +20,14 @@ const LOW_CONNECTION_MEMORY_BYTES: usize = 1 << 20;
 const READ_GRACE_PERIOD: Duration = Duration::from_secs(2);
 const MIN_READ_BYTES_PER_MS: usize = 4 << 10;
 
-/// How often responses that wait for memory check for slow readers.
+/// While a response waits for memory, how often to look for slow clients to disconnect.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Encoded but unsent responses that hold memory from the response pool, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct UnsentResponses {
     responses: BTreeMap<u64, (Instant, usize, Arc<ConnectionMemory>)>,
-    /// Times of the last slow-reader checks: of unauthenticated connections, and of all connections.
+    /// When connections were last checked for slow readers: `[unauthenticated only, all]`.
     checked: [Option<Instant>; 2],
 }
 
@@ -39,7 +39,8 @@ pub(crate) enum Reservation {
     Pooled(Arc<ConnectionMemory>, [Permit; 2]),
 }
 
-/// Owns a response's [`Bytes`] and its reservation, so that transports need not know about the budget.
+/// The buffer behind a response's [`Bytes`]. Dropping it releases the response's memory reservation, so the
+/// HTTP and gRPC layers need no memory accounting.
 struct ReservedBuffer {
     bytes: Vec<u8>,
     reservation: Reservation,
@@ -67,13 +68,14 @@ impl ConnectionMemory {
         Some(Reservation::Pooled(Arc::clone(self), permits))
     }
 
-    /// Waits for memory. The wait is finite, because clients holding memory either read or are disconnected.
+    /// Reserves memory for a response, waiting if none is free. The wait always ends, because other clients
+    /// either read their responses or are disconnected.
     pub(crate) async fn reserve(self: &Arc<Self>, bytes: usize) -> Reservation {
         match self.try_reserve(bytes) {
             Some(reservation) => reservation,
             None => {
-                // While it waits for memory, the caller keeps the values it has read alive, so count them as
-                // pinned memory.
+                // The caller keeps the values it read from the store in memory during the wait, so count them
+                // in the memory budget.
                 let _values = self.pin_store_version(bytes as u64);
                 self.reserve_before_read(bytes).await
             }
@@ -132,7 +134,8 @@ impl MemoryBudget {
 }
 
 impl Reservation {
-    /// Releases the unused part of the reservation now, and the rest when the returned bytes are dropped.
+    /// Ties this memory reservation to an encoded response. The unused part is released now, and the rest
+    /// when the returned `Bytes` is dropped.
     pub(crate) fn attach_to_buffer(mut self, mut bytes: Vec<u8>) -> Bytes {
         let mut id = 0;
         match &mut self {

@@ -25,7 +25,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const MIN_PROGRESS_BYTES: usize = 256 << 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The client sends too slowly.
+/// Error: the client is sending its request body too slowly.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct UploadStalled;
 
@@ -34,8 +34,7 @@ pub(crate) struct RequestBodyMemory {
     /// The declared body size, or the size limit if unknown.
     expected: usize,
     arrived: usize,
-    /// The request's bytes that are not reserved from a pool, and count towards the connection's own memory
-    /// usage instead.
+    /// Counts the part of the request body that no shared memory pool covers towards the connection's own memory usage.
     charge: MemoryGuard,
     permits: Vec<Permit>,
     permitted: usize,
@@ -62,7 +61,7 @@ impl RequestBodyMemory {
         }
     }
 
-    /// Records the total bytes received so far, and waits until more may be read.
+    /// Records that `bytes` of the request body have arrived in total, and waits until there is memory to read more.
     pub(crate) async fn record_received(&mut self, bytes: usize) -> Result<(), Elapsed> {
         let more = bytes.saturating_sub(std::mem::replace(&mut self.arrived, bytes));
         self.charge.account.received.fetch_add(more, Ordering::Relaxed);
@@ -136,8 +135,8 @@ impl RequestBodyMemory {
         self.charge.set(self.charge.bytes() + bytes);
     }
 
-    /// Releases the request's pool permits and counts its bytes towards the connection's own usage instead,
-    /// so that a long-lived call does not tie up the pool.
+    /// Moves the request body's memory from the shared upload pools to the connection's own usage count, so
+    /// that a long-lived call does not block other uploads.
     pub(crate) fn release_pool_permits(&mut self) {
         let permitted = std::mem::take(&mut self.permitted);
         self.track_extra_bytes(permitted.min(self.arrived));

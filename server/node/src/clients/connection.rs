@@ -49,13 +49,13 @@ const HYPER_OVERHEAD_BYTES: usize = 20 << 10;
 /// The service offered on a listener.
 #[derive(Debug)]
 pub(crate) enum PortService {
-    /// The client API.
+    /// The listener serves the full client API.
     Clients {
         app: Arc<AppState>,
         routes: TowerToHyperService<Router>,
         common_headers: CommonHeaders,
     },
-    /// Metrics and health endpoints only.
+    /// The listener serves only the metrics and health endpoints.
     Metrics { routes: TowerToHyperService<Router> },
 }
 
@@ -193,7 +193,8 @@ pub(crate) async fn serve<S: Socket>(
     let mut io = TrackedSocket::new(socket, state);
     let mut is_new = true;
     loop {
-        // Boxed so that the future's memory is freed while a watch is open.
+        // Box the fast-path future so that its memory is freed when it completes, instead of being held
+        // during a long-lived watch.
         let response = match Box::pin(serve_fast_path(&mut io, port_service, shared, &mut phase)).await {
             NextStep::Close => return io.socket.try_close_notify(),
             NextStep::Stream(response) => response,
@@ -239,7 +240,7 @@ async fn serve_fast_path<S: Socket>(
         PortService::Clients { app, .. } if app.cors.allow_origin_header(&HeaderMap::new()).is_some() => {
             NextStep::Hyper
         }
-        // The fast path does not check the host whitelist either.
+        // Use hyper if the `Host` whitelist applies, because the fast path does not check it.
         PortService::Clients { app, .. } if !S::SECURE && app.host_whitelist.is_enabled() => NextStep::Hyper,
         PortService::Metrics { .. } => NextStep::Hyper,
         PortService::Clients {
@@ -281,7 +282,7 @@ async fn serve_with_hyper<S: Socket>(
         }
     });
     let mut connection = http1::Builder::new()
-        // Some old clients compare header names case-sensitively.
+        // Send header names in title case, because some old clients compare them case-sensitively.
         .title_case_headers(true)
         // We enforce our own timeouts, which differ for the first request's headers and for idle time between requests.
         .header_read_timeout(None)
@@ -321,7 +322,8 @@ async fn serve_with_hyper<S: Socket>(
     };
     let parts = connection.into_parts();
     let mut io = parts.io.into_inner();
-    // Pipelined requests may already be buffered. The bytes hyper returns precede those it has not read yet.
+    // Keep any pipelined requests in order: first the unparsed bytes from hyper's buffer, then the bytes that
+    // hyper has not read yet.
     let mut ahead = BytesMut::from(&parts.read_buf[..]);
     ahead.unsplit(std::mem::take(&mut io.read_ahead));
     io.read_ahead = ahead;
@@ -363,7 +365,7 @@ fn may_wait(request: &Request<Incoming>) -> bool {
     uri.query().is_some_and(|query| query.contains("wait")) || uri.path().starts_with("/mod/")
 }
 
-/// Uncontended: only the connection's own task takes this lock.
+/// Locks the slot for the connection's streaming response. Never contended: only the connection's own task uses it.
 fn lock_streaming_response(streaming_response: &Mutex<Option<ApiResponse>>) -> MutexGuard<'_, Option<ApiResponse>> {
     streaming_response.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -154,7 +154,7 @@ struct Connection<'a, S> {
     io: &'a mut TrackedSocket<S>,
     shared: &'a SharedNodeState,
     phase: &'a mut watch::Receiver<Phase>,
-    /// Buffered responses.
+    /// Encoded responses not yet written to the socket.
     out: Vec<u8>,
     date: Date,
 }
@@ -184,7 +184,8 @@ impl<S: Socket> Connection<'_, S> {
                     let name = self.io.state.client_common_name();
                     auth::authorize_without_password(app, name.map(|name| &**name), key, request)
                 });
-                // The fixed overhead counted per connection covers small requests, so account only for the excess.
+                // Count only the memory beyond a small request's, which the fixed per-connection overhead
+                // already covers.
                 (
                     authorized,
                     self.io
@@ -209,7 +210,7 @@ impl<S: Socket> Connection<'_, S> {
         let outcome = match authorized {
             Ok(authorized) => {
                 let waits = authorized.request.may_block();
-                // Requests that complete immediately do not need to update the timeout state.
+                // Suspend the connection's timeouts only for requests that may wait; the others complete immediately.
                 if waits {
                     self.io.state.set_processing();
                 }
@@ -229,7 +230,7 @@ impl<S: Socket> Connection<'_, S> {
             Ok(success) if matches!(success.body, Body::Watch(_)) => {
                 self.flush().await?;
                 if self.io.read_ahead.is_empty() {
-                    // An idle watch holds no buffers.
+                    // Free the empty read buffer, so that an idle watch does not hold on to its memory.
                     self.io.read_ahead = BytesMut::new();
                 }
                 return Ok(Some(success.into_api_response(app)));
@@ -262,7 +263,8 @@ impl<S: Socket> Connection<'_, S> {
 
     async fn send(&mut self, out: &[u8]) -> Result<(), ConnectionClosed> {
         let mut sent = 0;
-        // The offset at which writing stalled, and the deadline for making enough progress.
+        // Set while the client is not reading: the offset where writing blocked, the deadline for progress,
+        // and the response's memory accounting guard.
         let mut stall: Option<(usize, Instant, StalledResponse)> = None;
         loop {
             let step = if sent < out.len() {

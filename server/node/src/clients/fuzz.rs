@@ -311,7 +311,7 @@ fn content_type_parser_never_hangs_or_panics() {
     }
 }
 
-/// Method, target, head length and headers.
+/// A request head from the reference parser: method, target, length in bytes, and headers.
 type ReferenceHead = (String, String, usize, Vec<(String, String)>);
 
 /// Reference request head parser that splits on lines and ignores the fast path's restrictions.

@@ -42,7 +42,7 @@ const WARN_INTERVAL: Duration = Duration::from_secs(60);
 struct WarningThrottle(Option<Instant>);
 
 impl WarningThrottle {
-    /// Whether the warning may be logged again.
+    /// Whether [`WARN_INTERVAL`] has passed since the warning was last logged. If so, restarts the interval.
     fn is_due(&mut self) -> bool {
         let due = self.0.is_none_or(|last| last.elapsed() >= WARN_INTERVAL);
         if due {
@@ -55,11 +55,11 @@ impl WarningThrottle {
 /// The server's shutdown phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    /// Serving normally.
+    /// The server is accepting connections and serving requests.
     Open,
-    /// Connections close after their current request.
+    /// Graceful shutdown: connections close after their current request.
     Draining,
-    /// Connections close immediately.
+    /// Forced shutdown: connections close immediately.
     Aborted,
 }
 
@@ -67,7 +67,7 @@ pub(crate) enum Phase {
 #[derive(Debug)]
 pub(crate) struct ServerHandle {
     phase: watch::Sender<Phase>,
-    /// Closed when the last server task exits.
+    /// Channel that closes when the last server task exits, so that shutdown can wait for them all.
     alive: mpsc::Receiver<()>,
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn serve(
     max_connections: usize,
 ) -> ServerHandle {
     let (phase, watched) = watch::channel(Phase::Open);
-    // Nothing is sent on this channel; it only signals that all senders were dropped.
+    // Nothing is sent on this channel. Each server task holds a sender, so the channel closes when all have exited.
     let (alive_sender, alive) = mpsc::channel(1);
     let affordable = shared.budget.shares.connections / 4 * 3 / CONNECTION_OVERHEAD_BYTES;
     let port = Arc::new(SharedListenerState {
@@ -160,8 +160,8 @@ async fn accept_until_shutdown(port: Arc<SharedListenerState>, listener: TcpList
 async fn accept_loop(listener: &TcpListener, tls: Option<&Arc<Tls>>, port: &Arc<SharedListenerState>) {
     let (mut limit_warning, mut address_warning) = (WarningThrottle::default(), WarningThrottle::default());
     loop {
-        // Acquire before accepting, so that excess connections wait in the listen backlog. The semaphore is
-        // never closed.
+        // Take a connection permit before calling `accept`, so that excess connections wait in the listen
+        // backlog. The semaphore is never closed.
         let permit = match Arc::clone(&port.connection_slots).try_acquire_owned() {
             Ok(permit) => permit,
             Err(_) => {
@@ -208,7 +208,7 @@ async fn accept_loop(listener: &TcpListener, tls: Option<&Arc<Tls>>, port: &Arc<
 
 async fn serve_connection(socket: TcpStream, tls: Option<&Arc<Tls>>, port: &SharedListenerState) {
     let _alive = port.alive.clone();
-    // Responses are written in full, so Nagle's algorithm would only add latency.
+    // Disable Nagle's algorithm: each response is written at once, so it would only add latency.
     if let Err(error) = socket.set_nodelay(true).and_then(|()| enable_keepalive(&socket)) {
         tracing::debug!(%error, "client disconnected");
         return;
@@ -253,7 +253,7 @@ async fn serve_tls(socket: TcpStream, tls: &Arc<Tls>, port: &SharedListenerState
         accepted = tls.accept(socket) => accepted,
         _ = phase.wait_for(|phase| *phase > Phase::Open) => return,
     };
-    // A failed handshake has already been reported to the client and logged.
+    // Ignore a failed TLS handshake: it has already been logged and reported to the client.
     if let Ok(stream) = accepted {
         let client_name = tls::client_common_name(&stream);
         if client_name.is_some() {

@@ -14,10 +14,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
-/// A response that makes no progress between two checks is considered stalled.
+/// How often unsent gRPC responses are checked. One that makes no progress between two checks counts as stalled.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The connection is closed after this many checks without progress, matching the HTTP/1 timeout.
+/// A gRPC connection is closed once a response has made no progress for this many checks. This matches the
+/// HTTP/1 write timeout.
 const MAX_STALLED_CHECKS: u64 = STALL_TIMEOUT_MS / 1_000 / CHECK_INTERVAL.as_secs();
 
 #[derive(Default)]
@@ -27,7 +28,8 @@ pub(super) struct StallDetector {
 }
 
 impl StallDetector {
-    /// Ready when the connection must be closed because it timed out or was evicted from the backlog.
+    /// Returns `Ready` when the connection must be closed because its client is not reading: it timed out, or
+    /// its buffered responses must be freed.
     pub(super) fn poll<I, S: Service>(
         &mut self,
         connection: &mut Connection<I, S>,

@@ -54,8 +54,8 @@ pub(crate) async fn send_response<S: Socket>(
             shared.send_cost.record(started.elapsed());
         }
         if let Some(line) = long.take() {
-            // Count 0 bytes for this connection: the shared event text is already counted once in the backlog
-            // for all its watchers.
+            // Pass a size of 0 to the slow-reader memory accounting: the event's JSON is shared by all its
+            // watchers and already counted once.
             write(io, shared, &line, 0).await?;
             write(io, shared, if open { b"\r\n" } else { b"\r\n0\r\n\r\n" }, 0).await?;
         }
@@ -67,12 +67,13 @@ pub(crate) async fn send_response<S: Socket>(
             biased;
             line = next_event_line(&mut body) => line?,
             error = wait_for_disconnect(io) => return Err(error),
-            // On graceful shutdown, the response body ends cleanly by itself.
+            // Only a forced shutdown needs handling here. On graceful shutdown, the response body ends by itself.
             _ = phase.wait_for(|phase| *phase == Phase::Aborted) => return Err(io::ErrorKind::ConnectionAborted.into()),
         };
         if let Some(line) = line {
             long = append_event_line(&mut out, line);
-            // A shutdown during batching is detected in the next iteration, and a disconnect by the write.
+            // Collecting the batch need not watch for shutdown or disconnect: the next loop iteration detects
+            // the former, and the next write the latter.
             let gathering = fill_batch(&mut body, &mut out, &mut long);
             if next_send > Instant::now() {
                 timeout_at(next_send, gathering).await.unwrap_or(Ok(()))?;
@@ -195,7 +196,7 @@ fn encode_response_headers(headers: &HeaderMap) -> Vec<u8> {
     out
 }
 
-/// Some old clients compare header names case-sensitively.
+/// Appends a header name in `Title-Case`, because some old clients compare header names case-sensitively.
 pub(crate) fn append_title_case(out: &mut Vec<u8>, name: &HeaderName) {
     let mut first = true;
     for letter in name.as_str().bytes() {

@@ -8,7 +8,7 @@ use std::path::Path;
 /// Read size limit, far above any real file: snapshots have few files and clusters few members.
 const MAX_FILE_BYTES: u64 = 2 << 20;
 
-/// A file being written.
+/// Builder for the text of a checksummed file.
 pub(super) struct ChecksummedFile {
     text: String,
 }

@@ -24,7 +24,7 @@ impl StaleDataMarker {
         &self.path
     }
 
-    /// The text written by a previous run, or `None` if there is no marker.
+    /// Reads the marker file left by a previous run; `None` if it does not exist.
     pub(crate) fn read(&self) -> Option<String> {
         let text = || files::read_limited(&self.path, MAX_TEXT_BYTES).unwrap_or_default();
         self.path

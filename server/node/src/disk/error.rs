@@ -16,7 +16,7 @@ pub enum DiskError {
         /// The data directory.
         path: PathBuf,
     },
-    /// Written by another version of this program.
+    /// A file has an unsupported format version: another Berth version wrote it.
     #[error("{} has format version {found}, this program supports {known}", path.display())]
     Version {
         /// The file with the unsupported format version.

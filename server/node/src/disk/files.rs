@@ -173,7 +173,8 @@ pub(super) fn remove_tree(path: &Path) -> Result<(), DiskError> {
 /// Available bytes on the filesystem that contains `path`.
 pub(super) fn free_bytes(path: &Path) -> Result<u64, DiskError> {
     let stats = rustix::fs::statvfs(path).map_err(|error| io_error(path, "query free space at")(error.into()))?;
-    // ramfs and some network filesystems report no size, so only a failed write shows that they are full.
+    // ramfs and some network filesystems report no size. Treat them as unlimited; only a failed write shows
+    // that they are full.
     if stats.f_blocks == 0 {
         return Ok(u64::MAX);
     }

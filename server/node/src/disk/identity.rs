@@ -10,10 +10,12 @@ use std::path::Path;
 /// Data directory layout version. Unknown versions are rejected.
 const LAYOUT_VERSION: u64 = 1;
 
-/// Layout version with initial members. Older binaries must reject it, since they would assume a single-member cluster.
+/// Data directory layout version that also records the cluster's initial members. Older binaries must reject
+/// it, since they would assume a single-member cluster.
 const INITIAL_MEMBERS_VERSION: u64 = 2;
 
-/// Layout version for a member that joined an existing cluster. Its initial members are those known at join time.
+/// Data directory layout version for a member that joined an existing cluster. The members known at join time
+/// are recorded as the initial members.
 const JOINED_LAYOUT_VERSION: u64 = 3;
 
 const FORMAT_NAME: &str = "berth-data";
@@ -45,7 +47,7 @@ pub(crate) struct MemberBootstrapInfo {
 /// Parameters for creating a member on first start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NewMember {
-    /// `None` generates a random identity.
+    /// The member and cluster IDs; `None` generates random ones.
     pub(crate) identity: Option<Identity>,
     pub(crate) initial_members: Vec<Member>,
     pub(crate) joins: bool,

@@ -80,7 +80,8 @@ impl KnownPeers {
         true
     }
 
-    /// Those of `members` that are still recorded as non-members, with their data directory IDs.
+    /// The peers in `members` that connected before they became members, each with its data directory ID,
+    /// which is so far kept only in memory.
     pub(crate) fn unpersisted_members(&self, members: &[u64]) -> Vec<(u64, u64)> {
         let peers = self.lock();
         let known = members.iter().filter_map(|id| Some((*id, *peers.non_members.get(id)?)));

@@ -68,7 +68,7 @@ impl Log {
         journal.append(&mut || preparer.take(), mark, entries, hard_state, must_sync)
     }
 
-    /// Schedules removal of segments that only hold entries below `keep_from` and up to `through`.
+    /// Schedules removal of the WAL segments in which every entry's index is at most `through` and below `keep_from`.
     pub(super) fn compact(&mut self, through: u64, keep_from: u64) -> Result<(), DiskError> {
         self.preparer
             .queue_for_removal(self.journal.compact(through, keep_from)?);
@@ -91,7 +91,7 @@ pub(super) struct OsFiles {
 }
 
 impl OsFiles {
-    /// A throttled instance for background work.
+    /// Creates filesystem access whose I/O is throttled, for background work.
     pub(super) fn with_throttle(throttle: IoThrottle) -> OsFiles {
         OsFiles {
             throttle: Some(throttle),

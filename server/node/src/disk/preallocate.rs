@@ -14,8 +14,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// Number of preallocated segments. One is enough for the writes in flight when the disk fills up, and each
-/// costs its full size.
+/// Number of preallocated spare WAL segments. One is enough to finish the writes in flight when the disk
+/// fills up; more would waste disk space.
 const SPARE_SEGMENTS: usize = 1;
 
 /// Poll interval for free disk space.
@@ -48,7 +48,7 @@ impl FreeSpace {
         self.0.available.load(Ordering::Acquire)
     }
 
-    /// If `false`, even TTL renewals and deletes must be rejected.
+    /// Whether the WAL still has space for TTL renewals and deletes, the last writes accepted on a full disk.
     pub(crate) fn accepts_maintenance_writes(&self) -> bool {
         self.0.accepts_maintenance.load(Ordering::Acquire)
     }
@@ -88,7 +88,8 @@ struct SegmentQueues {
 }
 
 impl SegmentPreparer {
-    /// Starts the thread. `next` is the number of the segment after the spares.
+    /// Starts the thread that preallocates WAL segments. `ready` holds the existing spare segments, and
+    /// `next` is the number of the next one to create.
     pub(super) fn start(
         dir: &Path,
         options: &Options,
@@ -126,7 +127,7 @@ impl SegmentPreparer {
         self.shared.free_space.clone()
     }
 
-    /// Returns the thread's permanent error, if any, only once.
+    /// Takes the error that stopped the preallocation thread, if any. Later calls return `Ok`.
     pub(super) fn take_error(&self) -> Result<(), DiskError> {
         self.shared.lock().failed.take().map_or(Ok(()), Err)
     }
@@ -196,8 +197,8 @@ impl SegmentWorker {
             let wanted = !state.stop && state.ready.len() < SPARE_SEGMENTS;
             let retired = state.retired.pop_front();
             drop(state);
-            // Remove one segment per iteration, before allocating, since that may free the needed space.
-            // Failure is fatal because segments must be removed in order.
+            // Delete one compacted WAL segment per iteration before preallocating, since that may free the
+            // needed space. A failure is fatal because segments must be deleted in order.
             retired.map_or(Ok(()), |segment| self.remove_segment(&segment))?;
             let done = if wanted {
                 self.preallocate_segment(number).map(Some)

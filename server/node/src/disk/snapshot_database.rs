@@ -18,8 +18,8 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// sled's cache size. Snapshots are read and written sequentially, so it only needs to hold the pages being filled.
 const CACHE_BYTES: u64 = 8 << 20;
 
-/// Upper bounds on a database's size per snapshot byte and on its fixed overhead (measured: 1.8x for large
-/// snapshots, 2 MiB for small).
+/// A sled database needs at most this multiple of the snapshot's size, plus `DATABASE_OVERHEAD_BYTES`
+/// (measured: 1.8x for large snapshots, 2 MiB for small ones).
 const SPACE_AMPLIFICATION: u64 = 3;
 const DATABASE_OVERHEAD_BYTES: u64 = 4 << 20;
 
@@ -74,7 +74,8 @@ pub(super) fn write(snapshot: &Path, store: &Store, bytes: u64) -> Result<(), Di
         }
         db.flush().map_err(sled_error(snapshot))?;
     }
-    // Reopening verifies that the database is readable, and makes sled create the files it writes on first open.
+    // Reopen the database to verify it. This also makes sled create now the files that it would otherwise add
+    // on the next open.
     let is_same = if bytes <= MAX_VERIFY_BY_RESTORE_BYTES {
         read_in_place(snapshot)?.digest() == store.digest()
     } else {
@@ -117,12 +118,14 @@ fn database_matches_store(snapshot: &Path, store: &Store) -> Result<bool, DiskEr
     Ok(written.next().is_none())
 }
 
-/// Whether a file of a database is sled's page table. sled replaces it when it finds that the database has changed.
+/// Whether the file name is that of sled's page table (`snap.*`), which sled replaces when it finds that the
+/// database has changed.
 pub(super) fn is_page_table(name: &str) -> bool {
     name.starts_with("snap.")
 }
 
-/// Reads a database of size `bytes` from a copy at `scratch` or on tmpfs. Reads it in place only if neither has space.
+/// Loads a snapshot's sled database of size `bytes`. sled may modify what it opens, so this reads a copy made
+/// at `scratch` or on tmpfs, and the original only if neither has space.
 pub(super) fn read(snapshot: &Path, bytes: u64, scratch: &Path) -> Result<Store, DiskError> {
     let in_memory = PathBuf::from(format!(
         "{TMPFS_DIR}/berth-snapshot-{:016x}",

@@ -13,7 +13,8 @@ const CHUNKS_PER_SYNC: u64 = WRITE_STEP_BYTES / CHUNK_BYTES as u64;
 /// Free space required before each batch of chunks. The WAL has priority for the remaining disk space.
 const MIN_FREE_BYTES: u64 = 8 << 20;
 
-/// Throttling stops once the WAL has grown by this much, because entries stay in memory until the snapshot is done.
+/// Snapshot writing stops being throttled once the WAL has grown by this much, because new log entries stay
+/// in memory until the snapshot is done.
 const MAX_WAL_GROWTH_BYTES: u64 = 256 << 20;
 
 fn chunks_file_path(dir: &Path) -> PathBuf {

@@ -21,8 +21,8 @@ const PLAIN_FILE_FORMAT_VERSION: u64 = 2;
 
 const MANIFEST_FORMAT_NAME: &str = "berth-snapshot";
 
-/// Name of the file that stores the snapshot's feature level ([`SnapshotMeta::level`]). The level is not in
-/// the manifest because older releases reject unknown manifest lines but ignore extra files.
+/// Name of the file that stores the snapshot's command set version ([`SnapshotMeta::level`]). It is separate
+/// from the manifest because older releases reject unknown manifest lines but ignore extra files.
 const FEATURE_LEVEL_FILE: &str = "level";
 const FEATURE_LEVEL_FILE_VERSION: u64 = 1;
 
@@ -79,7 +79,7 @@ impl Snapshots {
         files::remove_tree(&temp_path)?;
         let built = write_snapshot_dir(&temp_path, mark, store, &self.inner.throttle);
         if built.is_err() {
-            // Free the partial snapshot's space, since the disk may be full. Leftovers are removed on the next start.
+            // Delete the partial snapshot now, since the disk may be full. If that fails, the next start deletes it.
             files::remove_tree(&temp_path)?;
         }
         built?;
@@ -92,7 +92,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Sets whether the WAL is blocked on the snapshot being written. If not, the writer is throttled.
+    /// Sets whether the WAL is waiting for the snapshot in progress. Snapshot I/O is throttled only while it is not.
     pub(crate) fn set_throttle_disabled(&self, is_awaited: bool) {
         self.inner.throttle.set_disabled(is_awaited);
     }
@@ -139,7 +139,7 @@ impl SavedSnapshots for Snapshots {
         Some(salvaged)
     }
 
-    /// Only the latest corrupt snapshot is kept.
+    /// Renames a corrupt snapshot to `*.damaged`, deleting any earlier such snapshot.
     fn quarantine(&self, position: LogPosition) -> Result<(), DiskError> {
         let path = self.path(position);
         for old in files::list_dir(&self.inner.dir)? {
@@ -342,7 +342,7 @@ fn load_snapshot_dir(
         .collect();
     let mut names = manifest.files.keys();
     let was_rewritten = names.any(|name| snapshot_database::is_page_table(name) && !found.contains_key(name));
-    // If sled rewrote the database, its new blob files must be kept.
+    // Delete files that the manifest does not list, except the blob files that sled created if it rewrote the database.
     for name in extra
         .iter()
         .filter(|name| !(was_rewritten && name.starts_with("blobs/")))

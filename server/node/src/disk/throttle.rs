@@ -13,16 +13,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Bytes written and bytes freed per step. Each step takes about a millisecond on an SSD.
+/// Bytes written, and bytes truncated, in one step of throttled I/O. Each step takes about a millisecond on an SSD.
 pub(super) const WRITE_STEP_BYTES: u64 = 512 << 10;
 const TRUNCATE_STEP_BYTES: u64 = 2 << 20;
 
-/// Each pause lasts this multiple of the preceding step's duration, up to [`MAX_PAUSE`].
+/// After each step of background I/O, pause for this multiple of the step's duration, up to [`MAX_PAUSE`].
 const PAUSE_FACTOR: u32 = 3;
 const MAX_PAUSE: Duration = Duration::from_millis(20);
 
-/// Zero-filling the next WAL segment stops being throttled once the WAL has grown, since the fill started, by
-/// the segment size divided by this.
+/// Zero-filling the next WAL segment is throttled until the WAL has grown by
+/// `segment size / ZERO_FILL_SLACK_DIVISOR` since the fill started.
 const ZERO_FILL_SLACK_DIVISOR: u64 = 4;
 
 /// Throttles one thread's background I/O in favor of the WAL. Clones share state.
@@ -40,7 +40,8 @@ impl IoThrottle {
         }
     }
 
-    /// Disables throttling while the WAL is blocked on this work or is shutting down.
+    /// Disables throttling while `is_awaited` is true, i.e. while the WAL is waiting for the background I/O
+    /// or is shutting down.
     pub(super) fn set_disabled(&self, is_awaited: bool) {
         self.is_awaited.store(is_awaited, Ordering::Relaxed);
     }
@@ -58,9 +59,9 @@ impl IoThrottle {
         }
     }
 
-    /// Zero-fills the next WAL segment in throttled steps. If the WAL will need it soon, the rest is only
-    /// allocated with `fallocate`. Later fsyncs in that range must then also write metadata, which costs
-    /// little compared with such a heavy write load.
+    /// Zero-fills the next WAL segment in throttled steps. If heavy writes mean that the WAL needs the
+    /// segment soon, the rest is only allocated with `fallocate`. Later fsyncs in that range must then also
+    /// write metadata, a small cost under such load.
     pub(super) fn write_zeros(&self, file: &File, path: &Path, from: u64, to: u64) -> Result<(), DiskError> {
         let (mut job, mut at) = (self.start_job(to / ZERO_FILL_SLACK_DIVISOR), from);
         while to.saturating_sub(at) > WRITE_STEP_BYTES {
@@ -86,7 +87,7 @@ impl IoThrottle {
             let mut length = unlinked.map_or(0, |metadata| metadata.len());
             while length > TRUNCATE_STEP_BYTES && !job.should_skip_throttling() {
                 length -= TRUNCATE_STEP_BYTES;
-                // Closing the file frees the remainder.
+                // If truncating fails, stop: closing the unlinked file frees its remaining blocks anyway.
                 if file.set_len(length).is_err() {
                     break;
                 }
@@ -96,7 +97,8 @@ impl IoThrottle {
     }
 }
 
-/// A background I/O job that pauses between steps, until the WAL is waiting for it or has grown past a threshold.
+/// A background I/O job that pauses between steps so as not to slow down WAL writes. It stops pausing once
+/// the WAL is waiting for it or has grown past a threshold.
 #[derive(Debug)]
 pub(super) struct ThrottledJob<'a> {
     throttle: &'a IoThrottle,
@@ -127,12 +129,14 @@ impl ThrottledJob<'_> {
     }
 }
 
-/// Open handles to large files about to be removed. They make the unlink fast by deferring the freeing of blocks.
+/// Open handles to large files that are about to be deleted. Unlinking an open file is fast, because the
+/// kernel does not free its blocks yet.
 #[derive(Debug)]
 pub(super) struct FilesPendingDeletion(Vec<File>);
 
 impl FilesPendingDeletion {
-    /// Opens a file, or all files under a directory. Files that cannot be opened are freed by the unlink instead.
+    /// Opens the large files at or under `path`, so that their disk space can be freed gradually after
+    /// unlinking. Files that cannot be opened are freed at once by the unlink.
     pub(super) fn open(path: &Path) -> FilesPendingDeletion {
         FilesPendingDeletion(match path.symlink_metadata() {
             Ok(metadata) if metadata.is_dir() => {

@@ -7,8 +7,8 @@
 use berth_replica::Millis;
 use std::time::Duration;
 
-/// Queue poll interval, and the number of polls before a partial batch is committed. Waking up for each
-/// request would cancel out the savings.
+/// How often to poll for more requests while filling a batch, and how many times before committing it anyway.
+/// Waking up for each request instead would cost the CPU that batching saves.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_micros(100);
 pub(super) const MAX_POLLS: usize = 5;
 
@@ -25,7 +25,8 @@ const IDLE_RESET_MS: Millis = 10;
 /// Estimates the number of concurrent writers from the recent peak of in-flight requests.
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
-    /// The estimated number of clients, multiplied by [`LOAD_ESTIMATE_DECAY_BATCHES`].
+    /// The estimated number of concurrent writers, scaled by [`LOAD_ESTIMATE_DECAY_BATCHES`] so that it can
+    /// decay in fractional steps.
     scaled_clients: usize,
     /// The last batch's size and completion time.
     last: (usize, Millis),
@@ -42,7 +43,8 @@ impl GroupCommit {
         }
     }
 
-    /// Records how many requests are queued while the last batch is still in flight.
+    /// Updates the estimated number of concurrent writers from the size of the last batch plus the `requests`
+    /// queued behind it.
     pub(super) fn record_queued(&mut self, requests: usize) {
         let in_flight = (self.last.0 + requests).min(MAX_CLIENTS);
         self.scaled_clients = self

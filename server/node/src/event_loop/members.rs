@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
-/// Context of the dummy `ReadIndex` request sent by a member that does not know the membership yet. The
-/// result is ignored, but a removed member gets a removal notice.
+/// Context of the dummy `ReadIndex` request with which a joining member checks whether it was removed: peers
+/// respond to a removed member with a removal notice. The read result is ignored.
 const REMOVAL_PROBE_READ_CONTEXT: [u8; 16] = [0xff; 16];
 
 /// Retry interval for transferring leadership away from a full disk. An attempt may fail, and one second is
@@ -32,12 +32,13 @@ impl EventLoop {
                 self.effects.changes.insert(id, reply_tx);
                 self.replica.queue(Input::ChangeMembers { id, change }, now);
             }
-            // The client may have disconnected.
+            // Ignore a send error: the client may have disconnected.
             Err(outcome) => drop(reply_tx.send(outcome)),
         }
     }
 
-    /// Returns the change to propose, or the outcome if there is nothing to propose.
+    /// Converts a membership request into the change to propose through Raft. If there is nothing to propose,
+    /// `Err` holds the outcome to report to the client.
     fn prepare_change(
         &mut self,
         request: MembershipChange,
@@ -73,8 +74,8 @@ impl EventLoop {
         Ok(change)
     }
 
-    /// Checks that the remaining voters can form a quorum after a removal. The replica checks recent contact
-    /// too, but a broken connection shows a failure sooner.
+    /// Checks that enough voters are connected to form a quorum after a removal. The Raft replica makes a
+    /// similar check based on recent messages, but a broken connection reveals a failure sooner.
     fn check_quorum(&self, removed_id: u64, status: &Status) -> Result<(), ChangeOutcome> {
         let membership = self.replica.membership();
         if !membership.is_voter(removed_id) {
@@ -91,7 +92,7 @@ impl EventLoop {
         if up >= needed {
             return Ok(());
         }
-        // A new leader may still be connecting to its peers.
+        // A new leader may still be connecting to its peers, so ask for a retry instead of rejecting the removal.
         Err(if self.effects.is_new_leader() {
             ChangeOutcome::Again
         } else {
@@ -155,8 +156,9 @@ impl EventLoop {
         }
     }
 
-    /// Pauses key expiry when not even renewals fit in the WAL, since otherwise all keys with a TTL would
-    /// expire. A leader with a full disk also checks the other voters, whose WALs may fill up first.
+    /// Pauses key expiry when the WAL has no space even for TTL renewals, since all keys with a TTL would
+    /// otherwise expire. A leader with a full disk also checks the other voters, whose WALs may fill up
+    /// first.
     pub(super) fn check_disk_space(&mut self, now: Millis) {
         let has_space = self.free_space.is_available();
         let cluster = self.effects.peers.cluster();
@@ -257,7 +259,8 @@ impl EventLoop {
         let odd = self.odd_voters.as_ref().is_some_and(|odd| odd.load(Ordering::Relaxed));
         let voters = self.replica.membership().voters.len();
         if odd && voters % 2 == 1 && learners.iter().filter(|id| is_reachable(id)).count() < 2 {
-            // One more voter would raise the quorum without improving fault tolerance.
+            // Do not promote a lone learner: an even number of voters raises the quorum without improving
+            // fault tolerance.
             return None;
         }
         let next = learners.iter().copied().find(|id| *id > self.last_promoted);
@@ -266,8 +269,8 @@ impl EventLoop {
         Some(RaftMembershipChange::Promote { id })
     }
 
-    /// Probes the other members. Otherwise a joining member that was removed before receiving the membership
-    /// would wait forever.
+    /// Sends a dummy `MsgReadIndex` to the other members to find out whether this member was removed. A
+    /// joining member that was removed before receiving the membership would otherwise wait forever.
     fn probe_peers(&self, others: impl Iterator<Item = u64>, status: &Status) {
         for to in others.filter(|id| *id != status.id) {
             let mut message = Message {

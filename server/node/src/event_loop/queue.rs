@@ -6,7 +6,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 pub(super) struct Queue {
-    /// Requests moved out of the channel in order to count them.
+    /// Requests already received from the channel, buffered here because the channel cannot report its length.
     counted: VecDeque<Request>,
     channel: Receiver<Request>,
 }

@@ -10,11 +10,11 @@ use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-/// Larger writes use a separate pool, so that small writes do not queue behind them.
+/// Writes above this size reserve memory from a separate pool, so that small writes do not queue behind them.
 const SMALL_WRITE_BYTES: usize = 16 << 10;
 
-/// Maximum concurrent writes admitted by one memory pool: half of the replica's request limit, so that small
-/// writes leave capacity for large writes and for cluster hosts.
+/// Maximum concurrent writes per memory pool (small and large writes each have a pool). Half of the replica's
+/// limit on pending requests, so that small writes cannot crowd out large ones or those of cluster hosts.
 const MAX_WRITES_PER_MEMORY_POOL: usize = MAX_QUEUED_REQUESTS / 2;
 
 /// Events trimmed from the v2 history per step.
@@ -26,7 +26,8 @@ impl Handle {
         self.propose_as(ConnectionClass::User, kind, Permit::default()).await
     }
 
-    /// Like `propose`, for a given connection class. `permit` is held until the write is applied.
+    /// Like `propose`, but with the memory limits for `class` (unauthenticated, user or host). `permit` is
+    /// held until the write is applied.
     pub(crate) async fn propose_as(
         &self,
         class: ConnectionClass,
@@ -85,8 +86,8 @@ impl Handle {
             .await
             .map_err(|_| AdmissionError::Overloaded)?
         };
-        // Check the memory limit for keys only after acquiring the permit, so that only writes already
-        // admitted can overshoot it.
+        // Check whether the store is full only after waiting for the write permit. That way, only writes that
+        // hold a permit can overshoot the store's memory limit.
         let view = &self.shared.published.load().view;
         let is_full = class != ConnectionClass::Host && view.memory_bytes() + bytes as u64 > budget.shares.keys
             || matches!(kind, Kind::V3(_)) && self.shared.v3.is_out_of_space(view.v3());

@@ -126,7 +126,7 @@ fn quote_and_escape(text: &[u8]) -> String {
                 '\n' => out.push_str("\\n"),
                 '\r' => out.push_str("\\r"),
                 '\t' => out.push_str("\\t"),
-                // Writing to a string does not fail.
+                // Ignore the result: writing to a `String` cannot fail.
                 control if control.is_control() => {
                     let _ = write!(out, "\\x{:02x}", u32::from(control));
                 }
@@ -150,7 +150,7 @@ pub(crate) fn is_form(content_type: Option<&[u8]>) -> Result<bool, &'static str>
     let kind = parts.next().unwrap_or_default().trim_ascii();
     check_media_type(kind)?;
     let form = kind.eq_ignore_ascii_case(b"application/x-www-form-urlencoded");
-    // A trailing semicolon is allowed.
+    // Validate the `Content-Type` parameters, if any. A lone trailing semicolon is allowed.
     let rest = &text[text.iter().position(|byte| *byte == b';').unwrap_or(text.len())..];
     if !rest.trim_ascii_end().strip_prefix(b";").unwrap_or_default().is_empty() {
         check_parameters(rest)?;

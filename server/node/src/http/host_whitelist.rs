@@ -13,7 +13,7 @@ pub struct HostWhitelist {
 }
 
 impl HostWhitelist {
-    /// From the values of `--host-whitelist`.
+    /// Builds the whitelist from the values of `--host-whitelist`; `*` allows all hosts.
     pub fn new(list: &[String]) -> HostWhitelist {
         let any = list.iter().any(|host| host.trim() == "*");
         let hosts = list.iter().map(|host| host.trim().to_owned());

@@ -22,7 +22,7 @@ const PATH_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC
 /// The result of parsing a request path.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ParsedPath<'a> {
-    /// The decoded path, already clean.
+    /// The percent-decoded path, which is already normalized and needs no redirect.
     Clean(Cow<'a, [u8]>),
     /// The client must be redirected to this cleaned, encoded path.
     Redirect(String),

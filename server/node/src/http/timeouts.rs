@@ -23,7 +23,8 @@ const BODY_TIMEOUT_MS: u64 = 30_000;
 const IDLE_TIMEOUT_MS: u64 = 300_000;
 /// Timeout for a response write that makes no progress.
 pub(crate) const STALL_TIMEOUT_MS: u64 = 30_000;
-/// Minimum bytes a client must read per stall timeout. A slower client would hold a large response in memory too long.
+/// Minimum bytes a client must read per `STALL_TIMEOUT_MS` to stay connected. A slower client would keep a
+/// large response in memory too long.
 pub(crate) const MIN_PROGRESS_BYTES: usize = 256 << 10;
 /// How often to recheck a connection that currently has no deadline.
 const RECHECK_INTERVAL_MS: u64 = 60_000;
@@ -34,7 +35,7 @@ const PHASE_READING_BODY: u8 = 2;
 const PHASE_PROCESSING: u8 = 3;
 
 const NO_RESPONSE: u8 = 0;
-/// A response is being computed.
+/// Response state: the handler has not produced the response yet.
 const RESPONSE_PENDING: u8 = 1;
 /// The response was passed to hyper but is not flushed yet.
 const RESPONSE_QUEUED: u8 = 2;
@@ -47,7 +48,7 @@ pub(crate) struct ConnectionState {
     clock: Clock,
     phase: AtomicU8,
     since: AtomicU64,
-    /// The time at which writing stalled, plus one; 0 if not stalled.
+    /// Monotonic time in milliseconds at which a socket write blocked, plus one so that 0 can mean "not blocked".
     stalled_since: AtomicU64,
     /// Bytes sent since the stall began.
     sent_since_stall: AtomicUsize,
@@ -116,7 +117,7 @@ impl ConnectionState {
         self.enter_phase(PHASE_READING_BODY);
     }
 
-    /// Records that a request is being processed, which has no timeout here.
+    /// Records that a handler is processing the request. No connection timeout applies in this phase.
     pub(crate) fn set_processing(&self) {
         self.enter_phase(PHASE_PROCESSING);
     }
@@ -156,8 +157,8 @@ impl ConnectionState {
         self.response_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Counts a stalled response towards the memory limit for slow readers, and returns true if the
-    /// connection was evicted to free memory. `entry` holds the stall's start time and backlog entry between
+    /// Whether the connection must close to free memory because its client is not reading. Also counts the
+    /// stalled response in `backlog`; `entry` keeps that registration and the stall's start time between
     /// calls.
     pub(crate) fn is_evicted(
         &self,
@@ -171,7 +172,7 @@ impl ConnectionState {
             return false;
         }
         if entry.as_ref().is_none_or(|(since, _)| *since != stalled) {
-            // Drop the old entry first, so that the response is not counted twice.
+            // Unregister the previous stall first, so that the response's memory is not counted twice.
             drop(entry.take());
             *entry = Some((
                 stalled,
@@ -195,7 +196,7 @@ impl ConnectionState {
         }
     }
 
-    /// Records the bytes written; `None` if the write would block.
+    /// Updates stall detection after a socket write. `bytes` is the number written, or `None` if the write would block.
     fn record_sent(&self, bytes: Option<usize>) {
         let stalled = self.stalled_since.load(Ordering::Relaxed);
         match bytes {
@@ -238,7 +239,7 @@ pub(crate) struct TrackedSocket<S> {
     pub(crate) eof_deferred: bool,
     /// Normalizes malformed request lines from minimal clients before hyper parses them.
     lines: RequestLines,
-    /// Normalized bytes that hyper has not read yet.
+    /// Request bytes, with any malformed request line already repaired, that hyper has not read yet.
     normalized: Vec<u8>,
     /// Counts hyper's read buffer, which grows to the largest request, towards the connection's memory usage.
     pub(crate) buffer: MemoryGuard,
@@ -322,7 +323,7 @@ impl<S: Socket> AsyncRead for TrackedSocket<S> {
             && buffer.remaining() > 0
             && self.state.response_state.load(Ordering::Relaxed) != NO_RESPONSE
         {
-            // Withhold EOF for now; it is read again after the response is sent.
+            // The client half-closed the connection. Hide the EOF from hyper until the pending response has been sent.
             self.eof_deferred = true;
             return Poll::Pending;
         }
@@ -360,7 +361,7 @@ impl<S: Socket> AsyncWrite for TrackedSocket<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        // Callers flush only after writing everything, so any stall is over.
+        // Reset the write stall timeout: callers flush only after all their writes have succeeded.
         self.state.clear_stall();
         if self.state.response_state.load(Ordering::Relaxed) == RESPONSE_QUEUED {
             self.state.response_state.store(NO_RESPONSE, Ordering::Relaxed);

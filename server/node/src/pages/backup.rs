@@ -24,7 +24,7 @@ use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 /// A backup response body that holds a concurrency permit. Chunks are encoded on the blocking pool, one ahead
 /// of the reader; otherwise a fast reader would monopolize the thread that serves all clients.
 struct BackupStream {
-    /// `None` after the last chunk.
+    /// The source of the backup's next chunk; `None` after the last chunk.
     next: Option<NextChunk>,
     _permit: OwnedSemaphorePermit,
     _state: StoreVersionPin,
@@ -38,7 +38,7 @@ fn spawn_next_chunk(mut body: BackupBody) -> NextChunk {
 
 impl http_body::Body for BackupStream {
     type Data = Bytes;
-    /// Occurs only on runtime shutdown; the client then sees a truncated response.
+    /// The encoding task is cancelled only on runtime shutdown; the client then sees a truncated backup.
     type Error = JoinError;
 
     fn poll_frame(

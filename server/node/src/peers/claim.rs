@@ -1,5 +1,5 @@
-//! Detects that a running cluster with a different ID still lists this member as its own (claims it), as when
-//! the member was restored from a backup while its peers kept running. Its data is then stale and new writes
+//! Detects a "claim": a running cluster with a different ID still lists this node as a member, as when the
+//! node was restored from a backup while its peers kept running. The node's data is then stale and new writes
 //! would be lost, so it serves no clients until repaired.
 
 use crate::config::InitialCluster;
@@ -13,30 +13,32 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// Another cluster is considered to list this member for this long after one of its peers last tried to
-/// connect. Such peers retry at least once a second.
+/// After a connection attempt from a different cluster, assume for this long that it still lists this node as
+/// a member. Its members retry at least once a second.
 const FOREIGN_CLAIM_EXPIRY_MS: Millis = 10_000;
 
 /// How long a member with no known peers probes the configured ones before serving clients. Live peers
 /// respond in milliseconds; slower ones are detected when they connect.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Tracks whether another cluster still lists this member as its own, which means that the local data is stale.
+/// Tracks whether a different cluster still lists this node as a member, as after a restore from a backup. If
+/// so, the local data is stale.
 #[derive(Debug)]
 pub(crate) struct ForeignClusterClaim {
-    /// Monotonic time at which another cluster was last seen to list this member as its own.
+    /// When (monotonic time) a different cluster was last seen to list this node as one of its members, as
+    /// happens after a restore from a backup.
     last: Mutex<Option<Millis>>,
     /// Whether client requests are rejected because the local data is stale. Persists across restarts.
     blocks_clients: AtomicBool,
     marker: StaleDataMarker,
 }
 
-/// A peer whose cluster has a different ID but lists this member as its own.
+/// A peer from a cluster with a different ID that still lists this node as one of its members.
 struct ForeignClusterPeer {
     cluster: u64,
     name: String,
     client_urls: Vec<String>,
-    /// This member's ID in the claiming cluster.
+    /// The member ID under which the other cluster lists this node.
     claimed_id: u64,
 }
 
@@ -60,15 +62,16 @@ impl Cluster {
         !self.claim.blocks_clients.load(Ordering::Relaxed)
     }
 
-    /// Whether another cluster with a quorum claims this member, because it was restored from a backup or its
-    /// data directory was replaced.
+    /// Whether a different cluster with a quorum still lists this node as a member. That happens after the
+    /// node is restored from a backup or its data directory is replaced.
     pub(crate) fn is_listed_by_foreign_cluster(&self) -> bool {
         let last = *locked(&self.claim.last);
         let now = self.clock.now();
         !self.serves_clients() || last.is_some_and(|at| now.saturating_sub(at) < FOREIGN_CLAIM_EXPIRY_MS)
     }
 
-    /// Records a hello from another cluster that has a quorum. Blocks on a disk write the first time.
+    /// Records a handshake from a different cluster that has a quorum and still lists this node as a member.
+    /// The first call blocks on a disk write.
     pub(super) fn record_foreign_hello(&self, hello: &Hello) {
         self.record_foreign_cluster_claim(&ForeignClusterPeer {
             cluster: hello.cluster,
@@ -80,7 +83,8 @@ impl Cluster {
 
     fn record_foreign_cluster_claim(&self, claimant: &ForeignClusterPeer) {
         *locked(&self.claim.last) = Some(self.clock.now());
-        // If our own cluster has several members and a leader, it is live, and the caller just has the wrong URL.
+        // Keep serving clients if our own cluster has several members and a leader: the other cluster's peer
+        // then just has a wrong URL.
         let is_live = self.is_multi_member() && self.has_leader.load(Ordering::Relaxed);
         if is_live || self.claim.blocks_clients.swap(true, Ordering::Relaxed) {
             return;
@@ -119,8 +123,9 @@ impl Cluster {
         )
     }
 
-    /// Resumes serving clients once this member's own cluster has several members and a leader, even if
-    /// another cluster listed it. Blocks if the marker file must be removed.
+    /// Resumes serving clients, who were rejected because a different cluster listed this node as a member.
+    /// Applies once this node's own cluster has several members and a leader. Blocks if the marker file must
+    /// be removed.
     pub(super) fn clear_foreign_cluster_claim(&self) {
         if self.is_multi_member() && self.claim.blocks_clients.swap(false, Ordering::Relaxed) {
             tracing::info!("serving clients again: this member's own cluster has a quorum");
@@ -131,8 +136,9 @@ impl Cluster {
         }
     }
 
-    /// Asks the configured peers whether their cluster still lists this member, if it has data but no known
-    /// peers, as after a restore. Otherwise clients could read stale values before the peers connect.
+    /// If this node has data but no known peers, as after a restore from a backup, asks the configured peers
+    /// whether their cluster still lists it as a member. Otherwise clients could read stale values until
+    /// those peers connect.
     pub(crate) async fn probe_for_foreign_cluster(self: &Arc<Cluster>, initial: Option<&InitialCluster>) {
         let Some(initial) = initial.filter(|_| self.known_peers.is_empty()) else {
             return;
@@ -160,7 +166,7 @@ impl Cluster {
         };
         if let Ok(Some(claimant)) = timeout(PROBE_TIMEOUT, first_claim).await {
             let cluster = Arc::clone(self);
-            // Wait for completion; a panic has already been logged.
+            // Ignore a join error: if the task panicked, the panic has already been logged.
             drop(tokio::task::spawn_blocking(move || cluster.record_foreign_cluster_claim(&claimant)).await);
         }
     }

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 /// Timeout for a complete cluster info request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A request for the member list, sent instead of a hello.
+/// A request for the member list, sent as a connection's first frame instead of the peer handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterInfoRequest {
     pub(crate) protocol: String,
@@ -67,8 +67,9 @@ pub(crate) async fn fetch_cluster_info(url: &str, tls: Option<&Arc<Tls>>) -> Res
     }
 }
 
-/// Asks reachable peers for a member's current URLs. If both it and this member changed address, neither can
-/// dial the other, and without the leader this member cannot learn the new address from the log.
+/// Asks reachable peers for the current URLs of member `id`. Needed when it and this member both changed
+/// address: neither can dial the other, and without contact with the leader the new address never arrives
+/// through the log.
 pub(super) async fn discover_peer_urls(cluster: Arc<Cluster>, id: u64) {
     let (known, mut found) = (cluster.direct_peer_urls(id), Vec::new());
     for link in cluster.links().values().filter(|link| link.id != id && link.is_up()) {

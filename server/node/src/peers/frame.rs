@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// The supported range of protocol versions. Peers negotiate the highest common one, which is also the
-/// highest [`berth_store::Kind::level`] of commands that both support.
+/// The supported range of peer protocol versions. Two peers use the highest common version, which also
+/// determines the store commands that both understand ([`berth_store::Kind::level`]).
 pub(crate) const PROTOCOL_VERSION_RANGE: (u16, u16) = (1, 4);
 
 /// Protocol identifier in the hello frame, to reject unrelated traffic.
@@ -55,7 +55,7 @@ pub(crate) enum FrameKind {
     Done,
     /// The snapshot was rejected or is incomplete.
     Failed,
-    /// A request for the member list, sent instead of a hello.
+    /// A request for the member list, sent as a connection's first frame instead of the peer handshake.
     Question,
     /// The response with the member list.
     ClusterInfo,
@@ -114,7 +114,8 @@ pub(crate) enum FrameError {
 
 /// Appends an encoded frame.
 pub(crate) fn append_frame(out: &mut Vec<u8>, kind: FrameKind, payload: &[u8]) {
-    // Payloads are limited to far below 4 GiB, and the receiver would reject a larger one.
+    // The fallback is never used, since payloads are limited to far below 4 GiB; the receiver would reject
+    // such a length anyway.
     let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
     out.extend_from_slice(&length.to_be_bytes());
     out.extend_from_slice(&checksum(kind.byte(), payload).to_be_bytes());
@@ -137,8 +138,9 @@ pub(crate) async fn read(from: &mut (impl AsyncRead + Unpin), payload: &mut Vec<
     read_filtered(from, payload, |_| true).await
 }
 
-/// Reads the first frame from an unverified caller, rejecting non-initial frame kinds before allocating. For
-/// an HTTP client, the bytes already read are left in `payload`.
+/// Reads the first frame of an inbound connection. Anything but a handshake or a cluster info request is
+/// rejected before its payload is allocated. If the caller speaks HTTP, the bytes already read are left in
+/// `payload`.
 pub(crate) async fn read_first(
     from: &mut (impl AsyncRead + Unpin),
     payload: &mut Vec<u8>,
@@ -189,12 +191,12 @@ async fn read_filtered(
 pub(crate) enum StreamKind {
     /// Heartbeats, votes, reads and responses: small messages that must not queue behind large ones.
     Control,
-    /// Appends and forwarded writes.
+    /// The connection for large messages: Raft log appends and writes forwarded to the leader.
     Bulk,
-    /// One snapshot.
+    /// A connection that transfers a single Raft snapshot.
     #[serde(rename = "image")]
     Snapshot,
-    /// One membership change.
+    /// A connection that forwards a single membership change to the leader.
     #[serde(rename = "wish")]
     MembershipChange,
 }
@@ -257,7 +259,7 @@ impl Hello {
     }
 }
 
-/// The response to an accepted hello.
+/// The response to an accepted peer handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HandshakeAccepted {
     pub(crate) version: u16,
@@ -283,7 +285,7 @@ pub(crate) enum RejectReason {
     Busy,
 }
 
-/// The response to a rejected hello.
+/// The response to a rejected peer handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HandshakeRejected {
     pub(crate) reason: RejectReason,
@@ -329,7 +331,7 @@ mod tests {
         for (kind, ..) in FRAME_KIND_TABLE {
             let mut bytes = Vec::new();
             append_frame(&mut bytes, kind, &[]);
-            // The frame must be rejected before any payload arrives.
+            // Declare a payload but omit it: an unexpected frame kind must be rejected from the header alone.
             bytes[0..4].copy_from_slice(&8_u32.to_be_bytes());
             let mut payload = Vec::new();
             let read = runtime.block_on(super::read_first(&mut &*bytes, &mut payload));

@@ -8,15 +8,16 @@ use std::sync::Mutex;
 use std::sync::mpsc::SyncSender;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Peer input waiting for the event loop. It is bounded by each connection's permits, which apply backpressure.
+/// Queue of peer messages waiting for the event loop. Each connection has a size quota here, and stops
+/// reading when it is used up.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     queue: Mutex<VecDeque<QueuedInput>>,
     wake: SyncSender<Request>,
 }
 
-/// A replica input from a peer, with the permit that counts it against that peer connection's inbox quota
-/// until it is processed.
+/// A message from a peer, waiting for the Raft replica. Its permit counts towards that connection's limit on
+/// unprocessed data.
 #[derive(Debug)]
 pub(crate) struct QueuedInput {
     pub(crate) input: Input,
@@ -37,7 +38,8 @@ impl Inbox {
         queue.push_back(QueuedInput { input, _permit: permit });
         drop(queue);
         if first {
-            // If the queue is full the loop is already awake, and a stopped loop needs no wakeup.
+            // Ignore a failed wakeup: if the channel is full the event loop is already awake, and if it is
+            // closed the loop has stopped.
             drop(self.wake.try_send(Request::Wake));
         }
     }

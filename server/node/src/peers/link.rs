@@ -13,9 +13,9 @@ pub(crate) struct Link {
     pub(super) id: u64,
     control_up: AtomicBool,
     bulk_up: AtomicBool,
-    /// Bytes of queued entries.
+    /// Total size in bytes of the Raft entries queued for sending to this peer.
     pub(super) queued_bytes: AtomicUsize,
-    /// A message was dropped since the event loop last checked.
+    /// Whether a message to this peer was dropped since the event loop last checked.
     pub(super) has_dropped: AtomicBool,
     /// The WAL space status that the peer last reported.
     pub(super) log_space: AtomicLogSpace,

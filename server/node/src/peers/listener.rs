@@ -23,10 +23,10 @@ use tokio::time::timeout;
 
 /// Maximum peer connections: three per member of the largest cluster. Further ones are closed.
 const MAX_CONNECTIONS: usize = 128;
-/// Per-address limit on connections that have not sent a hello yet; a real host needs only a few. Their total
-/// is separately limited to `MAX_CONNECTIONS`.
+/// Per-address limit on connections that have not sent their handshake yet; a real peer needs only a few.
+/// Across all addresses, they are limited to `MAX_CONNECTIONS`.
 const MAX_UNIDENTIFIED_PER_ADDRESS: usize = 48;
-/// How long a new connection has to send its hello.
+/// How long a new peer connection has to send its handshake frame.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// An idle connection is closed after this long. A live peer pings far more often.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,7 +35,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much unprocessed data one peer stream may have in the event loop's inbox, in units of
 /// [`QUOTA_UNIT_BYTES`]. Reading from the socket pauses at this limit.
 const INBOX_QUOTA_UNITS: usize = 16 << 10;
-/// Bytes per inbox quota permit.
+/// Bytes per permit of the semaphore that limits a peer connection's unprocessed data.
 const QUOTA_UNIT_BYTES: usize = 1 << 10;
 /// Backoff after `accept` fails for lack of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -49,7 +49,7 @@ const MAX_REMEMBERED_REJECTIONS: usize = 256;
 #[derive(Debug)]
 pub(crate) struct PeerServerHandle {
     stop: watch::Sender<bool>,
-    /// Closed when the last server task exits.
+    /// Channel that closes when the last server task exits, so that shutdown can wait for them all.
     alive: mpsc::Receiver<()>,
 }
 
@@ -74,7 +74,7 @@ struct PeerServer {
     access: Option<HostAccess>,
     /// Allows one incoming snapshot at a time, since there is only one leader.
     snapshots: Semaphore,
-    /// The inbox quota of each peer and stream.
+    /// Semaphores that limit how much received data may wait for the event loop, per peer and connection type.
     quotas: Mutex<BTreeMap<(u64, bool), Arc<Semaphore>>>,
     /// The last rejection reason for each peer.
     rejections: Mutex<BTreeMap<u64, RejectReason>>,
@@ -147,7 +147,7 @@ async fn accept(
                 Some(()) = revoked => {}
             }
         });
-        // Let the new connection run once before later ones can evict it.
+        // Yield so that the new connection's task runs once, before a flood of later connections can evict it.
         tokio::task::yield_now().await;
     }
 }
@@ -191,7 +191,8 @@ pub(crate) async fn write_response(socket: &mut (impl AsyncWrite + Unpin), bytes
     }
 }
 
-/// Reads the hello frame. Returns `None` after serving a cluster info or HTTP request instead.
+/// Reads a peer's handshake frame. If the connection starts with a member list request or HTTP instead,
+/// serves that and returns `None`.
 async fn read_hello(socket: TcpStream, port: &PeerServer) -> Result<Option<(PeerStream, Hello)>, InboundError> {
     let mut socket = PeerStream::accept(socket, port.tls.as_ref()).await?;
     let mut payload = Vec::new();

@@ -10,11 +10,11 @@ const STATUS_BIT_OFFSET: u32 = 62;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum LogSpace {
-    /// Space for all writes.
+    /// The WAL has disk space for all kinds of writes.
     Available = 0,
-    /// The disk is full: only renewals and deletes fit.
+    /// The disk is full: the WAL's remaining space is reserved for TTL renewals and deletes.
     ReserveOnly = 1,
-    /// No space for any write.
+    /// The WAL has no space for any write, not even TTL renewals or deletes.
     Full = 2,
     /// The member has not reported its WAL space yet.
     Unknown = 3,
@@ -84,7 +84,7 @@ mod tests {
                 (1_234_567, space)
             );
         }
-        // A ping as sent by older versions.
+        // Older Berth versions send only a timestamp, which is read as "WAL space available".
         assert_eq!(LogSpace::from_ping(&1_234_567_u64.to_be_bytes()), LogSpace::Available);
         assert_eq!(AtomicLogSpace::default().get(), LogSpace::Unknown);
     }

@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 
-/// Larger messages always go through the queue, because writing them would delay the event loop.
+/// Largest message that the event loop writes directly to a peer's socket. Larger ones are queued, because
+/// writing them would delay the loop.
 const MAX_DIRECT_WRITE_BYTES: usize = 16 << 10;
 
 /// An item in the send queue.
@@ -27,25 +28,25 @@ pub(crate) enum Outgoing {
 #[derive(Debug)]
 pub(crate) struct EnqueueError;
 
-/// The socket, shared with the event loop only while the queue is empty. Enqueuing clears it, so direct
-/// writes never overtake queued messages.
+/// The peer's socket, for direct writes by the event loop. Set only while the send queue is empty, so that
+/// direct writes never overtake queued messages.
 type DirectSocket = Arc<Mutex<Option<Arc<TcpStream>>>>;
 
-/// The sending half, used by the event loop.
+/// The sending half of a peer's outgoing message queue, used by the event loop.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     queue: mpsc::Sender<Outgoing>,
     direct_socket: DirectSocket,
 }
 
-/// The receiving half, used by the connection's task.
+/// The receiving half of a peer's send queue, used by the task that writes to the socket.
 #[derive(Debug)]
 pub(crate) struct OutboxReceiver {
     queue: mpsc::Receiver<Outgoing>,
     direct_socket: DirectSocket,
 }
 
-/// Creates both halves with the given queue capacity.
+/// Creates the sending and receiving halves of a peer's outgoing message queue.
 pub(crate) fn new(capacity: usize) -> (Outbox, OutboxReceiver) {
     let (sender, receiver) = mpsc::channel(capacity);
     let direct_socket = DirectSocket::default();
@@ -63,7 +64,8 @@ pub(crate) fn new(capacity: usize) -> (Outbox, OutboxReceiver) {
 }
 
 impl Outbox {
-    /// Sends a message. `bytes` is the size of its entries, already counted as queued on the link.
+    /// Sends a Raft message to the peer. `bytes` is the size of its entries, which the caller has already
+    /// added to `link.queued_bytes`.
     pub(crate) fn send(&self, message: Message, bytes: usize, link: &Link) -> Result<(), EnqueueError> {
         let mut direct_socket = locked(&self.direct_socket);
         let mut remainder = None;
@@ -72,7 +74,8 @@ impl Outbox {
         {
             let mut frame = Vec::new();
             frame::append_frame(&mut frame, FrameKind::Message, &encode_message(&message));
-            // If nothing is written, the socket is full or broken; the connection's task handles both.
+            // Treat an error as 0 bytes written. The message is then queued for the connection's task, which
+            // handles a full or broken socket.
             let written = (&*socket).write(&frame).unwrap_or(0);
             link.record_sent(written);
             if written == frame.len() {

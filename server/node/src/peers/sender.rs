@@ -87,7 +87,7 @@ impl LinkError {
 /// Sends queued messages until the queue is closed. Messages queued while disconnected are dropped.
 pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: StreamKind, mut outbox_rx: OutboxReceiver) {
     let mut backoff = INITIAL_BACKOFF;
-    // The last connection was closed by the other host.
+    // Whether the peer, rather than this member, closed the previous connection.
     let mut closed_by_peer = false;
     let mut next_lookup = Instant::now() + ADDRESS_LOOKUP_INTERVAL;
     loop {
@@ -141,7 +141,8 @@ pub(crate) async fn run(cluster: Arc<Cluster>, link: Arc<Link>, stream: StreamKi
 /// The queue's sender was dropped.
 struct QueueClosed;
 
-/// Drops queued messages for `duration`, except forwarded writes, which are returned to the inbox.
+/// For the next `duration`, drops all messages queued for the peer. Forwarded writes are instead handed back
+/// to the local event loop.
 async fn discard_queued_messages(
     cluster: &Cluster,
     link: &Link,
@@ -219,8 +220,8 @@ async fn handshake(
     let cluster = Arc::clone(cluster);
     let registered =
         tokio::task::spawn_blocking(move || cluster.register_peer(id, accept.birth, accept.version, accept.about));
-    // A peer's first handshake writes its data directory ID to disk, on the blocking pool. That task is only
-    // cancelled when the process is shutting down.
+    // Registration runs on the blocking pool because it may write the peer's data directory ID to disk. A
+    // join error means that the process is shutting down.
     registered
         .await
         .unwrap_or(Err(RejectReason::Busy))
@@ -284,7 +285,8 @@ pub(super) async fn write_loop(
         {
             encode_outgoing(&mut bytes, link, &outgoing);
         }
-        // The ping must follow the queued data, which may be the tail of a partially written frame.
+        // Append the ping after the queued data. That data may be the rest of a partially written frame,
+        // which must not be interrupted.
         if let Some(now) = ping {
             let number = cluster.log_space.get().to_ping(now);
             frame::append_frame(&mut bytes, FrameKind::Ping, &number.to_be_bytes());

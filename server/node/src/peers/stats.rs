@@ -51,7 +51,7 @@ impl PeerStats {
     }
 }
 
-/// Converts a sample count to `f64`; exact for thousands of years of samples.
+/// Converts a sample count to `f64`. Exact up to 2^53, which would take thousands of years to reach.
 #[allow(
     clippy::cast_precision_loss,
     reason = "a mean needs no more than 53 bits of its count"

@@ -19,7 +19,7 @@ fn member(id: u64, name: &str, clients: &[&str]) -> Member {
     Member {
         id,
         name: name.to_owned(),
-        // Nothing listens on this port.
+        // A deliberately unreachable peer URL: nothing listens on this port.
         peer_urls: vec![format!("http://127.0.0.1:{id}")],
         client_urls: clients.iter().map(|url| (*url).to_owned()).collect(),
     }
@@ -314,7 +314,7 @@ fn feature_level_requires_support_from_all_members() {
     );
 }
 
-/// These names are part of the wire protocol between versions.
+/// The serialized `StreamKind` names are part of the peer protocol, so they must not change between versions.
 #[test]
 fn stream_kind_wire_names_are_stable() {
     let all = [

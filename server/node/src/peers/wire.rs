@@ -19,9 +19,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection to another member.
 #[derive(Debug)]
 pub(crate) enum PeerStream {
-    /// Without TLS.
+    /// A plain TCP connection, without TLS.
     Plain(TcpStream),
-    /// With TLS. Boxed because the TLS state is far larger than a socket.
+    /// A TLS connection. Boxed because the TLS state is far larger than a socket.
     Secure(Box<TlsStream<TcpStream>>),
 }
 

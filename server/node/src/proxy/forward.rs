@@ -18,7 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// A request that waits longer for its response, such as a lock request, stops blocking other clients' uploads.
+/// How long a request's body counts against the shared upload memory pool while awaiting the response. This
+/// keeps long waits, such as for a lock, from blocking other clients' uploads.
 const UPLOAD_MEMORY_HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Path of the proxy's status endpoint.
@@ -39,7 +40,7 @@ const HOP_BY_HOP: [&str; 9] = [
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// A response body.
+/// The body of a response that the proxy sends to a client.
 type Body = BoxBody<Bytes, std::io::Error>;
 
 fn body_error_response(error: &FormError) -> Response<Body> {
@@ -162,7 +163,8 @@ impl Gateway {
                 Err(failure) => {
                     let error = &failure as &dyn std::error::Error;
                     tracing::warn!(member = url, error, "a member did not respond");
-                    // A healthy member closes single connections to free memory, so that alone does not rule out the last one.
+                    // Do not mark the only available member as failed over a broken connection: healthy
+                    // members also close connections to free memory.
                     if urls.len() > 1 || !matches!(failure, UpstreamError::Broken(_)) {
                         self.members.mark_failed(url);
                     }

@@ -22,8 +22,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_RESPONSE_BYTES: usize = 4 << 10;
 
-/// Keeps [`Members::ejected`] up to date. Ejection takes two consecutive failed probes, since one may just be
-/// an election.
+/// Health-checks the members and records the failing ones in [`Members::ejected`]. That takes two consecutive
+/// failures, since a single one may just be due to an election.
 pub(super) async fn monitor(members: Arc<Members>) {
     let mut suspected = BTreeSet::new();
     loop {
@@ -69,8 +69,9 @@ async fn probe(members: &Members, url: &str) -> Option<()> {
     is_healthy.then_some(())
 }
 
-/// A response body that ends when its member is ejected. Clients retry a watch that ends without an event. A
-/// partially sent body ends with an error, so that it is not mistaken for complete.
+/// A proxied response body that ends when its upstream member fails health checks. If nothing was sent yet it
+/// ends cleanly, and watch clients retry. Otherwise it ends with an error, so that it is not mistaken for
+/// complete.
 pub(super) struct EjectableBody<B> {
     pub(super) body: B,
     pub(super) has_started: bool,

@@ -29,8 +29,8 @@ const MAX_MEMBER_LIST_BYTES: usize = 256 << 10;
 const MAX_MEMBERS: usize = 64;
 /// Refresh interval until the member list has been fetched once.
 const STARTUP_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// How many times the member list is refetched at the short startup interval while a member has no client
-/// URLs yet. That member may be about to publish them, or may never start.
+/// Maximum quick refetches of the member list while some member has no client URLs. That member may be about
+/// to publish them, but may also never start.
 const MAX_STARTUP_REFRESHES: u32 = 60;
 
 /// The peer URLs persisted across restarts, as in etcd's proxy.
@@ -123,7 +123,8 @@ impl Members {
         ready.map(|endpoint| endpoint.url.clone()).collect()
     }
 
-    /// Resolves when the member is ejected and its connections must close.
+    /// Resolves when the member at `url` is taken out of rotation for failing health checks, and its
+    /// connections must close.
     pub(super) fn until_ejected(&self, url: &str) -> impl Future<Output = ()> + Send + Sync + use<> {
         let (mut ejected, url) = (self.ejected.subscribe(), url.to_owned());
         async move { while !ejected.borrow_and_update().contains(&url) && ejected.changed().await.is_ok() {} }
@@ -207,8 +208,9 @@ impl Members {
         self.accepts_response(url, &headers).await
     }
 
-    /// Fetches the member list from the first endpoint that responds, using another cluster's members only as
-    /// a fallback. Returns whether all members have client URLs, or `None` without a usable list.
+    /// Fetches the member list from the first endpoint that responds with the expected cluster ID, or failing
+    /// that, with a different one. Returns whether all members have client URLs, or `None` without a usable
+    /// list.
     async fn refresh(&self) -> Option<bool> {
         let mut other = None;
         for url in self.urls() {
@@ -236,7 +238,7 @@ impl Members {
                 });
                 return self.update(members.collect());
             }
-            // etcd members serve the list over HTTP on their peer port.
+            // The peer may be a real etcd server, which serves the member list over HTTP on its peer port.
             if let Ok(Some((_, members))) = timeout(LIST_TIMEOUT, fetch_members(&self.peers, &url, "/members")).await {
                 return self.update(members);
             }

@@ -76,7 +76,8 @@ impl Upstream {
         mut request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, UpstreamError> {
         while let Some(mut sender) = self.take_idle_connection(url) {
-            // If the pooled connection was closed meanwhile, the unsent request is handed back.
+            // If the pooled connection was closed meanwhile, hyper returns the unsent request, which is
+            // retried on another connection.
             let Some(sent) = self.with_read_timeout(sender.try_send_request(request)).await else {
                 return Err(UpstreamError::Timeout);
             };
@@ -140,7 +141,7 @@ impl Upstream {
             .handshake(TokioIo::new(socket))
             .await;
         let (sender, connection) = handshake.map_err(|error| UpstreamError::Unsent(std::io::Error::other(error)))?;
-        // The connection task exits once the sender and the last response are dropped.
+        // hyper's connection task needs no cleanup: it exits once `sender` and the last response are dropped.
         tokio::spawn(connection);
         Ok(sender)
     }

@@ -116,13 +116,13 @@ impl Tls {
         })
     }
 
-    /// Whether all members have certificates from one CA, as container hosts do. If so, peers are never
-    /// dialed without TLS.
+    /// Whether peers must always be dialed with TLS. True if all members have certificates from one CA, as in
+    /// a container cluster.
     pub(crate) fn is_mandatory(&self) -> bool {
         self.settings.peer_server_name.is_some()
     }
 
-    /// The current configs, reloaded first if a check is due.
+    /// The current rustls configs. Periodically reloads them first if the certificate files have changed.
     async fn current_configs(self: &Arc<Self>) -> Arc<RustlsConfigs> {
         if self.configs.is_check_due() {
             let tls = Arc::clone(self);
@@ -169,7 +169,7 @@ impl Tls {
         let socket = reject_plain_http(socket)
             .await
             .map_err(HandshakeError::from_accept_error)?;
-        // The semaphore is never closed.
+        // Acquiring cannot fail, because the semaphore is never closed.
         let _permit = self.handshake_slots.acquire().await.ok();
         let config = Arc::clone(&self.current_configs().await.server);
         accept_tls(socket, config)
@@ -218,7 +218,7 @@ impl Tls {
     fn log_failure(&self, client: Option<SocketAddr>, failure: &HandshakeError) {
         let (port, client) = (self.port, client.map(tracing::field::display));
         let error = failure as &dyn std::error::Error;
-        // Do not warn about mere port probes.
+        // Do not warn about I/O errors, which port probes cause by connecting and disconnecting.
         let should_warn = !matches!(failure, HandshakeError::Io(_)) && {
             let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
             if logged.since.elapsed() >= LOG_INTERVAL {
@@ -243,7 +243,8 @@ pub(crate) fn client_common_name(stream: &tokio_rustls::server::TlsStream<TcpStr
     common_name(client_certificate(stream)?)
 }
 
-/// The client's leaf certificate. Any certificate that is requested is also verified.
+/// The client's leaf certificate, if any. It is always verified, since the server never requests one without
+/// verifying it.
 fn client_certificate(stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Option<&CertificateDer<'static>> {
     stream.get_ref().1.peer_certificates()?.first()
 }

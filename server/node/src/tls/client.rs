@@ -16,7 +16,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 /// A file path and the flag that specified it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileFlag {
-    /// The flag, for error messages.
+    /// The command-line flag that named the file, for error messages.
     pub flag: &'static str,
     /// The path of the PEM file.
     pub path: PathBuf,
@@ -44,7 +44,7 @@ impl ClientTlsSettings {
 #[derive(Debug)]
 pub(crate) struct ClientTls {
     settings: ClientTlsSettings,
-    /// `None` if no CA is configured and the system has no CA bundle.
+    /// The rustls client config; `None` if no CA is configured and the system has no CA bundle.
     config: Reloadable<Option<Arc<ClientConfig>>>,
 }
 
@@ -52,7 +52,7 @@ impl ClientTls {
     /// Loads the certificate files.
     ///
     /// # Errors
-    /// A file is unusable. A missing system CA bundle is only reported on connect.
+    /// Fails if a file is unusable. A missing system CA bundle is only reported on connect.
     pub(crate) fn open(settings: ClientTlsSettings) -> Result<ClientTls, TlsError> {
         Ok(ClientTls {
             config: Reloadable::new(settings.files(), || build_client_config(&settings))?,

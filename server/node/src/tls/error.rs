@@ -8,9 +8,9 @@ pub enum TlsError {
     /// An address is served over TLS, but there is no certificate.
     #[error("{flag}: needed, since {listen} are https")]
     NoCertificate {
-        /// The flag that is missing.
+        /// The missing command-line flag for the certificate file.
         flag: &'static str,
-        /// A description of the affected listen addresses.
+        /// Describes the TLS listen addresses that need the certificate, for the error message.
         listen: &'static str,
     },
     /// There is a certificate, but nothing is served over TLS.
@@ -24,31 +24,31 @@ pub enum TlsError {
     /// Only one of a port's certificate and key flags was given.
     #[error("{given}: {missing} is needed with it")]
     IncompleteKeyPair {
-        /// The flag that was given.
+        /// The certificate or key flag that was given without its counterpart.
         given: &'static str,
-        /// The missing flag.
+        /// The missing certificate or key flag.
         missing: &'static str,
     },
     /// A client certificate without its key, or the reverse.
     #[error("{given}: a certificate and its key are needed together")]
     IncompleteClientKeyPair {
-        /// The flag that was given.
+        /// The certificate or key flag that was given without its counterpart.
         given: &'static str,
     },
     /// A setting has no effect without another one.
     #[error("{given}: it has no effect without {needed}")]
     RequiresFlag {
-        /// The flag that was given.
+        /// The command-line flag that was given without another flag it depends on.
         given: &'static str,
-        /// The flag it requires.
+        /// The missing command-line flag that the given flag requires.
         needed: &'static str,
     },
     /// Two flags are mutually exclusive.
     #[error("{one}: cannot be used with {other}")]
     ConflictingFlags {
-        /// The first flag.
+        /// One of the two mutually exclusive flags.
         one: &'static str,
-        /// The conflicting flag.
+        /// The other of the two mutually exclusive flags.
         other: &'static str,
     },
     /// An unknown cipher suite.
@@ -78,7 +78,7 @@ pub enum TlsError {
     NoSuiteForKey {
         /// The cipher suites flag.
         suites: &'static str,
-        /// The certificate flag.
+        /// The command-line flag that names the certificate file.
         flag: &'static str,
     },
     /// An unsupported TLS version.
@@ -102,7 +102,7 @@ pub enum TlsError {
     PeerRequiresTls {
         /// The peer's URL.
         url: String,
-        /// The flag that is missing.
+        /// The missing command-line flag that is needed to reach the peer over TLS.
         flag: &'static str,
     },
     /// The scheme of this member's advertised peer URL does not match its listener.

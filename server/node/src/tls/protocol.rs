@@ -195,7 +195,7 @@ mod tests {
     use super::{TlsProtocol, iana_name};
     use rustls::SignatureAlgorithm;
 
-    /// Describes the enabled versions and suites, or returns the error message.
+    /// Parses the TLS flags and returns a summary of the enabled versions and cipher suites, or the error message.
     fn describe_tls_flags(suites: &str, min: &str, max: &str) -> String {
         match TlsProtocol::new(suites, min, max) {
             Ok(protocol) => {

@@ -23,7 +23,7 @@ use http::Method;
 #[derive(Debug)]
 pub(crate) struct AuthorizedRequest {
     pub(crate) request: KeysRequest,
-    /// For a watch, rechecks permissions while it stays open.
+    /// Set for a watch request, to recheck the client's read permission while the watch is open.
     pub(crate) guard: Option<Box<WatchPermissionCheck>>,
 }
 
@@ -46,7 +46,7 @@ pub(crate) async fn authorize(
 /// rather than the one shared by unauthenticated clients.
 pub(crate) async fn authenticate_before_upload(app: &AppState, credentials: RequestCredentials<'_>) {
     if !authenticate_by_host_key(app, credentials) {
-        // Invalid credentials are rejected after the body is read.
+        // Ignore the result: invalid credentials are rejected later, after the body is read.
         drop(authenticate_request(app, credentials).await);
     }
 }

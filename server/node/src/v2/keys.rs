@@ -243,21 +243,21 @@ impl ResponseMemory {
     }
 }
 
-/// Reads and renders a large listing on the blocking pool, from an immutable published view.
+/// Reads and renders a large directory listing on the blocking pool, from a read-only copy of the store.
 async fn render_large_listing(
     app: &AppState,
     mut memory: ResponseMemory,
     key: Key,
     recursive: bool,
 ) -> Result<Result<RenderOutcome, StoreError>, KeysError> {
-    // The semaphore is never closed.
+    // Acquiring cannot fail, because the semaphore is never closed.
     let permit = Arc::clone(&app.long_listings).acquire_owned().await;
     let handle = app.handle.clone();
     let read = spawn_blocking(move || {
         let (_permit, published) = (permit, handle.latest_state());
         Ok(memory.render(&handle, &published, &published.view.get(&key, recursive)?))
     });
-    // The task is cancelled only on runtime shutdown.
+    // Report a join error as a shutdown, since only runtime shutdown cancels the blocking task.
     read.await.map_err(|_| AdmissionError::Stopped.into())
 }
 
@@ -273,7 +273,7 @@ async fn write(
         .await?;
     let applied = reply.outcome?;
     let times = app.handle.shared.published.load().times;
-    // A client write produces exactly one event.
+    // A successful v2 write always produces exactly one event, so a missing one is an internal error.
     let Some(event) = applied.event() else {
         return Err(request_error(code::RAFT_INTERNAL, "no event").into());
     };

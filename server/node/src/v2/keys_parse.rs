@@ -15,7 +15,7 @@ const IN_ORDER_NAME_LEN: usize = 20;
 pub(crate) enum KeysRequest {
     /// Reads a node (GET or HEAD).
     Get { key: Key, recursive: bool, quorum: bool },
-    /// Watches for events.
+    /// A watch request (`wait=true`).
     Watch {
         key: Key,
         recursive: bool,
@@ -54,7 +54,7 @@ pub(crate) fn parse(
     let given = Parameters::from_form(method, form)?;
     let key = Key::parse(path).map_err(|error| invalid_key_error(&error))?;
     if *method == Method::POST {
-        // The generated in-order key must also be within the key limits.
+        // POST creates a child key with a generated name, so check that the child's path is also within the key limits.
         let child = [key.as_bytes(), b"/", &[b'0'; IN_ORDER_NAME_LEN]].concat();
         Key::parse(child).map_err(|error| invalid_key_error(&error))?;
     }
@@ -105,7 +105,7 @@ impl<'a> Parameters<'a> {
         let brief = parse_bool_parameter(form.no_value_on_success.as_deref(), "noValueOnSuccess")?;
         let ttl = form.ttl.as_deref().filter(|ttl| !ttl.is_empty());
         let ttl = parse_u64(ttl, code::TTL_NOT_A_NUMBER, "ttl")?;
-        // Reject huge TTLs, which in etcd overflow into the past.
+        // Reject huge TTLs. In etcd they overflow, giving an expiration time in the past.
         if ttl.is_some_and(|ttl| ttl > MAX_TTL_SECONDS) {
             return Err(request_error(code::TTL_NOT_A_NUMBER, "invalid value for \"ttl\""));
         }
@@ -203,7 +203,7 @@ pub(crate) fn put_operation(put: Put, prev_exist: Option<bool>, condition: Condi
     }
 }
 
-/// Selects the delete operation from its conditions.
+/// Builds a plain delete, or a compare-and-delete if the request has a condition.
 pub(crate) fn delete_operation(key: Key, dir: bool, recursive: bool, condition: Condition) -> Kind {
     if condition == Condition::default() {
         Kind::Delete { key, dir, recursive }

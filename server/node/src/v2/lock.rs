@@ -17,7 +17,8 @@ use std::time::Duration;
 
 const LOCK_PATH_PREFIX: &[u8] = b"/mod/v2/lock/";
 
-/// Form size limit; larger forms get a 413. A lock's value is only a name.
+/// Size limit for a lock request's form body; larger ones get a 413. It can be small because a lock's value
+/// only names its holder.
 const MAX_FORM_BYTES: usize = 64 << 10;
 
 /// Timeout for reading the request body.

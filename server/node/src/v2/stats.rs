@@ -201,7 +201,7 @@ fn format_go_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let mut text = String::new();
     if seconds >= 3_600 {
-        // Writing to a string does not fail.
+        // Ignore the result: writing to a `String` cannot fail.
         let _ = write!(text, "{}h", seconds / 3_600);
     }
     if seconds >= 60 {

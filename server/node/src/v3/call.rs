@@ -19,8 +19,8 @@ use http::{HeaderMap, header};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Number and interval of polls while a call waits for members to report their versions. Members that start
-/// together connect within this time.
+/// How many times, and how often, an RPC polls while waiting for all members to report their versions. The
+/// total is long enough for members that start together to connect.
 const MAX_VERSION_POLLS: usize = 100;
 const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -115,8 +115,8 @@ impl Call {
         self.upload.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reserves memory for a response. If that requires waiting, the request's memory is first returned to
-    /// the shared pools, so that a slow client cannot block other clients' uploads.
+    /// Reserves memory for a response. Before waiting for it, releases the request body's hold on the shared
+    /// upload memory, so that a slow client cannot block other clients' uploads.
     pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
         if let Some(reservation) = self.connection_memory().try_reserve(bytes) {
             return reservation;
@@ -135,19 +135,19 @@ impl Call {
     /// than the one shared by unauthenticated clients.
     pub(super) async fn authenticate_before_upload(&self) {
         if self.connection_memory().connection_class() == ConnectionClass::Unauthenticated {
-            // The handler rejects invalid credentials later.
+            // Ignore the result: the RPC handler rejects invalid credentials later.
             drop(Box::pin(self.authorize_locally(&allow_any_user)).await);
         }
     }
 
-    /// Records in the memory budget that this call keeps the current store version alive, as it does while
-    /// waiting for a permit or for the client.
+    /// Counts the current store version in the memory budget while this RPC keeps it alive, for example while
+    /// waiting for a semaphore or a slow client.
     pub(super) fn pin_store_version(&self) -> StoreVersionPin {
         self.connection_memory()
             .pin_store_version(self.shared().published.load().view.memory_bytes())
     }
 
-    /// Whether all members support a feature level.
+    /// Whether all members run a Berth version that supports this feature level (command set version).
     pub(super) fn cluster_supports(&self, level: u16) -> bool {
         self.app
             .handle
@@ -156,7 +156,8 @@ impl Call {
             .is_none()
     }
 
-    /// Reserves memory, then encodes a response whose values are shared with the store.
+    /// Encodes a unary response. Memory is reserved first, because encoding copies values that until then are
+    /// shared with the store.
     pub(super) async fn respond(&self, message: &impl ApiMessage) -> Reply {
         let reservation = self
             .reserve(self.encoding.estimate_encoded_len(message.encoded_len()))
@@ -198,9 +199,9 @@ impl Call {
     pub(super) async fn check_can_serve(&self, uses_keyspace: bool) -> Result<(), RpcFailure> {
         let handle = &self.app.handle;
         handle.check_serves_clients()?;
-        // Fail only after a long time without a leader, not during an election. Watchers of a dead leader
-        // reconnect exactly then, and etcd's Go client cancels a watch on "no leader", which makes Kubernetes
-        // relist everything.
+        // Fail with "no leader" only after a long time without one, not during an election. A dead leader's
+        // watchers reconnect during the election, and etcd's Go client cancels a watch on that error, which
+        // makes Kubernetes relist everything.
         if self.needs_leader() {
             self.check_has_leader()?;
         }
@@ -234,7 +235,7 @@ impl Call {
         if is_lost { Err(Error::NoLeader) } else { Ok(()) }
     }
 
-    /// Waits until the published state contains all previously acknowledged writes.
+    /// Waits until local reads see all previously acknowledged writes.
     pub(super) async fn wait_for_quorum_read(&self) -> Result<(), RpcFailure> {
         self.check_has_leader()?;
         Ok(self.app.handle.quorum_read().await??)

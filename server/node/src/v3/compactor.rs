@@ -16,7 +16,7 @@ const SHORT_RETENTION_MS: u64 = 300_000;
 /// tenth of the retention period.
 const CHECK_INTERVAL_RANGE_MS: (u64, u64) = (100, 10_000);
 
-/// Number of revision samples per retention period.
+/// How many times per retention period the current revision is recorded, for finding the revision of a given age.
 const SAMPLES_PER_RETENTION: u64 = 360;
 
 /// Runs automatic compaction until the task is aborted.
@@ -50,7 +50,7 @@ struct Compactor {
     quota: u64,
     /// (time, revision) samples, oldest first.
     samples: VecDeque<(u64, i64)>,
-    /// The revision at the last check, if the store was full then.
+    /// The keyspace revision at the last compaction check, if the store was out of space then.
     full_at: Option<i64>,
 }
 
@@ -102,7 +102,8 @@ impl Compactor {
                 } else {
                     retention
                 });
-                // Compact recent history only if nothing else frees space.
+                // Compact history younger than the retention period only if the store is full and there is no
+                // older history left.
                 let is_last_resort = is_full && history > 0 && by_age <= Some(keyspace.compacted_revision());
                 if is_last_resort { was_full_at } else { by_age }
             }
@@ -120,7 +121,8 @@ mod tests {
     use berth_mvcc::Keyspace;
     use std::time::Duration;
 
-    /// The shortest history, in milliseconds, left by any compaction over two hours with one put every ten seconds.
+    /// Simulates two hours with one put every ten seconds, and returns the shortest history, in milliseconds,
+    /// that any compaction left.
     fn min_retained_ms(policy: AutoCompaction, quota: u64) -> u64 {
         let (mut compactor, mut keyspace) = (Compactor::new(policy, quota), Keyspace::default());
         let put = TxnRequest::with_single_operation(PutRequest {

@@ -4,7 +4,8 @@
 use berth_etcd3::kv::{Operation, TxnRequest};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// Across all nesting levels, a transaction may have this multiple of `--max-txn-ops` conditions and operations.
+/// A transaction's total conditions and operations, including nested ones, are limited to this factor times
+/// `--max-txn-ops`.
 const NESTED_OPS_LIMIT_FACTOR: usize = 64;
 
 /// Memory used by one decoded condition or operation.

@@ -28,7 +28,7 @@ use std::sync::Arc;
 /// TTL of the lease granted if the caller provides none, as in etcd.
 const DEFAULT_LEASE_SECONDS: i64 = 60;
 
-/// Copies of the lock name held per waiter or observer, for memory accounting.
+/// How many copies of the lock or election name each waiter or observer holds; used to estimate its memory use.
 const NAME_COPIES_PER_WAITER: usize = 4;
 
 /// Bytes of changes fetched per batch. A single revision may exceed it.
@@ -207,7 +207,8 @@ async fn acquire(
         },
         value,
     );
-    // Run detached, so that a key written after the client disconnects is still cleaned up.
+    // Write the waiter's key on a separate task, so that it is still deleted if the client disconnects during
+    // the write.
     let mut waiter = call
         .shared()
         .budget
@@ -274,7 +275,7 @@ async fn enqueue(call: Arc<Call>, mut entry: LeaderKey, value: Option<Bytes>) ->
     Ok(Waiter { call, entry, acquired })
 }
 
-/// A queue entry whose key is deleted if the caller stops waiting.
+/// A client waiting for a lock or election. Dropping it before the lock is acquired deletes the client's key.
 struct Waiter {
     call: Arc<Call>,
     entry: LeaderKey,
@@ -288,7 +289,7 @@ impl Drop for Waiter {
                 Arc::clone(&self.call),
                 txn_if_create_revision_matches(&self.entry, delete_request(self.entry.key.clone())),
             );
-            // If this fails, the key expires with its lease.
+            // Delete the waiter's key in the background. If that fails, the key expires with its lease.
             runtime.spawn(async move { drop(kv::run_txn(&call, txn).await) });
         }
     }
@@ -313,8 +314,8 @@ async fn read_keyspace(
         permissions.check(Span::new(&queue.key, &queue.end), Access::Read)
     };
     if !call.shared().published.load().view.v3().has_few_keys(queue.span()) {
-        // The caller is about to scan many keys. Run an empty job through the queue for expensive reads
-        // first, so that other clients get to run between such scans.
+        // The caller is about to scan many keys. For fairness, first wait in line with other expensive reads
+        // by running an empty blocking job.
         call.run_blocking(|| ()).await?;
     }
     Ok(Arc::clone(call.read(consistency, may_read).await?.1.view.v3()))

@@ -88,7 +88,7 @@ impl From<ReplyError> for RpcFailure {
             ReplyError::Dropped => Error::LeaderChanged,
             ReplyError::Superseded | ReplyError::Unknown => Error::TimeoutDueToLeaderFail,
             ReplyError::TooLarge => Error::RequestTooLarge,
-            // Store errors do not occur here: v3 commands report failures in their result.
+            // `ReplyError::Store` never occurs for v3 commands, which report failures in their own result.
             ReplyError::TimedOut | ReplyError::Store(_) => Error::Timeout,
         })
     }

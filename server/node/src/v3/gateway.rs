@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::time::{Instant, sleep_until};
 
-/// The error for a disallowed cross-origin request. Any `Content-Type` is accepted, so browsers can send one
-/// without a CORS preflight.
+/// The response body for a disallowed cross-origin request. The server must check the origin itself: it
+/// accepts any `Content-Type`, so browsers can skip the CORS preflight.
 const ORIGIN_NOT_ALLOWED: &str = "the request origin is not allowed; add it to --cors\n";
 
 /// Strips the `/v3/` prefix or its older aliases from a path.
@@ -138,7 +138,7 @@ fn stream_error_line(failure: &RpcFailure) -> Bytes {
     format!("{{\"error\":{error}}}\n").into()
 }
 
-/// A streaming response in progress. The idle timeout is suspended, however long the next chunk takes.
+/// A streaming JSON gateway response. The connection's idle timeout is suspended while waiting for its next chunk.
 struct ActiveStream {
     chunks: ResponseStream,
     running: InFlightCall,

@@ -81,8 +81,8 @@ impl Stream for GrpcResponse {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let GrpcResponse(reply, running) = self.get_mut();
         let chunks = match reply {
-            // An empty buffer means that the response was already sent, since an encoded message always has a
-            // length prefix.
+            // Yield the response once, leaving the buffer empty to mark it as sent. A real message is never
+            // empty, since it has a length prefix.
             Reply::Complete(bytes) => {
                 return Poll::Ready((!bytes.is_empty()).then(|| Ok(std::mem::take(bytes))));
             }

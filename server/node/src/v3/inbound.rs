@@ -33,7 +33,7 @@ impl<M: Message + Json + 'static> ApiMessage for M {}
 #[derive(Debug)]
 pub(super) enum RpcRequestBody {
     Grpc(MessageReader<RequestBody>),
-    /// Concatenated JSON values, and a buffer for the partially read one.
+    /// A JSON gateway request body of concatenated JSON values, and a buffer for the partially read value.
     Json(Incoming, BytesMut),
 }
 
@@ -48,7 +48,7 @@ impl RpcRequestBody {
                 Ok((messages.next().await?.ok_or_else(missing_request_error)?, upload))
             }
             RpcRequestBody::Json(incoming, _) => {
-                // Allow for base64's 4/3 expansion.
+                // Raise the size limit by 4/3, because JSON carries keys and values as base64.
                 let (value, upload) = Box::pin(receive_json(call, incoming, limit / 3 * 4)).await?;
                 Ok((
                     value.as_ref().map(decode_json_message).transpose()?.unwrap_or_default(),

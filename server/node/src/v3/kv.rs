@@ -23,8 +23,8 @@ const MAX_TXN_STEPS: u64 = 1_000_000;
 /// the blocking pool.
 const MAX_CHEAP_TXN_STEPS: u64 = 256;
 
-/// A transaction's range reads may do this many times more work than its writes, because they run outside the
-/// event loop.
+/// The work limit for a transaction's range reads is this multiple of the limit for its writes, because reads
+/// do not block the event loop.
 const RANGE_STEP_LIMIT_FACTOR: u64 = 16;
 
 /// Responses larger than this are encoded on the blocking pool.
@@ -128,7 +128,7 @@ async fn reserve_response_memory(
     Ok((outcome, bytes, reservation))
 }
 
-/// Runs a transaction: through the log if it may write, else on the published state.
+/// Runs a transaction: through Raft if it may write, otherwise against the local copy of the store.
 pub(super) async fn run_txn(call: &Call, txn: TxnRequest) -> Result<(ResponseHeader, TxnOutcome), RpcFailure> {
     check_txn(&txn, call.shared().limits.v3.txn_ops)?;
     if complexity::count_compares_and_ops(&txn) > complexity::max_compares_and_ops(call.shared().limits.v3.txn_ops) {

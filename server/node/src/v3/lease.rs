@@ -81,8 +81,8 @@ async fn renew(call: Arc<Call>, id: i64) -> Result<Bytes, RpcFailure> {
     Ok(call.encoding.encode_streamed(&LeaseResponse { header, id, ttl }))
 }
 
-/// Asks the leader for a lease's remaining milliseconds. Check the published state afterwards to see whether
-/// the lease exists.
+/// Asks the leader for a lease's remaining milliseconds, renewing it if `renews` is set. The caller must then
+/// check in the local store that the lease exists.
 async fn query_leader(call: &Call, lease: i64, renews: bool) -> Result<u64, RpcFailure> {
     call.check_has_leader()?;
     Ok(call.app.handle.lease_read(LeaseQuery { lease, renews }).await??)

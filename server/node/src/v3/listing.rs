@@ -18,7 +18,8 @@ use std::sync::Arc;
 /// Target bytes of keys and values per chunk. A single key may exceed it.
 const RESPONSE_CHUNK_BYTES: usize = 64 << 10;
 
-/// Per-key overhead in a chunk: in memory before encoding, and in encoded form.
+/// Estimated overhead per key in a chunk of a range response: in memory here, and once encoded in
+/// `ENCODED_OVERHEAD_BYTES`.
 const KEY_OVERHEAD_BYTES: usize = 160;
 const ENCODED_OVERHEAD_BYTES: usize = 24;
 
@@ -67,7 +68,8 @@ pub(super) async fn range(call: Call, request: RangeRequest) -> Result<Reply, Rp
 }
 
 struct ChunkedRangeResponse {
-    /// The response with the first chunk's keys. Its header becomes `None` once that chunk is sent.
+    /// The first part of the range response, with the header and the first chunk of keys. The header becomes
+    /// `None` once this part is sent.
     first: RangeResponse,
     rest: RangeResult,
     encoding: Encoding,
@@ -124,7 +126,8 @@ impl ChunkedRangeResponse {
 
     fn encode(&self, part: &RangeResponse) -> Vec<u8> {
         let mut text = match (self.encoding, &part.header) {
-            // Concatenated protobuf messages merge into one, with their repeated fields appended.
+            // Encode each later chunk as a separate message. Protobuf decodes concatenated messages as one,
+            // appending their repeated fields.
             (Encoding::Grpc, None) => return part.encode_to_vec(),
             (Encoding::Grpc, Some(_)) => {
                 return [

@@ -87,7 +87,7 @@ pub(super) async fn move_leader(call: Call, request: MoveLeaderRequest) -> Resul
     Ok(Done { header: call.header() })
 }
 
-/// Whether a member waits for a client to promote it.
+/// Whether the member was explicitly added as a learner, and so stays one until a client promotes it.
 pub(super) fn is_learner(call: &Call, id: u64) -> bool {
     let handle = &call.app.handle;
     handle.cluster.membership().learners.contains(&id) && handle.latest_state().view.needs_manual_promotion(id)
@@ -113,7 +113,7 @@ fn members_response(call: &Call) -> MembersResponse {
         }
     });
     MembersResponse {
-        // The member list has no revision.
+        // Report revision 0, because the member list is not part of the versioned keyspace.
         header: Some(call.header_at(0)),
         members: members.collect(),
     }

@@ -13,7 +13,7 @@ use berth_grpc::Code;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 
-/// The `KV` service, whose calls never wait on another call.
+/// The gRPC name of the `KV` service. Unlike `Lock` calls, its calls never wait for another call.
 pub(super) const KV_SERVICE_NAME: &str = "etcdserverpb.KV";
 
 /// Fixed memory overhead counted for each open RPC. It also covers a small response.
@@ -135,8 +135,8 @@ async fn unary<Q: ApiMessage, A: ApiMessage, F: Future<Output = Result<A, RpcFai
     let (encoding, charge) = (call.encoding, call.connection_memory().track_memory(0));
     let limit = call.shared().budget.shares.max_response / 2;
     let (request, mut upload) = inbound.read_unary(&call).await?;
-    // The handler may block indefinitely, as `Lock` does, so return the request's memory to the shared pools
-    // and count it against the connection instead.
+    // The handler may block indefinitely, as `Lock` does. Count the request's memory against its connection
+    // instead of the shared upload pools, so that it does not block other uploads.
     upload.release_pool_permits();
     let response = handler(call, request).await?;
     if encoding.estimate_encoded_len(response.encoded_len()) > limit {
@@ -146,8 +146,8 @@ async fn unary<Q: ApiMessage, A: ApiMessage, F: Future<Output = Result<A, RpcFai
         ));
     }
 
-    // Count the response's memory without waiting for the pool. The response is already allocated and shares
-    // nothing with the store, so waiting would save no memory.
+    // Count the response's memory without waiting for the budget to allow it. The response is already fully
+    // allocated, so waiting would save nothing.
     Ok(Reply::Complete(
         Reservation::Charged(charge).attach_to_buffer(encoding.encode_unary(&response)),
     ))
@@ -207,7 +207,7 @@ impl InFlightCall {
         METHODS[self.method].kind != "unary"
     }
 
-    /// Runs the handler.
+    /// Checks that the RPC may proceed, then runs its method's handler.
     pub(super) async fn run(&mut self, call: Call, inbound: RpcRequestBody) -> Result<Reply, RpcFailure> {
         let method = &METHODS[self.method];
         let reply = match call

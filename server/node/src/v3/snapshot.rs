@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 /// Maximum snapshot bytes per response message.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Messages buffered ahead of the client before the writer thread blocks.
+/// How many snapshot chunks may wait to be sent to the client before the thread that produces them blocks.
 const MAX_BUFFERED_CHUNKS: usize = 4;
 
 /// Streams a snapshot of this member's applied state. As in etcd it needs no quorum; with one, it includes
@@ -52,7 +52,7 @@ pub(super) async fn snapshot(call: Call, _: Empty) -> Result<Reply, RpcFailure> 
             sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
         });
         if let Err(error) = written {
-            // This send fails too if the client has disconnected.
+            // Report the error to the client, ignoring a send failure: the client may have disconnected.
             drop(sender.blocking_send(Err(RpcFailure::new(Code::Unknown, error.to_string()))));
         }
     });

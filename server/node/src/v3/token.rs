@@ -59,14 +59,14 @@ pub(super) struct Signer {
 }
 
 impl Signer {
-    /// The token signer for this state. `None` if all members support the signing secret but it has not been
-    /// created yet; no token is valid then.
+    /// Builds the token signer from the secret in the store. `None` if all members support a signing secret
+    /// but none has been created yet; no token is valid then.
     pub(super) fn from_view(call: &Call, view: &View) -> Option<Signer> {
         let (cluster, secret) = (call.app.handle.identity.cluster, view.token_key().copied());
         (secret.is_some() || !call.cluster_supports(TXN_LIMITS_FEATURE_LEVEL)).then_some(Signer { cluster, secret })
     }
 
-    /// The signer for a login, creating the secret first if needed.
+    /// Returns the token signer for a login, first creating the cluster's signing secret if there is none.
     pub(super) async fn for_login(call: &Call) -> Result<Signer, RpcFailure> {
         let current = || Signer::from_view(call, &call.app.handle.latest_state().view);
         if current().is_none() {
@@ -90,7 +90,8 @@ impl Signer {
         let (name, mac) = str::from_utf8(token).ok()?.split_once('.')?;
         let user = users.user(&String::from_utf8(BASE64.decode(name).ok()?).ok()?)?;
         let (key, text) = self.key_and_message(user);
-        // The hash of a passwordless user is a public constant, so reject their tokens.
+        // Reject tokens of passwordless users: the signing key includes the password hash, which for them is
+        // a public constant.
         let is_valid = user.hash != NO_PASSWORD && hmac::verify(&key, &text, &BASE64.decode(mac).ok()?).is_ok();
         is_valid.then_some(user)
     }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-/// The watch ID of a response that concerns no watch, or all of them.
+/// The watch ID for responses that are not about one specific watch.
 const NO_WATCH_ID: i64 = -1;
 
 /// Maximum watches per member.
@@ -43,8 +43,8 @@ const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 /// response may exceed it.
 const MAX_EVENT_BYTES_PER_WRITE: u64 = 1 << 20;
 
-/// Maximum watches whose events are collected while holding the watch registry lock once, since the event
-/// loop may be waiting for that lock.
+/// Maximum watches to collect events for per acquisition of the watch registry lock, so that the event loop
+/// is not kept waiting for that lock.
 const MAX_WATCHES_PER_PASS: usize = 256;
 
 /// Maximum time that lagging watches may scan the history before the watch registry lock is released.
@@ -85,7 +85,7 @@ struct Watch {
     with_previous: bool,
     in_fragments: bool,
     notifies_progress: bool,
-    /// No event was sent since the last progress tick.
+    /// Whether no event was sent during the current progress notification interval.
     is_quiet: bool,
     /// Send a progress notification as soon as the watch has caught up.
     progress_due: bool,
@@ -120,15 +120,15 @@ impl QueuedResponse {
                         .filter(|_| *with_previous)
                         .chain([&change.version])
                 });
-                // For JSON, each version is first converted to a message struct.
+                // JSON needs more memory per key-value, because each is first converted to a protobuf message struct.
                 let overhead = if encoding == Encoding::Json { 256 } else { 8 };
                 versions.map(|version| version.message_len() + overhead).sum()
             }
         })
     }
 
-    /// The memory attributed to this response: the size of its change list divided by the number of holders,
-    /// since watches on the same range share that list.
+    /// The memory counted for this response: the size of its change list, divided evenly among all that
+    /// reference the list, since watches on the same range share it.
     fn attributed_memory_bytes(&self) -> usize {
         match self {
             QueuedResponse::Control(_) => 0,
@@ -141,7 +141,7 @@ impl QueuedResponse {
 
 struct WatchStream {
     call: Arc<Call>,
-    /// `None` after the client half-closes the stream; its watches continue.
+    /// The client's request stream. `None` after the client half-closes it; existing watches keep running.
     inbound: Option<RpcRequestBody>,
     buffer: MemoryGuard,
     notifier: Arc<WatchNotifier>,
@@ -152,9 +152,10 @@ struct WatchStream {
     responses: VecDeque<QueuedResponse>,
     progress: Interval,
     wants_progress: bool,
-    /// The auth state version against which all watches were last checked.
+    /// The version of the users and roles when the permissions of this stream's watches were last checked.
     auth_version: u64,
-    /// After high-fan-out events, further events are batched until this time; see [`crate::send_cost::EventSendTimeAverage`].
+    /// After an event with many watchers, further events are held until this time and sent together; see
+    /// [`crate::send_cost::EventSendTimeAverage`].
     batch_until: Option<Instant>,
 }
 
@@ -230,7 +231,8 @@ impl WatchStream {
     /// Creates a watch, or returns an etcd-compatible cancel reason.
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), String> {
         let mut interest = WatchSpec {
-            // Copy the keys, because the request's bytes would keep the connection's buffer alive.
+            // Copy the keys: they are slices of the connection's read buffer, which would otherwise stay
+            // allocated as long as the watch.
             key: Bytes::copy_from_slice(if request.key.is_empty() { b"\0" } else { &request.key }),
             end: Bytes::copy_from_slice(&request.range_end),
             start: request.start_revision,
@@ -349,8 +351,8 @@ impl WatchStream {
         }
     }
 
-    /// Collects pending events while holding the watch lock. If no watch remains ready, all are synced to the
-    /// same revision.
+    /// Queues responses for the watches with pending events. The watch registry stays locked meanwhile, so if
+    /// no events remain pending, all watches have reached the same revision.
     fn collect_events(&mut self) {
         let shared = Arc::clone(self.call.shared());
         let mut watches = shared.v3.watches();

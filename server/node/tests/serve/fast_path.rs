@@ -55,7 +55,8 @@ fn fast_path_and_hyper_responses_match() {
             client.send(request(method, target, extra, form).as_bytes());
             let response = client.read_response(false);
             let lines = stable_headers(&response).into_iter();
-            // Timestamps omit trailing zeros, so `Content-Length` varies between runs.
+            // Ignore `Content-Length` if the body has an expiration time: timestamps omit trailing zeros, so
+            // their length varies.
             let timed = response.body.contains("\"expiration\"");
             let stable = lines.filter(|line| {
                 let is_run_specific = line.starts_with("X-Etcd-Cluster-Id: ");

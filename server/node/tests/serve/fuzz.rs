@@ -15,7 +15,7 @@ const RANDOM_REQUEST_COUNT: u64 = 24_000;
 const MUTATED_REQUEST_COUNT: u64 = 3_000;
 /// Requests per pipelined batch.
 const PIPELINE_DEPTH: u64 = 48;
-/// Concurrent connections.
+/// Number of client connections that send random requests concurrently.
 const CONCURRENT_CLIENTS: u64 = 3;
 
 /// Key paths for random requests. None has an invalid percent escape, which would close the connection and
@@ -213,7 +213,7 @@ fn every_pipelined_random_request_gets_valid_response() {
 fn send_and_read_status(address: SocketAddr, bytes: &[u8]) -> Option<u16> {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    // The server may respond and close before reading everything.
+    // Ignore write errors: the server may respond and close before reading the whole request.
     let _ = socket
         .write_all(bytes)
         .and_then(|()| socket.shutdown(std::net::Shutdown::Write));

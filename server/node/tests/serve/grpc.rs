@@ -45,7 +45,8 @@ fn longest_stalled_connection_is_evicted() {
     let put = format!(r#"{{"key":"aw==","value":"{}"}}"#, "AAAA".repeat(350_000));
     assert_eq!(server.request("POST", "/v3/kv/put", &put).status, 200);
     runtime().block_on(async {
-        // Each connection buffers three responses, and five connections fill the backlog.
+        // The server buffers three unread responses per connection, so five connections reach its memory
+        // limit for slow readers.
         let (_unread, first) = send_ranges(&server, 70).await;
         let _others = futures_util::future::join_all([70; 4].map(|calls| send_ranges(&server, calls))).await;
         let started = tokio::time::Instant::now();

@@ -62,7 +62,7 @@ fn client_sending_oversized_body_still_receives_413() {
         )
         .as_bytes(),
     );
-    // Many clients read the response only after sending the whole body.
+    // Send the whole body before reading the response, as many clients do.
     let chunk = vec![b'x'; 1 << 20];
     for _ in 0..megabytes {
         client.send(&chunk);

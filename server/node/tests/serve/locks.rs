@@ -214,7 +214,7 @@ fn lock_with_zero_ttl_never_expires() {
     let entry = &listed["node"]["nodes"][0];
     assert_eq!(entry["value"], "me", "{listed}");
     assert!(entry["ttl"].is_null(), "{listed}");
-    // Some clients send both `index` and `value`.
+    // A renewal with both `index` and `value` must succeed, because some clients send both.
     let renewed = server.request("PUT", LOCK_PATH, &format!("ttl=100&index={index}&value=me"));
     assert_eq!(renewed.status, 200, "{renewed:?}");
     assert!(server.request("GET", queue, "").json()["node"]["nodes"][0]["ttl"].is_i64());

@@ -133,7 +133,8 @@ fn unread_stream_is_closed() {
     stream.read_headers();
     let form = format!("value={}", "x".repeat(1 << 18));
     let mut client = server.client();
-    // Each event is 512 KiB. The slow-reader backlog holds 128 MiB, and the watch must close soon after it fills.
+    // Each event is 512 KiB. The server buffers at most 128 MiB for slow readers, and must close the watch
+    // soon after reaching that.
     let ended = (0..400).any(|_| {
         client.request("PUT", "/v2/keys/big", &form);
         client.request("GET", "/v2/stats/store", "").json()["watchers"] == 0

@@ -98,7 +98,7 @@ fn validates_removals() {
     let remove = |id| RaftMembershipChange::Remove { id };
     assert_eq!(validate(&remove(3), &membership(), &[1, 2], 0), Ok(()));
     assert_eq!(validate(&remove(4), &membership(), &[1], 0), Ok(()));
-    // Both remaining voters would be needed for a quorum, and one is down.
+    // Removing voter 2 is rejected: both remaining voters would be needed for a quorum, and voter 3 is down.
     let risk = Err(ChangeError::QuorumAtRisk { up: 1, needed: 2 });
     assert_eq!(validate(&remove(2), &membership(), &[1, 2], 0), risk);
     assert_eq!(

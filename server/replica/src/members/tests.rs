@@ -44,7 +44,7 @@ fn corrupt_encoding_is_rejected() {
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] = 0xff;
-        // Some mutations decode to a different valid membership; none may panic.
+        // Only check that decoding does not panic: some corruptions decode to a different but valid membership.
         drop(Membership::decode(&damaged));
     }
 }

@@ -9,18 +9,20 @@ use crate::input::Millis;
 use crate::ready::Consensus;
 use raft::StateRole;
 
-/// Delay from detecting the leader's death to the first campaign slot. Peers detect it at about the same
-/// time, and keep following the old leader until they do.
+/// Delay between detecting the leader's death and the earliest campaign. It gives peers time to detect the
+/// death too, since they keep following the old leader until then.
 const FIRST_CAMPAIGN_DELAY_MS: Millis = 20;
-/// Length of a campaign slot; an election among healthy members takes less. It doubles after each failed election.
+/// The time that each voter gets to campaign before the next voter tries; longer than an election among
+/// healthy members. It doubles after each failed election.
 const CAMPAIGN_SLOT_MS: Millis = 50;
-/// Maximum fast campaigns per member. After that only the regular election timeouts apply, which are unaffected.
+/// Maximum number of early campaigns that a member starts after the leader's death. Raft's regular election
+/// timeout keeps running and takes over after that.
 const MAX_CAMPAIGNS: u32 = 5;
 
 /// The campaign schedule after the leader's process has died.
 pub(super) struct FastElection {
     term: u64,
-    /// This member's rank among the remaining voters, and their count.
+    /// This member's position in the campaign order of the surviving voters; `voters` is their number.
     rank: u64,
     voters: u64,
     /// Length of the time slot in which each voter campaigns in turn, in milliseconds.
@@ -52,12 +54,13 @@ impl Consensus {
         });
     }
 
-    /// The time of this member's next scheduled fast campaign.
+    /// When this member will next start an early election because the leader's process died; `None` if none
+    /// is scheduled.
     pub(crate) fn next_campaign_at(&self) -> Option<Millis> {
         self.fast_election.as_ref().map(|schedule| schedule.next_campaign_at)
     }
 
-    /// Campaigns if there is still no leader and this member's slot has come.
+    /// Starts an election if there is still no leader and this member's scheduled campaign time has come.
     pub(crate) fn campaign_if_due(&mut self, now: Millis) {
         let raft = &self.node.raft;
         let (term, has_leader) = (raft.term, raft.leader_id != 0);
@@ -69,7 +72,8 @@ impl Consensus {
             return;
         };
         if schedule.term != term {
-            // A candidate has passed pre-vote: give it time to win before campaigning again.
+            // The term changed, so some candidate has passed pre-vote. Postpone this member's campaign to
+            // give it time to win.
             schedule.term = term;
             schedule.slot_ms *= 2;
             schedule.next_campaign_at = now + (schedule.voters + schedule.rank) * schedule.slot_ms;

@@ -61,7 +61,7 @@ impl Consensus {
             self.init_configuration(&before)?;
             self.membership = *before;
         } else if change.is_none() && !self.membership.is_joint() {
-            // Duplicate: a second leader also proposed leaving joint consensus.
+            // Ignore a duplicate entry for leaving joint consensus; two successive leaders may each propose one.
             return Ok(());
         }
         let conf = self.node.apply_conf_change(&raft)?;
@@ -105,8 +105,8 @@ impl Consensus {
         self.node.raft.become_follower(term, 0);
     }
 
-    /// Whether this leader is about to apply its own removal. Entries appended after that would be in no
-    /// other log, and would prevent it from voting for any candidate.
+    /// Whether this leader is about to apply its own removal. It must then stop appending: the entries would
+    /// exist only in its log, so it would reject every candidate as out of date.
     pub(super) fn is_leader_being_removed(&self) -> bool {
         let (raft, own) = (&self.node.raft, self.node.raft.id);
         let is_outgoing = self.membership.is_joint() && !self.membership.voters.contains(&own);

@@ -22,7 +22,8 @@ fn follower() -> Consensus {
     Consensus::start(&config, log).expect("a valid configuration")
 }
 
-/// A follower that is writing a leader's snapshot at index 9, and the number of that `Persist`.
+/// Returns a follower that is still writing the leader's snapshot (index 9) to disk, and the sequence number
+/// of that write.
 fn follower_installing_snapshot() -> (Consensus, u64) {
     let mut consensus = follower();
     let conf_state = Some(ConfState {
@@ -68,7 +69,7 @@ fn a_member_does_not_campaign_before_its_snapshot_is_durable() {
     assert_eq!(consensus.status(9).role, StateRole::PreCandidate);
 }
 
-/// Steps an append from the leader in term 1; returns the index and commit of each response.
+/// Delivers a term 1 `MsgAppend` from the leader. Returns the `index` and `commit` fields of each response.
 fn deliver_append(consensus: &mut Consensus, index: u64, entries: Vec<Entry>, commit: u64) -> Vec<(u64, u64)> {
     let mut message = Message {
         from: 1,
@@ -111,7 +112,7 @@ fn commit_only_append_gets_no_response() {
     assert_eq!(deliver_append(&mut consensus, 0, vec![entry(1)], 0), [(1, 0)]);
     assert_eq!(deliver_append(&mut consensus, 1, Vec::new(), 1), []);
     assert_eq!(consensus.status(1).commit, 1);
-    // A repeated append means that the leader missed the first response.
+    // A repeated append does get a response, because it means that the leader missed the first one.
     assert_eq!(deliver_append(&mut consensus, 1, Vec::new(), 1), [(1, 1)]);
     assert_eq!(deliver_append(&mut consensus, 1, vec![entry(2)], 1), [(2, 1)]);
 }

@@ -16,7 +16,8 @@ impl Replica {
         self.snapshots.total_bytes
     }
 
-    /// Entry bytes applied since the in-progress snapshot started. The log cannot be compacted until it finishes.
+    /// Total bytes of log entries applied since the snapshot now being written was started. The log cannot be
+    /// compacted until that snapshot is complete.
     pub fn bytes_applied_during_snapshot(&self) -> u64 {
         self.snapshots.bytes_applied_during_snapshot()
     }
@@ -94,7 +95,8 @@ impl Replica {
         }
         let mut log_in = LogStorage::Memory;
         if self.consensus.is_only_member() {
-            // Only a joining member could need older entries, and it gets a snapshot instead.
+            // A single-member cluster can drop old applied entries from memory: a member that joins later
+            // gets a snapshot instead.
             let unneeded = self.applied.saturating_sub(self.config.limits.catch_up_entries);
             self.consensus.log_mut().compact(unneeded);
             log_in = LogStorage::Files;

@@ -7,7 +7,7 @@ use berth_store::{Caller, Command, Kind, V3Command, V3Write};
 use raft::eraftpb::{Entry, Message, MessageType};
 
 impl Replica {
-    /// Starts a ReadIndex round for all queued reads.
+    /// Sends one Raft ReadIndex request on behalf of all queued linearizable reads.
     pub(super) fn send_read_index_request(&mut self) {
         let Some((context, queries)) = self.reads.start_round() else {
             return;
@@ -25,8 +25,8 @@ impl Replica {
         self.step_read_index(round);
     }
 
-    /// Steps a local or forwarded `MsgReadIndex`. The leader first handles its lease queries, and Raft
-    /// returns the TTLs in the response.
+    /// Passes a local or forwarded `MsgReadIndex` to Raft. The leader first executes any lease renewals and
+    /// TTL queries in the message, and Raft's response carries the resulting TTLs back.
     pub(super) fn step_read_index(&mut self, mut round: Message) {
         self.sync_leadership();
         if self.leader_term.is_some()
@@ -43,7 +43,7 @@ impl Replica {
         self.consensus.step(round);
     }
 
-    /// Steps the leader's `MsgReadIndexResp`.
+    /// Extracts any lease TTLs from the leader's `MsgReadIndexResp`, then passes the message to Raft.
     pub(super) fn step_read_index_response(&mut self, mut response: Message) {
         if let [context, ttls] = response.entries.as_slice() {
             self.reads.set_ttls(&context.data, leases::decode_ttls(&ttls.data));
@@ -71,8 +71,7 @@ impl Replica {
         };
         let proposed = self.consensus.propose(vec![entry::encode(origin, &command)]);
         if proposed.is_err() {
-            // The returned list of deferred ReadIndex rounds is empty, because the leases were only just
-            // marked as expiring.
+            // Undo the pending expiry. The result can be ignored: no ReadIndex request has been deferred for it yet.
             drop(self.leases.finish_expiry());
         }
         proposed.is_ok()
@@ -90,7 +89,8 @@ impl Replica {
                 expired
                     .iter()
                     .for_each(|(id, _)| self.leases.sync_lease(*id, &self.store));
-                // Deferred rounds wait for this leader's expiry proposal, not for one from a previous leader.
+                // Resume the deferred ReadIndex requests only if this leader proposed the lease expiry: they
+                // are not waiting for a previous leader's proposal.
                 if term == leader_term {
                     self.released_rounds.append(&mut self.leases.finish_expiry());
                 }
@@ -104,7 +104,8 @@ impl Replica {
         }
     }
 
-    /// Steps the ReadIndex rounds that were deferred for a lease expiry; returns true if there were any.
+    /// Processes the `MsgReadIndex` messages that were waiting for a lease expiry to be applied. Returns true
+    /// if there were any.
     pub(super) fn resume_deferred_reads(&mut self) -> bool {
         let rounds = std::mem::take(&mut self.released_rounds);
         let any = !rounds.is_empty();

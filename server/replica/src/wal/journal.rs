@@ -34,7 +34,7 @@ pub struct Journal<F: Files> {
     older: VecDeque<SealedSegment>,
     current: Segment<F::File>,
     hard_state: HardState,
-    /// The last log index.
+    /// The index of the last Raft log entry in the WAL.
     last: u64,
     buffer: Vec<u8>,
 }
@@ -51,7 +51,7 @@ pub(super) struct Segment<F> {
     pub(super) path: PathBuf,
     pub(super) file: F,
     pub(super) seed: u32,
-    /// The offset of the next batch.
+    /// The byte offset in the segment file at which the next batch of records is written.
     pub(super) offset: usize,
     /// The offset up to which the segment is synced.
     pub(super) synced: usize,
@@ -70,7 +70,7 @@ impl<F> Segment<F> {
         }
     }
 
-    /// Whether the segment contains no batch yet.
+    /// Whether the segment contains only its header and no records yet.
     fn is_empty(&self) -> bool {
         self.offset == SEGMENT_HEADER_BYTES
     }
@@ -244,16 +244,16 @@ impl<F: Files> Journal<F> {
         Ok(())
     }
 
-    /// Releases the oldest segments whose entries are all below `keep_from` and at most `through`. The entry
-    /// at a snapshot's index is retained, because its term shows whether the log matches the snapshot. The
-    /// caller passes the returned paths to [`remove`] in order, now or later.
+    /// Drops the oldest segments whose entry indexes are all `< keep_from` and `<= through`, and returns
+    /// their paths, which the caller must pass to [`remove`] in order, now or later. The entry at a
+    /// snapshot's index is kept, because its term shows whether the log matches the snapshot.
     pub fn compact(&mut self, through: u64, keep_from: u64) -> Result<Vec<PathBuf>, F::Error> {
         let done = self
             .older
             .iter()
             .take_while(|sealed| sealed.max_index < keep_from && sealed.max_index <= through)
             .count();
-        // The remaining segment must contain the hard state before older segments are deleted.
+        // Delete nothing while the current segment is empty: it must hold a copy of the hard state first.
         if done == 0 || self.current.is_empty() {
             return Ok(Vec::new());
         }

@@ -14,7 +14,7 @@ use std::path::Path;
 pub struct OpenedJournal<F: Files> {
     /// The WAL, ready for appending.
     pub journal: Journal<F>,
-    /// The replayed contents.
+    /// The log entries and hard state read from the WAL.
     pub replay: ReplayedLog,
     /// Preallocated segments, in order of use.
     pub spares: VecDeque<SpareSegment<F::File>>,
@@ -43,7 +43,7 @@ pub fn open<F: Files>(files: F, dir: &Path, segment_bytes: u64, fresh: bool) -> 
             next + 1,
         ),
     };
-    // The directory entries and data just read may exist only in the page cache.
+    // Sync what was just read: after a process crash, the data and directory entries may exist only in the page cache.
     files.sync_all(&current.file, &current.path)?;
     files.sync_dir(dir)?;
     Ok(OpenedJournal {

@@ -21,9 +21,9 @@ const HARD_STATE_BYTES: usize = 24;
 pub enum Kind {
     /// A log entry.
     Entry,
-    /// Term, vote and commit.
+    /// Raft's hard state: the current term, vote and commit index.
     HardState,
-    /// A snapshot replaced all earlier entries.
+    /// A marker that a snapshot replaces all log entries before this record.
     Snapshot,
     /// Marks the segment as complete and durable; the log continues in the next one.
     Seal,
@@ -112,7 +112,7 @@ pub(super) fn disk_size(data: usize) -> usize {
 /// A record's position in its segment and batch.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordPosition {
-    /// The segment's checksum seed.
+    /// The per-segment initial value for the record's checksum.
     pub seed: u32,
     /// The record's offset in the segment.
     pub offset: u32,

@@ -16,19 +16,19 @@ pub trait SavedSnapshots {
     /// The error for an unreadable snapshot.
     type Error: std::error::Error + 'static;
 
-    /// The published snapshots, newest first.
+    /// The log positions of all completely saved snapshots, newest first.
     fn newest_first(&self) -> Vec<LogPosition>;
     /// Reads a snapshot.
     fn load(&self, position: LogPosition) -> Result<(SnapshotMeta, Store), Self::Error>;
-    /// Retries a snapshot that [`Self::load`] rejected, with fewer checks. Used only if the member cannot
-    /// start without it.
+    /// Tries again to load a snapshot that [`Self::load`] rejected, with fewer checks. Used only if the
+    /// member cannot start without it.
     fn salvage(&self, _position: LogPosition) -> Option<(SnapshotMeta, Store)> {
         None
     }
     /// Quarantines an unreadable snapshot so that it is no longer used.
     fn quarantine(&self, position: LogPosition) -> Result<(), Self::Error>;
-    /// Whether the error forbids falling back to an older snapshot: this one is intact but incompatible with
-    /// this program.
+    /// Whether a load error must abort recovery instead of falling back to an older snapshot. True if the
+    /// snapshot is intact but incompatible with this Berth version.
     fn is_fatal(error: &Self::Error) -> bool;
 }
 
@@ -52,7 +52,8 @@ pub fn recover<F: Files, I: SavedSnapshots<Error = F::Error>>(
     }
     hard_state.commit = hard_state.commit.max(index);
     if hard_state.term < term {
-        // The snapshot's term is newer than the persisted one, so this member cannot have voted in it.
+        // Adopt the snapshot's newer term and clear the vote: this member cannot have voted in a term that it
+        // never persisted.
         hard_state.term = term;
         hard_state.vote = 0;
     }

@@ -13,7 +13,7 @@ use std::path::Path;
 pub struct ReplayedLog {
     /// The log entries, contiguous.
     pub entries: Vec<Entry>,
-    /// Index and term of the received snapshot that precedes the entries.
+    /// Index and term of the leader's snapshot after which `entries` start, if one was installed.
     pub base: Option<(u64, u64)>,
     /// The latest hard state.
     pub hard_state: HardState,
@@ -41,7 +41,7 @@ impl ReplayedLog {
         self.entries.is_empty() && self.base.is_none() && self.hard_state == HardState::default()
     }
 
-    /// Replays the next record.
+    /// Applies the next WAL record to the log state being rebuilt.
     pub fn apply(&mut self, path: &Path, scanned: &ScannedRecord<'_>) -> Result<(), WalError> {
         let damaged = |reason| corruption_error(path, scanned.offset, reason);
         match scanned.kind {
@@ -87,7 +87,8 @@ impl ReplayedLog {
         Ok(())
     }
 
-    /// Returns the entries after the snapshot, or all entries if there is none. The error describes the mismatch.
+    /// Returns the entries after the snapshot `meta`, or all entries if there is no snapshot. Fails with a
+    /// reason if the log and the snapshot do not fit together.
     pub fn suffix_after(&mut self, meta: Option<&SnapshotMeta>) -> Result<LogSuffix, &'static str> {
         let first = self.entries.first().map(|entry| entry.index);
         let Some(meta) = meta else {
@@ -116,7 +117,8 @@ impl ReplayedLog {
             .and_then(|position| self.entries.get(position));
         match at_snapshot {
             Some(entry) if entry.term == meta.term => Ok(self.split_suffix(meta.index)),
-            // The snapshot was received because this part of the log conflicted with the leader's.
+            // The terms differ, so discard the entries: they conflicted with the leader's log, which is why
+            // the leader sent the snapshot.
             Some(_) => Ok(none),
             None => Err("the log does not reach back to the snapshot"),
         }
@@ -156,7 +158,8 @@ mod tests {
 
     #[test]
     fn compacted_log_may_start_with_overwritten_entries() {
-        // A segment started at entry 10, a new leader overwrote entries from 8 on, and earlier segments were compacted.
+        // Scenario: the oldest remaining WAL segment starts at entry 10, and a new leader then overwrote the
+        // log from entry 8 on.
         let cut = [(10, 1), (11, 1), (8, 2), (9, 2), (10, 2)];
         assert_eq!(replay(None, &cut), Some(vec![(8, 2), (9, 2), (10, 2)]));
         let mut kept = ReplayedLog {

@@ -62,7 +62,7 @@ impl RetainedSnapshots {
         self.positions.iter().rev().copied().collect()
     }
 
-    /// The first log index to retain: the older snapshot's index, or 0 if there is only one snapshot.
+    /// The first log index to keep: that of the older of the two retained snapshots, or 0 if there are fewer than two.
     pub fn first_index_to_keep(&self) -> u64 {
         let older = self.positions.len().checked_sub(RETAINED_SNAPSHOTS);
         older.map_or(0, |older| self.positions[older].0)

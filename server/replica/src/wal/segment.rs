@@ -86,7 +86,7 @@ pub struct ScannedRecord<'a> {
     pub index: u64,
     /// The term of an entry or snapshot record.
     pub term: u64,
-    /// The payload, which depends on the record type.
+    /// The WAL record's payload; its format depends on the record type.
     pub data: &'a [u8],
     /// The record's offset in the segment.
     pub offset: usize,
@@ -103,7 +103,7 @@ pub struct SegmentScan<'a> {
     pub sealed: bool,
     /// Whether nonzero bytes follow the last complete batch.
     pub dirty: bool,
-    /// Whether any record was written, even partially.
+    /// Whether the segment contains any record, even a partially written one.
     pub used: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Planted storage bugs: incomplete writes, a reader that accepts invalid records, and synced data lost in a crash.
+//! Storage bugs injected to test the simulator itself: incomplete writes, a WAL reader that accepts invalid
+//! records, and synced data lost in a crash.
 
 use crate::disk::Disk;
 use crate::model::DiskModel;
@@ -62,7 +63,7 @@ impl Disk {
         }
     }
 
-    /// Modifies the metadata of all snapshots.
+    /// Applies `change` to the metadata of every saved snapshot, to inject a bug.
     pub(crate) fn modify_snapshot_metas(&mut self, change: fn(&mut SnapshotMeta)) {
         self.snapshot_files.snapshot_metas().for_each(change);
         self.model.snapshot_metas().for_each(change);
@@ -95,7 +96,7 @@ impl Disk {
         });
     }
 
-    /// Rewrites the WAL with a modification applied.
+    /// Injects a bug by reading the WAL, applying `change` to its contents and writing it back.
     fn rewrite_wal(&mut self, change: impl FnOnce(&mut Recovered)) {
         let Ok(mut recovered) = self.recover_from_files() else {
             return;

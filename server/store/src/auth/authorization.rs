@@ -20,10 +20,10 @@ pub enum Caller {
     Certified(String),
     /// A user authenticated by password.
     LoggedIn {
-        /// The user name.
+        /// Name of the authenticated user.
         name: String,
-        /// A fingerprint of the password hash, to detect a password change that the receiving member had not
-        /// yet applied.
+        /// A fingerprint of the user's password hash at login. Detects a password change that the member that
+        /// authenticated the request had not yet applied.
         password_fingerprint: u64,
     },
 }
@@ -55,7 +55,8 @@ fn fingerprint_password(user: &User) -> u64 {
 pub struct CallerPermissions<'a>(Option<Vec<&'a Permission>>);
 
 impl Auth {
-    /// The caller's current permissions. With auth enabled, v3 allows no guest access.
+    /// Looks up the current permissions of `caller`. If auth is enabled, anonymous callers are rejected,
+    /// because v3 has no guest role.
     pub fn caller_permissions(&self, caller: &Caller) -> Result<CallerPermissions<'_>, Error> {
         let user = match caller {
             _ if !self.enabled => return Ok(CallerPermissions(None)),
@@ -107,7 +108,7 @@ impl CallerPermissions<'_> {
         } else {
             span
         });
-        // The permissions checked so far cover the requested range from its start up to this key.
+        // Invariant: the permissions seen so far cover the requested range from its start up to the key `covered`.
         let mut covered = Cow::Borrowed(span.key);
         for permission in permissions.iter().filter(applies) {
             if permission.key[..] > covered[..] {
@@ -137,7 +138,8 @@ impl CallerPermissions<'_> {
         if self.0.is_none() {
             return Ok(());
         }
-        // Check each lease only once, since it may have many keys.
+        // Collect the leases in a set and check each only once, because that checks permissions on all its
+        // attached keys.
         let mut leases = BTreeSet::new();
         self.check_keys(txn, &mut leases)?;
         leases.into_iter().try_for_each(|id| self.check_lease(id, keyspace))

@@ -7,8 +7,8 @@ use crate::apply::{ApplyOutcome, Store};
 use crate::error::{StoreError, code};
 use std::collections::BTreeSet;
 
-/// Extra indexes consumed by the first auth change, for which etcd creates its user and role directories and
-/// the enabled flag.
+/// How much further the first change to users or roles advances the store index. This matches etcd, which
+/// then creates its internal auth directories and enabled flag.
 const FIRST_CHANGE_EXTRA_INDEXES: u64 = 4;
 
 /// A change to users or roles. Passwords are already hashed, with a salt chosen by the proposer.
@@ -16,7 +16,7 @@ const FIRST_CHANGE_EXTRA_INDEXES: u64 = 4;
 pub enum AuthChange {
     /// Creates a user with roles.
     CreateUser {
-        /// The user name.
+        /// Name of the user to create.
         name: String,
         /// The password hash; the change is rejected without one.
         hash: Option<String>,
@@ -25,14 +25,14 @@ pub enum AuthChange {
     },
     /// Creates a user or changes its password.
     PutUser {
-        /// The user name.
+        /// Name of the user to create or update.
         name: String,
-        /// The hash of the password; a new user needs one.
+        /// The password hash; required if the user does not exist yet.
         hash: Option<String>,
     },
     /// Changes a user.
     UpdateUser {
-        /// The user name.
+        /// Name of the user to update.
         name: String,
         /// The hash of a new password.
         hash: Option<String>,
@@ -43,23 +43,23 @@ pub enum AuthChange {
     },
     /// Removes a user.
     DeleteUser {
-        /// The user name.
+        /// Name of the user to delete.
         name: String,
     },
     /// Creates a role.
     CreateRole(Role),
     /// Changes a role.
     UpdateRole {
-        /// The role name.
+        /// Name of the role to update.
         name: String,
-        /// Patterns to add.
+        /// The key patterns on which the role is granted read or write permission.
         grant: Option<Permissions>,
-        /// Patterns to revoke.
+        /// The key patterns whose read or write permission is revoked from the role.
         revoke: Option<Permissions>,
     },
     /// Removes a role.
     DeleteRole {
-        /// The role name.
+        /// Name of the role to delete.
         name: String,
     },
     /// Enables authentication.
@@ -71,21 +71,21 @@ pub enum AuthChange {
 /// The result of a change to users or roles.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthOutcome {
-    /// The user after the change.
+    /// A user was created or updated.
     User {
         /// The created or updated user.
         user: User,
-        /// Whether the user is new and no roles were requested; only then does etcd return 201.
+        /// Whether to respond with 201 Created. As in etcd, true only for a new user for whom no roles were requested.
         created: bool,
     },
     /// The role after the change.
     Role {
         /// The created or updated role.
         role: Role,
-        /// Whether the role is new.
+        /// Whether the role was created rather than updated.
         created: bool,
     },
-    /// The change has nothing to return.
+    /// The change succeeded and has no user or role to return.
     Done,
 }
 
@@ -93,8 +93,8 @@ pub enum AuthOutcome {
 type AuthChangeError = (u16, String);
 
 impl Store {
-    /// Applies a change to users or roles. As in etcd, which stores them as nodes, it consumes indexes
-    /// without producing visible events.
+    /// Applies a change to users or roles. It advances the store index without a visible event, to match
+    /// etcd, which stores users and roles as keys.
     pub(crate) fn change_auth(&mut self, change: &AuthChange) -> Result<ApplyOutcome, StoreError> {
         let mut auth = self.auth.clone();
         let (outcome, indexes) = match auth.apply_change(change) {
@@ -123,7 +123,7 @@ impl Store {
 }
 
 impl Auth {
-    /// Applies the change; returns the outcome and the number of indexes it consumes.
+    /// Applies a change to users or roles. Returns the outcome and the amount by which to advance the store index.
     fn apply_change(&mut self, change: &AuthChange) -> Result<(AuthOutcome, u64), AuthChangeError> {
         match change {
             AuthChange::CreateUser { name, hash, roles } => {

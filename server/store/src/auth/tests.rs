@@ -146,7 +146,7 @@ fn store_without_auth_keeps_snapshot_version_1() {
             .flat_map(|(_, chunk)| chunk)
             .collect::<Vec<u8>>()
     };
-    // The version byte follows the header's length and tag.
+    // Byte 2 of a snapshot is its format version, after the header record's length and tag.
     assert_eq!((bytes(&Store::new())[2], bytes(&touched)[2]), (1, 2));
 }
 

@@ -17,7 +17,7 @@ pub const NO_PASSWORD: &str = "!";
 pub enum UserChange {
     /// Creates a user without roles.
     AddUser {
-        /// The user name.
+        /// Name of the user to create.
         name: String,
         /// The hash of the password, or [`NO_PASSWORD`].
         hash: String,
@@ -26,7 +26,7 @@ pub enum UserChange {
     DeleteUser(String),
     /// Changes a user's password.
     ChangePassword {
-        /// The user name.
+        /// Name of the user whose password is changed.
         name: String,
         /// The hash of the password.
         hash: String,
@@ -257,7 +257,7 @@ impl Auth {
         }
     }
 
-    /// The permissions of all roles that ever had any.
+    /// Iterates over role names and their v3 permissions, including roles whose permissions have all been revoked.
     pub(crate) fn stored_permissions(&self) -> impl Iterator<Item = (&String, &Arc<[Permission]>)> {
         self.permissions.iter()
     }
@@ -276,7 +276,7 @@ impl Auth {
     }
 }
 
-/// The size that a role's permissions count against the auth size limit, and their digest.
+/// Returns the bytes that a role's permissions count towards the size limit for auth data, and their hash.
 fn size_and_digest(role: &str, list: &[Permission]) -> (usize, u64) {
     let start = (
         accounted_size(role),

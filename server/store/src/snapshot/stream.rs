@@ -43,7 +43,7 @@ impl RecordStream {
         self.bytes.len() - self.consumed >= CHUNK_BYTES
     }
 
-    /// Returns the next chunk; it is short if fewer bytes are buffered.
+    /// Takes the next chunk of up to `CHUNK_BYTES` buffered bytes; `None` if there are none.
     pub(super) fn take_chunk(&mut self) -> Option<Vec<u8>> {
         let chunk = self.bytes.buffer()[self.consumed..].chunks(CHUNK_BYTES).next()?;
         self.consumed += chunk.len();

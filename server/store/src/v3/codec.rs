@@ -133,7 +133,8 @@ pub(crate) fn read_command(from: &mut Reader<'_>) -> Result<V3Command, CodecErro
         },
         TAG_REVOKE_LEASE => V3Write::Revoke(from.read_i64()?),
         TAG_EXPIRE_LEASES => {
-            // Each lease consumes input, so a bogus count fails at the end of the input.
+            // The untrusted lease count needs no limit: each lease consumes input bytes, so a bogus count
+            // fails at the end of the input.
             let leases = (0..from.varint()?).map(|_| Ok((from.read_i64()?, from.varint()?)));
             V3Write::Expire(leases.collect::<Result<_, CodecError>>()?)
         }

@@ -22,7 +22,7 @@ pub(crate) fn is_v3_record_tag(tag: u8) -> bool {
     (TAG_HEADER..=TAG_TOKEN_KEY).contains(&tag)
 }
 
-/// The position reached in writing the v3 records.
+/// Tracks how far the v3 data has been written to a snapshot, so that writing can resume there.
 #[derive(Debug)]
 pub(crate) enum RecordCursor {
     Header,
@@ -90,7 +90,7 @@ impl RecordCursor {
     }
 }
 
-/// The v3 keyspace being restored, and its expected digest.
+/// Rebuilds the v3 keyspace from snapshot records, and holds the digest that the result must have.
 #[derive(Debug, Default)]
 pub(crate) struct KeyspaceRestorer(Option<(Builder, u64)>);
 

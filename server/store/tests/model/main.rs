@@ -17,7 +17,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// One step of a run.
+/// One randomly generated test operation, applied to both the real store and the reference model.
 #[derive(Clone, Debug)]
 enum Step {
     Apply(Command),
@@ -49,7 +49,7 @@ fn put_strategy() -> impl Strategy<Value = Put> {
     let ttl = prop_oneof![3 => Just(None), 2 => (0_u64..4).prop_map(Some)];
     let flags = (prop::bool::weighted(0.3), prop::bool::weighted(0.2));
     (key_strategy(), value_strategy(), ttl, flags).prop_map(|(key, value, ttl, (dir, refresh))| {
-        // The API allows no value with a refresh.
+        // Use an empty value for a TTL refresh, because the v2 API rejects a refresh that has a value.
         let value = if refresh { berth_store::Value::default() } else { value };
         Put {
             key,
@@ -76,7 +76,7 @@ fn arbitrary_operation() -> impl Strategy<Value = Kind> {
     ]
 }
 
-/// Writes of one explicit key.
+/// Generates write commands that each name a single key.
 fn single_write_strategy() -> impl Strategy<Value = Kind> {
     prop_oneof![
         6 => put_strategy().prop_map(Kind::Set),
@@ -106,7 +106,7 @@ fn precondition_strategy() -> impl Strategy<Value = Precondition> {
     })
 }
 
-/// Writes for a transaction, many of them attached to leases.
+/// Generates the writes of a transaction; many of them attach their key to a lease.
 fn transaction_write_strategy() -> impl Strategy<Value = Kind> {
     let near = prop::sample::select(vec!["a", "b", "b/a"]).prop_map(|name| Key::parse(name).unwrap());
     let leases = prop_oneof![

@@ -21,7 +21,7 @@ pub(crate) struct Entry {
 /// The lease that an entry is attached to.
 #[derive(Clone, Debug, PartialEq)]
 struct LeaseRef {
-    /// The lease key's path; `None` once it is removed.
+    /// Path components of the key that represents the lease; `None` once that key is removed.
     lease: Option<Vec<String>>,
     /// The index of the write that first attached a key to the lease.
     number: u64,
@@ -233,7 +233,7 @@ impl NaiveStore {
                 self.index += 1;
                 return Ok(Vec::new());
             }
-            // Users, roles and v3 have tests of their own.
+            // The model ignores auth and v3 commands; separate tests cover them.
             Kind::Auth(_) | Kind::V3(_) => return Ok(Vec::new()),
             Kind::Transaction(_) => unreachable!("a transaction in a transaction"),
         };
@@ -253,7 +253,8 @@ impl NaiveStore {
         self.next_expiry().map(|((deadline, ..), _)| deadline)
     }
 
-    /// The next entry to expire: first those whose lease has ended, by lease number, then those with their own TTL.
+    /// The next entry to expire. Entries attached to an expired or revoked lease come first, ordered by lease
+    /// number; entries with their own TTL follow.
     fn next_expiry(&self) -> Option<((u64, u64, String), Vec<String>)> {
         let mut ends = Vec::new();
         self.root.walk(&mut Vec::new(), &mut |path, entry| {
@@ -267,7 +268,7 @@ impl NaiveStore {
         ends.into_iter().min()
     }
 
-    /// The lease reference of any entry attached to this lease.
+    /// Finds an entry attached to the lease at path `lease` and returns its `LeaseRef`.
     fn find_lease_ref(&self, lease: &[String]) -> Option<LeaseRef> {
         let mut found = None;
         self.root.walk(&mut Vec::new(), &mut |_, entry| {
@@ -298,7 +299,7 @@ impl NaiveStore {
         }
     }
 
-    /// The deadline and lease of a put applied now.
+    /// The expiry deadline and lease that a key would get if `put` were applied now.
     fn deadline_and_lease(&self, put: &Put) -> (Option<u64>, Option<LeaseRef>) {
         let Some(lease) = &put.lease else {
             return (put.ttl.map(|ttl| self.now + 1000 * ttl), None);
@@ -481,7 +482,8 @@ impl NaiveStore {
     fn tick(&mut self) -> Vec<(Event, Entry)> {
         let mut expired = Vec::new();
         while let Some(((deadline, number, _), path)) = self.next_expiry() {
-            // An entry whose lease has ended is due regardless of the time.
+            // Stop at the first entry whose own TTL has not run out. Entries of an expired or revoked lease
+            // expire regardless of the time.
             if deadline >= self.now && number == u64::MAX {
                 break;
             }
@@ -518,12 +520,12 @@ fn check_condition(condition: &Condition, value: &Value, modified: u64) -> Resul
 }
 
 impl NaiveWatch {
-    /// Whether an event from the history matches this watch.
+    /// Whether this watch should receive a past event replayed from the event history.
     pub(crate) fn matches_historical(&self, event: &Event) -> bool {
         self.matches(event, true)
     }
 
-    /// Whether a live event matches this watch, given the tree before it.
+    /// Whether this watch should receive an event that just occurred; `before` is the key tree before that event.
     pub(crate) fn matches_live(&self, event: &Event, before: &Entry) -> bool {
         self.matches(event, before.find(&self.path).is_ok())
     }

@@ -29,7 +29,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const FORM_HEADERS: [(&str, &str); 1] = [("Content-Type", "application/x-www-form-urlencoded")];
-/// The key that is watched.
+/// The key that is written periodically and that all the soak test's watches follow.
 pub(super) const HEARTBEAT_KEY: &str = "/soak/beat";
 
 /// A key owned by one client, with its expected value.
@@ -147,7 +147,8 @@ impl Clients {
             let key = |slot: &TrackedKey| format!("/soak/{client}/{at}-{}", slot.generation);
             let slot = &mut slots[at];
             if slot.is_outcome_unknown {
-                // Best-effort cleanup of the abandoned key.
+                // The last write to this key has an unknown outcome, so try to delete the key and switch to a
+                // fresh one.
                 self.send(&mut member, "DELETE", &format!("/v2/keys{}", key(slot)), "");
                 *slot = TrackedKey {
                     generation: slot.generation + 1,
@@ -179,7 +180,7 @@ impl Clients {
                 None => slot.is_outcome_unknown = true,
             }
         }
-        // Verify the last acknowledged values too, once all members are back.
+        // Finally, check that each key has its last acknowledged value, retrying until the cluster has recovered.
         for (at, slot) in slots.iter().enumerate().filter(|(_, slot)| !slot.is_outcome_unknown) {
             let key = format!("/soak/{client}/{at}-{}", slot.generation);
             until("the final read of a key", SETTLE_TIMEOUT, || {
@@ -226,7 +227,8 @@ impl Clients {
         Ok(())
     }
 
-    /// Writes the final event for the watches and returns its index.
+    /// Writes the heartbeat key one last time, as the final event that every watch must see. Returns its
+    /// `modifiedIndex`.
     pub(super) fn write_last_heartbeat(&self) -> anyhow::Result<u64> {
         let response = self
             .send(&mut 0, "PUT", &format!("/v2/keys{HEARTBEAT_KEY}"), "value=1")

@@ -14,7 +14,7 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 
 use crate::soak::clients::HEARTBEAT_KEY;
 
-/// A human-readable description of the workload.
+/// Describes the soak test's watch workload in the printed report.
 pub(super) const WORKLOAD_DESCRIPTION: &str = "500 watches of a key that is written every second";
 
 const WATCH_COUNT: usize = 500;
@@ -37,7 +37,7 @@ pub(super) struct Watches {
     members: Vec<SocketAddr>,
     events: AtomicU64,
     opened: AtomicU64,
-    /// The index of the last event, once it is written.
+    /// The store index of the final event that every watch must receive; set at the end of the run.
     last: AtomicU64,
     /// The number of watches that have received the final event.
     done: AtomicU64,
@@ -96,7 +96,7 @@ impl Watches {
                 }
             }
             let ready_count = match epoll.wait(&mut ready, EpollTimeout::from(200_u16)) {
-                // This happens, for example, after SIGSTOP and SIGCONT.
+                // Treat an interrupted wait as no events; `EINTR` occurs, for example, after SIGSTOP and SIGCONT.
                 Err(Errno::EINTR) => 0,
                 waited => waited?,
             };
@@ -168,7 +168,8 @@ fn open_watch(address: SocketAddr, last_index: u64) -> anyhow::Result<TcpStream>
 }
 
 impl Watch {
-    /// Processes the available events. A closed socket is dropped, and the next iteration reconnects.
+    /// Reads and checks the events available on this watch's socket. Drops a closed socket, so that
+    /// `watch_loop` reconnects.
     fn read(&mut self, events: &AtomicU64) -> anyhow::Result<()> {
         let Some(socket) = &mut self.socket else {
             return Ok(());
@@ -180,7 +181,7 @@ impl Watch {
             Ok(_) | Err(_) => self.socket = None,
         }
         while let Some((line, rest)) = self.text.split_once('\n') {
-            // Skip the chunk-size lines of the chunked encoding.
+            // Parse only the JSON lines; the others are chunk sizes of the HTTP chunked encoding.
             if line.starts_with('{') {
                 let event: serde_json::Value = serde_json::from_str(line)?;
                 let index = event["node"]["modifiedIndex"]

@@ -22,7 +22,7 @@ use super::put_request;
 /// The number of watcher connections, watches per connection, and writes delivered to all of them.
 const WATCH_CONNS_AND_WATCHES_EACH: (usize, usize) = (100, 10);
 const WATCHED_KEY_WRITE_COUNT: usize = 2_000;
-/// Concurrent writes: to the watched key, and when filling the store.
+/// The number of concurrent writers of the watched key. `POPULATE_CONCURRENCY` is the same for filling the store.
 const WRITER_COUNT: usize = 16;
 const POPULATE_CONCURRENCY: usize = 64;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
@@ -68,7 +68,8 @@ impl Connection {
     }
 }
 
-/// Runs a load on this thread. Its connections close when it returns.
+/// Runs an async benchmark workload to completion on this thread. Dropping the runtime on return closes its
+/// connections.
 pub(super) fn block_on<T>(load: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(load)

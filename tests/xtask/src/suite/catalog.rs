@@ -44,7 +44,8 @@ impl TestBinary {
     }
 
     fn command(&self) -> Command {
-        // A shell starts background jobs with SIGINT and SIGQUIT ignored, which the tests' processes would inherit.
+        // Reset signal handling with `env --default-signal`. If xtask runs as a shell background job, tests
+        // would otherwise inherit ignored SIGINT and SIGQUIT.
         let mut command = Command::new("env");
         command
             .arg("--default-signal")

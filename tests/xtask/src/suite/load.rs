@@ -20,7 +20,7 @@ impl CpuLoadAverage {
         }
     }
 
-    /// Takes a sample, and returns the average.
+    /// Samples the number of runnable threads on the machine and returns the updated average.
     pub(super) fn sample(&mut self) -> anyhow::Result<f32> {
         // Format of `/proc/loadavg`: `0.20 0.18 0.12 RUNNABLE/ALL PID`.
         let text = fs::read_to_string("/proc/loadavg")?;

@@ -22,8 +22,7 @@ impl ResourceSnapshot {
         add("service", list_paths_recursively("/etc/init.d".as_ref(), 1));
         add("interface", list_paths_recursively("/sys/class/net".as_ref(), 1));
         add("namespace", list_paths_recursively("/run/netns".as_ref(), 1));
-        // Engines create their cgroups at the top of a hierarchy. Deeper cgroups change with the machine's
-        // own processes.
+        // List only top-level cgroups, where engines create theirs. Deeper ones come and go with unrelated processes.
         let mut cgroups = list_paths_recursively("/sys/fs/cgroup".as_ref(), 2);
         cgroups.retain(|path| path.is_dir() && !path.to_string_lossy().contains(".slice"));
         add("cgroup", cgroups);
@@ -36,7 +35,7 @@ impl ResourceSnapshot {
         Ok(Self(resources))
     }
 
-    /// The resources that were added since `before`.
+    /// The machine resources that are in this snapshot but not in `before`.
     pub(super) fn changes_since(&self, before: &Self) -> Vec<String> {
         self.0.difference(&before.0).cloned().collect()
     }

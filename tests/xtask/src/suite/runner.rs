@@ -48,7 +48,7 @@ pub(super) struct RunContext {
     pub(super) logs: PathBuf,
     /// A directory for results that are cached for the whole run.
     pub(super) cache: PathBuf,
-    /// The value of `PATH`.
+    /// The `PATH` environment variable for test processes.
     pub(super) path: std::ffi::OsString,
     /// The path of the sealed memfd copy of the berth binary that all tests share; see
     /// [`sandbox::copy_to_sealed_memfd`].
@@ -63,7 +63,7 @@ struct RunningTest {
     started: Instant,
 }
 
-/// Runs the setup steps, which have access to the machine's network.
+/// Runs the test suites' `setup` steps, which fetch and build prerequisites. Unlike tests, they have network access.
 pub(super) fn run_setup_steps(steps: &[Test]) -> anyhow::Result<()> {
     for step in steps {
         let (name, started) = (step.full_name(), Instant::now());

@@ -10,12 +10,12 @@ use super::catalog::Test;
 
 const SCHEDULE_FILE_TEXT: &str = include_str!("../../../schedule.txt");
 
-/// New tests start while the runnable threads per CPU are below this: enough to keep the CPUs busy, few
-/// enough to meet timeouts.
+/// New tests start only while the number of runnable threads per CPU is below this value. It is high enough
+/// to keep the CPUs busy, and low enough that tests do not time out.
 const TARGET_LOAD: f32 = 3.5;
 /// Maximum number of concurrent tests per CPU, however idle the machine is.
 const MAX_TESTS_PER_CPU: usize = 12;
-/// A test younger than this does not show in the load yet, so it counts as one busy thread.
+/// How long a newly started test takes to show in the measured CPU load. Until then it is counted as one busy thread.
 const TEST_WARM_UP_TIME: Duration = Duration::from_millis(500);
 
 /// A test's scheduling group, based on its CPU needs.
@@ -27,8 +27,8 @@ pub(super) enum SchedulingGroup {
     Heavy,
     /// Tests whose Raft clusters lose their leader when starved of CPU. They never run alongside a heavy test.
     Election,
-    /// Tests with a process that spins until the test ends. They run alone, since any concurrent test
-    /// prolongs the spinning.
+    /// Tests in which a process busy-loops until the test ends. They run alone, because sharing the CPUs
+    /// would make them waste CPU time for longer.
     Alone,
 }
 
@@ -45,7 +45,7 @@ static SCHEDULE_SECTIONS: LazyLock<BTreeMap<&str, Vec<(usize, &str)>>> = LazyLoc
     sections
 });
 
-/// The line number of the first prefix in a section that matches the test.
+/// The number of the first line in section `name` of `tests/schedule.txt` that is a prefix of the test's name.
 fn line_in_section(name: &str, test: &Test) -> Option<usize> {
     let full_name = test.full_name();
     SCHEDULE_SECTIONS[name]
@@ -103,7 +103,8 @@ impl TestQueue {
         self.tests.is_empty()
     }
 
-    /// Picks the next test to start, given the groups and ages of the running tests and the machine's load.
+    /// Picks the next test to start, given the machine's load and each running test's scheduling group and
+    /// elapsed time.
     pub(super) fn next(
         &mut self,
         running: &[(SchedulingGroup, Duration)],
@@ -115,15 +116,15 @@ impl TestQueue {
         }
         let (heavy, election) = (count(SchedulingGroup::Heavy), count(SchedulingGroup::Election));
         let warming_up = running.iter().filter(|(_, age)| *age < TEST_WARM_UP_TIME).count();
-        // Do not count heavy tests in the load: they run at low priority.
+        // Exclude CPU-bound (`Heavy`) tests from the load, because they run at low priority.
         let has_capacity = (load + warming_up as f32 - heavy as f32) < TARGET_LOAD * self.processors as f32;
-        // Always allow a minimum number of tests, because unrelated programs may keep the load high.
+        // Ignore the load while only a few tests are running, because unrelated programs may keep it high.
         if running.len() - heavy > self.processors && !has_capacity
             || running.len() >= MAX_TESTS_PER_CPU * self.processors
         {
             return None;
         }
-        // Election tests use the CPU in bursts, so run a few other tests alongside them to fill the gaps.
+        // Tests in the `Election` group use the CPU only in bursts, so run a few mostly idle tests alongside them.
         let has_gaps = election > 0 && count(SchedulingGroup::Waiting) < self.processors;
         let filler = self
             .tests

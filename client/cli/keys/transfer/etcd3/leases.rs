@@ -19,7 +19,7 @@ use super::source::SourceEtcd;
 /// Maximum number of leases copied or renewed concurrently; the rest wait.
 const MAX_CONCURRENT_LEASES: usize = 32;
 
-/// Poll interval for leases due for renewal. The shortest renewal interval is 2/3 s.
+/// How often to check for copied leases that need renewing; well below the shortest renewal interval, 2/3 s.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Number of renewals per lease TTL.
@@ -49,7 +49,7 @@ impl LeaseMirror {
         self.due.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ensures that these leases exist in the target store. Returns those that have expired in etcd.
+    /// Ensures that the leases `ids` exist in the target store. Returns the IDs that have expired in the source etcd.
     pub(super) async fn copy(&self, ids: impl Iterator<Item = i64>) -> anyhow::Result<BTreeSet<i64>> {
         let new: BTreeSet<i64> = ids
             .filter(|id| *id != 0 && !self.lock_renewal_times().contains_key(id))
@@ -102,8 +102,8 @@ impl LeaseMirror {
         }
     }
 
-    /// Grants or renews a lease in the target store with its full TTL. Returns false if it has expired in
-    /// etcd, and lets it expire here too.
+    /// Grants or renews a lease in the target store with its full TTL. If it has expired in the source etcd,
+    /// returns false and lets the copy expire too.
     async fn sync_lease(&self, id: i64) -> anyhow::Result<bool> {
         let is_known = self.lock_renewal_times().contains_key(&id);
         let request = LeaseTimeToLiveRequest { id, keys: false };

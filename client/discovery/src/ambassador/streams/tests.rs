@@ -1,4 +1,4 @@
-//! Tests for TCP proxying through an ambassador, on loopback.
+//! Tests the ambassador's TCP proxying from a local port to service instances, on loopback.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Table-driven tests of the writes computed from the desired and the known keys.
+//! Table-driven tests of the writes that turn the service keys in the store into the desired ones.
 
 use std::sync::Arc;
 
@@ -193,7 +193,7 @@ fn keys_are_not_leased_without_lease_support() {
         )),
         ""
     );
-    // The store no longer supports transactions, so each key gets its own TTL.
+    // If the store stops supporting transactions, leased keys are rewritten so that each gets its own TTL.
     let mut before = parse_known_keys(keys, true);
     before.leases = false;
     assert_eq!(

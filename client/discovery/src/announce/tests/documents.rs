@@ -1,8 +1,8 @@
-//! Tests of the contents and size limits of instance documents.
+//! Tests the contents and size limits of the JSON metadata published for service instances.
 
 use super::*;
 
-/// The container's instance document as written by an engine in network `a:1`.
+/// Builds the service instance metadata that an engine with network namespace ID `a:1` would publish for `container`.
 fn instance_document_for(container: &Registration, advertised: Option<&str>) -> InstanceDocument {
     let host_settings = HostSettings {
         prefix: "/services",

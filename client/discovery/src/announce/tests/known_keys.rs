@@ -1,4 +1,4 @@
-//! Tests how the announcer's key cache is updated by listings, watch events and lost responses.
+//! Tests how the cache of service keys is updated by store listings, watch events and lost write responses.
 
 use std::collections::BTreeMap;
 
@@ -148,7 +148,8 @@ fn only_relevant_watch_events_wake_the_announcer() {
         assert_eq!(known.apply_event(key, index, value), wakes, "{description}");
         assert_eq!(format_keys(&known), after, "{description}");
     }
-    // Another host hands over the primary key in two writes.
+    // Another host hands the service's primary key to our instance in two writes: it sets the primary key,
+    // then deletes our secondary key.
     let mut known = cache_with_owned_keys(&[(SECONDARY_KEY, "a")]);
     known.apply_listing(
         "/s/api",

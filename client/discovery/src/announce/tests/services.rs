@@ -121,7 +121,8 @@ async fn primary_key_is_handed_over_once_on_shutdown() {
     wait_for_service_keys(&store, &all).await;
     leaves.stop().await;
     wait_for_service_keys(&store, &[(API_SERVICE_KEY, "10.0.1.2")]).await;
-    // The primary key never pointed at the second container, which was also being removed.
+    // During shutdown, the service key must never be handed to the same host's second container, which is
+    // also being deregistered.
     assert_eq!(
         store.count_requests_containing(&format!(
             "PUT /v2/keys{API_SERVICE_KEY}?prevValue=10.0.0.2:80 ttl=1&value=10.0.0.3:80"

@@ -9,15 +9,15 @@ use berth_sdk::DeleteOptions;
 
 use super::*;
 
-/// Proxy mode: forward all requests.
+/// Test proxy mode that forwards all requests to the store.
 pub(super) const PROXY_FORWARD_ALL: u8 = 0;
-/// Proxy mode: act as a store without transaction support.
+/// Test proxy mode that simulates a store without transaction support.
 const PROXY_NO_TRANSACTIONS: u8 = 1;
-/// Proxy mode: forward one transaction but drop its response.
+/// Test proxy mode that forwards one transaction to the store but drops its response.
 const PROXY_DROP_ONE_RESPONSE: u8 = 2;
-/// Proxy mode: forward transactions, but act as a store without the v3 API.
+/// Test proxy mode that simulates a store with v2 transactions but no v3 API.
 pub(super) const PROXY_NO_V3_API: u8 = 3;
-/// Proxy mode: forward transactions, but never respond to v3 requests.
+/// Test proxy mode that forwards v2 transactions to the store but lets v3 requests hang.
 pub(super) const PROXY_STALL_V3_REQUESTS: u8 = 4;
 
 /// An in-process store and the address of the proxy in front of it.
@@ -177,7 +177,7 @@ async fn container_registers_atomically_and_one_renewal_covers_all_keys() {
     harness.set_containers(&many);
     store.wait_for_value("/services/c41/80-tcp", Some("10.0.1.41:80")).await;
     store.wait_for_value(WEB_SERVICE_KEY, None).await;
-    // Use a key with a longer TTL than the registrations as a timer.
+    // Wait longer than the registrations' TTL, by waiting for a key with a longer TTL to expire.
     let clock = berth_sdk::SetOptions {
         ttl: Some(4),
         ..berth_sdk::SetOptions::default()
@@ -218,7 +218,8 @@ async fn host_returning_after_expiry_gets_secondary_key() {
         .wait_for_value(&format!("{WEB_SERVICE_KEY}.{}", short_id(&old)), Some("10.0.0.2:80"))
         .await;
     assert_eq!(store.value(WEB_SERVICE_KEY).await.as_deref(), Some("10.0.1.2:80"));
-    // The primary key is handed over atomically, and the new owner adopts it.
+    // When the replacement stops, the service's primary key passes atomically to the returning host, whose
+    // `.ID` key is removed.
     replacement.stop().await;
     store.wait_for_value(WEB_SERVICE_KEY, Some("10.0.0.2:80")).await;
     store
@@ -274,7 +275,8 @@ async fn switches_to_transactions_once_store_supports_them() {
         assert!(Instant::now() < deadline, "no document");
         sleep(Duration::from_millis(2)).await;
     }
-    // The key is now attached to the lease: it is deleted with the lease and then registered again.
+    // Verify that the service key is now attached to the lease: deleting the lease must delete it. A restart
+    // then registers it again.
     let leases = store.get("/_berth/leases").await.expect("a lease").nodes;
     harness.announcer.abort();
     let deleted = store.client.delete(&leases[0].key, &DeleteOptions::default()).await;

@@ -12,7 +12,7 @@ use berth_sdk::{EtcdClient, V3Error};
 /// Maximum keys per transaction. The store allows 128 operations, including those of nested transactions.
 const MAX_TXN_WRITES: usize = 100;
 
-/// Desired values by key.
+/// The v3 keys that should exist, with their values.
 pub(super) type DesiredValues<'a> = BTreeMap<&'a str, &'a str>;
 
 /// A key and its new value; `None` deletes the key.

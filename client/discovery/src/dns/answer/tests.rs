@@ -227,7 +227,7 @@ fn responses_fit_the_client_size_limit() {
     };
     assert_eq!(over_tcp("many.berth.", RecordType::A), (200, 0));
     assert_eq!(over_tcp("many.berth.", RecordType::SRV), (200, 200));
-    // More records than fit in a single DNS message.
+    // A service with more records than fit in one DNS message gets a partial answer, even over TCP.
     let (answers, _) = over_tcp("huge.berth.", RecordType::A);
     assert!((2000..6000).contains(&answers), "{answers}");
     let (answers, _) = over_tcp("huge.berth.", RecordType::SRV);
@@ -353,7 +353,8 @@ fn status_record_reports_cache_staleness() {
 #[test]
 fn only_addresses_reachable_by_the_client_are_returned() {
     let cache = sample_service_cache();
-    // For this client, the first endpoint maps to another IP, the second to another port, and the rest are unreachable.
+    // Simulate a client that reaches the first endpoint at a different IP, the second at a different IP and
+    // port, and no others.
     let reach = |address: SocketAddr| match address.to_string().as_str() {
         "10.0.0.2:80" => Some(SocketAddr::from(([10, 9, 0, 2], 80))),
         "10.0.0.3:80" => Some(SocketAddr::from(([10, 9, 0, 1], 8000))),
@@ -385,7 +386,7 @@ fn remote_bridge_address_is_hidden_from_local_clients() {
             "state": "healthy", "ports": ports});
         json!({"key": format!("/services/_instances/db/{host}"), "value": document.to_string()})
     };
-    // Use an address that also exists on this host.
+    // Register a loopback address, so that the remote instance's address is sure to collide with one on this host.
     let key = json!({"key": "/services/db/80-tcp", "value": "127.0.0.9:80", "ttl": 30});
     let listed =
         |nodes: Value| -> Node { serde_json::from_value(json!({"nodes": [{"nodes": nodes}]})).expect("a directory") };

@@ -17,7 +17,8 @@ impl Actions {
     pub(crate) fn clean_up_after_exit(&self, container: &Arc<Container>) {
         let container = Arc::clone(container);
         self.spawn(move |actions| {
-            // Open sockets would keep the network namespace alive.
+            // Stop the container's DNS resolver and proxies first, because their open sockets would keep its
+            // network namespace alive.
             actions.shared.resolvers.stop(&container.id);
             actions.shared.service_links.stop(&container.id);
             actions.shared.relays.stop(&container.id);

@@ -24,7 +24,8 @@ impl Actions {
         self.check_kill_deadline(id)
     }
 
-    /// The container's fencing deadline, if any. Fails if it has passed.
+    /// The time, if any, at which the container must be killed unless this host renews its cluster lease.
+    /// Fails if it has passed.
     pub(crate) fn check_kill_deadline(&self, id: &str) -> Result<Option<Duration>, LaunchFailure> {
         let deadline = self.shared.gate.as_ref().and_then(|gate| gate.fencing_deadline(id));
         if deadline.is_some_and(|deadline| deadline <= time_since_boot()) {
@@ -41,14 +42,14 @@ impl Actions {
         Ok(deadline)
     }
 
-    /// Whether a container's fencing deadline passed without a renewal of the host's lease. It has then been
-    /// killed and may not start.
+    /// Whether a container's kill deadline has passed because this host did not renew its cluster lease. If
+    /// so, it has been killed and may not start.
     pub(crate) fn is_past_kill_deadline(&self, id: &str) -> bool {
         self.check_kill_deadline(id).is_err()
     }
 
-    /// Spawns a task that passes extended fencing deadlines to the keeper (container shim), which kills
-    /// containers at their deadline.
+    /// Spawns a task that sends updated kill deadlines to the keeper (container shim). The shim kills a
+    /// container at its deadline, so that it never runs on two hosts at once.
     pub(crate) fn spawn_deadline_forwarder(&self) {
         if let Some(gate) = &self.shared.gate {
             let following = forward_deadline_updates(Arc::downgrade(&self.shared), gate.watch_fencing_deadlines());
@@ -69,8 +70,8 @@ async fn forward_deadline_updates(
         let current = deadlines.borrow_and_update().clone();
         let lifted = std::mem::replace(&mut before, current.clone()).into_keys();
         let mut changes: BTreeMap<String, Option<Duration>> = lifted.map(|id| (id, None)).collect();
-        // Also clear the cancelled deadlines of containers started since the last lease renewal, which the
-        // previous deadline map does not contain.
+        // Containers started since the last lease renewal are not in the previous map, so check separately
+        // whether their kill deadlines were lifted.
         changes.extend(
             take_containers_with_cleared_deadline(&shared)
                 .into_iter()
@@ -88,7 +89,8 @@ async fn forward_deadline_updates(
     }
 }
 
-/// Returns the containers that were started with a fencing deadline but no longer have one. Each is returned only once.
+/// Returns the containers that were started with a kill deadline that the cluster has since lifted. Each is
+/// returned only once.
 fn take_containers_with_cleared_deadline(shared: &SharedHostState) -> Vec<String> {
     let started = shared
         .with_deadline

@@ -81,7 +81,7 @@ async fn wait_until_idle(container: &Container, time: Duration) {
 /// Number of open connections to the container's ports; `None` if it has exited.
 async fn count_connections(pid: i64, ports: &[u16]) -> Option<usize> {
     let table = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp")).await.ok()?;
-    // A kernel may have no IPv6.
+    // `tcp6` does not exist on kernels without IPv6, so treat a read error as an empty table.
     let table6 = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp6")).await;
     Some(count_open_connections(&table, ports) + count_open_connections(&table6.unwrap_or_default(), ports))
 }

@@ -27,7 +27,8 @@ impl Actions {
         };
         send_to_event_loop(&self.shared.inputs, Input::ExecLaunched { id, result }).await;
         launched.map(drop).map_err(|failure| {
-            // The container may have exited before its exit event arrived.
+            // The exec may have failed because the container just exited and the engine has not noticed yet.
+            // Report that as "not running".
             if failure.kind == LaunchFailureKind::Host && has_exited(pid) {
                 Failure::ContainerNotRunning { id: container_id }
             } else {

@@ -16,7 +16,8 @@ use crate::model::error::{LaunchFailure, LaunchFailureKind};
 const HEADER_BYTES: u64 = 4 << 10;
 
 impl Actions {
-    /// Converts a launch error, naming the missing interpreter if the command itself exists.
+    /// Converts a container start error to a `LaunchFailure`. If a "not found" command does exist, names its
+    /// missing interpreter.
     pub(super) fn explain_start_failure(
         &self,
         error: LaunchError,
@@ -55,7 +56,8 @@ pub(super) fn explain_exec_failure(
     })
 }
 
-/// Searches the command's candidate paths to explain a not-found error; `read` returns a file's first bytes.
+/// Explains a "command not found" error by inspecting each path at which the executable was looked up. `read`
+/// returns a file's first bytes.
 fn explain_not_found(
     error: LaunchError,
     plan: &Plan,

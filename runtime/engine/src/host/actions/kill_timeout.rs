@@ -16,7 +16,8 @@ use crate::model::inputs::Input;
 /// How long a killed process may be blocked on storage before it counts as stuck.
 const BLOCKED_IO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Exit timeout for a killed process that is not blocked; freeing a lot of memory takes time.
+/// How long a killed process may take to exit if it is not in uninterruptible sleep. Generous, because
+/// freeing a lot of memory is slow.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Interval between checks for a stuck process in a killed container. Also the timeout of each check.

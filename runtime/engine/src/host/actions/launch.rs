@@ -23,7 +23,7 @@ use crate::model::inputs::{Input, LaunchedContainer, PersistedLaunch};
 
 const ETC_HOSTS_PATH: &str = "/etc/hosts";
 
-/// The wildcard addresses.
+/// The wildcard bind addresses, `0.0.0.0` and `::`.
 const ANY_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const ANY_IPV6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
@@ -91,7 +91,7 @@ impl Actions {
             shared.roots.close(&container.id);
             self.explain_start_failure(error, container, &plan)
         })?;
-        // The launch has reserved the host ports, so release the allocator's temporary hold on them.
+        // The container now holds its host ports, so release the port allocator's temporary claim on them.
         drop(choice);
         if placement.resolver {
             self.serve_dns(&container.id);
@@ -305,8 +305,8 @@ fn is_volatile(container: &Container) -> bool {
     container.host_config.auto_remove || container.config.labels.contains_key(BUILD_CONTAINER_LABEL)
 }
 
-/// Assigns a free host port to each published port without one. The launch reserves it later and fails if it
-/// was taken in between.
+/// Picks a free host port for each published port that does not specify one. The ports are reserved later in
+/// the container start, which fails if one has been taken by then.
 ///
 /// No ports are published for a container without an externally routed network endpoint.
 pub(super) fn choose_ports(
@@ -362,8 +362,9 @@ pub(super) fn choose_ports(
     Ok(ports)
 }
 
-/// The host address for `requested[index]`; `None` for a skipped IPv6 entry. `default_ip` is the network's
-/// default bind address, `has_ipv6` whether the container has an IPv6 address.
+/// The host IP on which to publish port `requested[index]`; `None` if it is an IPv6 binding to skip.
+/// `default_ip` is the network's default bind address, and `has_ipv6` is true if the container has an IPv6
+/// address.
 fn host_address(
     requested: &[PublishedPort],
     index: usize,

@@ -38,7 +38,7 @@ fn mount_build_layers(mut layers: ContainerLayers) -> Result<RootfsMount, Failur
         lower: layers.lower,
         upper: layers.upper,
         work: layers.work,
-        // The resulting layer is synced separately.
+        // Skip overlayfs syncs: the finished layer is synced to disk separately.
         volatile: true,
         label: None,
     });

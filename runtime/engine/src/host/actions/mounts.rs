@@ -32,13 +32,13 @@ impl InitProgram {
         }
     }
 
-    /// The install directory.
+    /// The directory in which the `--init` binary is installed.
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
 
     fn install(&self) -> io::Result<()> {
-        // After a panic the flag is still false, so the install is retried.
+        // Ignore mutex poisoning: after a panic `installed` is still false, so the installation is retried.
         let mut installed = self.installed.lock().unwrap_or_else(PoisonError::into_inner);
         if !*installed {
             berth_images::install_with_libraries(&self.executable, &self.directory)?;
@@ -79,7 +79,7 @@ impl Actions {
                     }
                 }
                 MountSource::Volume(volume) => {
-                    // The volume may have been removed while the container was stopped.
+                    // Recreate the volume if it was removed while the container was stopped.
                     let volumes = &self.shared.volumes;
                     volumes
                         .get_or_create(&volume.name, (&volume.labels, &volume.options), volume.anonymous)

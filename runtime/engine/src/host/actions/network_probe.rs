@@ -11,10 +11,11 @@ use tokio::time::timeout;
 /// Size limit of the HTTP status line.
 const MAX_STATUS_LINE_BYTES: usize = 4096;
 
-/// Bytes read and discarded after the status line, so that the server can close cleanly.
+/// Maximum bytes of an HTTP probe's response to read and discard after the status line, so that the server
+/// can close cleanly.
 const MAX_DRAIN_BYTES: u64 = 64 << 10;
 
-/// Timeout for draining the rest of the response.
+/// Timeout for reading and discarding the rest of an HTTP health probe's response.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Checks that a TCP connection succeeds. Both `Ok` and `Err` carry the health probe's output text.
@@ -36,7 +37,7 @@ pub(super) async fn probe_http(address: SocketAddr, path: &str) -> Result<String
         stream.write_all(request.as_bytes()).await?;
         let line = read_status_line(&mut stream).await?;
         let rest = async { tokio::io::copy(&mut stream.take(MAX_DRAIN_BYTES), &mut tokio::io::sink()).await };
-        // The status line is enough; ignore errors while draining.
+        // Ignore errors while discarding the rest of the response: the health probe needs only the status line.
         drop(timeout(DRAIN_TIMEOUT, rest).await);
         Ok::<_, io::Error>(line)
     };

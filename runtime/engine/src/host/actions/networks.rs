@@ -19,7 +19,7 @@ use crate::model::networks::{Network, NetworkSpec, mac_from_ipv4};
 /// Mode of the generated `hosts` and `resolv.conf` files: world-readable.
 const ETC_FILE_MODE: u32 = 0o644;
 
-/// Host configuration of a network; `mtu` is the engine's default.
+/// Builds the host-side bridge configuration for a Docker network. `mtu` applies if the network does not set its own.
 pub(crate) fn host_network_config(network: &Network, mtu: Option<u32>) -> NetworkConfig {
     NetworkConfig {
         bridge: BridgeConfig {
@@ -98,7 +98,8 @@ impl Actions {
                 Err(error) => Err(error.into()),
             };
             if let Err(failure) = published {
-                // Roll back the endpoint if the PID was reused or the ports could not be published.
+                // Roll back the endpoint if the container has exited, so that its PID may have been reused,
+                // or if its ports could not be published.
                 if let Err(error) = launcher.disconnect_endpoint(endpoint) {
                     tracing::error!(container = container.id, %error, "cannot roll back network endpoint");
                 }
@@ -138,7 +139,8 @@ impl Actions {
             if removed.routed {
                 launcher.release_ports(&container.id);
             }
-            // Move the default route to the first remaining endpoint; that is harmless on an internal network.
+            // Move the container's default route to its first remaining endpoint. This is harmless even if
+            // that endpoint is on an internal network.
             let mut rest = container.run.place.iter().flat_map(NetworkState::endpoints);
             if let Some(next) = rest.next() {
                 let still_runs = || self.check_running(&container.id);
@@ -155,7 +157,8 @@ impl Actions {
         Ok(self.write_hosts_blocking(container)?)
     }
 
-    /// Publishes a running container's ports on its first endpoint, if that is routed and they are not yet published.
+    /// Publishes a running container's ports on its primary network endpoint, unless they are already
+    /// published or that network is not routable.
     fn publish_ports(&self, container: &Container) -> Result<(), Failure> {
         let state = container.run.place.as_ref();
         let Some(first) = state.filter(|state| state.ports.is_empty()) else {
@@ -372,7 +375,7 @@ fn running_pid(container: &Container) -> Result<u32, ExecError> {
 }
 
 impl NetworkState {
-    /// The endpoints that exist on the host.
+    /// The container's network endpoints that have been set up on the host.
     pub(crate) fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
         self.addresses().filter_map(|address| address.endpoint.as_ref())
     }

@@ -6,18 +6,20 @@ use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Attempts to find a port that no concurrent launch has picked. There are tens of thousands of ports, and at
-/// most one launch per thread.
+/// Maximum attempts to find a host port that no concurrent container start has picked. Collisions are rare:
+/// there are tens of thousands of ports and at most one start per thread.
 const MAX_ATTEMPTS: u32 = 256;
 
-/// Ports picked by launches in progress. Until they are reserved, the kernel could hand them out again.
+/// Tracks the host ports picked for containers that are still starting. They are not reserved yet, so the
+/// kernel could offer them to another container.
 #[derive(Debug, Default)]
 pub(crate) struct PortAllocator(Arc<Mutex<BTreeSet<u16>>>);
 
 /// Whether a protocol, address and port are in use even though no socket is bound.
 type PortInUseCheck = Box<dyn Fn(&str, IpAddr, u16) -> bool>;
 
-/// The ports picked for one launch. Released on drop, by which time they are reserved or unneeded.
+/// Host ports claimed for one container start, so that concurrent starts do not pick them. Released on drop,
+/// when the container either holds them or no longer needs them.
 pub(super) struct PortAllocation {
     all: Arc<Mutex<BTreeSet<u16>>>,
     own: Vec<u16>,
@@ -36,10 +38,11 @@ impl PortAllocator {
 }
 
 impl PortAllocation {
-    /// Picks a free port that no other launch has picked: from `ports`, or any if the range starts at 0.
+    /// Picks a free host port from `ports`, or any port if the range starts at 0. Skips ports claimed by
+    /// concurrent container starts.
     ///
     /// # Errors
-    /// If no port is free.
+    /// Fails if no port is free.
     pub(super) fn pick_free_port(
         &mut self,
         protocol: &str,
@@ -71,7 +74,7 @@ impl PortAllocation {
         if (self.is_taken)(protocol, address, bound.port()) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        // Poisoning is harmless: every change is a single insert or remove.
+        // Ignore mutex poisoning: a panic cannot leave the port set half-updated.
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         if !all.insert(bound.port()) {
             return Err(io::ErrorKind::AlreadyExists.into());

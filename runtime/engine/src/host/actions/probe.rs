@@ -26,11 +26,11 @@ const FAILURE_EXIT_CODE: i64 = 1;
 /// A probe that is due to run.
 #[derive(Debug)]
 pub(crate) enum DueProbe {
-    /// Run this exec in the container.
+    /// A health probe that runs a command in the container.
     Run(Box<PendingExec>),
-    /// Open a TCP connection.
+    /// A health probe that opens a TCP connection to this address.
     Connect(SocketAddr),
-    /// Send an HTTP GET.
+    /// A health probe that sends an HTTP GET to `path` at `address`.
     Get { address: SocketAddr, path: String },
     /// Check that a file in the container was modified in the last `within` nanoseconds.
     HeartbeatFile {
@@ -62,7 +62,8 @@ impl Actions {
         });
     }
 
-    /// Starts a timer that notifies the event loop (`DampingOver`) when a container's flap damping period ends.
+    /// Starts a timer that notifies the event loop (`DampingOver`) when a flapping container may return to
+    /// service discovery.
     pub(crate) fn schedule_flap_damping_end(&self, id: &str, rest: Duration) {
         let (inputs, id) = (self.shared.inputs.clone(), id.to_owned());
         self.shared.runtime.spawn(async move {

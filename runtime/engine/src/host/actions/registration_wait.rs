@@ -13,10 +13,12 @@ use crate::model::inputs::Reply;
 use crate::model::lifecycle::Outcome;
 use crate::model::registration::{LastRegistrationWrite, Registration};
 
-/// Timeout for registration. A hung store delays only one start; later starts do not wait.
+/// How long a container start waits for service discovery registration. After one timeout, later starts do
+/// not wait for the unresponsive store.
 const REGISTER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Whether the container's current endpoints are registered, or the store is not responding and waiting is pointless.
+/// Whether to stop waiting for service registration: either the container's current endpoints are registered,
+/// or the store is not responding.
 fn is_registration_wait_over(announced: &LastRegistrationWrite, container: &Registration) -> bool {
     let is_current = |entry: &Registration| entry.is_found() && entry.endpoints == container.endpoints;
     announced.as_ref().is_none_or(|announced| {

@@ -16,7 +16,7 @@ use crate::model::processes::Process;
 use crate::model::update::apply_update;
 
 impl Actions {
-    /// Plans the cgroup writes for a limit update. Pure and fast, so the event loop calls it directly.
+    /// Computes the cgroup writes for a resource limit update. Does no I/O, so the event loop calls it directly.
     pub(crate) fn plan_limit_update(
         &self,
         container: &Container,

@@ -39,7 +39,7 @@ fn containers_of_another_data_dir_are_reported() {
     assert_eq!(owned("a", &["one"]), None);
     assert_eq!(owned("b", &["nobodys", "one"]), Some(("one".to_owned(), at("a"))));
     assert_eq!(owned("c", &["one"]), Some(("one".to_owned(), at("a"))));
-    // The first container exited before the other engine started.
+    // Once container `one` has exited, an engine with data directory `b` sees no conflict.
     assert_eq!(owned("b", &["two"]), None);
     owner("b");
     assert_eq!(owned("a", &["two"]), Some(("two".to_owned(), at("b"))));

@@ -17,11 +17,11 @@ const TTL: u32 = 600;
 /// The result of resolving a query locally.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LocalResolution {
-    /// The encoded response.
+    /// The query was resolved locally; holds the encoded DNS response.
     Answer(Vec<u8>),
     /// Not a local name; forward the query.
     Ask,
-    /// Not a valid query.
+    /// The message is not a valid DNS query and gets no response.
     Ignore,
 }
 
@@ -218,7 +218,7 @@ mod tests {
             };
         for last in 1..=3 {
             assert_eq!(first("Many.", RecordType::A), Some(format!("10.0.0.{last}")));
-            // Queries for AAAA or for other names must not advance the rotation.
+            // Queries for AAAA or for other names must not advance this name's round-robin order.
             assert_eq!(first("many.", RecordType::AAAA), None);
             assert_eq!(first("web.", RecordType::A).as_deref(), Some("10.0.0.2"));
         }

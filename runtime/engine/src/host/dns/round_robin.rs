@@ -14,13 +14,13 @@ const MAX_NAMES: usize = 4096;
 pub(super) struct RoundRobin(Mutex<HashMap<(String, RecordType), usize>>);
 
 impl RoundRobin {
-    /// Rotates the list by one more position on each call.
+    /// Rotates the DNS records in `list` one position further each time the same query is made.
     pub(super) fn rotate<T>(&self, query: &Query, list: &mut [T]) {
         if list.len() < 2 {
             return;
         }
         let name = query.name.to_lowercase().to_ascii();
-        // Poisoning is harmless: entries are only changed whole.
+        // Ignore mutex poisoning: a panic cannot leave a counter half-updated.
         let mut counters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if counters.len() >= MAX_NAMES {
             counters.clear();

@@ -24,13 +24,15 @@ use super::table::NameTable;
 /// In-flight UDP queries per container. Excess queries are dropped; the client retries.
 const MAX_CONCURRENT_QUERIES: usize = 1024;
 
-/// TCP connections per container. Excess ones wait in the backlog, or are closed on the shared resolver.
+/// Maximum DNS-over-TCP connections per container. Further ones wait in the listen backlog, except that the
+/// default bridge's shared resolver closes them.
 const MAX_CONNECTIONS_PER_CONTAINER: usize = 64;
 
-/// Total TCP connections of the shared resolver; excess ones wait in the backlog.
+/// Maximum TCP connections to the resolver that all containers on the default bridge share. Further ones wait
+/// in the listen backlog.
 const MAX_SHARED_CONNECTIONS: usize = 1024;
 
-/// Number of tracked clients at which idle ones are evicted.
+/// Size of the per-client query limit table at which the entries of idle clients are evicted.
 const MAX_TRACKED_CLIENTS: usize = 1024;
 
 /// Read and write timeout of a TCP connection.
@@ -39,7 +41,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Query size limit. A longer datagram is truncated and ignored; a longer TCP query closes the connection.
 const MAX_QUERY_BYTES: usize = 4096;
 
-/// Attempts for a service query that must wait for a lookup. One retry suffices unless services change meanwhile.
+/// Maximum attempts to answer a DNS query for a service when the answer depends on a pending lookup. One
+/// retry suffices unless services change meanwhile.
 const MAX_LOOKUP_ATTEMPTS: usize = 3;
 
 /// Delay after a socket error, to avoid a busy loop.
@@ -48,14 +51,15 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 /// The containers that a resolver serves.
 #[derive(Debug, Clone)]
 pub(super) enum DnsClient {
-    /// A container, by its id.
+    /// The resolver serves only the container with this ID.
     Container(Arc<str>),
     /// The containers on the default bridge, identified by source address.
     Neighbours,
 }
 
 impl DnsClient {
-    /// The quota key for a source address. A single container has one quota for all of its addresses.
+    /// The key under which queries from `from` count towards a concurrency limit. A per-container resolver
+    /// uses one key for all of the container's addresses.
     fn quota_key(&self, from: IpAddr) -> IpAddr {
         match self {
             Self::Container(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -173,7 +177,7 @@ impl Resolver {
 
 async fn serve_udp(resolver: Resolver, socket: Arc<UdpSocket>) {
     let mut quotas = PerClientLimits::new(MAX_CONCURRENT_QUERIES);
-    // Dropping this future aborts the tasks, so that none outlives its container.
+    // Dropping the `JoinSet` aborts in-flight queries, so that none outlives its container.
     let mut tasks = JoinSet::new();
     let mut buffer = vec![0; MAX_QUERY_BYTES];
     loop {

@@ -61,7 +61,7 @@ pub(crate) struct ContainerDnsEntry {
 }
 
 impl ContainerDnsEntry {
-    /// Yields network, names and address for each address on a network where the container has names.
+    /// Yields (network ID, DNS names, IP address) for each of the container's addresses that has DNS names.
     fn named_addresses(&self) -> impl Iterator<Item = (&String, &BTreeSet<String>, IpAddr)> {
         self.names.iter().flat_map(|(network, names)| {
             let addresses = self.endpoints.addresses.iter();

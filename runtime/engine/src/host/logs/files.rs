@@ -21,14 +21,14 @@ const BLOCK_BYTES: usize = 64 * 1024;
 /// The maximum number of files in one log.
 const MAX_FILES: usize = 1001;
 
-/// The result of a read.
+/// The result of one read from a container's log files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadOutcome {
     /// This many bytes were read from the current file.
     Bytes(usize),
-    /// Moved on to the next file; this many lines in between were lost.
+    /// Reading continues in the next log file. Holds the number of lines lost to rotation in between.
     NextFile(u64),
-    /// No more data for now.
+    /// The end of the log was reached; more may be written later.
     End,
 }
 
@@ -43,7 +43,7 @@ pub(super) struct LogPosition {
     line: Option<u64>,
 }
 
-/// Where to start reading.
+/// Where to start reading a container's log.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ReadStart {
     /// Start at the oldest log line still on disk.
@@ -70,13 +70,13 @@ pub(super) struct LogFiles {
     line: Option<u64>,
     /// The log files to read after the current one, oldest first.
     next: VecDeque<File>,
-    /// Also read files created later.
+    /// Whether to also read log files that later rotations create.
     follow: bool,
     reservation: DiskReservation,
     /// Number of requested lines that rotation deleted before reading began.
     missing: u64,
-    /// Number of lines in files closed unread to free disk space. Counted here only for files without the
-    /// line-count xattr.
+    /// Number of log lines lost because their files were closed unread to free disk space. Covers only files
+    /// that lack the xattr recording their starting line number.
     dropped_lines: u64,
 }
 
@@ -128,12 +128,12 @@ impl LogFiles {
         if self.missing > 0 {
             return Ok(ReadOutcome::NextFile(std::mem::take(&mut self.missing)));
         }
-        // Rotation can overtake a slow reader, so open new files now.
+        // Open newly rotated log files now, before rotation can delete them ahead of a slow reader.
         self.retain_new_files()?;
         let mut count = self.file.read(buffer)?;
         if count == 0 && self.next.is_empty() {
             if self.file.metadata()?.len() < self.position {
-                // The file was full and has been truncated.
+                // The log file reached its size limit and was truncated, so read it again from the start.
                 self.file.rewind()?;
                 self.position = 0;
                 let before = lines_in_earlier_files(&self.file);
@@ -145,7 +145,7 @@ impl LogFiles {
             if self.next.is_empty() {
                 return Ok(ReadOutcome::End);
             }
-            // Pick up data written between the last read and the rename.
+            // The log was rotated. Read the old file once more, in case data was appended just before it was renamed.
             count = self.file.read(buffer)?;
         }
         if count > 0 {
@@ -156,7 +156,8 @@ impl LogFiles {
         Ok(ReadOutcome::NextFile(self.advance()?))
     }
 
-    /// The position `unused` bytes before the read offset, which must be a line start.
+    /// The log position of the next unprocessed line, given that the last `unused` bytes read are
+    /// unprocessed. Those bytes must begin a line.
     pub(super) fn log_position(&self, unused: usize) -> io::Result<LogPosition> {
         let file = self.file.metadata()?;
         Ok(LogPosition {
@@ -234,7 +235,7 @@ impl LogFiles {
     }
 }
 
-/// The number of lines between the last one read and the next available one.
+/// Number of log lines lost between the last line read and the next one available; 0 if unknown.
 fn count_lost_lines(read: Option<u64>, next: Option<u64>) -> u64 {
     read.zip(next).map_or(0, |(read, next)| next.saturating_sub(read))
 }
@@ -325,7 +326,8 @@ fn skip_to_tail(files: &mut Vec<File>, mut lines: u64) -> io::Result<u64> {
     Ok(0)
 }
 
-/// Keeps only the files with lines at or after `time`, and returns an offset before them in the oldest.
+/// Drops the log files that contain only lines older than `time`. Returns the offset at which to start
+/// reading the oldest remaining file.
 fn skip_to_time(files: &mut Vec<File>, time: i64) -> io::Result<u64> {
     for number in 0..files.len() {
         if let Some(offset) = offset_before(&mut files[number], time)? {
@@ -336,8 +338,8 @@ fn skip_to_time(files: &mut Vec<File>, time: i64) -> io::Result<u64> {
     Ok(0)
 }
 
-/// Offset of some line older than `time`, if any. Searches backwards in doubling steps, so it costs no more
-/// than reading the rest.
+/// Offset of a log line older than `time`, not necessarily the last such line. Searches backwards in doubling
+/// steps, which costs no more than reading from there to the end.
 fn offset_before(file: &mut File, time: i64) -> io::Result<Option<u64>> {
     let end = file.seek(SeekFrom::End(0))?;
     let mut back = BLOCK_BYTES as u64;
@@ -390,6 +392,6 @@ fn find_tail_offset(file: &mut File, lines: u64) -> io::Result<(u64, u64)> {
         }
         end = start;
     }
-    // The first line of a file has no newline before it.
+    // Count the file's first line too, which the scan for newlines misses.
     Ok((0, missing - 1))
 }

@@ -140,7 +140,8 @@ impl Forwarder {
     async fn send_batch(mut self, batch: Batch, run: &watch::Receiver<RunState>) -> Option<Self> {
         let Batch { mut frames, position } = batch;
         if let Some(position) = position {
-            // If the checkpoint's file is gone, no lines need skipping.
+            // If reading could not resume at the saved checkpoint because that log file is gone, there are no
+            // already-sent lines to skip.
             if self.resumed.take().is_some_and(|resumed| resumed != position) {
                 self.lines_to_skip = 0;
             }
@@ -169,7 +170,7 @@ impl Forwarder {
     /// Sends lines until one fails and returns the bytes consumed. Generated notices about lost lines do not
     /// advance the checkpoint.
     fn send(&mut self, batch: &[u8], is_from_log: bool) -> usize {
-        /// Size of a frame header: stream and length.
+        /// Size of the header of a Docker stdout/stderr frame, which holds the stream type and payload length.
         const FRAME_HEADER_BYTES: usize = 8;
         let mut rest = batch;
         while let Some((header, after)) = rest.split_at_checked(FRAME_HEADER_BYTES) {
@@ -236,7 +237,7 @@ impl Forwarder {
         self.checkpointed_at = Instant::now();
         if let Some(sent) = self.sent {
             let temp_path = self.checkpoint_path.with_extension("sent.new");
-            // If this fails, some lines are sent twice after an engine restart.
+            // Ignore errors saving the checkpoint: at worst, some log lines are sent twice after an engine restart.
             let written = serde_json::to_vec(&sent).map(|text| std::fs::write(&temp_path, text));
             if matches!(written, Ok(Ok(()))) {
                 let _ = std::fs::rename(&temp_path, &self.checkpoint_path);

@@ -208,7 +208,8 @@ impl LogTarget {
 }
 
 impl Connection {
-    /// Whether the peer has closed: a write would still succeed, but the line would be lost.
+    /// Whether the log server has closed the connection. Must be checked explicitly, since the next write
+    /// would succeed and lose its line.
     pub(super) fn is_closed(&self) -> bool {
         match self {
             Connection::Datagrams(_) | Connection::Udp(_) => false,

@@ -366,7 +366,7 @@ fn gap_in_file_numbers_is_tolerated() {
 
 #[tokio::test]
 async fn rotated_files_stay_open_for_blocked_client() {
-    /// More files than can be queued for a stalled client.
+    /// Number of log files to write. Their contents exceed the output queue of a stalled client.
     const LOG_FILE_COUNT: usize = 20;
     let files = RotatedLog::new(&["first"]);
     let (_state, run) = watch::channel(RunState {
@@ -383,7 +383,7 @@ async fn rotated_files_stay_open_for_blocked_client() {
     let long = "x".repeat(READ_SIZE / 2);
     for number in 0..LOG_FILE_COUNT {
         let message = format!("{number}{long}");
-        // Rotation keeps only two files, so this one is soon deleted.
+        // Rotation keeps only two files, so each new log file is deleted two iterations later.
         files.rotate(1);
         files.write(0, &message);
         expected += &format!("{message} ");

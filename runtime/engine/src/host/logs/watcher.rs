@@ -38,7 +38,8 @@ impl LogWatcher {
         Ok(Some(Self { directory, watch }))
     }
 
-    /// Enables or disables write events; a blocked reader needs only rotation events.
+    /// Enables or disables inotify events for writes to the log. A blocked log reader only needs to know
+    /// about rotation.
     pub(super) fn watch_writes(&self, enabled: bool) -> io::Result<()> {
         let Some(watch) = &self.watch else { return Ok(()) };
         let flags = if enabled {
@@ -47,7 +48,7 @@ impl LogWatcher {
             ROTATION_EVENTS
         };
         match inotify::add_watch(watch.get_ref(), &self.directory, flags) {
-            // `ENOENT`: the container was removed.
+            // Ignore `ENOENT`, which means that the container was removed.
             Ok(_) | Err(Errno::NOENT) => Ok(()),
             Err(error) => Err(error.into()),
         }

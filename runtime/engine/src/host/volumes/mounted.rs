@@ -18,11 +18,12 @@ use crate::model::error::{Failure, InvalidRequest};
 
 const VALID_OPTIONS: [&str; 4] = ["device", "o", "size", "type"];
 
-/// The other options that each option requires.
+/// For each volume driver option, the other options that must be given with it.
 const OPTION_DEPENDENCIES: [(&str, &[&str]); 3] =
     [("device", &["type"]), ("o", &["device", "type"]), ("type", &["device"])];
 
-/// Tokens of `o` that set or clear a mount flag. All others are passed to the file system.
+/// Values of the volume option `o` (`--opt o=ro,nosuid`) that set or clear a mount flag. All others are
+/// passed to the file system.
 const MOUNT_FLAG_OPTIONS: [(&str, MountFlags, bool); 18] = [
     ("defaults", MountFlags::empty(), true),
     ("ro", MountFlags::RDONLY, true),
@@ -74,13 +75,13 @@ pub(crate) fn validate_options(name: &str, options: &BTreeMap<String, String>) -
     Ok(())
 }
 
-/// The users of each mounted volume.
+/// For each mounted volume, the containers and file requests that are using it.
 #[derive(Debug, Default)]
 pub(super) struct MountUsers(Mutex<BTreeMap<String, BTreeSet<String>>>);
 
 impl MountUsers {
     fn with_lock<T>(&self, change: impl FnOnce(&mut BTreeMap<String, BTreeSet<String>>) -> T) -> T {
-        // Poisoning is harmless: entries are only inserted or removed whole.
+        // Ignore mutex poisoning: a panic cannot leave a map entry half-updated.
         change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -145,7 +146,7 @@ pub(super) fn mount_volume(data: &Path, options: &BTreeMap<String, String>) -> i
             rustix::mount::mount(device, data, option("type"), flags, Some(rest.as_c_str()))?;
         }
     }
-    // Keep later submounts from propagating.
+    // Make the mount private, so that mounts later created under it do not propagate.
     Ok(rustix::mount::mount_change(data, MountPropagationFlags::PRIVATE)?)
 }
 
@@ -168,7 +169,7 @@ pub(super) fn unmount_volume(data: &Path) -> io::Result<()> {
     loop {
         match rustix::mount::unmount(data, flags) {
             Ok(()) => {}
-            // Not a mount point, or the path does not exist.
+            // Nothing is left to unmount: the path is not a mount point or does not exist.
             Err(Errno::INVAL | Errno::NOENT) => return Ok(()),
             Err(error) => return Err(error.into()),
         }

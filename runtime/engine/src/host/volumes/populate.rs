@@ -32,12 +32,12 @@ impl VolumeLocks {
     /// Runs `work` under the volume's lock.
     pub(super) fn with_lock<T>(&self, name: &str, work: impl FnOnce() -> T) -> T {
         let lock = {
-            // Poisoning is harmless: entries are only inserted or removed whole.
+            // Ignore mutex poisoning: a panic cannot leave a map entry half-updated.
             let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             all.retain(|_, lock| Arc::strong_count(lock) > 1);
             Arc::clone(all.entry(name.to_owned()).or_default())
         };
-        // A panic is like a crash: the next caller recovers from the state on disk.
+        // Ignore mutex poisoning: as after a crash, the next caller recovers from the volume's state on disk.
         let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
         work()
     }
@@ -82,7 +82,7 @@ pub(super) fn populate_mounted(data: &Path, copy: impl FnOnce(OwnedFd) -> io::Re
     copy(File::open(data)?.into()).map(drop)
 }
 
-/// Moves staged files, if any, into the data directory.
+/// Moves a volume's initial files, if any, from their temporary directory into its data directory.
 fn move_staged_files(volume: &Path) -> io::Result<()> {
     let (filled, data) = (volume.join(COMPLETED_COPY_DIR), volume.join(DATA_DIR));
     let entries = match fs::read_dir(&filled) {
@@ -93,7 +93,7 @@ fn move_staged_files(volume: &Path) -> io::Result<()> {
         let entry = entry?;
         let target = data.join(entry.file_name());
         match renameat_with(CWD, entry.path(), CWD, target, RenameFlags::NOREPLACE) {
-            // Keep a file that a container has already written.
+            // Ignore `EEXIST`: a file that a container has already written to the volume must not be overwritten.
             Ok(()) | Err(Errno::EXIST) => {}
             Err(error) => return Err(error.into()),
         }

@@ -58,7 +58,7 @@ impl BuildRequest {
         Ok(requirements)
     }
 
-    /// Resolves a name to an image; `None` if it is a directory context.
+    /// The image that `name` refers to after applying `--build-context` overrides; `None` if it refers to a directory.
     fn resolve_image_name(&self, name: &str) -> Option<String> {
         match self.find_named_context(name) {
             Some(NamedContext::Image(image)) => Some(image.clone()),
@@ -114,7 +114,8 @@ fn context_paths_read(instruction: &Instruction, escape: char) -> Option<Vec<Str
     sources.iter().map(|source| normalize_pattern(source)).collect()
 }
 
-/// Normalizes a path; `None` for the root, or if it contains `**` or variables, which clients cannot expand.
+/// Normalizes a source path in the build context. `None` if it is the context root, or contains `**` or
+/// variables, which the Docker client cannot expand.
 fn normalize_pattern(path: &str) -> Option<String> {
     let mut parts = Vec::new();
     for part in path.split('/') {

@@ -14,7 +14,7 @@ pub(crate) enum StageBase {
     Scratch,
     /// An earlier stage, by index.
     Stage(usize),
-    /// An image.
+    /// The stage is based on the image with this name.
     Image(String),
 }
 

@@ -22,7 +22,7 @@ const MAX_REGISTERED_PORTS: usize = 4096;
 impl Container {
     /// The container's health check, if any.
     pub(crate) fn health_check(&self) -> Option<HealthCheck> {
-        // Invalid settings were already rejected or reported at create time.
+        // Ignore invalid health check settings: they were rejected or reported when the container was created.
         let labels = LabelChecks::from_labels(&self.config.labels, self.config.shell.as_deref());
         let mut checks = labels.unwrap_or_default();
         if checks.probes.is_empty() {
@@ -34,7 +34,7 @@ impl Container {
         HealthCheck::resolve(self.config.healthcheck.as_ref(), self.config.shell.as_deref(), checks)
     }
 
-    /// Checks from registrator-style settings, and errors for the invalid ones.
+    /// Parses health checks from Registrator-style `SERVICE_*` settings. Also returns an error for each invalid one.
     pub(crate) fn service_checks(&self) -> (LabelChecks, Vec<InvalidRequest>) {
         let labels = self.config.labels.iter();
         let labels = labels.filter(|(name, _)| name.starts_with(SERVICE_VARIABLE_PREFIX));
@@ -151,7 +151,8 @@ impl Container {
 
     fn state_since(&self) -> i64 {
         let run = &self.run;
-        // While flap damping is active, state changes are not published, so report when the damping began.
+        // While a flapping container is kept out of service discovery, its state changes are not published,
+        // so report when that period began.
         if let Some(damped) = run.damped.as_ref().filter(|_| !run.draining && !run.paused) {
             return damped.since;
         }

@@ -57,7 +57,7 @@ pub(crate) enum NetworkInput {
         id: String,
         result: Result<(), ExecError>,
         spec: Box<NetworkSpec>,
-        /// Remaining retries with a different subnet.
+        /// How many more times network creation may be retried with a different subnet.
         tries: u32,
         reply: Reply<String>,
     },
@@ -67,7 +67,7 @@ pub(crate) enum NetworkInput {
         result: Result<(), ExecError>,
         reply: Reply<()>,
     },
-    /// Ports to publish on a running container's endpoint; they are persisted before they take effect.
+    /// Asks the event loop to persist a running container's port mappings before they are published.
     Ports {
         id: String,
         endpoint_id: String,
@@ -93,13 +93,13 @@ pub(crate) enum NetworkInput {
 /// A network and its connected containers.
 #[derive(Debug, Clone)]
 pub struct NetworkWithContainers {
-    /// The network.
+    /// The network's configuration.
     pub network: Network,
     /// The connected containers.
     pub rows: Vec<ConnectedContainer>,
 }
 
-/// A running container in a network.
+/// A running container that is connected to a network.
 #[derive(Debug, Clone)]
 pub struct ConnectedContainer {
     /// The container ID.

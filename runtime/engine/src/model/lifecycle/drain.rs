@@ -1,9 +1,10 @@
-//! Draining: the stop signal is deferred until clients have had time to disconnect.
+//! Connection draining: delays a container's stop signal until its clients have had time to disconnect.
 
 use super::{Effect, Input, Lifecycle, Phase};
 
 impl Lifecycle {
-    /// Handles a stop or restart whose signal waits for the drain. Other requests, such as kill, do not wait.
+    /// Handles a stop or restart request, delaying its signal until the container's connections have drained.
+    /// Other requests, such as kill, are never delayed.
     pub(super) fn stop_after_drain(&mut self, request: Input) -> Vec<Effect> {
         self.drains_first = true;
         let effects = self.step(request);
@@ -27,7 +28,7 @@ impl Lifecycle {
         }
     }
 
-    /// Cancels the drain because the container exited or was killed.
+    /// Stops waiting for connections to drain, because the container exited or was killed.
     pub(super) fn cancel_drain(&mut self) {
         self.draining = false;
         self.pending_signals.clear();

@@ -8,10 +8,10 @@ pub(super) enum PauseState {
     /// Not frozen.
     #[default]
     None,
-    /// A freeze is in progress for this request.
+    /// The cgroup is being frozen for the pause request with this ticket.
     Freezing(Ticket),
     Frozen,
-    /// A thaw is in progress, for this request or so that the container can exit.
+    /// The cgroup is being thawed, either for an unpause request (`Some`) or so that the container can exit (`None`).
     Thawing(Option<Ticket>),
 }
 
@@ -63,8 +63,8 @@ impl Lifecycle {
 
     pub(super) fn on_freeze_finished(&mut self, ticket: Ticket, done: bool, effects: &mut Vec<Effect>) {
         if self.pause_state != PauseState::Freezing(ticket) {
-            // The container exited during the freeze, and the pause request has already been answered. If the
-            // delayed freeze paused the container's next run, undo it.
+            // This freeze is stale: the container exited in the meantime, and the pause request already got
+            // its reply. If it froze the restarted container, thaw that.
             if done && matches!(self.phase, Phase::Starting | Phase::Running) {
                 effects.push(Effect::Thaw(None));
             }
@@ -89,7 +89,7 @@ impl Lifecycle {
 
     pub(super) fn on_thaw_finished(&mut self, ticket: Option<Ticket>, done: bool, effects: &mut Vec<Effect>) {
         if self.pause_state != PauseState::Thawing(ticket) {
-            // The container has exited in the meantime.
+            // Ignore this stale thaw result: the container has exited in the meantime.
             return;
         }
         let outcome = if done {
@@ -103,8 +103,8 @@ impl Lifecycle {
         effects.extend(ticket.map(|ticket| Effect::Outcome(ticket, outcome)));
     }
 
-    /// On exit, fails any pending pause or unpause right away, since its result may arrive after the
-    /// container is removed.
+    /// Fails any pending pause or unpause request when the container exits. Does not wait for the freezer's
+    /// result, which may arrive after the container is removed.
     pub(super) fn reset_pause_state(&mut self, effects: &mut Vec<Effect>) {
         self.thaw_wanted = false;
         if let PauseState::Freezing(ticket) | PauseState::Thawing(Some(ticket)) = std::mem::take(&mut self.pause_state)
@@ -189,14 +189,14 @@ mod tests {
             done: true,
         };
         assert_eq!(lifecycle.step(thawed), [Effect::Emit(LifecycleEvent::Unpaused)]);
-        // A stop arrives during the freeze.
+        // If a stop arrives while the cgroup is being frozen, the container is thawed once the freeze completes.
         let mut lifecycle = running_lifecycle();
         lifecycle.step(Input::Pause(1));
         assert_eq!(lifecycle.step(stop(2)), [Effect::Signal(15)]);
         let froze = Input::Froze { ticket: 1, done: true };
         let effects = lifecycle.step(froze);
         assert_eq!(effects.last(), Some(&Effect::Thaw(None)));
-        // The container exits during the freeze.
+        // A pause request fails if the container exits while its cgroup is being frozen.
         let mut lifecycle = running_lifecycle();
         lifecycle.step(Input::Pause(1));
         assert_eq!(
@@ -206,7 +206,7 @@ mod tests {
         let late = |done| Input::Froze { ticket: 1, done };
         assert_eq!(lifecycle.step(late(false)), []);
         assert!(!lifecycle.is_frozen());
-        // The delayed freeze completes after the container has restarted, so the new run must be thawed.
+        // If a freeze from the previous run completes after the container has restarted, the container must be thawed.
         for input in [Input::Cleaned, Input::Start(2), Input::Launched] {
             lifecycle.step(input);
         }

@@ -3,7 +3,8 @@
 use super::{Effect, Lifecycle, Outcome, Phase, complete_requests};
 
 impl Lifecycle {
-    /// Fails all requests that wait for the exit. A requested restart still happens once the process exits.
+    /// Handles a killed process that does not exit: fails all requests waiting for its exit. A requested
+    /// restart still happens once it does exit.
     pub(super) fn on_process_stuck(&mut self, effects: &mut Vec<Effect>) {
         if self.phase != Phase::Running {
             return;

@@ -301,7 +301,7 @@ fn every_request_gets_exactly_one_reply() {
             let input = next_event(&lifecycle, true);
             completions.extend(step_and_track_replies(&mut lifecycle, input, &mut open));
         }
-        // Every freeze, thaw and drain completes eventually.
+        // Deliver the results of all outstanding freezes, thaws and connection drains.
         while !completions.is_empty() {
             let input = completions.remove(0);
             completions.extend(step_and_track_replies(&mut lifecycle, input, &mut open));
@@ -352,7 +352,8 @@ fn next_event(lifecycle: &Lifecycle, succeeds: bool) -> Input {
     }
 }
 
-/// Applies an input and returns the completions for its freeze, thaw and drain effects.
+/// Feeds an input to the state machine. Returns the inputs that will later report the results of any freeze,
+/// thaw or drain that it started.
 fn step_and_track_replies(
     lifecycle: &mut Lifecycle,
     input: Input,

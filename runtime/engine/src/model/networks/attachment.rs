@@ -30,7 +30,8 @@ pub(crate) fn normalize_pseudo_networks(request: &mut CreateRequest) {
     }
 }
 
-/// The networks of a create request, `NetworkMode` first. A missing network is an error only at start.
+/// Lists the networks that a container create request asks for, `NetworkMode` first. An unknown network fails
+/// only when the container starts.
 pub(crate) fn requested_attachments(
     networks: &Networks,
     request: &CreateRequest,

@@ -380,7 +380,7 @@ fn parse_ipv6_aux_addresses(
 
 /// A unique local /64 (RFC 4193), using 40 bits of the random network ID.
 fn unique_local_ipv6(networks: &Networks, id: &str) -> Ipv6NetworkConfig {
-    /// The `fd00::/8` prefix.
+    /// The prefix of IPv6 unique local addresses, `fd00::/8`.
     const UNIQUE_LOCAL_PREFIX: u128 = 0xfd << 120;
     const GLOBAL_ID_HEX_DIGITS: usize = 10;
     const PREFIX_LEN: u8 = 64;

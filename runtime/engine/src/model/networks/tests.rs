@@ -148,7 +148,8 @@ fn addresses_are_allocated_exclusively() {
         all.allocate_endpoint(&again, &other, String::new(), new_id()),
         Err(NetworkFailure::AddressTaken)
     );
-    // The container's next run takes the address over, and releasing the previous endpoint does not free it.
+    // A restarted container can reuse its address, and releasing its old endpoint afterwards does not free
+    // that address.
     let next = all
         .allocate_endpoint(&again, &id, "eth0".to_owned(), new_id())
         .expect("its own");

@@ -4,7 +4,7 @@ use super::{Process, PsHostInfo, TICKS_PER_SECOND};
 
 const SECONDS_PER_DAY: u64 = 86_400;
 
-/// Maximum number of columns in `ps -o`. It exceeds the number of supported columns.
+/// Maximum number of columns accepted in `ps -o`; enough to request every supported column.
 const MAX_COLUMNS: usize = 64;
 
 /// Invalid `ps` arguments.

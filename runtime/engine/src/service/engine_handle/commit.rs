@@ -51,7 +51,7 @@ impl Containers<'_> {
             }
             let result = create_image(&engine, &source, options, config).await;
             if pauses {
-                // The unpause fails if the container was stopped in the meantime.
+                // Only log a failed unpause: the container may have been stopped in the meantime.
                 if let Err(error) = engine
                     .handle
                     .apply_lifecycle_operation(id, LifecycleOperation::Unpause)
@@ -106,7 +106,8 @@ async fn create_image(
     Ok(result.await?.id)
 }
 
-/// The new image's configuration: the request merged over the container's, by the same rules as for create.
+/// Builds the new image's configuration by merging `overrides` into the container's, using the same rules as
+/// container creation.
 fn merge_image_config(config: &ContainerConfig, overrides: &Value) -> Result<ImageConfig, Failure> {
     let overrides = if overrides.is_null() {
         ContainerConfig::default()
@@ -125,7 +126,7 @@ fn merge_image_config(config: &ContainerConfig, overrides: &Value) -> Result<Ima
     Ok(merged)
 }
 
-/// The part of a container's configuration that an image can have.
+/// Extracts the fields of a container's configuration that also exist in an image configuration.
 fn image_config(config: &ContainerConfig) -> Result<ImageConfig, Failure> {
     Ok(serde_json::from_value(serde_json::to_value(config)?)?)
 }

@@ -156,7 +156,7 @@ impl Containers<'_> {
             .await
             .map_err(as_kill_error)?;
         if signal == SIGKILL {
-            // Wait, so that a following `rm` does not find the container running.
+            // Wait for the exit, so that a following `docker rm` does not find the container running.
             let exited = run.wait_for(|run| !run.running || run.exits > exits);
             drop(tokio::time::timeout(KILL_WAIT_TIMEOUT, exited).await);
         }
@@ -190,10 +190,11 @@ impl Containers<'_> {
         Ok(due.map(|(_, text)| text).collect())
     }
 
-    /// Replaces a container's `HostConfig` before a start. With `sets_networks`, also its networks and links.
+    /// Replaces a container's `HostConfig` before a start. With `sets_networks`, also replaces its networks
+    /// and links. Does nothing for a running container.
     ///
     /// # Errors
-    /// If the container is running or the request is invalid.
+    /// If there is no such container or the request is invalid.
     pub async fn replace_host_config(
         self,
         reference: &str,

@@ -18,7 +18,7 @@ const LAUNCH_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy)]
 pub struct Execs<'a>(pub(super) &'a EngineHandle);
 
-/// An exec claimed for launch, which can happen only once.
+/// The exclusive right to launch an exec instance, which can be started only once.
 #[derive(Debug)]
 pub struct ClaimedExec {
     engine: EngineHandle,
@@ -59,7 +59,8 @@ impl Execs<'_> {
     /// If the exec is not running.
     pub async fn resize(self, id: &str, rows: u16, columns: u16) -> Result<(), Failure> {
         let mut found = self.find(id).await?;
-        // Clients resize as soon as they get the start response, which may be before the process exists.
+        // Wait for the exec process to launch: clients resize as soon as they get the start response, which
+        // may be before it exists.
         let settled = found
             .state
             .wait_for(|state| !state.was_started || state.pid != 0 || !state.running);
@@ -78,8 +79,8 @@ impl ClaimedExec {
         &self.pending.handle
     }
 
-    /// Attaches to the exec's stdio. The start request decides whether output is multiplexed, overriding the
-    /// create request.
+    /// Attaches to the exec's stdio. `raw` turns off output multiplexing; it comes from the exec start
+    /// request and overrides the create request.
     ///
     /// # Errors
     /// If the keeper (container shim) rejects the attach; the exec is then marked as failed.

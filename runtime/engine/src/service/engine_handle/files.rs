@@ -59,7 +59,8 @@ impl Containers<'_> {
             match opened {
                 Ok(opened) => root = Some(opened),
                 Err(failure) => {
-                    // The container may have just exited.
+                    // Opening the root fails if the container has just exited, so wait briefly for the exit
+                    // event before giving up.
                     let exited = found.run.wait_for(|run| !run.running);
                     if tokio::time::timeout(EXIT_EVENT_TIMEOUT, exited).await.is_err() {
                         return Err(failure);

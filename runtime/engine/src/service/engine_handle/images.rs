@@ -30,9 +30,9 @@ const FORCE_REMOVAL: RemoveImageOptions = RemoveImageOptions {
 /// Options of an import.
 #[derive(Debug, Clone, Default)]
 pub struct ImageImportOptions {
-    /// The image's name.
+    /// The name to give the imported image.
     pub name: Option<String>,
-    /// Instructions of a Dockerfile that change its configuration.
+    /// Dockerfile instructions to apply to the imported image's configuration.
     pub changes: Vec<String>,
     /// The commit message.
     pub message: String,
@@ -299,7 +299,8 @@ impl Images<'_> {
         Ok(dropped)
     }
 
-    /// Deletes the files of removed images. Called without the lock, so that it blocks no requests.
+    /// Deletes the files of removed images. Called without holding `removal_lock`, so that it does not block
+    /// other requests.
     async fn empty_trash(self) -> Result<(), Failure> {
         let swept = self.0.actions.with_image_store(|images| {
             images.empty_trash();
@@ -316,7 +317,8 @@ impl Images<'_> {
     }
 
     pub(crate) fn emit(self, action: &str, id: &str, name: &str) {
-        // Use the short name as Docker does; newer clients send fully qualified ones.
+        // Like Docker, strip `docker.io/` and `library/` from the image name in events. Newer clients send
+        // fully qualified names.
         let short = name.strip_prefix("docker.io/").unwrap_or(name);
         let short = short
             .strip_prefix("library/")
@@ -360,7 +362,7 @@ fn remove_images_children_first(
             match images.remove(&image.id, FORCE_REMOVAL, |id| used.get(id).cloned()) {
                 Ok(gone) => removed.extend(gone.into_iter().map(|gone| (image.id.clone(), gone))),
                 Err(ImageError::HasChildren { .. }) => remaining.push(image),
-                // Already removed along with another image.
+                // This image was already removed as a side effect of removing another.
                 Err(ImageError::NotFound(_)) => {}
                 Err(error) => return Err(error),
             }

@@ -147,14 +147,14 @@ impl LayerDownloadTask {
         let digest = self.archive.digest.clone();
         let removed = self.actions.with_image_store(move |images| {
             let path = images.partial_download_path(&digest)?;
-            // The file may already have been removed with a completed layer.
+            // Ignore errors: the partial download may already have been deleted when the layer was completed.
             drop(fs::remove_file(path));
             Ok(true)
         });
         removed.await
     }
 
-    /// One download attempt. Sets `resumed` if a partial file existed.
+    /// Makes one attempt to download and unpack the layer. Sets `resumed` if it continued a partial download.
     async fn try_download_and_unpack(&self, resumed: &mut bool) -> Result<(), Failure> {
         let permit = self.jobs.downloads.acquire().await.map_err(|_| Failure::Stopping)?;
         let (digest, size) = (self.archive.digest.clone(), self.archive.size);
@@ -197,8 +197,8 @@ impl LayerDownloadTask {
                 .with_images_low_priority(move |images| images.ingest_layer(&layer, reader, &path));
             taken.await
         };
-        // Report whichever of download and unpack fails first. Poll the download first: an interrupted
-        // download also fails the unpack, whose error would make the valid partial data look corrupt.
+        // Run the download and the unpacking together, and prefer the download's error. An interrupted
+        // download also fails the unpacking, whose error would make the valid partial file look corrupt.
         tokio::pin!(fetching, unpacking);
         tokio::select! {
             biased;

@@ -36,7 +36,7 @@ pub enum PullEvent {
     Started {
         /// The repository, without its registry.
         repository: String,
-        /// The tag or digest.
+        /// The tag or digest being pulled.
         version: String,
     },
     /// The layer already exists locally.
@@ -49,7 +49,7 @@ pub enum PullEvent {
     Done {
         /// The pulled image's name.
         name: String,
-        /// The name now points to a different image than before.
+        /// Whether the pull changed which image the name refers to.
         is_new: bool,
     },
 }
@@ -57,7 +57,8 @@ pub enum PullEvent {
 /// Sends pull progress events. Dropping the receiver cancels the pull.
 type EventSender = mpsc::Sender<PullEvent>;
 
-/// The manifest for this host's architecture: `fetched` itself, or an entry of that index.
+/// Returns the manifest for this host's architecture. If `fetched` is a multi-platform index, fetches the
+/// matching manifest; otherwise returns `fetched`.
 async fn manifest_for_host(repository: &Repository, name: &Reference, fetched: Vec<u8>) -> Result<Vec<u8>, Failure> {
     let index: Index = serde_json::from_slice(&fetched).unwrap_or_default();
     if index.manifests.is_empty() {
@@ -203,7 +204,8 @@ impl Images<'_> {
         send_progress(events, done).await
     }
 
-    /// Fetches the image configuration and pins the layers that already exist.
+    /// Fetches the image configuration, and protects the layers that already exist locally from removal
+    /// during the pull.
     async fn fetch_config_and_pin_layers(
         self,
         repository: &Repository,
@@ -283,7 +285,7 @@ async fn forward_layer_progress(digest: &str, job: &LayerJob, events: &EventSend
             return Ok(());
         }
         tokio::time::sleep(PROGRESS_INTERVAL).await;
-        // A job disappears without a result only at engine shutdown.
+        // The download's progress channel closes without a result only at engine shutdown.
         stage.changed().await.map_err(|_| Failure::Stopping)?;
     }
 }
@@ -319,7 +321,7 @@ pub(super) fn pull_error(name: &Reference, error: &RegistryError) -> Failure {
         }
         RegistryErrorKind::Temporary | RegistryErrorKind::Other => error.to_string(),
     };
-    // A denied user cannot know whether the image exists, so report it as not found.
+    // Report denied access as not found, since the user cannot tell whether the image exists.
     let kind = if kind == RegistryErrorKind::Denied {
         RegistryErrorKind::NotFound
     } else {

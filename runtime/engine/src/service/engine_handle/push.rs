@@ -26,7 +26,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// The parameters of a push.
 #[derive(Debug, Clone, Default)]
 pub struct PushRequest {
-    /// A repository, with or without a tag.
+    /// The repository to push, optionally with a tag.
     pub reference: String,
     /// Push all local tags of the repository.
     pub all_tags: bool,
@@ -49,7 +49,7 @@ pub enum PushEvent {
     Done {
         /// The tag that was pushed.
         tag: String,
-        /// The manifest's descriptor.
+        /// The OCI descriptor of the pushed manifest.
         manifest: Descriptor,
     },
 }
@@ -188,8 +188,8 @@ impl Images<'_> {
     }
 }
 
-/// Other repositories of the same registry that may have the image's layers: those in its digests first, then
-/// those in its tags.
+/// Lists other repositories on the same registry that may already have the image's layers. Those named in the
+/// image's digests come before those named in its tags.
 fn blob_mount_source_repos(image: &Image, name: &Reference) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for other in image.digests.iter().chain(&image.names) {

@@ -9,7 +9,7 @@ use crate::host::random::new_id;
 use crate::host::volumes::{self, RemovedVolume, Volume, check_options};
 use crate::model::error::Failure;
 
-/// The only supported driver.
+/// The only supported volume driver.
 const DRIVER: &str = "local";
 
 /// The volumes of an engine.

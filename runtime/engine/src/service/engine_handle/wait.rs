@@ -9,17 +9,17 @@ use crate::model::error::Failure;
 /// The condition to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContainerWaitCondition {
-    /// The container is not running.
+    /// Wait until the container is not running.
     NotRunning,
-    /// The current run is over, even if the container has restarted.
+    /// Wait until the current process has exited, even if the container is then restarted.
     RunOver,
-    /// The container's next exit.
+    /// Wait for the container's next exit.
     NextExit,
-    /// The container has been removed.
+    /// Wait until the container has been removed.
     Removed,
 }
 
-/// A registered wait on a container.
+/// A pending `docker wait` on a container.
 #[derive(Debug)]
 pub struct ExitWaiter {
     condition: ContainerWaitCondition,
@@ -28,7 +28,7 @@ pub struct ExitWaiter {
 }
 
 impl Containers<'_> {
-    /// Registers a wait, which observes all exits from now on.
+    /// Starts waiting for a container to meet `condition`. The returned waiter sees every exit from now on.
     ///
     /// # Errors
     /// When there is no such container.

@@ -10,8 +10,8 @@ use crate::model::error::Failure;
 use crate::model::lifecycle::Phase;
 
 impl EventLoop {
-    /// Re-resolves a stopped container with the `HostConfig` from a start request. Networks change only with
-    /// `sets_networks`. Does nothing for a running container.
+    /// Rebuilds a stopped container's configuration from the `HostConfig` sent with a start request. Its
+    /// networks change only if `sets_networks` is true. Does nothing for a running container.
     pub(super) fn replace_host_config(
         &mut self,
         reference: &str,
@@ -25,12 +25,12 @@ impl EventLoop {
         }
         let old = std::sync::Arc::clone(&entry.container);
         let mut given = self.resolve_container_references(request)?;
-        // The container may reuse its own SELinux level.
+        // Do not count the container's own SELinux level as taken, so that it can reuse it.
         let own = old.spec.labels.as_ref();
         if let Some(level) = own.and_then(|labels| berth_plan::parse_mcs_level(&labels.mount)) {
             given.levels.remove(&level);
         }
-        // The image's configuration was already merged at create time.
+        // Use an empty image configuration: the real one was already merged when the container was created.
         let image = ImageConfig::default();
         let mut resolved = self
             .actions
@@ -54,7 +54,7 @@ impl EventLoop {
     }
 }
 
-/// Carries anonymous volumes over to the new spec.
+/// Copies the names of anonymous volumes from `old` to `new`, so that a reconfigured container keeps them.
 fn reuse_anonymous_volumes(old: &Spec, new: &mut Spec) {
     for mount in &mut new.mounts {
         let before = old.mounts.iter().find(|old| old.target == mount.target);

@@ -96,7 +96,8 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Timers of an earlier container with the same ID may be pending, so use fresh generation numbers.
+    /// Creates a container's entry with fresh generation numbers, so that pending timers of an earlier
+    /// container with the same ID are ignored.
     fn new_entry(&self, container: Container) -> ContainerEntry {
         let (mut entry, first) = (ContainerEntry::new(container), self.last_ticket << 32);
         entry.lifecycle.set_initial_generation(first);

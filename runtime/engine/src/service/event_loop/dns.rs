@@ -11,13 +11,13 @@ use crate::model::lifecycle::Phase;
 use crate::model::names::{Names, SHORT_ID_LEN};
 use crate::model::networks::{Network, Networks};
 
-/// The state published to the resolvers. Updates are incremental: with a thousand containers, rebuilding the
-/// table would cost more than a start itself.
+/// The container names last published to the embedded DNS resolvers. Updates are incremental: with a thousand
+/// containers, a full rebuild would take longer than starting a container.
 #[derive(Debug, Default)]
 pub(crate) struct DnsState {
     /// Embedded DNS is in use.
     is_enabled: bool,
-    /// The networks' change counter at the last update.
+    /// The value of `Networks::change_count` when the DNS table was last updated.
     networks: u64,
     /// The published DNS entries, keyed by container ID.
     published: BTreeMap<String, PublishedNames>,
@@ -41,7 +41,7 @@ struct DnsSources<'a> {
     names: &'a Names,
 }
 
-/// Pending changes to the name table.
+/// Pending changes to the embedded DNS server's name table.
 #[derive(Debug, Default)]
 struct DnsTableChanges {
     networks: bool,
@@ -76,8 +76,8 @@ impl EventLoop {
 }
 
 impl DnsState {
-    /// Computes the table changes; `dirty` lists the containers that may have changed or been removed since
-    /// the last call.
+    /// Computes the changes to the DNS name table; `dirty` lists the containers that may have changed or been
+    /// removed since the last call.
     fn update(&mut self, sources: DnsSources<'_>, mut dirty: BTreeSet<String>, is_enabled: bool) -> DnsTableChanges {
         let mut changes = DnsTableChanges {
             networks: self.is_enabled != is_enabled || self.networks != sources.networks.change_count(),
@@ -136,7 +136,7 @@ impl PublishedNames {
 }
 
 impl DnsSources<'_> {
-    /// Builds a container's name table entry.
+    /// Builds a container's entry in the DNS name table.
     fn dns_names(&self, container: &Container, network_state: &NetworkState) -> ContainerDnsEntry {
         let mut view = DnsView::default();
         let mut named = Vec::new();
@@ -173,7 +173,8 @@ impl DnsSources<'_> {
                 .filter(|address| address.network == network)
                 .flat_map(Address::ip_addresses)
                 .collect();
-            // Use the linked remote service only if no local container of that name has been created in the meantime.
+            // Resolve the link to the remote service only if there is no local container of that name; one
+            // may have been created after the link.
             if target_ips.is_empty() {
                 let service = link.service.iter();
                 target_ips.extend(service.map(|service| IpAddr::V4(service.address)));

@@ -8,8 +8,9 @@ use crate::model::registration::Registration;
 use crate::model::{clock, drain};
 
 impl EventLoop {
-    /// Wraps a stop or restart in `Drain` if the container must leave service discovery first. For a restart
-    /// this happens only if a drain time is set, since connections opened during the drain would be cut off.
+    /// Wraps a stop or restart request in `Drain` if the container must first be removed from service
+    /// discovery. A restart is wrapped only if a drain time is configured, since connections opened during
+    /// the drain would be cut off.
     pub(super) fn wrap_in_drain_if_needed(&self, id: &str, request: Input) -> Input {
         let stops = matches!(request, Input::Stop { .. });
         if !stops && !matches!(request, Input::Restart { .. }) {

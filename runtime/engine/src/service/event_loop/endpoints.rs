@@ -48,7 +48,7 @@ impl EventLoop {
             is_primary = runs && container.add_ports(endpoint_id, ports);
         });
         self.publish_registrations();
-        // The receiver is gone if the engine is shutting down.
+        // Ignore a send error: the receiver is gone if the engine is shutting down.
         drop(recorded.send(match saved {
             Ok(()) if is_primary => Ok(()),
             Ok(()) => Err(NetworkFailure::Busy.into()),

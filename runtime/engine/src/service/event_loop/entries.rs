@@ -1,5 +1,5 @@
-//! The in-memory container table, with dirty tracking: scanning a thousand containers after each input would
-//! cost more than a start itself.
+//! The in-memory container table. It tracks which entries changed, because scanning a thousand containers
+//! after each event would take longer than starting one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -50,14 +50,15 @@ impl Deref for ContainerTable {
 }
 
 impl ContainerTable {
-    /// Borrows an entry mutably and marks it dirty.
+    /// Borrows a container's entry mutably and marks it for the next DNS and service discovery update.
     pub(crate) fn get_mut(&mut self, id: &str) -> Option<&mut ContainerEntry> {
         let entry = self.all.get_mut(id)?;
         self.dirty.mark(id);
         Some(entry)
     }
 
-    /// Borrows an entry without marking it dirty, to record what was published.
+    /// Borrows a container's entry mutably without triggering a DNS or service discovery update. Used to
+    /// record what such an update published.
     pub(super) fn get_mut_untracked(&mut self, id: &str) -> Option<&mut ContainerEntry> {
         self.all.get_mut(id)
     }
@@ -72,12 +73,12 @@ impl ContainerTable {
         self.all.remove(id)
     }
 
-    /// Takes the IDs that are dirty since the last DNS update.
+    /// Returns and clears the IDs of containers that may have changed since the last DNS update.
     pub(super) fn take_dirty_for_dns(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.dirty.names)
     }
 
-    /// Takes the IDs that are dirty since the last registration update.
+    /// Returns and clears the IDs of containers that may have changed since service registrations were last updated.
     pub(super) fn take_dirty_for_registrations(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.dirty.registrations)
     }

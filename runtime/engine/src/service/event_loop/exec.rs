@@ -32,7 +32,7 @@ impl EventLoop {
         }
         let container = self.running_container(&self.resolve_container_id(reference)?)?;
         let id = new_id();
-        // Validate at create time instead of at start.
+        // Validate the exec's configuration now, so that errors are reported when it is created rather than started.
         berth_plan::resolve_exec(&config, &ExecStart::default(), &id, &container.spec)?;
         let exec = Exec {
             id: id.clone(),

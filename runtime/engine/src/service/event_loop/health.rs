@@ -179,8 +179,8 @@ impl EventLoop {
         }
     }
 
-    /// On each start of a crash-looping container, restarts the timer for the uptime it needs to return to
-    /// service discovery.
+    /// Restarts the uptime timer when a crash-looping container starts. The container returns to service
+    /// discovery if it stays up until the timer expires.
     pub(super) fn restart_uptime_timer(&mut self, id: &str) {
         let entry = self.containers.get_mut(id);
         if let Some(hold_down) = entry.and_then(|entry| entry.exit_damping.restart_timer(Instant::now())) {

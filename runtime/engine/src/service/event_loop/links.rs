@@ -49,7 +49,7 @@ pub(super) struct LinkTargets<'a> {
 }
 
 impl LinkTargets<'_> {
-    /// Links as an inspect shows them.
+    /// Formats a container's links for `docker inspect`.
     pub(super) fn inspect_links(&self, name: &str, links: &[ContainerLink]) -> Option<Vec<String>> {
         let documents = links.iter().filter_map(|link| {
             let target = match &link.service {
@@ -82,8 +82,8 @@ impl LinkTargets<'_> {
         if link.service.is_some() { Ok(link) } else { Err(missing) }
     }
 
-    /// Points a link at a remote service if no local container matches. `services` holds the services that
-    /// the container's other links already use.
+    /// Resolves a link to a service on another host if no local container matches its target. `services`
+    /// holds the services that the container's other links already use.
     pub(super) fn add_service(
         &self,
         link: &mut ContainerLink,
@@ -172,7 +172,7 @@ impl EventLoop {
             .collect();
         for other in linked {
             let container = Arc::clone(&self.containers[&other].container);
-            // If another link target is down, leave the hosts file unchanged.
+            // Leave this container's `/etc/hosts` unchanged if one of its other linked containers is not running.
             let Ok(ResolvedLinks { hosts, .. }) = self.link_targets().resolve_links(&container) else {
                 continue;
             };

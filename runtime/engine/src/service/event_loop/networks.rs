@@ -99,7 +99,7 @@ impl EventLoop {
                 result,
                 reply,
             } => {
-                // If the teardown failed, the address is still on the host and must not be reused.
+                // Release the IP address only if the disconnect succeeded. Otherwise it is still in use on the host.
                 if result.is_ok() {
                     self.networks.release(&address);
                 }
@@ -185,8 +185,8 @@ impl EventLoop {
     }
 
     fn on_network_removed(&mut self, id: &str) {
-        // The bridge is already gone, so carry on even if the record cannot be deleted (full disk); its
-        // deletion stays pending.
+        // The bridge is already gone, so continue even if the network's record cannot be deleted, e.g. on a
+        // full disk. The deletion stays pending.
         if let Err(error) = self.records.remove_network(id) {
             tracing::error!(network = id, %error, "the record of a removed network could not be removed");
         }
@@ -226,7 +226,7 @@ impl EventLoop {
         rows.collect()
     }
 
-    /// The networks and links of a create request.
+    /// Resolves the networks and links that a container create request asks for.
     pub(super) fn resolve_networks_and_links(
         &self,
         request: &CreateRequest,
@@ -283,7 +283,8 @@ impl EventLoop {
         }
     }
 
-    /// Saves the attachment. For a running container, returns the endpoint to create on the host.
+    /// Records that a container is connected to a network. If it is running, returns the endpoint to create
+    /// on the host.
     fn begin_connect(
         &mut self,
         reference: &str,
@@ -396,7 +397,7 @@ impl EventLoop {
         Ok(address.map(|address| (id, address)))
     }
 
-    /// IDs of the non-internal networks.
+    /// IDs of the networks with external access, that is, those not created with `--internal`.
     fn routable_networks(&self) -> BTreeSet<String> {
         let ready = self.networks.ready_networks().into_iter();
         let routable = ready.filter(|network| !network.internal);

@@ -19,12 +19,12 @@ const MAX_NETNS_SHARING_DEPTH: usize = 16;
 pub(crate) struct RegistrationTracker {
     /// Containers that share another container's network namespace.
     joined: BTreeSet<String>,
-    /// A registered container was removed, and that is not yet published.
+    /// Whether a registered container was removed and service discovery has not been updated yet.
     has_pending_removal: bool,
 }
 
 impl RegistrationTracker {
-    /// Records a container's removal.
+    /// Notes that a container was removed, so that the next service discovery update drops its registration.
     pub(super) fn record_removal(&mut self, was_registered: bool) {
         self.has_pending_removal |= was_registered;
     }
@@ -39,7 +39,8 @@ impl EventLoop {
         if dirty.is_empty() {
             return;
         }
-        // Containers that share a network namespace depend on its owner, so always recheck them.
+        // Always recheck containers that use another container's network namespace, since their registrations
+        // depend on that container.
         let joined = self.announced.joined.iter().filter(|id| !dirty.contains(*id));
         let joined: Vec<String> = joined.cloned().collect();
         dirty.extend(joined);
@@ -68,13 +69,13 @@ impl EventLoop {
         }
     }
 
-    /// A container's current registration.
+    /// Builds a container's current service discovery registration.
     pub(super) fn registration(&self, container: &Container) -> Option<Registration> {
         container.registration(self.network_owner(container))
     }
 
-    /// The container that owns this one's network namespace, possibly itself. `None` if the owner has exited,
-    /// since its next run gets a new namespace.
+    /// The container that owns the network namespace of `container`, possibly itself. `None` if the owner has
+    /// exited, since a restarted owner gets a new namespace.
     pub(super) fn network_owner<'a>(&'a self, container: &'a Container) -> Option<&'a Container> {
         let mut owner = container;
         for _ in 0..MAX_NETNS_SHARING_DEPTH {

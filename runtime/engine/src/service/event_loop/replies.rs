@@ -43,7 +43,8 @@ impl EventLoop {
         }
     }
 
-    /// After a batch of inputs: flushes now if replies are waiting, otherwise schedules a delayed flush.
+    /// Called after each batch of inputs. Fsyncs the records now if replies are waiting for that, otherwise
+    /// schedules a later fsync.
     pub(super) fn sync_now_or_schedule(&mut self) {
         if !self.pending_replies.0.is_empty() {
             self.sync_and_send_replies();

@@ -52,7 +52,8 @@ impl EventLoop {
         });
         let container = Arc::clone(&self.containers[id].container);
         self.records.try_save(&container)?;
-        // Start the fsync now, in parallel with the launch, so that the reply need not wait for it.
+        // Fsync the container's record in parallel with the launch, so that the reply to the start request
+        // need not wait for it.
         self.run_when_durable(|_| ());
         let endpoints = container.run.place.iter().flat_map(NetworkState::addresses);
         let endpoints = endpoints.filter(|address| !address.is_default_bridge());
@@ -70,8 +71,8 @@ impl EventLoop {
             entry.retained_registration = None;
         }
         let restart_count = self.with_restart_state(id, |restarts| restarts.count());
-        // No fsync is needed: a restarted engine gets the state from the keeper (container shim) or, if the
-        // keeper is gone, assumes that a container recorded as launching did start.
+        // Skip the fsync. After a restart, the engine gets this state from the keeper (container shim). If
+        // the keeper is gone too, it assumes that a container recorded as launching did start.
         self.update_without_sync(id, |container| {
             container.begin_run(launched.pid, launched.started_at);
             container.run.restart_count = restart_count;
@@ -105,7 +106,7 @@ impl EventLoop {
             container.run.exit_code = failure.kind.exit_code();
             container.run.error.clone_from(&failure.message);
             if container.run.status == Status::Restarting {
-                // No restart is pending any more.
+                // The restart attempt failed, so the container no longer counts as restarting.
                 container.run.status = Status::Exited;
             }
         });
@@ -136,7 +137,7 @@ impl EventLoop {
             .lifecycle
             .restart_state_mut()
             .set_fenced(exit.code != 0 && self.actions.is_past_kill_deadline(id));
-        // A stop at engine shutdown is not a manual stop.
+        // A container that is stopped by engine shutdown does not count as manually stopped for its restart policy.
         let manually_stopped = entry.lifecycle.restart_state_mut().is_manually_stopped() && !self.closed;
         let (will_restart, by_policy) = (
             entry.lifecycle.will_restart(),
@@ -178,8 +179,8 @@ impl EventLoop {
     fn retain_registration(&mut self, id: &str) {
         let registration = self.registration(&self.containers[id].container);
         if let Some(entry) = self.containers.get_mut(id) {
-            // Also keep a registration that flap damping has marked unhealthy, so that it is not deleted and
-            // recreated on every restart.
+            // Also keep the registration of a container that is marked unhealthy for flapping, so that it is
+            // not deleted and recreated on every restart.
             let is_damped = entry.container.run.damped.is_some();
             entry.retained_registration = registration.filter(|found| is_damped || found.is_found()).map(Arc::new);
             let exits = entry.run.borrow().exits + 1;
@@ -187,7 +188,7 @@ impl EventLoop {
         }
     }
 
-    /// A killed container has not exited: fails the waiting requests with the reason.
+    /// Handles a container that was killed but has not exited: fails the requests waiting for it with `reason`.
     pub(super) fn on_process_stuck(&mut self, id: &str, exits: u64, reason: String) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
@@ -244,8 +245,8 @@ impl EventLoop {
         }
         let entry = &self.containers[id];
         let container = Arc::clone(&entry.container);
-        // Remove anonymous volumes before the record, or a crash in between would leak them. They are also
-        // gone by the time the client gets its reply.
+        // Remove anonymous volumes before the container's record, or a crash in between would leak them. This
+        // also removes them before the client gets its reply.
         if container.host_config.auto_remove || entry.drops_volumes {
             self.remove_anonymous_volumes(&container);
         }

@@ -36,16 +36,16 @@ impl EventLoop {
         if self.closed && starts {
             return drop(reply.send(Err(Failure::Stopping)));
         }
-        // Starts triggered by the restart policy skip this check for missing networks; they check on each
-        // attempt instead.
+        // Reject the start if a network is missing. Starts triggered by the restart policy are exempt,
+        // because they check on each attempt.
         if starts
             && change != LifecycleOperation::StartByPolicy
             && let Err(failure) = self.check_networks(&id)
         {
             return self.reject_start(&id, failure, reply);
         }
-        // Reject a manual start of a fenced container (one that another host may have taken over) here. If it
-        // failed during the launch instead, the automatic retries would stop.
+        // Reject a manual start early if the container is fenced, meaning that another host may have taken it
+        // over. Letting the launch fail instead would end the container's automatic retries.
         if starts
             && change != LifecycleOperation::StartByPolicy
             && self.containers[&id].container.run.status == Status::Restarting
@@ -117,8 +117,8 @@ impl EventLoop {
         }
     }
 
-    /// Removes a container with its anonymous volumes. If the removal is rejected, `drops_volumes` reverts to
-    /// its previous value.
+    /// Removes a container with its anonymous volumes. A rejected request does not affect whether a later
+    /// removal deletes the volumes.
     fn remove_with_volumes(&mut self, id: &str, ticket: Ticket, input: lifecycle::Input) {
         let Some(entry) = self.containers.get_mut(id) else {
             return;
@@ -145,7 +145,7 @@ impl EventLoop {
         };
         self.handle_lifecycle_request(id, removal, remover);
         self.actions.shared.runtime.spawn(async move {
-            // Report the start error whether or not the removal succeeded.
+            // Wait for the container's removal, then report the start error whether or not the removal succeeded.
             drop(removed.await);
             drop(reply.send(Err(failure)));
         });
@@ -193,8 +193,8 @@ impl EventLoop {
                     container.run.drops_volumes = drops_volumes;
                 });
                 if drops_volumes {
-                    // Persist that anonymous volumes must be removed too: after a crash, the container's
-                    // renamed (tombstone) directory alone would not show that.
+                    // Save `drops_volumes` in the record, so that a removal that is resumed after a crash
+                    // deletes the anonymous volumes too.
                     let saved = self.update_and_save(id, |_| {});
                     self.log_save_error(id, saved);
                 }
@@ -202,7 +202,8 @@ impl EventLoop {
             }
             Effect::Outcome(ticket, outcome) => self.complete_request(&container, ticket, outcome),
             Effect::Emit(LifecycleEvent::Started) => {
-                // If a client started the container before engine startup got to it, cancel the queued automatic start.
+                // If the container is still queued for autostart after engine startup, cancel that: a client
+                // has started it first.
                 if self.take_pending_autostart(id)
                     && let Some(gate) = &self.actions.shared.gate
                 {

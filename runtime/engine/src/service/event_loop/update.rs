@@ -30,7 +30,8 @@ impl EventLoop {
             Ok((id, steps)) if self.containers[&id].lifecycle.phase() == Phase::Running => {
                 self.actions.change_limits(&id, steps, changes, reply);
             }
-            // A launch in progress may already have set its limits; the new ones then apply to the next run.
+            // The container is not running, so only save the update. If a launch in progress has already set
+            // the old limits, the new ones apply from the next start.
             Ok((id, _)) => {
                 let changed = self.save_updated_options(&id, &changes, false);
                 self.reply_when_durable(reply, changed);
@@ -38,7 +39,8 @@ impl EventLoop {
         }
     }
 
-    /// Saves an update. If it is already `applied` to the cgroup, a failed write is only logged.
+    /// Saves the changes from `docker update`. If they were already `applied` to the cgroup, a failure to
+    /// save is only logged.
     pub(super) fn save_updated_options(
         &mut self,
         id: &str,

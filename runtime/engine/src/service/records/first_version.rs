@@ -14,7 +14,7 @@ const UNFINISHED_SNAPSHOT_EXTENSION: &str = "generating";
 /// Size of sled's page cache.
 const SLED_CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
-/// The database directory.
+/// The directory of the version 1 sled database.
 pub(super) fn sled_database_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("records")
 }

@@ -25,7 +25,7 @@ const ZERO_CHUNK_BYTES: u64 = 256 * 1024;
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 
-/// Documents by key; `None` marks a deletion.
+/// The JSON content of records, by key; `None` marks a deletion.
 type RecordsByKey = BTreeMap<Key, Option<Vec<u8>>>;
 
 /// Position of a line in the current file.
@@ -45,24 +45,24 @@ pub(super) struct Journal {
     generation: u64,
     /// The preallocated size of each file.
     capacity: u64,
-    /// Offset of the next line.
+    /// The file offset at which the next journal line is appended.
     end: u64,
-    /// Everything before this offset is durable.
+    /// The offset up to which the active journal file has been fsynced.
     synced: u64,
-    /// The newest line of each record.
+    /// The position in the journal file of each record's latest version.
     index: BTreeMap<Key, LineSpan>,
-    /// Changes since the last fsync, kept in memory in case it fails.
+    /// Records changed since the last fsync, kept in memory in case the next fsync fails.
     unsynced: RecordsByKey,
-    /// A write or fsync failed, so all records must be rewritten to the other file.
+    /// Whether a write or fsync failed, so that all records must be rewritten to the other of the two journal files.
     failed: bool,
 }
 
-/// The newest generation read from a journal file.
+/// The records read from a journal file, as of its newest generation (each compaction starts a new one).
 #[derive(Debug, Default)]
 struct FileContents {
     generation: u64,
     documents: RecordsByKey,
-    /// The highest durable offset recorded in any line.
+    /// The offset up to which the file is known to have been fsynced: the highest that any line reports.
     synced: u64,
     /// Total bytes of valid lines in the fsynced part of the file, used to detect corruption.
     valid_bytes: u64,
@@ -84,8 +84,8 @@ impl Journal {
                 "the records of containers are damaged: some recent changes may be lost"
             );
         }
-        // The newer file is known to be complete only if it has a line written after compaction finished.
-        // Otherwise rely on the older file.
+        // Compaction into the newer journal file may have been interrupted. Unless it has a line written
+        // after compaction finished, treat the older file as the complete one.
         let is_complete = newer.synced > 0;
         let complete_file = if is_complete { newest } else { 1 - newest };
         let mut documents = older.documents;
@@ -194,7 +194,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Rewrites all records to the other file, and switches to it once they are durable.
+    /// Rewrites all live records to the inactive journal file, and makes that the active one once they are durable.
     fn compact(&mut self) -> Result<(), RecordError> {
         self.failed = true;
         let mut keys: Vec<Key> = self.index.keys().chain(self.unsynced.keys()).cloned().collect();
@@ -235,7 +235,7 @@ impl Journal {
         self.generation = generation;
         let other = 1 - self.current;
         let file = &self.files[other];
-        // The `begin` line marks the preceding records as complete, so sync them first.
+        // Fsync the compacted records before writing the `begin` line, because that line marks them as complete.
         let written = file
             .write_all_at(&bytes, 0)
             .and_then(|()| file.sync_data())
@@ -260,13 +260,13 @@ impl Journal {
         if used > limit { self.grow(used) } else { Ok(()) }
     }
 
-    /// Grows both files to at least twice `used`.
+    /// Grows both journal files to at least twice `used` bytes.
     fn grow(&mut self, used: u64) -> Result<(), RecordError> {
         let new_capacity = (used * 2).next_power_of_two().max(self.capacity);
         for (file, name) in self.files.iter().zip(FILE_NAMES) {
             let grown = file.metadata().and_then(|found| {
                 let length = found.len();
-                // On failure, release the partial allocation.
+                // On failure, truncate the file back to its old length to free the partly allocated space.
                 preallocate_with_zeros(file, length, new_capacity).inspect_err(|_| drop(file.set_len(length)))
             });
             grown.map_err(journal_error("growing", &self.directory.join(name)))?;
@@ -280,7 +280,7 @@ impl Journal {
     }
 }
 
-/// Opens both files and returns their common capacity.
+/// Opens both journal files; also returns the size to which each is preallocated.
 fn open_files(directory: &Path) -> Result<([File; 2], u64), RecordError> {
     let created = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory);
     created.map_err(journal_error("creating", directory))?;
@@ -339,7 +339,8 @@ fn preallocate_with_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Reads a file's newest generation, skipping invalid lines (unsynced torn writes or corruption).
+/// Reads the records of a journal file's newest generation (each compaction starts a new one). Skips lines
+/// that are torn or corrupt.
 fn read_journal_file(file: &File) -> io::Result<FileContents> {
     let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
     let mut bytes = vec![0; length];

@@ -1,4 +1,4 @@
-//! A journal line: checksum, generation, durable offset and a record.
+//! The format of a journal line: checksum, compaction generation, fsynced file offset and record.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ pub(super) enum Kind {
 /// A record's type and ID.
 pub(super) type Key = (Kind, String);
 
-/// The payload of a line.
+/// The payload of a journal line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Entry<'a> {
     /// Marks the end of compaction and the start of appended changes.
@@ -28,7 +28,7 @@ pub(super) enum Entry<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Line<'a> {
     pub(super) generation: u64,
-    /// The file's durable length when this line was written; 0 during compaction.
+    /// How many bytes of the journal file had been fsynced when this line was written; 0 during compaction.
     pub(super) synced: u64,
     pub(super) entry: Entry<'a>,
 }

@@ -110,10 +110,11 @@ fn rules_are_restored_after_flush_ruleset() {
         kept.restore().unwrap();
         assert_eq!(ports.restore().unwrap(), 2);
         assert_eq!(nft::list_published(TABLE).unwrap(), [port(8000), at]);
-        // Forwarding was off before the engine started, so the guard table must again block non-container traffic.
+        // IP forwarding was off before the engine started, so the table that blocks forwarding of
+        // non-container traffic must be restored too.
         let tables = run_command("nft", "list tables");
         assert!(tables.contains("table inet berth_forwarding\n"), "{tables}");
-        // Extra rules are tolerated; missing rules are detected.
+        // `is_intact` tolerates extra nftables rules but detects missing ones.
         run_command("nft", &format!("add rule inet {TABLE} forward counter"));
         assert!(nft::is_intact(TABLE, &networks).unwrap());
         run_command("nft", &format!("flush chain inet {TABLE} raw"));

@@ -20,7 +20,7 @@ use crate::{PendingNetwork, host, rollback};
 /// Number of network namespaces created in parallel: enough to cause contention on the kernel's RTNL lock.
 const CONCURRENT_NAMESPACES: u8 = 40;
 
-/// A placeholder: these tests publish no ports.
+/// An empty `PublishedPorts`, since these tests publish no ports.
 fn no_ports() -> PublishedPorts {
     PublishedPorts::new("none")
 }
@@ -57,7 +57,8 @@ fn ipv6_is_enabled_only_where_requested() {
             assert!(["all", "default", "lo"].iter().all(|on| ipv6_is_off(namespace, on)));
         }
         assert!(ipv6_is_off(&container, "eth0"));
-        // Gratuitous ARP is enabled only if the address may have had a different MAC.
+        // Gratuitous ARP (`arp_notify`) is enabled only if neighbours may have cached a different MAC for the
+        // IP address.
         let mut moved = test_endpoint(&bridge, 9);
         moved.mac = [2, 0, 0, 0, 0, 9];
         let moved = create_bridged_namespace(&moved).unwrap();
@@ -75,7 +76,7 @@ fn ipv6_is_enabled_only_where_requested() {
         let seen = read_ipv6_addresses(&six);
         assert!(seen.contains("fd0000be000000000000000000000003"), "{seen}");
         assert!(seen.contains("00000000000000000000000000000001"), "{seen}");
-        // Adding an IPv4-only interface leaves IPv6 on the others enabled.
+        // Adding an IPv4-only interface does not disable IPv6 on the container's other interfaces.
         let mut more = test_endpoint(&bridge, 4);
         "eth1".clone_into(&mut more.interface);
         more.routed = false;
@@ -101,7 +102,7 @@ fn kernel_echoes_veth_indices() {
         let inner = run_in_netns(&loopback_only, || {
             interface_index(&mut Socket::open(Family::Route).unwrap(), "eth0").unwrap()
         });
-        // Kernels before 6.2 do not echo the indices.
+        // Accept `None`: kernels before 6.2 do not return the interface indices of a new veth pair.
         assert!(indexes.is_none_or(|indexes| indexes == (outer, inner)), "{indexes:?}");
     });
 }
@@ -120,7 +121,7 @@ fn batch_reports_index_of_first_failure() {
         ];
         let (failed_index, error) = socket.send_requests(requests).unwrap_err();
         assert_eq!((failed_index, error.raw_os_error()), (1, Some(libc::ENODEV)));
-        // No stale reply is left for the next request.
+        // The failed batch must not leave a netlink reply that the next request would mistake for its own.
         socket.send_requests(vec![address(existing, 4)]).unwrap();
         assert_eq!(
             route::list_ipv4_addresses(&mut socket).unwrap().len(),
@@ -136,8 +137,8 @@ fn failed_setup_leaves_no_interfaces() {
         let bridge = test_bridge_config();
         super::ensure_bridge(&bridge).unwrap();
         let endpoint = test_endpoint(&bridge, 2);
-        // Two cases: an earlier step fails while the network is being created, which must be rolled back; and
-        // the network step itself fails.
+        // Test two failures: first of another setup step while the network is being created, which must roll
+        // the network back, then of the network step itself.
         let lost = HostStep::WriteFile {
             owner: None,
             path: "/nowhere/file".into(),
@@ -158,7 +159,7 @@ fn failed_setup_leaves_no_interfaces() {
         assert_eq!((failed.index, failed.started), (0, 1));
         assert_eq!(failed.source.to_string(), "no interface \"nowhere0\"");
         assert_eq!(interfaces(), [bridge.name.as_str()]);
-        // An unreachable gateway fails after the veth pair was created.
+        // With an unreachable gateway, setup fails late, after the veth pair was created.
         let mut bad_gateway = endpoint;
         bad_gateway.gateway = Ipv4Addr::new(203, 0, 113, 1);
         let error = create_bridged_namespace(&bad_gateway).unwrap_err();

@@ -1,4 +1,4 @@
-//! Tests for networks as nftables set elements, and for the host subnet cache.
+//! Tests for the nftables sets that list the networks, and for the host subnet cache.
 
 use std::net::Ipv4Addr;
 

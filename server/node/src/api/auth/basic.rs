@@ -9,7 +9,7 @@ pub(crate) enum BasicAuth {
     Absent,
     /// The header is not valid Basic auth.
     Malformed,
-    /// A name and a password.
+    /// Well-formed Basic credentials: a user name and a password.
     Pair { name: Vec<u8>, password: Vec<u8> },
 }
 

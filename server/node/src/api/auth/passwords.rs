@@ -47,8 +47,8 @@ pub(crate) struct Passwords {
     queue_slots: Arc<Semaphore>,
 }
 
-/// The queue and hasher permits. They move to the hashing thread, because a client disconnect does not cancel
-/// the hash and must not free its slot early.
+/// The permits that limit waiting and running password hashes. The hashing thread owns them, so that a client
+/// disconnect, which does not cancel the hash, cannot release them early.
 type HashPermits = (OwnedSemaphorePermit, OwnedSemaphorePermit);
 
 #[derive(Default)]
@@ -115,7 +115,7 @@ impl Passwords {
         Ok(is_valid)
     }
 
-    /// Takes a queue slot, then waits for a hasher permit.
+    /// Waits for permission to run a password hash. Fails as overloaded if too many requests are already waiting.
     async fn acquire_permits(&self) -> Result<HashPermits, KeysError> {
         let slot = Arc::clone(&self.queue_slots).try_acquire_owned();
         let slot = slot.map_err(|_| KeysError::Rejected(AdmissionError::Overloaded))?;

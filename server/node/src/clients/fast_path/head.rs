@@ -145,7 +145,7 @@ fn parse_header<'a>(
     match name.len() {
         4 if is(b"host") && std::mem::replace(&mut seen.host, true) => return Err(NotFastPath),
         2 if is(b"te") => return Err(NotFastPath),
-        // CORS is handled on the hyper path.
+        // Leave requests with `Expect` or `Origin` (CORS) to hyper.
         6 if is(b"expect") || is(b"origin") => return Err(NotFastPath),
         7 if is(b"upgrade") || is(b"trailer") => return Err(NotFastPath),
         10 if is(b"connection") && !value.eq_ignore_ascii_case(b"keep-alive") => return Err(NotFastPath),
@@ -155,7 +155,7 @@ fn parse_header<'a>(
         17 if is(b"transfer-encoding") => return Err(NotFastPath),
         12 if is(b"content-type") && head.content_type.replace(value).is_some() => return Err(NotFastPath),
         14 if is(b"content-length") => {
-            // Nine digits cannot overflow; longer values go to hyper.
+            // Accept a `Content-Length` of up to nine digits, which cannot overflow. Leave longer values to hyper.
             let digits = (1..=9).contains(&value.len()) && value.iter().all(u8::is_ascii_digit);
             let number = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
             let number = number.filter(|_| digits).ok_or(NotFastPath)?;
@@ -168,7 +168,7 @@ fn parse_header<'a>(
     Ok(())
 }
 
-/// Request-target bytes that all HTTP parsers treat the same way.
+/// Lookup table of the bytes allowed in a fast-path request URL: those that all HTTP parsers treat the same way.
 const SAFE_TARGET_BYTES: [bool; 256] = {
     let mut table = [false; 256];
     let mut letters: &[u8] = b"/-_.~%?=&+,:;@!$'()*0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";

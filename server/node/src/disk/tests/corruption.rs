@@ -64,7 +64,7 @@ fn tail_of_discarded_write_does_not_reappear() {
         start = SEGMENT_HEADER_BYTES + usize::try_from(disk.metrics().bytes_written()).unwrap();
         persist(disk, entries(2..=4, 1));
     });
-    // The first page of the last write is lost, the others reached the disk.
+    // Simulate a torn write: the first page of the last write is lost, while its other pages reached the disk.
     flip_bit(&scratch.segment_path(1), start + 3, 0);
     scratch.with_disk(|disk| persist(disk, entries(2..=2, 1)));
     assert_eq!(scratch.recover_state().entries, entries(1..=2, 1));
@@ -148,7 +148,8 @@ fn corruption_in_older_segment_is_reported_with_offset() {
     });
     let intact = fs::read(scratch.segment_path(1)).unwrap();
     let used = 4096 - intact.iter().rev().take_while(|byte| **byte == 0).count();
-    // The record that seals the segment ends in zero bytes (its term field), so round the used length up.
+    // Round up to include the trailing zero bytes (the term field) of the segment's final record, which were
+    // mistaken for unused space.
     let used = used.next_multiple_of(8);
     for offset in 0..used {
         let mut bytes = intact.clone();
@@ -161,7 +162,7 @@ fn corruption_in_older_segment_is_reported_with_offset() {
                 assert_eq!(path, scratch.segment_path(1));
                 assert!(found <= offset as u64, "damage at {offset}, reported at {found}");
             }
-            // The corruption hit the header's version field.
+            // A version error is expected only if the corrupted byte is in the segment header's version field.
             Err(DiskError::Version { .. }) => assert!((8..12).contains(&offset)),
             other => panic!(
                 "damage at {offset}: {:?}",

@@ -53,7 +53,7 @@ fn a_full_disk_stops_proposals_and_loses_nothing() {
     wait_until("a spare segment", || scratch.segment_numbers() == [1, 2]);
     assert!(free_space.is_available());
     small.fill_up();
-    // The spare segment absorbs writes until the full disk is reported.
+    // Writes still succeed in the preallocated WAL segments until the full disk is detected.
     let mut last = 1;
     while scratch.segment_numbers() == [1, 2] && last < 80 {
         last += 1;

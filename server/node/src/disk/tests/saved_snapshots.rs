@@ -67,8 +67,8 @@ fn snapshot_is_recovered_with_later_entries() {
 fn large_and_empty_snapshots_are_recovered() {
     let scratch = TempDataDir::new();
     let mut large = store_with_keys(2000);
-    // Each value is also stored in the v2 event history, which makes the snapshot too large to be verified by
-    // restoring it.
+    // Make the snapshot large enough to be verified chunk by chunk instead of by a full restore. Each value
+    // counts twice, since the v2 event history also stores it.
     for number in 0..5 {
         let put = Put::file(Key::parse(format!("/large{number}")).unwrap(), vec![3; 1 << 20]);
         large.apply(&Kind::Set(put).into()).unwrap();
@@ -135,7 +135,7 @@ fn compaction_keeps_entries_needed_by_older_snapshot() {
         check_snapshot(&recovered, 100);
         assert_eq!(recovered.entries, entries(101..=300, 1));
     }
-    // The corrupt snapshot no longer counts toward retention, so the valid one survives the next save.
+    // The corrupt snapshot no longer counts as one of the two retained, so saving another keeps the older, valid one.
     scratch.with_disk(|disk| {
         save(disk, &snapshot_meta(300, 1), &store_with_keys(300));
         disk.compact(300).unwrap();
@@ -224,7 +224,7 @@ fn corruption_anywhere_in_snapshot_is_detected() {
         snapshots.load((50, 1)).unwrap().1.digest(),
         store_with_keys(50).digest()
     );
-    // Older releases write no `level` file.
+    // A snapshot from an older release has no `level` file, and must load with feature level 0.
     fs::remove_file(snapshot.join("level")).unwrap();
     assert_eq!(
         snapshots.load((50, 1)).unwrap().0,
@@ -424,7 +424,7 @@ fn snapshot_rewritten_by_older_release_is_last_resort() {
         let before = file_names(database_dir);
         let config = sled::Config::new().path(database_dir).flush_every_ms(None);
         assert!(config.open().unwrap().iter().count() > 0);
-        // sled's threads may write until they release its lock.
+        // Wait for sled to release its file lock, since its background threads may write until then.
         std::fs::File::open(database_dir.join("db")).unwrap().lock().unwrap();
         let is_rewritten = file_names(database_dir) != before;
         rewritten.set(rewritten.get() + usize::from(is_rewritten));
@@ -440,7 +440,8 @@ fn rewritten_snapshot_is_used_if_newer_one_is_corrupt() {
     let scratch = TempDataDir::new();
     write_log_with_two_snapshots(&scratch);
     corrupt_database(&scratch, 200);
-    // Simulate the state after a restart: sled's new page table was not in the manifest and has been removed.
+    // Simulate a snapshot that sled rewrote, as seen after a restart: it has no page table file, because the
+    // rewritten one was deleted for not being in the manifest.
     let database_dir = scratch.snapshot_path(100, 1).join("image");
     let table = file_names(&database_dir)
         .into_iter()

@@ -200,7 +200,8 @@ async fn handle_user(app: &AppState, name: String, request: Request) -> Result<A
     }
 }
 
-/// A user may be created with one role thousands of times, and each would be rendered in full.
+/// The user's role names without duplicates. A user can list the same role thousands of times, and each copy
+/// would otherwise be rendered in full.
 fn distinct_roles(user: &User) -> impl Iterator<Item = &String> {
     let mut seen = BTreeSet::new();
     user.roles.iter().flatten().filter(move |name| seen.insert(*name))
@@ -303,7 +304,8 @@ async fn put_role(app: &AppState, name: String, request: Request) -> Result<Auth
 /// Proposes an auth change through Raft and builds the response.
 async fn apply_change(app: &AppState, change: AuthChange) -> Result<AuthApiResponse, RouteError> {
     let failed = |failure: KeysError| RouteError::Failed(failure);
-    // One change at a time, because the result of even a small change holds a copy of the whole role.
+    // Apply one auth change at a time to limit memory use: the result of even a small change holds a copy of
+    // the whole role.
     let permit = app.costly_txns.take(1).await;
     let proposed = app
         .handle

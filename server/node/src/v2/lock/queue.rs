@@ -34,9 +34,9 @@ pub(crate) struct QueueEntry {
 
 /// Selects a queue entry.
 pub(crate) enum EntrySelector {
-    /// The entry with this index, given as text.
+    /// Selects the lock queue entry with this index, as text from the request.
     Index(Vec<u8>),
-    /// The first entry with this value.
+    /// Selects the first entry in the lock's queue that has this value.
     Value(Value),
 }
 
@@ -67,7 +67,7 @@ impl QueueEntry {
         self.index
     }
 
-    /// The value as text.
+    /// The value that the client supplied when requesting the lock, as text.
     pub(crate) fn value(&self) -> String {
         String::from_utf8_lossy(&self.value).into_owned()
     }
@@ -80,7 +80,7 @@ struct EntryGuard {
 }
 
 impl EntryGuard {
-    /// Disarms the guard, so that the entry remains until it expires.
+    /// Disarms the guard, so that dropping it no longer deletes the client's entry from the lock's queue.
     fn disarm(mut self) {
         self.key = None;
     }
@@ -94,7 +94,8 @@ impl EntryGuard {
 
 impl Drop for EntryGuard {
     fn drop(&mut self) {
-        // Without a runtime the node is shutting down, and the entry expires by TTL.
+        // Delete the lock queue entry in the background. If the Tokio runtime is gone, the node is shutting
+        // down, and the entry expires by TTL.
         if let Some(key) = self.key.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
@@ -246,7 +247,7 @@ impl<'a> Queue<'a> {
             let key = applied.event().map(|event| event.node.key.clone());
             Ok::<_, KeysError>(key.map(|key| EntryGuard { handle, key: Some(key) }))
         });
-        // A successful in-order create always has an event.
+        // The key is never `None` here: a successful create of an in-order key always returns an event with that key.
         let guard = created
             .await
             .ok_or(AdmissionError::Stopped)??
@@ -285,7 +286,8 @@ impl<'a> Queue<'a> {
             loop {
                 let next = deadline.map_or(renewal, |deadline| deadline.min(renewal));
                 tokio::select! {
-                    // Also wake if the watch was closed; the next attempt reports why.
+                    // Check the lock again on any event, and also if the watch was closed; the next iteration
+                    // then reports the cause.
                     _ = receiver.events.recv() => break,
                     () = tokio::time::sleep_until(next) => {}
                 }
@@ -295,7 +297,8 @@ impl<'a> Queue<'a> {
                 renewal = Instant::now() + renewal_interval(ttl);
                 match self.renew(entry, ttl).await {
                     Err(failure) if is_key_not_found(&failure) => return Ok(WaitOutcome::Gone),
-                    // Ignore other errors: there are three renewal attempts per TTL.
+                    // Ignore other errors: the entry is renewed three times per TTL, so a later attempt can
+                    // still succeed.
                     Ok(()) | Err(_) => {}
                 }
             }
@@ -347,7 +350,7 @@ fn parse_entry_index(key: &Key) -> Option<u64> {
     (name.len() == IN_ORDER_KEY_DIGITS).then(|| name.parse().ok())?
 }
 
-/// The TTL of an entry while it waits for the lock.
+/// The TTL in seconds of a waiting client's queue entry: the requested TTL, or a default if that is 0.
 fn waiter_ttl(ttl: u64) -> u64 {
     if ttl == 0 { DEFAULT_WAITER_TTL_SECS } else { ttl }
 }

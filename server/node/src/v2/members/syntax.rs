@@ -51,7 +51,7 @@ pub(super) fn check_json_syntax(text: &[u8]) -> Result<(), String> {
         scanner.feed(*byte)?;
     }
     if !scanner.ended {
-        // Feed a space to terminate a trailing number.
+        // Scan a final space, so that a number at the very end of the input is recognized as complete.
         scanner.feed(b' ')?;
     }
     if scanner.ended {

@@ -19,7 +19,7 @@ fn records_as_strings(journal: &Journal) -> Vec<(String, String)> {
 
 #[test]
 fn records_survive_restarts_across_generations() {
-    /// Enough changes to span several generations.
+    /// Enough writes to trigger several journal compactions.
     const WRITE_COUNT: u32 = 700;
     let temp_dir = tempfile::tempdir().unwrap();
     let directory = temp_dir.path().join("journal");
@@ -60,7 +60,7 @@ fn simulate_power_loss(synced: &[u8], written: &[u8], random: &mut fastrand::Rng
 
 #[test]
 fn synced_records_survive_power_loss() {
-    /// Number of simulated power losses. `CHANGES` is the number of writes before and after each fsync.
+    /// Number of simulated power losses, and number of writes before and after each fsync.
     const POWER_LOSSES: u64 = 60;
     const WRITES_PER_BATCH: u32 = 40;
     let temp_dir = tempfile::tempdir().unwrap();
