@@ -219,3 +219,38 @@ fn a_member_rejects_a_backup_without_hosts() {
         .assert_fails("a store without hosts");
     assert!(!hosts.path(0, "restored").exists());
 }
+
+#[test]
+fn outdated_container_record_is_replaced_from_the_store() {
+    let mut hosts = start_cluster(2);
+    let docker = cluster_docker_cli(&hosts, 0);
+    schedule_only_on(&hosts, 1, || run_sleep_container(&docker, "web", "--restart always")).ok();
+    let id = docker.inspect("web", "/Id");
+    let record = hosts.path(1, &format!("data/cluster/containers/{id}.json"));
+    let outdated = std::fs::read(&record).unwrap();
+    for host in ["host1", "host0"] {
+        hosts.run_berth(0, &["drain", host]).ok();
+        docker.ok(&["node", "update", "--availability", "active", host]);
+    }
+    let before = container_pid(&hosts, 1, "web");
+    assert!(hosts.process(1).stop().success());
+    std::fs::write(&record, outdated).unwrap();
+    hosts.start_host(1, "host1");
+    until("the record of the third instance", TIMEOUT, || {
+        let record: serde_json::Value = serde_json::from_slice(&std::fs::read(&record).ok()?).ok()?;
+        (record["generation"] == 3).then_some(())
+    });
+    assert_eq!(container_pid(&hosts, 1, "web"), before);
+
+    // Without any record, the host still removes the container once it has failed over.
+    expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
+    hosts.power_off(1);
+    std::fs::remove_file(&record).unwrap();
+    until("the failover", TIMEOUT, || {
+        (containers_running_on(&hosts, 0) == ["web"]).then_some(())
+    });
+    hosts.start_host(1, "host1");
+    until("the removal", TIMEOUT, || {
+        hosts.docker(1)[0].ok(&["ps", "-aq"]).is_empty().then_some(())
+    });
+}

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use berth_discovery::announce::SHORT_ID_LEN;
-use berth_scheduler::{Container, PlacementFailure, ReconcileStep, State};
+use berth_scheduler::{Container, PlacementFailure, ReconcileStep};
 use berth_wire::cluster::Reserved;
 use berth_wire::transaction::Transaction;
 use http::StatusCode;
@@ -34,6 +34,7 @@ pub(crate) mod images;
 mod observer;
 mod ports;
 pub(crate) mod records;
+mod recovery;
 mod recreate;
 pub(crate) mod references;
 mod start_gate;
@@ -148,8 +149,9 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
             }
             observer.sync_with_cluster(&agent, &view);
             let mut taken: BTreeSet<String> = busy.values().cloned().collect();
-            taken.extend(recover_records(&agent, &view).await);
+            taken.extend(recovery::recover_records(&agent, &view, &observer.local).await);
             for (id, step) in agent.identity.as_agent().reconcile(&view, &observer.local) {
+                let step = recovery::removal_without_record(&agent, &view, &observer, &id).unwrap_or(step);
                 let name = if let ReconcileStep::Prefetch(image) = &step {
                     image.id.clone()
                 } else {
@@ -180,30 +182,6 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
             }
         }
     }
-}
-
-/// Recreates missing on-disk records for containers that both the engine and the store list on this host,
-/// e.g. after an old `cluster` directory was restored. Returns their IDs; they must be inspected again before
-/// they are reconciled.
-async fn recover_records(agent: &AgentState, state: &State) -> Vec<String> {
-    let (strays, mut recovered) = (agent.strays.borrow().clone(), Vec::new());
-    for id in strays {
-        if let Some(container) = state.containers.get(&id)
-            && let Some(request) = &container.request
-            && container.is_created_on_assigned_host()
-            && container.host() == Some(&agent.identity.id)
-            && agent.identity.as_agent().sees_own_lease(state)
-        {
-            match agent.records.add(&id, container, Arc::clone(&request.value)).await {
-                Ok(()) => agent.events.mark_container_changed(&id),
-                Err(error) => {
-                    tracing::warn!(container = id, reason = %error, "cannot recover the record of a container")
-                }
-            }
-            recovered.push(id);
-        }
-    }
-    recovered
 }
 
 async fn postpone_reconcile_step() -> StepOutcome {

@@ -47,7 +47,7 @@ pub use lease_clock::{LeaseClock, LeaseWrite, SINGLE_INSTANCE_LABEL};
 pub use ledger::reservations_by_host;
 pub use networks::{endpoint_has_static_ip, must_keep_subnet};
 pub use rebalance::propose_rebalance;
-pub use reconcile::{Agent, Instance, LocalState, ReconcileStep, is_superseded, may_run_on_host};
+pub use reconcile::{Agent, Instance, LocalState, ReconcileStep, is_superseded, may_run_on_host, recorded_generation};
 pub use restore::writes_after_restore;
 pub use rule::{Rule, RuleError};
 pub use scheduler::Scheduler;

@@ -153,6 +153,16 @@ pub fn is_superseded(state: &State, id: &str, instance: &Placement) -> bool {
         || placement.is_some_and(|placement| placement != instance && placement.generation >= instance.generation)
 }
 
+/// The generation of the instance that the store records as created on `host` and not evicted from it.
+#[must_use]
+pub fn recorded_generation(state: &State, host: &str, id: &str) -> Option<u64> {
+    let instance = state.containers.get(id)?.unevicted_instance()?;
+    let is_evicted = state
+        .eviction(host, id)
+        .is_some_and(|eviction| eviction.generation >= instance.generation);
+    (instance.host == host && !is_evicted).then_some(instance.generation)
+}
+
 /// Whether a local container may start, as after a reboot. The cached cluster state must be recent enough to
 /// show this daemon's lease, and must assign the container to this host.
 #[must_use]
@@ -294,8 +304,9 @@ impl Agent<'_> {
         // If another live host has a later generation of the container, remove the local copy. But keep it if
         // only the local copy was ever started: the other was recreated from a backup, and no client will
         // start it.
-        let is_later =
-            other.is_some_and(|other| other.generation > instance.generation && !state.is_host_lost(&other.host));
+        let is_later = other.is_some_and(|other| {
+            other.host != self.host && other.generation > instance.generation && !state.is_host_lost(&other.host)
+        });
         let is_in_use = container.run_state() != RunState::Created || observed.run_state == RunState::Created;
         // After a restore from backup, treat a container's unfinished move to this host as aborted if the old
         // host has since confirmed that it still runs the container.

@@ -7,6 +7,8 @@ use berth_scheduler::{Instance, LocalResource, LocalState, Request, RunState, St
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
 use serde_json::Value;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use super::AgentState;
 use super::documents::{
@@ -23,6 +25,8 @@ use crate::error::ClusterError;
 #[derive(Debug)]
 struct LocalContainer {
     name: String,
+    /// When the container was created, in Unix seconds.
+    created: i64,
     reserved: Reserved,
     /// Host-local resources that a cluster container could share with this container: the container itself,
     /// its networks and its volumes.
@@ -51,6 +55,11 @@ pub(super) struct EngineObserver {
 }
 
 impl EngineObserver {
+    /// When a container without a cluster record was created, in Unix seconds.
+    pub(super) fn local_creation_time(&self, id: &str) -> Option<i64> {
+        self.local_containers.get(id).map(|container| container.created)
+    }
+
     /// Records the outcome of a reconciliation step for a container.
     pub(super) fn record_outcome(&mut self, agent: &AgentState, id: &str, outcome: StepOutcome) {
         if outcome.is_touched {
@@ -195,6 +204,7 @@ impl EngineObserver {
         };
         LocalContainer {
             name: inspected.name.trim_start_matches('/').to_owned(),
+            created: OffsetDateTime::parse(&inspected.created, &Rfc3339).map_or(0, OffsetDateTime::unix_timestamp),
             reserved: if inspected.state.running {
                 reserved
             } else {

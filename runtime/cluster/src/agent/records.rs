@@ -49,6 +49,28 @@ pub(crate) struct ContainerRecord {
     pub(crate) stopped_for: Option<u64>,
 }
 
+impl ContainerRecord {
+    fn new(container: &Container, request: Arc<Request>) -> ContainerRecord {
+        let placement = container.placement.as_ref();
+        ContainerRecord {
+            format: FORMAT_VERSION,
+            generation: placement.map_or(0, |placement| placement.generation),
+            is_bound: request.requirements.bound.is_some(),
+            is_dependency: false,
+            uploads: container
+                .uploads
+                .as_ref()
+                .map(|uploads| Arc::clone(&uploads.value))
+                .unwrap_or_default(),
+            staged: placement
+                .filter(|_| container.is_handing_over())
+                .map(|placement| placement.index),
+            stopped_for: None,
+            request,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct ContainerRecords {
     host: String,
@@ -114,22 +136,18 @@ impl ContainerRecords {
 
     /// Records a container that is about to be created.
     pub(super) async fn add(&self, id: &str, container: &Container, request: Arc<Request>) -> Result<(), ClusterError> {
-        let placement = container.placement.as_ref();
+        self.save(id, ContainerRecord::new(container, request)).await
+    }
+
+    /// Rebuilds the record of an existing container from the store.
+    pub(super) async fn recover(&self, id: &str, container: &Container, generation: u64) -> Result<(), ClusterError> {
+        let Some(request) = &container.request else {
+            return Ok(());
+        };
         let record = ContainerRecord {
-            format: FORMAT_VERSION,
-            generation: placement.map_or(0, |placement| placement.generation),
-            is_bound: request.requirements.bound.is_some(),
-            is_dependency: false,
-            uploads: container
-                .uploads
-                .as_ref()
-                .map(|uploads| Arc::clone(&uploads.value))
-                .unwrap_or_default(),
-            staged: placement
-                .filter(|_| container.is_handing_over())
-                .map(|placement| placement.index),
-            stopped_for: None,
-            request,
+            generation,
+            staged: None,
+            ..ContainerRecord::new(container, Arc::clone(&request.value))
         };
         self.save(id, record).await
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use berth_scheduler::{ReschedulePolicy, may_run_on_host};
+use berth_scheduler::{ReschedulePolicy, may_run_on_host, recorded_generation};
 
 use super::AgentState;
 use super::records::ContainerRecord;
@@ -101,7 +101,9 @@ impl AgentState {
             let mut fences = agent.records.watch_fencing_conditions();
             let allowed = async {
                 let placed = agent.store.wait_for_cached_state(Duration::MAX, |view| {
-                    may_run_on_host(view, agent.identity.as_agent(), &id, record.generation).then_some(())
+                    // The record on disk may be an outdated copy that the agent is about to replace.
+                    let stored = recorded_generation(view, &agent.identity.id, &id).unwrap_or(0);
+                    may_run_on_host(view, agent.identity.as_agent(), &id, record.generation.max(stored)).then_some(())
                 });
                 // `None` means that this host has left the cluster. It keeps its containers, so start without
                 // waiting for a lease.
