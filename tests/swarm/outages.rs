@@ -167,6 +167,12 @@ fn stale_container_of_a_rejoined_host_is_listed_and_removable() {
     docker
         .run(&["stop", &docker.inspect("web", "/Id")])
         .assert_fails("an old copy of it on host1");
+    let id = docker.inspect("web", "/Id");
+    docker
+        .run(&["network", "disconnect", "site", &id])
+        .assert_fails("an old copy of it on host1");
+    hosts.docker(0)[0].ok(&["create", "--name", &id[..2], "app", "true"]);
+    docker.ok(&["rm", &id[..2]]);
     docker.ok(&["rename", "web.host1", "old"]);
     hosts.docker(1)[0].ok(&["rename", "old", "web"]);
     // The old container left on host1 is still treated as a stale duplicate after host1's lease in the store expires.

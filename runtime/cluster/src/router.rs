@@ -165,6 +165,7 @@ impl Router {
         let segments = head.segments();
         let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
         if let ("DELETE", ["containers", reference])
+        | ("PUT", ["containers", reference, "archive"])
         | (
             "POST",
             [
@@ -173,7 +174,7 @@ impl Router {
                 "start" | "stop" | "restart" | "kill" | "pause" | "unpause" | "update" | "rename",
             ],
         ) = (head.method.as_str(), &segments[..])
-            && let Err(error) = find::require_unambiguous_id(&self.store.snapshot(), reference)
+            && let Err(error) = self.require_unambiguous_id(reference).await
         {
             return self.dispatch(&head, client, Err(error)).await;
         }

@@ -59,28 +59,6 @@ enum NameCheck {
     Missing,
 }
 
-/// Fails if a container ID is ambiguous: it matches both a cluster container and a stale copy of it left on
-/// another host.
-pub(super) fn require_unambiguous_id(view: &View, reference: &str) -> Result<(), ClusterError> {
-    let is_name = view.containers.values().any(|entry| entry.name() == reference);
-    let Some((id, placed)) = view
-        .containers
-        .iter()
-        .find(|(id, _)| !is_name && id.starts_with(reference))
-    else {
-        return Ok(());
-    };
-    let mut hosts = view.hosts.keys();
-    match hosts.find(|host| is_reported_stale_copy(view, host, id)) {
-        Some(host) => Err(ClusterError::Conflict(format!(
-            "{} and an old copy of it on {} have this id: use the name that docker ps -a shows",
-            placed.name(),
-            view.host_name(host)
-        ))),
-        None => Ok(()),
-    }
-}
-
 /// Picks one of the containers that the hosts report under `name`. If the cached cluster state maps the name
 /// to a container that has since moved or been removed (`missing`), only a newer container may take its
 /// place.
@@ -105,6 +83,29 @@ fn choose_container(
 }
 
 impl Router {
+    /// Fails if an ID is ambiguous because both a cluster container and a leftover duplicate on another host have it.
+    pub(super) async fn require_unambiguous_id(self: &Arc<Self>, reference: &str) -> Result<(), ClusterError> {
+        let view = self.store.snapshot();
+        for (host, faults) in view.faults.iter() {
+            for id in &faults.strays {
+                if id.starts_with(reference)
+                    && view.hosts.contains_key(host)
+                    && is_reported_stale_copy(&view, host, id)
+                    && let Some(placed) = view.containers.get(id).filter(|placed| placed.name() != reference)
+                    // A name such as `db` takes precedence over an ID that starts with it.
+                    && self.find_container(reference).await?.1 == *id
+                {
+                    return Err(ClusterError::Conflict(format!(
+                        "{} and an old copy of it on {} have this id: use the name that docker ps -a shows",
+                        placed.name(),
+                        view.host_name(host)
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Resolves a container name or ID to its host ID and full container ID.
     pub(super) async fn find_container(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
         let found = self.find_by_name_or_long_id(reference).await;

@@ -34,6 +34,7 @@ impl Router {
         let Some(reference) = request["Container"].as_str() else {
             return Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
         };
+        self.require_unambiguous_id(reference).await?;
         let (host, id) = self.find_container(reference).await?;
         let network = &self.disambiguate_network(&host, network).await?;
         let target = head.with_segment(1, network);
@@ -189,7 +190,8 @@ impl Router {
             && self.engines.for_host(chosen).is_unused("network", id).await == Ok(true)
         {
             for (host, status) in view.status.iter() {
-                if host != chosen && network_id_in(&status.inventory, id).is_some() {
+                if host != chosen && !view.is_host_lost(host) && network_id_in(&status.inventory, id).is_some() {
+                    self.require_majority("network", name).await?;
                     let engine = self.engines.for_host(host);
                     // Ignore errors: a copy of the network that is left behind stays listed, and the next
                     // `network rm` finds it.
