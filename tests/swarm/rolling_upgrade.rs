@@ -213,6 +213,11 @@ fn upgrade_from_released_version_restarts_no_container() {
             assert!(hosts.process(host_index).stop().success());
             hosts.start_host(host_index, &format!("host{host_index}"));
             put_key(&hosts, host_index, "upgraded", &host_index.to_string());
+            if host_index + 1 < count {
+                let file = hosts.path(host_index, "backup").display().to_string();
+                let backup = hosts.run_berth(0, &["backup", &file]);
+                assert!(backup.stderr.contains("not encrypted"), "{backup:?}");
+            }
             // Scheduling works with a mix of old and new hosts.
             for via in [0, count - 1] {
                 until("a container", TIMEOUT, || {

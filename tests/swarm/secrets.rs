@@ -1,5 +1,6 @@
 //! Only cluster hosts can read the join token and containers' environment variables.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
 use base64::Engine as _;
@@ -72,6 +73,7 @@ fn secrets_do_not_leak_through_routes_backups_logs_or_readable_files() {
     let restore = ["restore", &backup, "--data-dir", &restored, "--cluster-dir", &foreign];
     hosts.run_berth(0, &restore).assert_fails("has no key for this backup");
     assert!(hosts.run_berth(0, &restore[..4]).stderr.contains("were left out"));
+    assert_eq!(std::fs::metadata(&restored).unwrap().mode() & 0o777, 0o700);
     let store = Store::start_in(&berth(), restored.as_ref(), &[]);
     let status = |key| {
         request(store.address(), "GET", &format!("/v2/keys/{key}"), &[], b"")

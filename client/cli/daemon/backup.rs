@@ -48,6 +48,11 @@ pub(crate) async fn backup(session: &StoreSession, output: Output, args: BackupA
     persisted
         .with_context(|| format!("cannot create {}", file.display()))
         .map_err(|error| Failure::new(FAILED, error))?;
+    if let Some(host) = &downloaded.0.outdated_host {
+        eprint_line(&format!(
+            "the join token and containers' variables in this backup are not encrypted, because {host} is not upgraded yet"
+        ));
+    }
     print(&format_summary(output, &downloaded.0, downloaded.1, file))?;
     Ok(0)
 }
@@ -153,7 +158,7 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
         cluster_writes: berth_cluster::writes_after_restore,
     };
     let next = if is_host_data_dir {
-        "restore the other members, and then start berth on all of them".to_owned()
+        "restore any other members, and then start berth on all of them".to_owned()
     } else {
         // The suggested start command needs no `--initial-cluster` flags, because the restored data directory
         // contains the membership.

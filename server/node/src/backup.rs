@@ -79,6 +79,9 @@ pub struct BackupHeader {
     /// Whether the container cluster's records in the backup are encrypted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypted: bool,
+    /// A host that still runs an old Berth version, because of which the cluster records are not encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outdated_host: Option<String>,
 }
 
 /// Why a backup is invalid.

@@ -14,7 +14,7 @@ use rustix::fs::FlockOperation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 /// The read buffer size.
@@ -192,6 +192,7 @@ fn lock_temp_dir(temp_dir: &Path) -> io::Result<File> {
                 fs::remove_file(path)?;
             }
         }
+        lock.set_permissions(fs::Permissions::from_mode(0o700))?;
         return Ok(lock);
     }
 }

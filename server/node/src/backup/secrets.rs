@@ -44,7 +44,7 @@ pub(super) fn decrypt(store: &Store, ca_keys: &Path, backup_id: &str) -> Option<
 }
 
 /// Returns the name of a host whose Berth version is too old to create or restore an encrypted backup, if there is one.
-fn find_host_lacking_encryption(store: &Store) -> Option<String> {
+pub(crate) fn find_host_lacking_encryption(store: &Store) -> Option<String> {
     let hosts = store
         .view()
         .get(&Key::parse(format!("{DIRECTORY}/hosts")).ok()?, false)
