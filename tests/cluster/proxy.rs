@@ -287,3 +287,54 @@ fn gateway_abandons_unresponsive_member_and_closes_its_watches() {
         (response.status < 300).then_some(())
     });
 }
+
+/// Starts a fake member that closes the connection on a request for the key `close`, never responds to one for the
+/// key `wait`, and responds with 200 to all others. The channel reports each request for `wait`.
+fn start_fake_member() -> (String, mpsc::Receiver<()>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (waiting, received) = mpsc::channel();
+    std::thread::spawn(move || {
+        for mut socket in listener.incoming().map(Result::unwrap) {
+            let waiting = waiting.clone();
+            std::thread::spawn(move || {
+                let mut line = String::new();
+                drop(BufReader::new(&socket).read_line(&mut line));
+                if line.contains("/close") {
+                    return;
+                } else if line.contains("/wait") {
+                    waiting.send(()).unwrap();
+                } else {
+                    drop(socket.write_all(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}"));
+                }
+                drop(std::io::copy(&mut socket, &mut std::io::sink()));
+            });
+        }
+    });
+    (url, received)
+}
+
+#[test]
+fn proxy_keeps_its_only_member_after_one_closed_connection() {
+    let scratch = Scratch::new();
+    let (_process, at) = start_proxy(&scratch, &start_fake_member().0, &[]);
+    assert_eq!(put_key(at, "/close", "value=1").status, 502);
+    assert_eq!(put_key(at, "/other", "value=1").status, 200);
+}
+
+#[test]
+fn requests_waiting_for_a_response_do_not_block_uploads_to_the_proxy() {
+    let (scratch, (url, received)) = (Scratch::new(), start_fake_member());
+    let (_process, at) = start_proxy(&scratch, &url, &[]);
+    let head = "PUT /v2/keys/wait HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\n";
+    let upload = head.to_owned() + &"v".repeat(1_000_000);
+    let mut clients = Vec::new();
+    // Together these bodies exceed the 64 MiB that uploads may reserve.
+    for number in 0..80 {
+        let mut client = std::net::TcpStream::connect(at).unwrap();
+        client.write_all(upload.as_bytes()).unwrap();
+        assert_eq!(received.recv_timeout(TIMEOUT), Ok(()), "upload {number}");
+        clients.push(client);
+    }
+    drop(clients);
+}

@@ -18,7 +18,7 @@ use crate::raw::{
 const RESERVED_FDS: u64 = 600;
 
 /// Raises `RLIMIT_NOFILE` and returns how many of the `wanted` connections it allows.
-fn raise_connection_limit(wanted: usize) -> usize {
+pub(crate) fn raise_connection_limit(wanted: usize) -> usize {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
     let available = usize::try_from(hard.saturating_sub(RESERVED_FDS)).unwrap().min(wanted);

@@ -340,6 +340,35 @@ fn store_is_unhealthy_when_v2_keys_exhaust_their_memory_budget() {
 }
 
 #[test]
+fn concurrent_grants_on_a_large_role_stay_within_the_budget() {
+    let member = MemoryLimitedStore::start();
+    let address = member.store.address();
+    let patterns: Vec<String> = (0..1_000).map(|number| format!("/{number:0200}")).collect();
+    let role = json!({"role": "big", "permissions": {"kv": {"read": patterns}}}).to_string();
+    assert_eq!(
+        request(address, "PUT", "/v2/auth/roles/big", &[], role.as_bytes())
+            .unwrap()
+            .status,
+        201
+    );
+    crate::hostile::raise_connection_limit(3_000);
+    let grants = (0..3_000).flat_map(|number| {
+        let action = ["grant", "revoke"][number % 2];
+        let body = json!({"role": "big", action: {"kv": {"write": ["/x"]}}}).to_string();
+        let head = format!(
+            "PUT /v2/auth/roles/big HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n",
+            body.len()
+        );
+        open_connections(address, 1, (head + &body).as_bytes())
+    });
+    for socket in grants.collect::<Vec<_>>() {
+        // Wait for the response, or for the member to close the connection to free memory.
+        drop(socket.peek(&mut [0]));
+    }
+    assert_eq!(member.v2_request("PUT", "k", "v").status, 201);
+}
+
+#[test]
 fn user_list_response_size_is_limited_when_many_users_share_roles() {
     let member = MemoryLimitedStore::start();
     let send = |method, path: &str, body: serde_json::Value| {
