@@ -140,10 +140,16 @@ pub(super) fn read_names(path: &Path) -> Result<BTreeMap<Reference, String>, Ima
         .map(|(name, id)| Ok((Reference::parse(&name).map_err(|_| damaged())?, id)))
         .collect()
 }
+
 /// Whether a directory holds extracted `docker save` output, judging by its `manifest.json`.
 pub(super) fn is_docker_save_output(root: &Path) -> bool {
     const MANIFEST_JSON_PREFIX: &[u8] = b"[{\"Config\":";
     let mut found = [0; MANIFEST_JSON_PREFIX.len()];
-    let read = File::open(root.join("manifest.json")).and_then(|mut file| file.read_exact(&mut found));
+    let path = root.join("manifest.json");
+    // Opening a FIFO would block, and a symlink or device would lead outside the archive.
+    if !path.symlink_metadata().is_ok_and(|metadata| metadata.is_file()) {
+        return false;
+    }
+    let read = File::open(path).and_then(|mut file| file.read_exact(&mut found));
     read.is_ok() && found == *MANIFEST_JSON_PREFIX
 }

@@ -585,3 +585,15 @@ fn tag_time_is_recorded() {
     assert_eq!(store.last_tag_time("app").unwrap(), first);
     assert!(store.last_tag_time("other").unwrap() > first && store.last_tag_time(&image.id).unwrap() > first);
 }
+
+#[test]
+fn import_does_not_follow_a_symlink_named_manifest() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let host_file = temp_dir.path().join("host-file");
+    fs::write(&host_file, r#"[{"Config":"a"}]"#).unwrap();
+    let tar = RawTarBuilder::default()
+        .symlink("manifest.json", host_file.to_str().unwrap())
+        .finish();
+    let store = ImageStore::open(&temp_dir.path().join("images")).unwrap();
+    assert!(store.import(tar.as_slice(), None, &[], "").is_ok());
+}

@@ -69,7 +69,7 @@ impl RawTarBuilder {
         self.entry(b'5', name, "")
     }
 
-    fn symlink(self, name: &str, target: &str) -> Self {
+    pub(crate) fn symlink(self, name: &str, target: &str) -> Self {
         self.entry(b'2', name, target)
     }
 
