@@ -24,7 +24,7 @@ const CACHED_DOCKERFILE: &str = "FROM app\nENV A=1\nWORKDIR /app\nCOPY a ./\nRUN
 const MEASUREMENT_LABELS: [&str; 4] = [
     "ten cached steps, by docker's client with buildx",
     "`docker buildx version`, the client's own time",
-    "`RUN true`, without the time of a build of no step",
+    "`RUN true`, minus the time of an empty build",
     "a container of `true`: create, start, wait, remove",
 ];
 

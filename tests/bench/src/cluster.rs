@@ -29,13 +29,13 @@ const MAX_DOWNTIME: Duration = Duration::from_secs(60);
 const BENCHMARKED_REQUESTS: [(&str, &str, &str, bool); 3] = [
     ("PUT", "", "PUT to the leader", true),
     ("PUT", "", "PUT to a follower", false),
-    ("GET", "?quorum=true", "GET with quorum from the leader", true),
+    ("GET", "?quorum=true", "quorum GET from the leader", true),
 ];
 
 pub(crate) fn run() -> anyhow::Result<()> {
     println!(
         "# cluster: {MEMBER_COUNT} members of Berth beside {MEMBER_COUNT} of etcd {} --enable-v2=true on one machine, \
-         64-byte values, {} s each, load by wrk -t1, processor time of all members",
+         64-byte values, {} s each, load by wrk -t1, CPU time of all members",
         reference_version("etcd"),
         measurement_seconds()
     );
@@ -70,7 +70,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
         }
     }
     print_table(&TABLE_HEADER, &rows);
-    print_table(&["entries for each flush of the leader's log", "entries"], &batches);
+    print_table(&["entries per fsync of the leader's log", "entries"], &batches);
     Ok(())
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn measure_leader_failover(kills: usize) -> anyhow::Result<()> {
         let (mine, other) = (quantile(&mut gaps, percent), quantile(&mut their_gaps, percent));
         rows.push(vec![label.to_owned(), mine.to_string(), other.to_string()]);
     }
-    print_table(&["time without a write after a kill", "Berth ms", "etcd ms"], &rows);
+    print_table(&["write downtime", "Berth ms", "etcd ms"], &rows);
     Ok(())
 }
 

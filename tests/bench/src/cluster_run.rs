@@ -26,7 +26,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     let berth = Berth::new(crate::berth_program()?);
     let show = |rows: Vec<[String; 3]>| {
         print_table(
-            &["what", "hosts", "figure"],
+            &["metric", "hosts", "figure"],
             &rows.into_iter().map(Vec::from).collect::<Vec<_>>(),
         );
     };
@@ -64,14 +64,14 @@ fn measure_container_starts(berth: &Berth) -> anyhow::Result<Vec<[String; 3]>> {
     let hosts = Hosts::start(berth, 3);
     hosts.join_all();
     let cases = [
-        ("create and start at the host's own socket", "berth.sock", None),
+        ("create and start through the host socket", "berth.sock", None),
         (
-            "at the cluster's socket, on this host",
+            "through the cluster socket, placed locally",
             "cluster.sock",
             Some("constraint:node==host1"),
         ),
         (
-            "at the cluster's socket, on another host",
+            "through the cluster socket, placed on another host",
             "cluster.sock",
             Some("constraint:node==host2"),
         ),
@@ -158,7 +158,7 @@ fn measure_scheduler() -> anyhow::Result<[String; 3]> {
         placed == PLACEMENT_REQUEST_COUNT,
         "{placed} of {PLACEMENT_REQUEST_COUNT} requests were placed"
     );
-    let label = "decisions a second, half with a constraint, without the store";
+    let label = "scheduling decisions per second, half with a constraint, without the store";
     Ok([
         label.to_owned(),
         format!("{LARGE_CLUSTER_HOST_COUNT} simulated"),
@@ -218,7 +218,7 @@ fn measure_large_cluster(berth: &Berth, count: u8) -> anyhow::Result<Vec<[String
             "`ps` at a socket that was never used, with a handshake for each host",
             time(time_ps(&hosts.path(count - 1, "cluster.sock"), count)?),
         ),
-        ("idle: share of a processor on the host that leads the store", on_leader),
+        ("idle CPU on the store leader's host, share of one core", on_leader),
         ("the same on the last host", on_last),
     ];
     Ok(rows

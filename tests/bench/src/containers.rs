@@ -207,13 +207,13 @@ fn run_container_benchmarks(
     let idle = both();
     let bundle = Bundle::new(scratch, rootfs, &daemons[1])?;
     for (title, pause) in [
-        ("one after the other, ms", Duration::ZERO),
-        ("each alone, ms", PAUSE_BETWEEN_STARTS),
+        ("back to back, ms", Duration::ZERO),
+        ("with a pause before each, ms", PAUSE_BETWEEN_STARTS),
     ] {
         let medians = measure_interleaved(daemons, pause)?;
         print_timings(title, daemons, &medians, &bundle.time_oci_runtimes(pause)?);
     }
-    report_memory(&[("idle, with one image", idle), ("after the rounds", both())]);
+    report_memory(&[("idle, with one image", idle), ("after the benchmark", both())]);
     containers_flushes::run([&daemons[0], &daemons[1]], scratch.path())?;
     let matcher = |name: &str, process: u32| ProcessMatcher {
         path: scratch.join(name),
@@ -258,8 +258,8 @@ fn print_timings(title: &str, daemons: &[Daemon], medians: &[[f64; 5]], commands
         "wait",
         "remove",
         "all",
-        "of docker without a network",
-        "of docker with a bridge",
+        "ratio to Docker without a network",
+        "ratio to Docker with a bridge",
     ];
     print_table(&header, &rows);
 }

@@ -76,9 +76,9 @@ pub(crate) fn run(daemons: [&Daemon; 2], directory: &Path) -> anyhow::Result<()>
     }
     let header = [
         "durable responses, ms",
-        "one flush of it",
-        "a create by itself",
-        "each of 50 at once",
+        "one fsync",
+        "single create",
+        "each of 50 concurrent creates",
     ];
     print_table(&header, &rows);
     Ok(())

@@ -187,17 +187,17 @@ pub(crate) fn run(daemons: &[Daemon], matchers: &[ProcessMatcher]) -> anyhow::Re
             std::iter::once(name.to_owned()).chain(cells).collect()
         })
         .collect();
-    let burst = format!("{BURST_SIZE} at once, ms until the last has ended");
-    let memory = format!("KiB for each of {IDLE_CONTAINERS} running, without its own");
+    let burst = format!("{BURST_SIZE} concurrent containers, ms until all exit");
+    let memory = format!("overhead per container with {IDLE_CONTAINERS} running, KiB");
     print_table(
         &[
             "many",
             &burst,
-            "of docker",
+            "ratio to Docker",
             "exec of `true`, ms",
-            "of docker",
+            "ratio to Docker",
             &memory,
-            "of docker",
+            "ratio to Docker",
         ],
         &rows,
     );

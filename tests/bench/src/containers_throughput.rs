@@ -141,10 +141,10 @@ pub(crate) fn run(plain: [&Daemon; 2], bridged: [&Daemon; 2], docker: u32) -> an
     print_table(
         &["bytes", "Berth MB/s", "docker MB/s", "ratio"],
         &[
-            row("a container writes its log as fast as it can", ours[0], theirs[0]),
-            row("all of the log is read", ours[1], theirs[1]),
+            row("writing a container log", ours[0], theirs[0]),
+            row("reading the whole log", ours[1], theirs[1]),
             row(
-                "through a published port of 127.0.0.1, docker without its proxy",
+                "published port on 127.0.0.1, Docker without its userland proxy",
                 port,
                 docker_port,
             ),

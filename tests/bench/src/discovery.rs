@@ -135,8 +135,12 @@ fn measure_dns_propagation(berth: &Berth) -> anyhow::Result<()> {
     }
     engine.teardown();
     let rows = [
-        latency_row("start of a container until DNS finds it", &mut until_resolves, 1),
-        latency_row("stop of a container until DNS finds it no more", &mut until_removed, 1),
+        latency_row("container start until its name resolves", &mut until_resolves, 1),
+        latency_row(
+            "container stop until its name no longer resolves",
+            &mut until_removed,
+            1,
+        ),
         latency_row(
             "container start until the response, with its key",
             &mut with_registration,
@@ -185,9 +189,9 @@ fn measure_name_lookups(berth: &Berth) -> anyhow::Result<()> {
         servers.push(server);
     }
     registered::measure_lease_renewal_cpu(&cluster, names.len())?;
-    let title = format!("look-up among {DNS_NAME_COUNT} names, three members");
+    let title = format!("lookup among {DNS_NAME_COUNT} names, three members");
     let rows = [
-        latency_row("by HTTP, connection kept", &mut by_http, 2),
+        latency_row("HTTP, keep-alive", &mut by_http, 2),
         latency_row("by DNS", &mut by_dns, 2),
     ];
     print_table(&[&title, "median ms", "p99 ms"], &rows);

@@ -83,9 +83,9 @@ fn chart_by_member_count(berth: &Berth) -> anyhow::Result<Chart> {
     }
     let names = ["Berth PUT", "Berth quorum GET", "etcd PUT", "etcd quorum GET"];
     Ok(Chart {
-        title: format!("Requests a second by members, all on one machine, {CONNECTION_COUNT} connections"),
+        title: format!("Requests per second by members, all on one machine, {CONNECTION_COUNT} connections"),
         x_label: "members".to_owned(),
-        y_label: "requests a second".to_owned(),
+        y_label: "requests per second".to_owned(),
         series: names.map(str::to_owned).into_iter().zip(lines).collect(),
     })
 }
@@ -126,9 +126,9 @@ fn chart_by_watcher_count(berth: &Berth) -> anyhow::Result<Chart> {
         theirs.push(measure(etcd.address(), etcd.id(), count)?);
     }
     Ok(Chart {
-        title: "Events delivered a second by watchers of one key".to_owned(),
+        title: "Events delivered per second by watchers of one key".to_owned(),
         x_label: "watchers".to_owned(),
-        y_label: "events a second".to_owned(),
+        y_label: "events per second".to_owned(),
         series: vec![("Berth".to_owned(), ours), ("etcd".to_owned(), theirs)],
     })
 }
@@ -163,9 +163,9 @@ fn chart_by_value_size(berth: &Berth) -> anyhow::Result<Chart> {
         theirs.push((to_f64(bytes), run.per_second));
     }
     Ok(Chart {
-        title: format!("PUTs a second by the size of the value, {CONNECTION_COUNT} connections, one member"),
-        x_label: "bytes of the value".to_owned(),
-        y_label: "requests a second".to_owned(),
+        title: format!("PUTs per second by value size, {CONNECTION_COUNT} connections, one member"),
+        x_label: "value size in bytes".to_owned(),
+        y_label: "requests per second".to_owned(),
         series: vec![("Berth".to_owned(), ours), ("etcd".to_owned(), theirs)],
     })
 }

@@ -251,6 +251,6 @@ fn measure_image_operations(scratch: &Scratch, sides: &[DaemonUnderTest; 2]) -> 
         ]
     });
     let rows: Vec<Vec<String>> = rows.collect();
-    print_table(&["start of a container, ms", "alone", "while it pulls", "ratio"], &rows);
+    print_table(&["start of a container, ms", "alone", "during a pull", "ratio"], &rows);
     Ok(())
 }

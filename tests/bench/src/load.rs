@@ -21,7 +21,7 @@ const VALUE_BYTES: usize = 64;
 
 /// The column headings of the result table.
 pub(crate) const TABLE_HEADER: [&str; 8] = [
-    "what",
+    "metric",
     "Berth req/s",
     "etcd req/s",
     "ratio",

@@ -64,10 +64,10 @@ pub(crate) fn run(berth: &Berth) -> anyhow::Result<()> {
     print_table(
         &[
             "request to the leader",
-            "takes",
-            "others: p99",
-            "more than alone",
-            "longest",
+            "maximum duration",
+            "background p99",
+            "p99 increase",
+            "background maximum",
         ],
         &measure_large_requests(berth, &cluster, &scratch)?,
     );

@@ -144,7 +144,7 @@ pub(crate) fn measure_lease_renewal_cpu(cluster: &Cluster, names: usize) -> anyh
         theirs.put_host_lease(host, &format!("ttl={LEASE_TTL_SECS}&value=own"))?;
     }
     let their_shares = theirs.idle_and_renewal_cpu(hosts)?;
-    let title = format!("{names} names of {hosts} hosts on three members, of one processor");
+    let title = format!("{names} names of {hosts} hosts on three members, share of one core");
     let row = |label: &str, at: usize| {
         let (own, their) = (own_shares[at], their_shares[at]);
         let share = |share: f64| format!("{share:.1} %");
@@ -157,7 +157,7 @@ pub(crate) fn measure_lease_renewal_cpu(cluster: &Cluster, names: usize) -> anyh
     };
     print_table(
         &[&title, "Berth", "etcd", "ratio"],
-        &[row("nothing to do", 0), row("renewals", 1)],
+        &[row("idle", 0), row("renewals", 1)],
     );
     Ok(())
 }

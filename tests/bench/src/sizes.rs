@@ -37,7 +37,7 @@ pub(crate) const BENCHMARK_NAMES: [&str; 5] = ["containers", "networks", "keys",
 pub(crate) fn run(parts: &[&str]) -> anyhow::Result<()> {
     enter_new_netns();
     let berth = Berth::new(crate::berth_program()?);
-    let show = |rows: Vec<Vec<String>>| print_table(&["what", "sizes", "small", "middle", "large"], &rows);
+    let show = |rows: Vec<Vec<String>>| print_table(&["metric", "sizes", "small", "middle", "large"], &rows);
     for part in parts {
         match *part {
             "containers" => show(measure_container_scaling(&berth)?),
@@ -109,8 +109,8 @@ fn measure_container_scaling(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> 
     engine.teardown();
     let sizes = "100, 300, 1,000 running containers";
     Ok(vec![
-        format_result_row("a container's start, with a store", sizes, &starts, "ms"),
-        format_result_row("an engine's start until they all run again", sizes, &boots, "s"),
+        format_result_row("container start, with a store", sizes, &starts, "ms"),
+        format_result_row("engine start, until all containers run again", sizes, &boots, "s"),
     ])
 }
 
@@ -155,7 +155,7 @@ fn measure_network_scaling(berth: &Berth) -> anyhow::Result<Vec<String>> {
     }
     engine.teardown();
     Ok(format_result_row(
-        "a new network",
+        "network creation",
         "10, 100, 500 networks",
         &results,
         "ms",
@@ -187,7 +187,7 @@ fn measure_key_scaling(berth: &Berth) -> anyhow::Result<Vec<Vec<String>>> {
     let sizes = "10,000, 50,000, 250,000 keys";
     Ok(vec![
         format_result_row(
-            "the longest of other reads while all keys are listed",
+            "slowest concurrent read while listing all keys",
             sizes,
             &max_latency,
             "ms",

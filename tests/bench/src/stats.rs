@@ -40,20 +40,20 @@ pub(crate) fn anonymous_mebibytes(process: u32) -> f64 {
 }
 
 /// The files that a process has mapped: its program and its libraries.
-pub(crate) fn mapped_executable_files(process: u32) -> std::io::Result<Vec<String>> {
+pub(crate) fn mapped_executable_files(process: u32) -> std::io::Result<Vec<std::fs::File>> {
     let maps = std::fs::read_to_string(format!("/proc/{process}/maps"))?;
     let code = maps.lines().filter(|line| line.contains(" r-xp "));
-    Ok(code
-        .filter_map(|line| Some(line[line.find('/')?..].to_owned()))
-        .collect())
+    // The process may have a mount namespace of its own.
+    code.filter_map(|line| line.split_once('/'))
+        .map(|(_, path)| std::fs::File::open(format!("/proc/{process}/root/{path}")))
+        .collect()
 }
 
 /// Drops a file from the page cache. A freshly written file is cached in large folios, each counted as fully
 /// resident once touched, which inflates RSS by a third.
-pub(crate) fn drop_page_cache(path: &str) -> std::io::Result<()> {
-    let file = std::fs::File::open(path)?;
+pub(crate) fn drop_page_cache(file: &std::fs::File) -> std::io::Result<()> {
     file.sync_data()?;
-    Ok(rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?)
+    Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)
 }
 
 fn proc_status_mebibytes(process: u32, field: &str) -> f64 {

@@ -21,7 +21,7 @@ const KEY_COUNT: u32 = 100_000;
 const BENCHMARKED_REQUESTS: [(&str, &str, &str); 3] = [
     ("PUT", "", "PUT"),
     ("GET", "", "GET"),
-    ("GET", "?quorum=true", "GET with quorum"),
+    ("GET", "?quorum=true", "quorum GET"),
 ];
 
 /// Writes the keys over a few connections at once.

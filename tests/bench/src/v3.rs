@@ -29,14 +29,14 @@ const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 
 const MEASUREMENT_LABELS: [&str; 9] = [
     "Range, requests per second",
-    "Range, µs of processor",
+    "Range, CPU µs",
     "Put, requests per second",
-    "Put, µs of processor",
-    "events a second to 1,000 watchers",
+    "Put, CPU µs",
+    "events per second to 1,000 watchers",
     "MiB with 100,000 keys",
-    "the same without pages of files",
-    "MiB after a list of all",
-    "ms without a write after the leader's death, median",
+    "MiB excluding file-backed pages",
+    "MiB after listing all keys",
+    "median write downtime after a leader kill, ms",
 ];
 
 /// A single-member server, stopped on drop.
@@ -67,7 +67,7 @@ impl BenchmarkedServer {
     /// its load benchmarks.
     fn new(name: String, start: impl Fn(Scratch) -> SingleMember, downtime: f64) -> anyhow::Result<BenchmarkedServer> {
         let code = mapped_executable_files(start(Scratch::new()).process)?;
-        code.iter().try_for_each(|path| drop_page_cache(path))?;
+        code.iter().try_for_each(drop_page_cache)?;
         let others = [measure_memory(&start(Scratch::new()))?, vec![downtime]].concat();
         let loaded = WORKLOADS.map(|_| (start(Scratch::new()), Vec::new())).into();
         Ok(BenchmarkedServer { name, loaded, others })
@@ -130,7 +130,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
 }
 
 fn print_results(berth: &BenchmarkedServer, peers: &[BenchmarkedServer]) {
-    let (mut header, ours) = (vec!["what", &berth.name], berth.results());
+    let (mut header, ours) = (vec!["metric", &berth.name], berth.results());
     let named = MEASUREMENT_LABELS.iter().zip(&ours);
     let mut rows: Vec<_> = named
         .map(|(label, ours)| vec![(*label).to_owned(), format_result(*ours)])

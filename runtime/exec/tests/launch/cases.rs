@@ -21,14 +21,23 @@ type Case = fn(&LaunchFixture);
 
 pub(crate) const TEST_CASES: [(&str, Case); 32] = [
     ("output_reaches_the_log", output_reaches_the_log),
-    ("exits", exit_codes_and_signals_are_reported),
+    (
+        "exit_codes_and_signals_are_reported",
+        exit_codes_and_signals_are_reported,
+    ),
     ("container_has_own_namespaces", container_has_own_namespaces),
     ("kernel_paths_are_masked", kernel_paths_are_masked),
     ("no_host_fds_are_inherited", no_host_fds_are_inherited),
-    ("credentials_and_capabilities", credentials_and_capabilities_are_applied),
-    ("system_call_filter", seccomp_filter_blocks_syscall),
-    ("cgroup_v2", cgroup_v2_filters_devices_and_kills),
-    ("binds", bind_mounts_expose_host_files),
+    (
+        "credentials_and_capabilities_are_applied",
+        credentials_and_capabilities_are_applied,
+    ),
+    ("seccomp_filter_blocks_syscall", seccomp_filter_blocks_syscall),
+    (
+        "cgroup_v2_filters_devices_and_kills",
+        cgroup_v2_filters_devices_and_kills,
+    ),
+    ("bind_mounts_expose_host_files", bind_mounts_expose_host_files),
     (
         "sysctl_bypasses_mount_over_proc_sys",
         sysctl_bypasses_mount_over_proc_sys,
@@ -42,21 +51,24 @@ pub(crate) const TEST_CASES: [(&str, Case); 32] = [
         "failed_step_is_reported_and_rolled_back",
         failed_step_is_reported_and_rolled_back,
     ),
-    ("input_once", stdin_once_closes_with_first_client),
+    (
+        "stdin_once_closes_with_first_client",
+        stdin_once_closes_with_first_client,
+    ),
     ("input_stays_open", input_stays_open),
     (
-        "a_slow_reader_holds_up_only_its_container",
+        "slow_reader_blocks_only_its_container",
         slow_reader_blocks_only_its_container,
     ),
     (
-        "a_reader_that_pauses_loses_nothing",
+        "stalled_reader_blocks_output_without_loss",
         stalled_reader_blocks_output_without_loss,
     ),
-    ("attached_before_the_start", attach_before_start),
-    ("the_keeper_outlives_the_daemon", keeper_outlives_daemon),
-    ("a_keeper_that_dies_is_replaced", dead_keeper_is_replaced),
-    ("bridge", container_reaches_host_over_bridge),
-    ("published_port", published_port_is_reachable),
+    ("attach_before_start", attach_before_start),
+    ("keeper_outlives_daemon", keeper_outlives_daemon),
+    ("dead_keeper_is_replaced", dead_keeper_is_replaced),
+    ("container_reaches_host_over_bridge", container_reaches_host_over_bridge),
+    ("published_port_is_reachable", published_port_is_reachable),
     (
         "reconnects_after_keeper_socket_is_deleted",
         recovery::reconnects_after_keeper_socket_is_deleted,
@@ -74,8 +86,11 @@ pub(crate) const TEST_CASES: [(&str, Case); 32] = [
         "fork_does_not_copy_other_containers_fds",
         start_scaling::fork_does_not_copy_other_containers_fds,
     ),
-    ("out_of_memory", oom_kill_is_reported),
-    ("terminals", exec_processes::tty_supports_input_and_resize),
+    ("oom_kill_is_reported", oom_kill_is_reported),
+    (
+        "tty_supports_input_and_resize",
+        exec_processes::tty_supports_input_and_resize,
+    ),
     ("exec_runs_inside_container", exec_processes::exec_runs_inside_container),
     ("every_exec_gets_a_response", exec_processes::every_exec_gets_a_response),
     (
@@ -229,7 +244,7 @@ fn credentials_and_capabilities_are_applied(world: &LaunchFixture) {
 
 fn seccomp_filter_blocks_syscall(world: &LaunchFixture) {
     if !cfg!(target_arch = "x86_64") {
-        println!("skipped: the filter of system_call_filter is for x86_64");
+        println!("skipped: the seccomp filter of this test is for x86_64");
         return;
     }
     // Load the syscall number; `mkdir` gets `EPERM`, everything else is allowed.
@@ -263,7 +278,7 @@ fn cgroup2_mount_point() -> Option<std::path::PathBuf> {
 /// Tests cgroup v2 support: `CLONE_INTO_CGROUP`, the BPF device filter and `cgroup.kill`.
 fn cgroup_v2_filters_devices_and_kills(world: &LaunchFixture) {
     let Some(unified) = cgroup2_mount_point() else {
-        println!("skipped: cgroup_v2 needs cgroup2 to be mounted");
+        println!("skipped: this test needs cgroup2 to be mounted");
         return;
     };
     let own = unified.join(format!("{}-two", world.tag));
@@ -782,7 +797,7 @@ fn published_port_is_reachable(world: &LaunchFixture) {
 
 fn oom_kill_is_reported(world: &LaunchFixture) {
     let Some(tree) = world.engine_cgroup_dir("memory") else {
-        println!("skipped: out_of_memory needs the memory controller of version 1");
+        println!("skipped: this test needs the memory controller of version 1");
         return;
     };
     let mut plan = world.plan("oom", &["sh", "-c", "x=0123456789; while true; do x=$x$x; done"]);
