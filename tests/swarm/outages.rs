@@ -171,6 +171,9 @@ fn stale_container_of_a_rejoined_host_is_listed_and_removable() {
     docker
         .run(&["network", "disconnect", "site", &id])
         .assert_fails("an old copy of it on host1");
+    docker.ok(&["network", "disconnect", "site", "web.host1"]);
+    assert_eq!(hosts.docker(1)[0].inspect("web", "/NetworkSettings/Networks"), "{}");
+    docker.ok(&["network", "connect", "site", "web.host1"]);
     hosts.docker(0)[0].ok(&["create", "--name", &id[..2], "app", "true"]);
     docker.ok(&["rm", &id[..2]]);
     docker.ok(&["rename", "web.host1", "old"]);

@@ -201,31 +201,33 @@ impl Router {
         body: &[u8],
     ) -> Result<Route, ClusterError> {
         let (host, id) = self.find_container(reference).await?;
-        self.send_container_change(reference, (host, &id), head.with_segment(1, &id), body, "updated")
-            .await
-    }
-
-    /// Sends a request that changes the settings or the networks of a container.
-    pub(super) async fn send_container_change(
-        &self,
-        reference: &str,
-        (host, id): (String, &str),
-        target: String,
-        body: &[u8],
-        done: &str,
-    ) -> Result<Route, ClusterError> {
+        let target = head.with_segment(1, &id);
         // Let the engine produce the error for a body that is not a JSON object.
         let (true, Ok(body @ Value::Object(_))) =
-            (self.may_be_cluster_managed(&host, id), serde_json::from_slice(body))
+            (self.may_be_cluster_managed(&host, &id), serde_json::from_slice(body))
         else {
             return Ok(Route::Forward(host, target));
         };
+        self.send_container_change(reference, (&host, &id), &target, &body, "updated")
+            .await
+    }
+
+    /// Posts a change to a container's engine. For a cluster container, waits until the store has recorded it.
+    pub(super) async fn send_container_change(
+        &self,
+        reference: &str,
+        (host, id): (&str, &str),
+        target: &str,
+        body: &Value,
+        done: &str,
+    ) -> Result<Route, ClusterError> {
+        let is_managed = self.may_be_cluster_managed(host, id);
         let response = self
             .engines
-            .send(&host, (Method::POST, &target), &body, ENGINE_TIMEOUT)
+            .send(host, (Method::POST, target), body, ENGINE_TIMEOUT)
             .await?;
-        if response.status.is_success() {
-            self.wait_for_status_report(reference, (&host, id), done, are_changes_reported)
+        if is_managed && response.status.is_success() {
+            self.wait_for_status_report(reference, (host, id), done, are_changes_reported)
                 .await?;
         }
         Ok(pass_through_response(&response))

@@ -46,20 +46,9 @@ impl Router {
         if done == "connected" {
             self.check_network_host(network, &host, reference).await?;
         }
-        if host == self.identity.id {
-            return self
-                .send_container_change(reference, (host, &id), target, body, done)
-                .await;
-        }
         let engine = self.engines.for_host(&host);
-        if id != reference && engine.container(reference).await?.is_none() {
-            // Ask for the container ID, because the remote engine cannot resolve cluster-level names such as
-            // `NAME.HOST`.
-            return Err(ClusterError::bad_request(format!(
-                "name the container by its id here: {id}"
-            )));
-        }
-        if is_user_network(network)
+        if host != self.identity.id
+            && is_user_network(network)
             && engine.network(network).await?.is_none()
             && let Some(here) = self.engines.local().network(network).await?
         {
@@ -82,7 +71,10 @@ impl Router {
             .await?;
             remove_network_if_unused(&self.agent, network_id).await;
         }
-        self.send_container_change(reference, (host, &id), target, body, done)
+        // The engine cannot resolve cluster-level names such as `NAME.HOST`.
+        let mut body = request.clone();
+        body["Container"] = id.as_str().into();
+        self.send_container_change(reference, (&host, &id), &target, &body, done)
             .await
     }
 
@@ -191,7 +183,9 @@ impl Router {
         {
             for (host, status) in view.status.iter() {
                 if host != chosen && !view.is_host_lost(host) && network_id_in(&status.inventory, id).is_some() {
-                    self.require_majority("network", name).await?;
+                    if self.require_majority("network", name).await.is_err() {
+                        break;
+                    }
                     let engine = self.engines.for_host(host);
                     // Ignore errors: a copy of the network that is left behind stays listed, and the next
                     // `network rm` finds it.
