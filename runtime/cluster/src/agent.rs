@@ -151,7 +151,6 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
             let mut taken: BTreeSet<String> = busy.values().cloned().collect();
             taken.extend(recovery::recover_records(&agent, &view, &observer.local).await);
             for (id, step) in agent.identity.as_agent().reconcile(&view, &observer.local) {
-                let step = recovery::removal_without_record(&agent, &view, &observer, &id).unwrap_or(step);
                 let name = if let ReconcileStep::Prefetch(image) = &step {
                     image.id.clone()
                 } else {

@@ -55,6 +55,8 @@ impl Instance {
 pub struct LocalState {
     /// Local instances, by container id.
     pub instances: BTreeMap<String, Instance>,
+    /// Containers created since this host joined that have no record: local ones, and instances whose record was lost.
+    pub unrecorded: BTreeSet<String>,
     /// The last failed image fetch, create or start, by container id.
     pub failures: BTreeMap<String, PlacementFailure>,
     /// By container id: the store index of the host assignment for which this host last started or stopped
@@ -231,6 +233,15 @@ impl Agent<'_> {
             let is_spared =
                 eviction.is_unmade && observed.is_some_and(|observed| observed.run_state != RunState::Created);
             if !is_spared && instance.is_some_and(|instance| instance.generation <= eviction.generation) {
+                return Some(ReconcileStep::Remove);
+            }
+            // Without a record the generation is unknown. After a restore, the container may therefore be newer
+            // than the eviction, and the only instance.
+            if local.unrecorded.contains(id)
+                && !eviction.is_unmade
+                && !state.restored.contains_key(self.host)
+                && recorded_generation(state, self.host, id).is_none()
+            {
                 return Some(ReconcileStep::Remove);
             }
             let key = keys::eviction(self.host, id);

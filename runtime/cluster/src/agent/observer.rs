@@ -25,8 +25,6 @@ use crate::error::ClusterError;
 #[derive(Debug)]
 struct LocalContainer {
     name: String,
-    /// When the container was created, in Unix seconds.
-    created: i64,
     reserved: Reserved,
     /// Host-local resources that a cluster container could share with this container: the container itself,
     /// its networks and its volumes.
@@ -55,11 +53,6 @@ pub(super) struct EngineObserver {
 }
 
 impl EngineObserver {
-    /// When a container without a cluster record was created, in Unix seconds.
-    pub(super) fn local_creation_time(&self, id: &str) -> Option<i64> {
-        self.local_containers.get(id).map(|container| container.created)
-    }
-
     /// Records the outcome of a reconciliation step for a container.
     pub(super) fn record_outcome(&mut self, agent: &AgentState, id: &str, outcome: StepOutcome) {
         if outcome.is_touched {
@@ -159,10 +152,15 @@ impl EngineObserver {
         let inspected = agent.engines.local().container(id).await?;
         let was_neighbour = self.local_containers.remove(id).is_some();
         self.placed.remove(id);
+        self.local.unrecorded.remove(id);
         let Some(inspected) = inspected else {
             return Ok(was_neighbour);
         };
         if agent.records.get(id).is_none() {
+            let created = OffsetDateTime::parse(&inspected.created, &Rfc3339).map_or(0, OffsetDateTime::unix_timestamp);
+            if created >= agent.identity.local_config().since {
+                self.local.unrecorded.insert(id.to_owned());
+            }
             self.local_containers
                 .insert(id.to_owned(), Self::summarize_local_container(&inspected));
             return Ok(true);
@@ -204,7 +202,6 @@ impl EngineObserver {
         };
         LocalContainer {
             name: inspected.name.trim_start_matches('/').to_owned(),
-            created: OffsetDateTime::parse(&inspected.created, &Rfc3339).map_or(0, OffsetDateTime::unix_timestamp),
             reserved: if inspected.state.running {
                 reserved
             } else {

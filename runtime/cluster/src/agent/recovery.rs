@@ -1,10 +1,9 @@
 //! Handles cluster containers whose record on disk is missing or outdated, as after an old copy of the `cluster`
 //! directory was put back.
 
-use berth_scheduler::{LocalState, ReconcileStep, State, recorded_generation};
+use berth_scheduler::{LocalState, State, recorded_generation};
 
 use super::AgentState;
-use super::observer::EngineObserver;
 
 /// Rewrites missing and outdated records of containers that both the engine and the store list on this host.
 /// Returns their IDs, which must be inspected again before any step.
@@ -29,18 +28,4 @@ pub(super) async fn recover_records(agent: &AgentState, state: &State, local: &L
         }
     }
     recovered
-}
-
-/// Returns the step that removes an evicted container whose record was lost. A container from before this host
-/// joined is kept, because it belongs to the host and only shares the ID.
-pub(super) fn removal_without_record(
-    agent: &AgentState,
-    state: &State,
-    observer: &EngineObserver,
-    id: &str,
-) -> Option<ReconcileStep> {
-    let eviction = state.eviction(&agent.identity.id, id)?;
-    let is_cluster_container = observer.local_creation_time(id)? >= agent.identity.local_config().since;
-    (is_cluster_container && !eviction.is_unmade && recorded_generation(state, &agent.identity.id, id).is_none())
-        .then_some(ReconcileStep::Remove)
 }
