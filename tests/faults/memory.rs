@@ -413,3 +413,53 @@ fn user_list_response_size_is_limited_when_many_users_share_roles() {
         1
     );
 }
+
+#[test]
+fn repeated_role_does_not_multiply_its_permissions() {
+    let member = MemoryLimitedStore::start();
+    let mut client = member.v3_client();
+    client.ok("auth/role/add", &json!({"name": "r"}));
+    for number in 0..1_500 {
+        client.ok(
+            "auth/role/grant",
+            &json!({"name": "r", "perm": {"permType": "READWRITE", "key": base64(number.to_string())}}),
+        );
+    }
+    for (path, body) in [
+        (
+            "users/u",
+            json!({"user": "u", "password": "p", "roles": vec!["r"; 50_000]}),
+        ),
+        ("users/root", json!({"user": "root", "password": "p"})),
+        ("enable", json!({})),
+    ] {
+        let response = request(
+            member.store.address(),
+            "PUT",
+            &format!("/v2/auth/{path}"),
+            &[],
+            body.to_string().as_bytes(),
+        )
+        .unwrap();
+        assert!(response.status < 300, "{path}: {}", response.text());
+    }
+    let login = client.ok("auth/authenticate", &json!({"name": "u", "password": "p"}));
+    client.token = login["token"].as_str().unwrap().to_owned();
+    client.put("7", "v").unwrap();
+    assert!(client.put("x", "v").unwrap_err().contains("permission denied"));
+}
+
+#[test]
+fn decoded_user_requests_count_against_the_budget() {
+    let member = MemoryLimitedStore::start();
+    // Each request decodes to 3 MB, which it holds while it waits for its password hash.
+    let body = json!({"user": "u", "password": "p", "roles": vec!["r"; 60_000]}).to_string();
+    let head = format!(
+        "PUT /v2/auth/users/u HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    );
+    for socket in open_connections(member.store.address(), 200, (head + &body).as_bytes()) {
+        drop(socket.peek(&mut [0]));
+    }
+    assert_eq!(member.v2_request("PUT", "k", "v").status, 201);
+}

@@ -24,7 +24,7 @@ pub struct Lease {
 
 impl Lease {
     /// The keys attached to this lease, in key order.
-    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
         self.keys.iter().map(SharedKey::as_ref)
     }
 

@@ -8,9 +8,9 @@ pub(crate) mod member_urls;
 pub(crate) mod watch_body;
 
 use crate::backup::MAX_CONCURRENT_BACKUPS;
-use crate::budget::Pool;
+use crate::budget::{MEMORY_WAIT_TIMEOUT, Permit, Pool};
 use crate::config::{HostInfoHandler, LogLevelCallback, NodeConfig};
-use crate::handle::Handle;
+use crate::handle::{AdmissionError, Handle};
 use crate::http::cors::Cors;
 use crate::http::host_whitelist::HostWhitelist;
 use crate::keys_render;
@@ -49,12 +49,20 @@ pub(crate) struct AppState {
     pub(crate) long_listings: Arc<Semaphore>,
     /// Serializes transactions that occupy the event loop for milliseconds, so that other writes can run between them.
     pub(crate) costly_txns: Pool,
+    /// Serializes v2 changes to users and roles.
+    pub(crate) auth_changes: Pool,
     /// Certificate expiry of each TLS port.
     pub(crate) certificates: Vec<CertificateExpiry>,
     /// The key that authenticates container hosts, if the cluster has any.
     pub(crate) hosts_key: Option<HostKeyAuthenticator>,
     pub(crate) ca_keys: Option<std::path::PathBuf>,
     pub(crate) host_pages: Option<Arc<dyn HostInfoHandler>>,
+}
+
+/// Takes one slot of a pool, or fails as overloaded after [`MEMORY_WAIT_TIMEOUT`].
+pub(crate) async fn wait_for_slot(pool: &Pool) -> Result<Permit, AdmissionError> {
+    let permit = tokio::time::timeout(MEMORY_WAIT_TIMEOUT, pool.take(1)).await;
+    permit.map_err(|_| AdmissionError::Overloaded)
 }
 
 impl AppState {
@@ -74,6 +82,7 @@ impl AppState {
             backups: Arc::new(Semaphore::new(MAX_CONCURRENT_BACKUPS)),
             long_listings: Arc::new(Semaphore::new(MAX_LONG_LISTINGS)),
             costly_txns: Pool::new(1),
+            auth_changes: Pool::new(1),
             certificates: [("clients", &config.tls.client), ("members", &config.tls.peer)]
                 .into_iter()
                 // On a cluster host, do not monitor the peer certificate's expiry, because it is renewed automatically.

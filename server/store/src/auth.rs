@@ -4,6 +4,7 @@
 mod authorization;
 mod change;
 mod codec;
+mod granted_ranges;
 mod v3;
 
 use crate::digest::{mix, mix_bytes};
@@ -11,6 +12,7 @@ use crate::key::MAX_KEY_BYTES;
 use berth_etcd3::auth::Permission;
 use imbl::OrdMap;
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use authorization::{Caller, CallerPermissions};
@@ -108,6 +110,12 @@ impl User {
     /// Whether the user has the role. The user `root` always has the role `root`.
     pub fn has_role(&self, role: &str) -> bool {
         role == ROOT && self.name == ROOT || self.roles.iter().flatten().any(|held| held == role)
+    }
+
+    /// The user's role names without duplicates; the v2 API accepts the same role thousands of times.
+    pub fn distinct_roles(&self) -> impl Iterator<Item = &String> {
+        let mut seen = BTreeSet::new();
+        self.roles.iter().flatten().filter(move |name| seen.insert(*name))
     }
 
     /// A copy of the user, with the implicit `root` role added for the user `root`.
@@ -241,9 +249,9 @@ impl Auth {
     /// Whether the user may access a key path exactly as requested, with or without a trailing slash.
     /// `recursive` includes everything below the path.
     pub fn permits(&self, user: &User, path: &[u8], access: Access, recursive: bool) -> bool {
-        let held = user.roles.iter().flatten();
         user.has_role(ROOT)
-            || held
+            || user
+                .distinct_roles()
                 .filter_map(|role| self.roles.get(role.as_str()))
                 .any(|role| role.permits(path, access, recursive))
     }

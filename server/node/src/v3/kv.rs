@@ -5,6 +5,7 @@ use super::complexity;
 use super::failure::RpcFailure;
 use super::inbound::ApiMessage;
 use super::outbound::Reply;
+use crate::api::wait_for_slot;
 use crate::budget::Reservation;
 use berth_etcd3::kv::{
     CompactionRequest, DeleteRangeRequest, Operation, PutRequest, PutResponse, TxnRequest, TxnResponse,
@@ -177,7 +178,7 @@ async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Re
             written => return written,
         }
     }
-    let permit = call.app.costly_txns.take(1).await;
+    let permit = wait_for_slot(&call.app.costly_txns).await?;
     let keyspace = keyspace();
     let max_steps = txn_work_limit(&keyspace);
     let txn = call

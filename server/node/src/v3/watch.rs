@@ -337,11 +337,17 @@ impl WatchStream {
         if std::mem::replace(&mut self.auth_version, users.fingerprint()) == users.fingerprint() {
             return;
         }
+        // The watches of a stream normally share one caller, whose permissions are looked up once.
+        let mut cached = None;
         let denied = self.open.iter().filter_map(|(id, watch)| {
-            let permissions = users.caller_permissions(&watch.caller);
-            let error = permissions
-                .and_then(|permissions| permissions.check(watch.interest.span(), Access::Read))
-                .err()?;
+            cached.take_if(|(caller, _)| *caller != &watch.caller);
+            let error = match &cached
+                .get_or_insert_with(|| (&watch.caller, users.caller_permissions(&watch.caller)))
+                .1
+            {
+                Ok(permissions) => permissions.check(watch.interest.span(), Access::Read).err()?,
+                Err(error) => *error,
+            };
             Some((*id, error))
         });
         for (id, error) in denied.collect::<Vec<_>>() {

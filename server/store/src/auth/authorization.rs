@@ -1,12 +1,11 @@
 //! Authorization of v3 requests.
 
+use super::granted_ranges::GrantedRanges;
 use super::{Access, Auth, ROOT, User};
 use crate::digest::mix_bytes;
 use berth_etcd3::Error;
-use berth_etcd3::auth::{Permission, PermissionType};
 use berth_etcd3::kv::{Operation, RequestOp, TxnRequest};
 use berth_mvcc::{Keyspace, Span};
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 /// The sender of a v3 request, as authenticated by the member that received it.
@@ -50,9 +49,9 @@ fn fingerprint_password(user: &User) -> u64 {
     mix_bytes(3, user.hash.as_bytes())
 }
 
-/// A caller's permissions: unrestricted (`None`), or those of its roles sorted by start key.
+/// A caller's permissions: unrestricted (`None`), or those of its roles.
 #[derive(Debug)]
-pub struct CallerPermissions<'a>(Option<Vec<&'a Permission>>);
+pub struct CallerPermissions<'a>(Option<GrantedRanges<'a>>);
 
 impl Auth {
     /// Looks up the current permissions of `caller`. If auth is enabled, anonymous callers are rejected,
@@ -74,14 +73,10 @@ impl Auth {
         if user.has_role(ROOT) {
             return Ok(CallerPermissions(None));
         }
-        let lists = user
-            .roles
-            .iter()
-            .flatten()
-            .filter_map(|role| self.permissions.get(role));
-        let mut permissions: Vec<&Permission> = lists.flat_map(|list| list.iter()).collect();
-        permissions.sort_by_key(|permission| &permission.key[..]);
-        Ok(CallerPermissions(Some(permissions)))
+        let lists = user.distinct_roles().filter_map(|role| self.permissions.get(role));
+        Ok(CallerPermissions(Some(GrantedRanges::new(
+            lists.flat_map(|list| list.iter()),
+        ))))
     }
 }
 
@@ -93,43 +88,26 @@ impl CallerPermissions<'_> {
 
     /// Checks access to a key range. Adjacent permissions can cover a range together.
     pub fn check(&self, span: Span<'_>, access: Access) -> Result<(), Error> {
-        let Some(permissions) = &self.0 else { return Ok(()) };
-        let only = match access {
-            Access::Read => PermissionType::Read,
-            Access::Write => PermissionType::Write,
-        };
-        let applies = |permission: &&&Permission| {
-            [only, PermissionType::ReadWrite]
-                .map(|kind| kind as i32)
-                .contains(&permission.perm_type)
-        };
-        let wanted = exclusive_range_end(if span.is_empty() {
-            Span::new(span.key, b"")
-        } else {
-            span
-        });
-        // Invariant: the permissions seen so far cover the requested range from its start up to the key `covered`.
-        let mut covered = Cow::Borrowed(span.key);
-        for permission in permissions.iter().filter(applies) {
-            if permission.key[..] > covered[..] {
-                break;
-            }
-            let Some(end) = exclusive_range_end(Span::new(&permission.key, &permission.range_end)) else {
-                return Ok(());
-            };
-            covered = covered.max(end);
-            if wanted.as_ref().is_some_and(|wanted| covered >= *wanted) {
-                return Ok(());
-            }
-        }
-        Err(Error::PermissionDenied)
+        let is_granted = self.0.as_ref().is_none_or(|granted| granted.covers(span, access));
+        is_granted.then_some(()).ok_or(Error::PermissionDenied)
     }
 
     /// Checks access to a lease: revoking it or attaching a key requires write access to all its keys.
     pub fn check_lease(&self, id: i64, keyspace: &Keyspace) -> Result<(), Error> {
-        let lease = self.0.as_ref().and_then(|_| keyspace.lease(id));
-        let mut keys = lease.into_iter().flat_map(|lease| lease.keys());
-        keys.try_for_each(|key| self.check(Span::new(key, b""), Access::Write))
+        let Some(lease) = self.0.as_ref().and_then(|_| keyspace.lease(id)) else {
+            return Ok(());
+        };
+        // Usually one granted range covers all keys, which saves checking each.
+        if let (Some(first), Some(last)) = (lease.keys().next(), lease.keys().next_back())
+            && self
+                .check(Span::new(first, &[last, b"\0"].concat()), Access::Write)
+                .is_ok()
+        {
+            return Ok(());
+        }
+        lease
+            .keys()
+            .try_for_each(|key| self.check(Span::new(key, b""), Access::Write))
     }
 
     /// Checks that the caller may perform every operation in the transaction, in both branches and at any
@@ -169,14 +147,5 @@ impl CallerPermissions<'_> {
                 Operation::Delete(delete) => write(Span::new(&delete.key, &delete.range_end), delete.prev_kv),
                 Operation::Txn(nested) => self.check_keys(nested, leases),
             })
-    }
-}
-
-/// The exclusive end key of a range; `None` if it is unbounded.
-fn exclusive_range_end(span: Span<'_>) -> Option<Cow<'_, [u8]>> {
-    match span.end {
-        [] => Some(Cow::Owned([span.key, b"\0"].concat())),
-        [0] => None,
-        end => Some(Cow::Borrowed(end)),
     }
 }

@@ -4,8 +4,8 @@ use super::documents::{self, Document, InvalidJson};
 use super::require_root;
 use crate::api::auth::{MAX_PASSWORD_BYTES, RequestCredentials};
 use crate::api::error::{KeysError, RouteError, request_error, require_method};
-use crate::api::{AppState, X_ETCD_CLUSTER_ID};
-use crate::budget::{ConnectionClass, ConnectionMemory, Reservation};
+use crate::api::{AppState, X_ETCD_CLUSTER_ID, wait_for_slot};
+use crate::budget::{ConnectionClass, ConnectionMemory, MemoryGuard, Reservation};
 use crate::http::path;
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -14,12 +14,14 @@ use berth_store::{Auth, AuthChange, AuthOutcome, Kind, Permissions, Role, User, 
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header};
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Request body size limit, enough for a role with a few thousand key patterns. Larger bodies get a 413.
 const MAX_BODY_BYTES: usize = 256 << 10;
+
+/// Memory of one decoded list item apart from its text: the `String`, spare list capacity and allocator overhead.
+const LIST_ITEM_BYTES: usize = 80;
 
 /// Timeout for reading the request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -170,7 +172,7 @@ fn parse_target(request: &Request, prefix: &[u8]) -> Result<ResourceSelector, Ro
 /// Lists all users, omitting roles that do not exist.
 fn all_users(auth: &Auth) -> Result<AuthApiResponse, RouteError> {
     let with_roles = auth.effective_users().map(|user| {
-        let names = distinct_roles(&user);
+        let names = user.distinct_roles();
         let roles = names.filter_map(|role| auth.role(role)).map(Cow::into_owned);
         let roles: Vec<Role> = roles.collect();
         (user.name, roles)
@@ -200,15 +202,8 @@ async fn handle_user(app: &AppState, name: String, request: Request) -> Result<A
     }
 }
 
-/// The user's role names without duplicates. A user can list the same role thousands of times, and each copy
-/// would otherwise be rendered in full.
-fn distinct_roles(user: &User) -> impl Iterator<Item = &String> {
-    let mut seen = BTreeSet::new();
-    user.roles.iter().flatten().filter(move |name| seen.insert(*name))
-}
-
 fn resolve_user_roles(auth: &Auth, user: &User) -> Result<Vec<Role>, RouteError> {
-    distinct_roles(user)
+    user.distinct_roles()
         .map(|name| {
             let role = auth.role(name).map(Cow::into_owned);
             role.ok_or_else(|| not_found_error(&format!("auth: Role {name} does not exist.")))
@@ -217,7 +212,7 @@ fn resolve_user_roles(auth: &Auth, user: &User) -> Result<Vec<Role>, RouteError>
 }
 
 async fn put_user(app: &AppState, name: String, request: Request) -> Result<AuthApiResponse, RouteError> {
-    let requested = documents::parse_user_request(&read_body(request).await?)?;
+    let (requested, _memory) = decode_body(request, documents::parse_user_request).await?;
     if requested.user != name {
         return Err(RouteError::InvalidAuthRequest(
             "User JSON name does not match the name in the URL",
@@ -277,7 +272,7 @@ async fn handle_role(app: &AppState, name: String, request: Request) -> Result<A
 }
 
 async fn put_role(app: &AppState, name: String, request: Request) -> Result<AuthApiResponse, RouteError> {
-    let requested = documents::parse_role_request(&read_body(request).await?)?;
+    let (requested, _memory) = decode_body(request, documents::parse_role_request).await?;
     if requested.role != name {
         return Err(RouteError::InvalidAuthRequest(
             "Role JSON name does not match the name in the URL",
@@ -306,7 +301,9 @@ async fn apply_change(app: &AppState, change: AuthChange) -> Result<AuthApiRespo
     let failed = |failure: KeysError| RouteError::Failed(failure);
     // Apply one auth change at a time to limit memory use: the result of even a small change holds a copy of
     // the whole role.
-    let permit = app.costly_txns.take(1).await;
+    let permit = wait_for_slot(&app.auth_changes)
+        .await
+        .map_err(|error| failed(error.into()))?;
     let proposed = app
         .handle
         .propose_as(ConnectionClass::User, Kind::Auth(change), permit)
@@ -327,6 +324,20 @@ async fn apply_change(app: &AppState, change: AuthChange) -> Result<AuthApiRespo
         },
         Some(AuthOutcome::Done) | None => AuthApiResponse::empty(),
     })
+}
+
+/// Reads and decodes the request body. The guard charges the decoded size to the connection.
+async fn decode_body<T>(
+    request: Request,
+    decode: fn(&[u8]) -> Result<T, InvalidJson>,
+) -> Result<(T, Option<MemoryGuard>), RouteError> {
+    let account = request.extensions().get::<Arc<ConnectionMemory>>().cloned();
+    let body = read_body(request).await?;
+    let decoded_bytes = body.len() + LIST_ITEM_BYTES * body.split(|byte| *byte == b',').count();
+    Ok((
+        decode(&body)?,
+        account.map(|account| account.track_memory(decoded_bytes)),
+    ))
 }
 
 /// Reads the request body, ignoring `Content-Type`.

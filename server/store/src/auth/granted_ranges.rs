@@ -1,0 +1,128 @@
+//! The v3 key ranges that a user's roles grant, merged so that each check is a binary search.
+
+use super::Access;
+use berth_etcd3::auth::{Permission, PermissionType};
+use berth_mvcc::Span;
+
+/// A position between keys, ordered like the keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Bound<'a> {
+    /// Just before the key made of `stem` and that many zero bytes. The key after any key has one more zero
+    /// byte, so this form represents it without allocating.
+    Before {
+        stem: &'a [u8],
+        zeros: usize,
+    },
+    AfterAllKeys,
+}
+
+type KeyRange<'a> = std::ops::Range<Bound<'a>>;
+
+fn key_range(span: Span<'_>) -> KeyRange<'_> {
+    fn before(key: &[u8], extra_zeros: usize) -> Bound<'_> {
+        let zeros = key.iter().rev().take_while(|byte| **byte == 0).count();
+        Bound::Before {
+            stem: &key[..key.len() - zeros],
+            zeros: zeros + extra_zeros,
+        }
+    }
+    let end = match span.end {
+        [] => before(span.key, 1),
+        [0] => Bound::AfterAllKeys,
+        end => before(end, 0),
+    };
+    before(span.key, 0)..end
+}
+
+/// Sorted ranges that neither overlap nor touch.
+#[derive(Debug, Default)]
+pub(super) struct GrantedRanges<'a> {
+    read: Vec<KeyRange<'a>>,
+    write: Vec<KeyRange<'a>>,
+}
+
+impl<'a> GrantedRanges<'a> {
+    pub(super) fn new(permissions: impl Iterator<Item = &'a Permission>) -> Self {
+        let mut granted = Self::default();
+        for permission in permissions {
+            let range = key_range(Span::new(&permission.key, &permission.range_end));
+            for (kind, ranges) in [
+                (PermissionType::Read, &mut granted.read),
+                (PermissionType::Write, &mut granted.write),
+            ] {
+                if !range.is_empty() && [kind as i32, PermissionType::ReadWrite as i32].contains(&permission.perm_type)
+                {
+                    ranges.push(range.clone());
+                }
+            }
+        }
+        for ranges in [&mut granted.read, &mut granted.write] {
+            ranges.sort_by_key(|range| range.start);
+            ranges.dedup_by(|next, merged| {
+                let touches = next.start <= merged.end;
+                if touches {
+                    merged.end = merged.end.max(next.end);
+                }
+                touches
+            });
+        }
+        granted
+    }
+
+    /// Whether every key in `span` is granted. An empty span requires access to its start key.
+    pub(super) fn covers(&self, span: Span<'_>, access: Access) -> bool {
+        let wanted = key_range(if span.is_empty() {
+            Span::new(span.key, b"")
+        } else {
+            span
+        });
+        let ranges = match access {
+            Access::Read => &self.read,
+            Access::Write => &self.write,
+        };
+        let candidates = ranges.partition_point(|range| range.start <= wanted.start);
+        ranges[..candidates].last().is_some_and(|range| range.end >= wanted.end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn range_is_granted_exactly_if_each_of_its_keys_is() {
+        let bounds: [&[u8]; 7] = [b"", b"\0", b"a", b"a\0", b"a\0\0", b"a\0b", b"b"];
+        let keys: Vec<Vec<u8>> = bounds
+            .iter()
+            .flat_map(|key| [key.to_vec(), [key, &b"\0"[..]].concat()])
+            .collect();
+        let spans: Vec<Span<'_>> = bounds
+            .iter()
+            .flat_map(|key| bounds.map(|end| Span::new(key, end)))
+            .collect();
+        let permission = |span: &Span<'_>, kind: PermissionType| Permission {
+            perm_type: kind as i32,
+            key: span.key.to_vec().into(),
+            range_end: span.end.to_vec().into(),
+        };
+        for (first, second) in spans
+            .iter()
+            .flat_map(|first| spans.iter().map(move |second| (first, second)))
+        {
+            let permissions = [
+                permission(first, PermissionType::ReadWrite),
+                permission(second, PermissionType::Read),
+            ];
+            let granted = GrantedRanges::new(permissions.iter());
+            for span in &spans {
+                let wanted = || keys.iter().filter(|key| span.contains(key) || *key == span.key);
+                let expected = [
+                    wanted().all(|key| first.contains(key) || second.contains(key)),
+                    wanted().all(|key| first.contains(key)),
+                ];
+                let actual = [Access::Read, Access::Write].map(|access| granted.covers(*span, access));
+                assert_eq!(actual, expected, "{span:?} with {permissions:?}");
+            }
+        }
+    }
+}
