@@ -249,8 +249,29 @@ fn outdated_container_record_is_replaced_from_the_store() {
     until("the failover", TIMEOUT, || {
         (containers_running_on(&hosts, 0) == ["web"]).then_some(())
     });
+    hosts.lan.heal();
     hosts.start_host(1, "host1");
     until("the removal", TIMEOUT, || {
         hosts.docker(1)[0].ok(&["ps", "-aq"]).is_empty().then_some(())
     });
+}
+
+#[test]
+fn evicted_container_without_a_record_stays_local_after_a_restore() {
+    let mut hosts = start_cluster(3);
+    let docker = cluster_docker_cli(&hosts, 0);
+    run_sleep_container(&docker, "web", "-p 81:80 -e constraint:node==host2").ok();
+    let before = container_pid(&hosts, 2, "web");
+    let backup = hosts.path(0, "backup").display().to_string();
+    hosts.run_berth(0, &["backup", &backup]).ok();
+    restore_backup_on_members(&mut hosts, &backup);
+    std::fs::remove_dir_all(hosts.path(2, "data/cluster/containers")).unwrap();
+    (0..2).for_each(|host_index| hosts.start_host(host_index, &format!("host{host_index}")));
+    until("the eviction", TIMEOUT, || {
+        (docker.run(&["rm", "-f", "web"]).code == 0).then_some(())
+    });
+    hosts.start_host(2, "host2");
+    // The cluster socket lists it again only once host2 has cleared the eviction.
+    crate::wait_until_ps_contains(&docker, &["--format", "{{.Names}}"], &["web"]);
+    assert_eq!(container_pid(&hosts, 2, "web"), before);
 }

@@ -311,8 +311,9 @@ async fn commit_transaction(agent: &AgentState, id: &str, transaction: &Transact
     let gone = registered.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains(short)));
     // Do not wait for deregistration if a local (non-cluster) container has the same ID, since that one stays
     // registered.
-    let is_stray = agent.strays.borrow().contains(id);
-    if releases && !is_stray && timeout(RETRY_INTERVAL, gone).await.is_err() {
+    let is_local =
+        releases && agent.records.get(id).is_none() && matches!(agent.engines.local().container(id).await, Ok(Some(_)));
+    if releases && !is_local && timeout(RETRY_INTERVAL, gone).await.is_err() {
         return StepOutcome::default();
     }
     let mut views = agent.store.view.clone();

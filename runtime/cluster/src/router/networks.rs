@@ -8,7 +8,7 @@ use berth_wire::cluster::{Availability, Inventory};
 use serde_json::Value;
 
 use super::request_head::RequestHead;
-use super::{Route, Router};
+use super::{RESPONSE_TIMEOUT, Route, Router};
 use crate::agent::documents::{COMPOSE_PROJECT_LABEL, is_user_network, network_create_body};
 use crate::agent::steps::{ensure_network, remove_network_if_unused};
 use crate::error::ClusterError;
@@ -182,14 +182,14 @@ impl Router {
             && self.engines.for_host(chosen).is_unused("network", id).await == Ok(true)
         {
             for (host, status) in view.status.iter() {
-                if host != chosen && !view.is_host_lost(host) && network_id_in(&status.inventory, id).is_some() {
+                if host != chosen && network_id_in(&status.inventory, id).is_some() {
                     if self.require_majority("network", name).await.is_err() {
                         break;
                     }
                     let engine = self.engines.for_host(host);
                     // Ignore errors: a copy of the network that is left behind stays listed, and the next
                     // `network rm` finds it.
-                    if engine.is_unused("network", id).await.unwrap_or(false) {
+                    if tokio::time::timeout(RESPONSE_TIMEOUT, engine.is_unused("network", id)).await == Ok(Ok(true)) {
                         let _ = engine.remove_network(id).await;
                     }
                 }
