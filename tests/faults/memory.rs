@@ -343,7 +343,8 @@ fn store_is_unhealthy_when_v2_keys_exhaust_their_memory_budget() {
 fn concurrent_grants_on_a_large_role_stay_within_the_budget() {
     let member = MemoryLimitedStore::start();
     let address = member.store.address();
-    let patterns: Vec<String> = (0..1_000).map(|number| format!("/{number:0200}")).collect();
+    // JSON responses escape `<` to six bytes, so each is 1.4 MB.
+    let patterns: Vec<String> = (0..1_000).map(|number| format!("/{number:<<230}")).collect();
     let role = json!({"role": "big", "permissions": {"kv": {"read": patterns}}}).to_string();
     assert_eq!(
         request(address, "PUT", "/v2/auth/roles/big", &[], role.as_bytes())
@@ -351,8 +352,8 @@ fn concurrent_grants_on_a_large_role_stay_within_the_budget() {
             .status,
         201
     );
-    crate::hostile::raise_connection_limit(3_000);
-    let grants = (0..3_000).flat_map(|number| {
+    crate::hostile::raise_connection_limit(1_000);
+    let grants = (0..1_000).flat_map(|number| {
         let action = ["grant", "revoke"][number % 2];
         let body = json!({"role": "big", action: {"kv": {"write": ["/x"]}}}).to_string();
         let head = format!(
@@ -403,7 +404,7 @@ fn user_list_response_size_is_limited_when_many_users_share_roles() {
     }
     assert!(send("GET", "users", json!({})).text().contains("exceeds 16 MiB"));
     assert_eq!(send("GET", "users/user0", json!({})).status, 200);
-    let repeated = json!({"user": "u", "password": "p", "roles": vec!["big"; 5_000]});
+    let repeated = json!({"user": "u", "password": "p", "roles": vec!["big"; 1_000]});
     assert_eq!(send("PUT", "users/u", repeated).status, 200);
     assert_eq!(
         send("GET", "users/u", json!({})).json()["roles"]
@@ -415,11 +416,11 @@ fn user_list_response_size_is_limited_when_many_users_share_roles() {
 }
 
 #[test]
-fn repeated_role_does_not_multiply_its_permissions() {
+fn roles_per_user_are_limited_and_leases_need_access_to_every_key() {
     let member = MemoryLimitedStore::start();
-    let mut client = member.v3_client();
+    let client = member.v3_client();
     client.ok("auth/role/add", &json!({"name": "r"}));
-    for number in 0..1_500 {
+    for number in [1, 3] {
         client.ok(
             "auth/role/grant",
             &json!({"name": "r", "perm": {"permType": "READWRITE", "key": base64(number.to_string())}}),
@@ -428,7 +429,7 @@ fn repeated_role_does_not_multiply_its_permissions() {
     for (path, body) in [
         (
             "users/u",
-            json!({"user": "u", "password": "p", "roles": vec!["r"; 50_000]}),
+            json!({"user": "u", "password": "p", "roles": vec!["r"; 1_000]}),
         ),
         ("users/root", json!({"user": "root", "password": "p"})),
         ("enable", json!({})),
@@ -443,10 +444,24 @@ fn repeated_role_does_not_multiply_its_permissions() {
         .unwrap();
         assert!(response.status < 300, "{path}: {}", response.text());
     }
-    let login = client.ok("auth/authenticate", &json!({"name": "u", "password": "p"}));
-    client.token = login["token"].as_str().unwrap().to_owned();
-    client.put("7", "v").unwrap();
-    assert!(client.put("x", "v").unwrap_err().contains("permission denied"));
+    let [root, user] = ["root", "u"].map(|name| {
+        let login = client.ok("auth/authenticate", &json!({"name": name, "password": "p"}));
+        V3JsonClient {
+            token: login["token"].as_str().unwrap().to_owned(),
+            ..member.v3_client()
+        }
+    });
+    let granted = root.call("auth/user/grant", &json!({"user": "u", "role": "root"}));
+    assert!(granted.unwrap_err().contains("at most 1000 roles"));
+    user.ok("lease/grant", &json!({"ID": 7, "TTL": 600}));
+    let put = |client: &V3JsonClient, key: &str| client.call("kv/put", &json!({"key": base64(key), "lease": 7}));
+    for key in ["1", "3", "1"] {
+        put(&user, key).unwrap();
+    }
+    put(&root, "1\0").unwrap();
+    for result in [put(&user, "3"), user.call("lease/revoke", &json!({"ID": 7}))] {
+        assert!(result.unwrap_err().contains("permission denied"));
+    }
 }
 
 #[test]

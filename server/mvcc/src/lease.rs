@@ -5,6 +5,7 @@ use crate::keyspace::Keyspace;
 use crate::version::{Version, mix_into_hash};
 use berth_etcd3::Error;
 use imbl::{OrdMap, OrdSet};
+use std::ops::Bound;
 
 /// The maximum TTL that etcd grants: 285 years.
 pub const MAX_LEASE_SECONDS: i64 = 9_000_000_000;
@@ -24,8 +25,16 @@ pub struct Lease {
 
 impl Lease {
     /// The keys attached to this lease, in key order.
-    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &[u8]> {
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.keys.iter().map(SharedKey::as_ref)
+    }
+
+    /// The first attached key that is not less than `start`.
+    pub fn first_key_from(&self, start: &[u8]) -> Option<&[u8]> {
+        self.keys
+            .range::<_, [u8]>((Bound::Included(start), Bound::Unbounded))
+            .next()
+            .map(SharedKey::as_ref)
     }
 
     fn digest(&self, id: i64) -> u64 {

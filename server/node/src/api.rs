@@ -49,7 +49,7 @@ pub(crate) struct AppState {
     pub(crate) long_listings: Arc<Semaphore>,
     /// Serializes transactions that occupy the event loop for milliseconds, so that other writes can run between them.
     pub(crate) costly_txns: Pool,
-    /// Serializes v2 changes to users and roles.
+    /// Serializes changes to users and roles.
     pub(crate) auth_changes: Pool,
     /// Certificate expiry of each TLS port.
     pub(crate) certificates: Vec<CertificateExpiry>,

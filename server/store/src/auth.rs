@@ -112,7 +112,7 @@ impl User {
         role == ROOT && self.name == ROOT || self.roles.iter().flatten().any(|held| held == role)
     }
 
-    /// The user's role names without duplicates; the v2 API accepts the same role thousands of times.
+    /// The user's role names without duplicates; the v2 API accepts the same role many times.
     pub fn distinct_roles(&self) -> impl Iterator<Item = &String> {
         let mut seen = BTreeSet::new();
         self.roles.iter().flatten().filter(move |name| seen.insert(*name))

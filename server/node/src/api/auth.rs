@@ -62,10 +62,23 @@ impl Principal {
     }
 }
 
+/// Rejects giving a user more roles than a permission check can scan quickly. Checked before the proposal, so
+/// that older log entries still apply.
+pub(crate) fn check_role_count(app: &AppState, user: &str, added: usize) -> Result<(), &'static str> {
+    const MAX_ROLES_PER_USER: usize = 1_000;
+    let published = app.handle.latest_state();
+    let roles = published.view.auth().user(user).and_then(|user| user.roles.as_ref());
+    if added > 0 && roles.map_or(0, Vec::len) + added > MAX_ROLES_PER_USER {
+        return Err("auth: a user can have at most 1000 roles");
+    }
+    Ok(())
+}
+
 /// What is needed to recheck an open watch's read permission, so that it can be closed if its client loses access.
 #[derive(Debug)]
 pub(crate) struct WatchPermissionCheck {
-    principal: Principal,
+    /// The user's name and password hash; `None` for a guest.
+    login: Option<Box<(String, String)>>,
     path: Box<[u8]>,
     recursive: bool,
     /// The version of the users and roles when the watcher's permissions were last checked.
@@ -75,7 +88,10 @@ pub(crate) struct WatchPermissionCheck {
 impl WatchPermissionCheck {
     pub(crate) fn new(auth: &Auth, principal: Principal, path: &[u8], recursive: bool) -> WatchPermissionCheck {
         WatchPermissionCheck {
-            principal,
+            login: match principal {
+                Principal::Guest => None,
+                Principal::User(user) => Some(Box::new((user.name.clone(), user.hash.clone()))),
+            },
             path: path.into(),
             recursive,
             auth_version: auth.fingerprint(),
@@ -89,11 +105,11 @@ impl WatchPermissionCheck {
         if auth.fingerprint() == self.auth_version {
             return true;
         }
-        let principal = match &self.principal {
-            Principal::Guest => Some(Principal::Guest),
-            Principal::User(before) => auth
-                .user(&before.name)
-                .filter(|now| now.hash == before.hash)
+        let principal = match self.login.as_deref() {
+            None => Some(Principal::Guest),
+            Some((name, hash)) => auth
+                .user(name)
+                .filter(|now| now.hash == *hash)
                 .map(|now| Principal::User(Arc::clone(now))),
         };
         let is_allowed = |principal: &Principal| principal.is_allowed(auth, &self.path, Access::Read, self.recursive);

@@ -42,7 +42,9 @@ pub(super) async fn create_lease(call: &Call, request: LeaseGrantRequest) -> Res
 }
 
 pub(super) async fn revoke(call: Call, LeaseId { id }: LeaseId) -> Result<Done, RpcFailure> {
-    let (caller, _) = call.authorize(allow_any_user).await?;
+    let (caller, _) = call
+        .authorize(|permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_lease(id, keyspace))
+        .await?;
     Ok(call
         .write(caller, V3Write::Revoke(id))
         .await?

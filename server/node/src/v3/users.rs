@@ -3,13 +3,15 @@
 use super::call::{Call, ReadConsistency, allow_any_user, require_root};
 use super::failure::RpcFailure;
 use super::token;
-use crate::api::auth::MAX_PASSWORD_BYTES;
+use crate::api::auth::{MAX_PASSWORD_BYTES, check_role_count};
+use crate::api::wait_for_slot;
 use berth_etcd3::auth::{
     AuthRoleGetResponse, AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthStatusResponse,
     AuthUserAddRequest, AuthUserGrantRoleRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
     AuthenticateResponse, Credentials, Name, Permission, PermissionType, RoleName, RolesResponse,
 };
 use berth_etcd3::{Done, Empty, Error};
+use berth_grpc::Code;
 use berth_store::{Access, NO_PASSWORD, UserChange, V3Write};
 
 pub(super) async fn authenticate(call: Call, request: Credentials) -> Result<AuthenticateResponse, RpcFailure> {
@@ -172,7 +174,14 @@ pub(super) async fn list_roles(call: Call, _: Empty) -> Result<RolesResponse, Rp
 }
 
 async fn apply_user_change(call: &Call, change: UserChange) -> Result<Done, RpcFailure> {
-    call.admin_write(V3Write::Users(change)).await
+    let (caller, _) = call.authorize(require_root).await?;
+    // A change to a large user or role takes milliseconds to apply, so let other writes run between them.
+    let permit = wait_for_slot(&call.app.auth_changes).await?;
+    if let UserChange::GrantRole { user, .. } = &change {
+        check_role_count(&call.app, user, 1).map_err(|text| RpcFailure::new(Code::InvalidArgument, text))?;
+    }
+    let written = call.write_with_permit(caller, V3Write::Users(change), permit).await?;
+    Ok(written.into_header_only_response())
 }
 
 /// Hashes a new password. Checks first that the caller is root, because hashing is deliberately slow.

@@ -94,20 +94,11 @@ impl CallerPermissions<'_> {
 
     /// Checks access to a lease: revoking it or attaching a key requires write access to all its keys.
     pub fn check_lease(&self, id: i64, keyspace: &Keyspace) -> Result<(), Error> {
-        let Some(lease) = self.0.as_ref().and_then(|_| keyspace.lease(id)) else {
-            return Ok(());
-        };
-        // Usually one granted range covers all keys, which saves checking each.
-        if let (Some(first), Some(last)) = (lease.keys().next(), lease.keys().next_back())
-            && self
-                .check(Span::new(first, &[last, b"\0"].concat()), Access::Write)
-                .is_ok()
-        {
-            return Ok(());
-        }
-        lease
-            .keys()
-            .try_for_each(|key| self.check(Span::new(key, b""), Access::Write))
+        let is_granted = self
+            .0
+            .as_ref()
+            .is_none_or(|granted| keyspace.lease(id).is_none_or(|lease| granted.may_write_all_keys(lease)));
+        is_granted.then_some(()).ok_or(Error::PermissionDenied)
     }
 
     /// Checks that the caller may perform every operation in the transaction, in both branches and at any

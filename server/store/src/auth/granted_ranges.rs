@@ -2,7 +2,7 @@
 
 use super::Access;
 use berth_etcd3::auth::{Permission, PermissionType};
-use berth_mvcc::Span;
+use berth_mvcc::{Lease, Span};
 
 /// A position between keys, ordered like the keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +71,26 @@ impl<'a> GrantedRanges<'a> {
 
     /// Whether every key in `span` is granted. An empty span requires access to its start key.
     pub(super) fn covers(&self, span: Span<'_>, access: Access) -> bool {
+        self.covering_range(span, access).is_some()
+    }
+
+    /// Whether every key of the lease may be written. Looks at one key per granted range.
+    pub(super) fn may_write_all_keys(&self, lease: &Lease) -> bool {
+        let mut next = lease.keys().next();
+        while let Some(key) = next {
+            next = match self
+                .covering_range(Span::new(key, b""), Access::Write)
+                .map(|range| range.end)
+            {
+                None => return false,
+                Some(Bound::AfterAllKeys) => None,
+                Some(Bound::Before { stem, zeros }) => lease.first_key_from(&[stem, &vec![0; zeros]].concat()),
+            };
+        }
+        true
+    }
+
+    fn covering_range(&self, span: Span<'_>, access: Access) -> Option<&KeyRange<'a>> {
         let wanted = key_range(if span.is_empty() {
             Span::new(span.key, b"")
         } else {
@@ -81,7 +101,7 @@ impl<'a> GrantedRanges<'a> {
             Access::Write => &self.write,
         };
         let candidates = ranges.partition_point(|range| range.start <= wanted.start);
-        ranges[..candidates].last().is_some_and(|range| range.end >= wanted.end)
+        ranges[..candidates].last().filter(|range| range.end >= wanted.end)
     }
 }
 

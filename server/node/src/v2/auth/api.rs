@@ -2,7 +2,7 @@
 
 use super::documents::{self, Document, InvalidJson};
 use super::require_root;
-use crate::api::auth::{MAX_PASSWORD_BYTES, RequestCredentials};
+use crate::api::auth::{MAX_PASSWORD_BYTES, RequestCredentials, check_role_count};
 use crate::api::error::{KeysError, RouteError, request_error, require_method};
 use crate::api::{AppState, X_ETCD_CLUSTER_ID, wait_for_slot};
 use crate::budget::{ConnectionClass, ConnectionMemory, MemoryGuard, Reservation};
@@ -147,7 +147,7 @@ where
                 document: Some(document),
                 ..
             }),
-        ) => account.reserve(document.len()).await,
+        ) => Reservation::Charged(account.track_memory(document.len())),
         (None, _) => Reservation::Free,
     };
     build_response(app, reply, reservation)
@@ -304,6 +304,9 @@ async fn apply_change(app: &AppState, change: AuthChange) -> Result<AuthApiRespo
     let permit = wait_for_slot(&app.auth_changes)
         .await
         .map_err(|error| failed(error.into()))?;
+    if let AuthChange::CreateUser { name, roles, .. } | AuthChange::UpdateUser { name, grant: roles, .. } = &change {
+        check_role_count(app, name, roles.len()).map_err(RouteError::InvalidAuthRequest)?;
+    }
     let proposed = app
         .handle
         .propose_as(ConnectionClass::User, Kind::Auth(change), permit)
