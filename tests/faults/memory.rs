@@ -478,3 +478,14 @@ fn decoded_user_requests_count_against_the_budget() {
     }
     assert_eq!(member.v2_request("PUT", "k", "v").status, 201);
 }
+
+#[test]
+fn one_byte_chunks_are_charged_with_their_overhead() {
+    let member = MemoryLimitedStore::start();
+    let head = "PUT /v2/auth/roles/r HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
+    let unfinished = head.to_owned() + &"1\r\n \r\n".repeat(30_000);
+    let _socket = open_connections(member.store.address(), 1, unfinished.as_bytes());
+    eventually("the charge", TIMEOUT, || {
+        (member.metric("berth_memory_clients_bytes") > 2 << 20).then_some(())
+    });
+}

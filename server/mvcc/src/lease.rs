@@ -29,10 +29,10 @@ impl Lease {
         self.keys.iter().map(SharedKey::as_ref)
     }
 
-    /// The first attached key that is not less than `start`.
-    pub fn first_key_from(&self, start: &[u8]) -> Option<&[u8]> {
+    /// The first attached key within the lower bound `start`.
+    pub fn first_key_from(&self, start: Bound<&[u8]>) -> Option<&[u8]> {
         self.keys
-            .range::<_, [u8]>((Bound::Included(start), Bound::Unbounded))
+            .range::<_, [u8]>((start, Bound::Unbounded))
             .next()
             .map(SharedKey::as_ref)
     }

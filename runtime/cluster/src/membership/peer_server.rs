@@ -380,10 +380,12 @@ async fn proxy_until_closed(
 }
 
 async fn read_json<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T, ClusterError> {
-    let body = Limited::new(request.into_body(), MAX_REQUEST_BYTES).collect().await;
-    let body = body
-        .map_err(|error| ClusterError::bad_request(error.to_string()))?
-        .to_bytes();
+    // Append to one buffer: `collect` would keep every chunk, at many times the size of a short one.
+    let (mut frames, mut body) = (Limited::new(request.into_body(), MAX_REQUEST_BYTES), Vec::new());
+    while let Some(frame) = frames.frame().await {
+        let frame = frame.map_err(|error| ClusterError::bad_request(error.to_string()))?;
+        body.extend_from_slice(&frame.into_data().unwrap_or_default());
+    }
     serde_json::from_slice(&body).map_err(|error| ClusterError::bad_request(format!("invalid request body: {error}")))
 }
 

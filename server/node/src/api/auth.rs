@@ -13,6 +13,7 @@ use crate::requests::{PublishedState, SharedNodeState};
 use basic::BasicAuth;
 use berth_store::{Access, Auth, User, code};
 use http::{Extensions, HeaderMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(crate) use passwords::{MAX_PASSWORD_BYTES, Passwords};
@@ -64,11 +65,19 @@ impl Principal {
 
 /// Rejects giving a user more roles than a permission check can scan quickly. Checked before the proposal, so
 /// that older log entries still apply.
-pub(crate) fn check_role_count(app: &AppState, user: &str, added: usize) -> Result<(), &'static str> {
+pub(crate) fn check_role_count(
+    app: &AppState,
+    user: &str,
+    grant: &[String],
+    revoke: &[String],
+) -> Result<(), &'static str> {
     const MAX_ROLES_PER_USER: usize = 1_000;
     let published = app.handle.latest_state();
     let roles = published.view.auth().user(user).and_then(|user| user.roles.as_ref());
-    if added > 0 && roles.map_or(0, Vec::len) + added > MAX_ROLES_PER_USER {
+    let mut held: BTreeSet<&String> = roles.into_iter().flatten().collect();
+    let added = grant.iter().filter(|role| !held.contains(role)).count();
+    let removed = revoke.iter().filter(|role| held.remove(role)).count();
+    if added > removed && roles.map_or(0, Vec::len) + added - removed > MAX_ROLES_PER_USER {
         return Err("auth: a user can have at most 1000 roles");
     }
     Ok(())

@@ -159,11 +159,14 @@ impl PortService {
 /// Counts a request body towards the memory budget as it arrives, at twice its size to cover the decoded
 /// copy. The handlers limit the body size.
 fn track_body_memory(body: Incoming, charge: Arc<Mutex<MemoryGuard>>) -> axum::body::Body {
+    // Handlers keep each chunk separately, and a chunk can be a single byte.
+    const CHUNK_OVERHEAD_BYTES: usize = 96;
     axum::body::Body::new(body.map_frame(move |frame| {
         let mut charge = charge.lock().unwrap_or_else(PoisonError::into_inner);
-        let bytes = charge.bytes() + 2 * frame.data_ref().map_or(0, bytes::Bytes::len);
+        let bytes = charge.bytes() + CHUNK_OVERHEAD_BYTES + 2 * frame.data_ref().map_or(0, bytes::Bytes::len);
         charge.set(bytes);
-        frame
+        // Copy the chunk, which would otherwise keep its whole read buffer alive.
+        frame.map_data(|chunk| bytes::Bytes::copy_from_slice(&chunk))
     }))
 }
 

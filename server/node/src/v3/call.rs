@@ -241,9 +241,8 @@ impl Call {
         Ok(self.app.handle.quorum_read().await??)
     }
 
-    /// Authenticates the caller against the users in `published`.
-    async fn authenticate_caller(&self, published: &PublishedState) -> Result<Caller, RpcFailure> {
-        let users = published.view.auth();
+    /// Authenticates the caller without keeping a version of the store alive during a slow password check.
+    async fn authenticate_caller(&self) -> Result<Caller, RpcFailure> {
         if self
             .app
             .hosts_key
@@ -269,6 +268,8 @@ impl Call {
                 Ok(user.map_or(Caller::Anonymous, |user| Caller::logged_in(&user)))
             }
             Some(credential) => {
+                let published = self.app.handle.latest_state();
+                let users = published.view.auth();
                 let token = credential.strip_prefix(b"Bearer ").unwrap_or(credential);
                 let user =
                     token::Signer::from_view(self, &published.view).and_then(|signer| signer.verify(token, users));
@@ -285,8 +286,8 @@ impl Call {
         &self,
         check: &impl PermissionCheck,
     ) -> Result<(Caller, Arc<PublishedState>), RpcFailure> {
+        let caller = self.authenticate_caller().await?;
         let published = self.app.handle.latest_state();
-        let caller = self.authenticate_caller(&published).await?;
         match caller {
             Caller::Anonymous => {}
             Caller::Cluster => self.connection_memory().raise_connection_class(ConnectionClass::Host),

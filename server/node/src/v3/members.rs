@@ -73,6 +73,7 @@ pub(super) async fn move_leader(call: Call, request: MoveLeaderRequest) -> Resul
     if published.status.leader != published.status.id {
         return Err(Error::NotLeader.into());
     }
+    drop(published);
     let id = Some(request.target_id);
     match call.app.handle.change_membership(MembershipChange::Lead { id }).await {
         ChangeOutcome::Unknown => Err(Error::BadLeaderTransferee.into()),

@@ -177,8 +177,9 @@ async fn apply_user_change(call: &Call, change: UserChange) -> Result<Done, RpcF
     let (caller, _) = call.authorize(require_root).await?;
     // A change to a large user or role takes milliseconds to apply, so let other writes run between them.
     let permit = wait_for_slot(&call.app.auth_changes).await?;
-    if let UserChange::GrantRole { user, .. } = &change {
-        check_role_count(&call.app, user, 1).map_err(|text| RpcFailure::new(Code::InvalidArgument, text))?;
+    if let UserChange::GrantRole { user, role } = &change {
+        check_role_count(&call.app, user, std::slice::from_ref(role), &[])
+            .map_err(|text| RpcFailure::new(Code::InvalidArgument, text))?;
     }
     let written = call.write_with_permit(caller, V3Write::Users(change), permit).await?;
     Ok(written.into_header_only_response())

@@ -3,35 +3,58 @@
 use super::Access;
 use berth_etcd3::auth::{Permission, PermissionType};
 use berth_mvcc::{Lease, Span};
+use std::cmp::Ordering;
+use std::ops::{Bound, Range};
 
-/// A position between keys, ordered like the keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Bound<'a> {
-    /// Just before the key made of `stem` and that many zero bytes. The key after any key has one more zero
-    /// byte, so this form represents it without allocating.
-    Before {
-        stem: &'a [u8],
-        zeros: usize,
-    },
+/// A position between keys. The one after a key equals the one before that key followed by a zero byte.
+#[derive(Clone, Copy, Debug, Eq)]
+enum KeyBoundary<'a> {
+    Before(&'a [u8]),
+    After(&'a [u8]),
     AfterAllKeys,
 }
 
-type KeyRange<'a> = std::ops::Range<Bound<'a>>;
-
-fn key_range(span: Span<'_>) -> KeyRange<'_> {
-    fn before(key: &[u8], extra_zeros: usize) -> Bound<'_> {
-        let zeros = key.iter().rev().take_while(|byte| **byte == 0).count();
-        Bound::Before {
-            stem: &key[..key.len() - zeros],
-            zeros: zeros + extra_zeros,
+impl Ord for KeyBoundary<'_> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let next_keys = [*self, *other].map(|boundary| match boundary {
+            KeyBoundary::Before(key) => Some((key, None)),
+            KeyBoundary::After(key) => Some((key, Some(&0))),
+            KeyBoundary::AfterAllKeys => None,
+        });
+        match next_keys {
+            [Some((left, left_suffix)), Some((right, right_suffix))] => {
+                let common = left.len().min(right.len());
+                let rest = left[common..].iter().chain(left_suffix);
+                left[..common]
+                    .cmp(&right[..common])
+                    .then_with(|| rest.cmp(right[common..].iter().chain(right_suffix)))
+            }
+            [left, right] => left.is_none().cmp(&right.is_none()),
         }
     }
-    let end = match span.end {
-        [] => before(span.key, 1),
-        [0] => Bound::AfterAllKeys,
-        end => before(end, 0),
+}
+
+impl PartialOrd for KeyBoundary<'_> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for KeyBoundary<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+type KeyRange<'a> = Range<KeyBoundary<'a>>;
+
+fn key_range(span: Span<'_>) -> KeyRange<'_> {
+    let end = match span.upper_bound() {
+        Bound::Included(key) => KeyBoundary::After(key),
+        Bound::Excluded(key) => KeyBoundary::Before(key),
+        Bound::Unbounded => KeyBoundary::AfterAllKeys,
     };
-    before(span.key, 0)..end
+    KeyBoundary::Before(span.key)..end
 }
 
 /// Sorted ranges that neither overlap nor touch.
@@ -83,8 +106,9 @@ impl<'a> GrantedRanges<'a> {
                 .map(|range| range.end)
             {
                 None => return false,
-                Some(Bound::AfterAllKeys) => None,
-                Some(Bound::Before { stem, zeros }) => lease.first_key_from(&[stem, &vec![0; zeros]].concat()),
+                Some(KeyBoundary::AfterAllKeys) => None,
+                Some(KeyBoundary::Before(key)) => lease.first_key_from(Bound::Included(key)),
+                Some(KeyBoundary::After(key)) => lease.first_key_from(Bound::Excluded(key)),
             };
         }
         true

@@ -304,8 +304,13 @@ async fn apply_change(app: &AppState, change: AuthChange) -> Result<AuthApiRespo
     let permit = wait_for_slot(&app.auth_changes)
         .await
         .map_err(|error| failed(error.into()))?;
-    if let AuthChange::CreateUser { name, roles, .. } | AuthChange::UpdateUser { name, grant: roles, .. } = &change {
-        check_role_count(app, name, roles.len()).map_err(RouteError::InvalidAuthRequest)?;
+    if let AuthChange::CreateUser { name, roles, .. } = &change {
+        check_role_count(app, name, roles, &[]).map_err(RouteError::InvalidAuthRequest)?;
+    } else if let AuthChange::UpdateUser {
+        name, grant, revoke, ..
+    } = &change
+    {
+        check_role_count(app, name, grant, revoke).map_err(RouteError::InvalidAuthRequest)?;
     }
     let proposed = app
         .handle
