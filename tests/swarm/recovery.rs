@@ -262,15 +262,16 @@ fn evicted_container_without_a_record_stays_local_after_a_restore() {
     let docker = cluster_docker_cli(&hosts, 0);
     run_sleep_container(&docker, "web", "-p 81:80 -e constraint:node==host2").ok();
     let before = container_pid(&hosts, 2, "web");
+    hosts.lan.isolate(2);
+    until("the eviction", TIMEOUT, || {
+        (docker.run(&["rm", "-f", "web"]).code == 0).then_some(())
+    });
     let backup = hosts.path(0, "backup").display().to_string();
     hosts.run_berth(0, &["backup", &backup]).ok();
     restore_backup_on_members(&mut hosts, &backup);
     std::fs::remove_dir_all(hosts.path(2, "data/cluster/containers")).unwrap();
-    (0..2).for_each(|host_index| hosts.start_host(host_index, &format!("host{host_index}")));
-    until("the eviction", TIMEOUT, || {
-        (docker.run(&["rm", "-f", "web"]).code == 0).then_some(())
-    });
-    hosts.start_host(2, "host2");
+    hosts.lan.heal();
+    (0..3).for_each(|host_index| hosts.start_host(host_index, &format!("host{host_index}")));
     // The cluster socket lists it again only once host2 has cleared the eviction.
     crate::wait_until_ps_contains(&docker, &["--format", "{{.Names}}"], &["web"]);
     assert_eq!(container_pid(&hosts, 2, "web"), before);

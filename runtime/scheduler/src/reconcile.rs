@@ -17,7 +17,7 @@ use std::sync::Arc;
 use berth_wire::transaction::Transaction;
 
 use crate::documents::{
-    ContainerReport, ContainerStatus, Health, Image, Placement, PlacementFailure, Plan, Request, RunState,
+    ContainerReport, ContainerStatus, Eviction, Health, Image, Placement, PlacementFailure, Plan, Request, RunState,
     UploadedArchive,
 };
 use crate::keys;
@@ -235,13 +235,7 @@ impl Agent<'_> {
             if !is_spared && instance.is_some_and(|instance| instance.generation <= eviction.generation) {
                 return Some(ReconcileStep::Remove);
             }
-            // Without a record the generation is unknown. After a restore, the container may therefore be newer
-            // than the eviction, and the only instance.
-            if local.unrecorded.contains(id)
-                && !eviction.is_unmade
-                && !state.restored.contains_key(self.host)
-                && recorded_generation(state, self.host, id).is_none()
-            {
+            if local.unrecorded.contains(id) && self.evicts_any_generation(state, id, eviction) {
                 return Some(ReconcileStep::Remove);
             }
             let key = keys::eviction(self.host, id);
@@ -292,6 +286,16 @@ impl Agent<'_> {
         let is_standby = container.plan.as_ref().is_some_and(|plan| plan.standby == self.host);
         let image = &container.request.as_ref()?.image;
         (is_standby && !local.images.contains(&image.id)).then(|| ReconcileStep::Prefetch(image.clone()))
+    }
+
+    /// Whether an eviction also applies to a container whose record, and so its generation, was lost. One that
+    /// came from a backup, or from a host correcting a restored store, may be older than the container.
+    fn evicts_any_generation(&self, state: &State, id: &str, eviction: &Eviction) -> bool {
+        eviction.generation == u64::MAX
+            || !eviction.is_after_restore
+                && !eviction.is_unmade
+                && !state.restored.contains_key(self.host)
+                && recorded_generation(state, self.host, id).is_none()
     }
 
     fn is_instance_in_store(&self, container: &Container, instance: &Instance) -> bool {
@@ -361,7 +365,7 @@ impl Agent<'_> {
                     .eviction(&host, id)
                     .is_none_or(|existing| existing.generation <= generation)
             {
-                writes.evict(id, &Placement { host, generation });
+                writes.evict_after_restore(id, &Placement { host, generation });
             }
         }
         writes.end_handover(id, container);

@@ -158,7 +158,8 @@ impl EngineObserver {
         };
         if agent.records.get(id).is_none() {
             let created = OffsetDateTime::parse(&inspected.created, &Rfc3339).map_or(0, OffsetDateTime::unix_timestamp);
-            if created >= agent.identity.local_config().since {
+            let host = agent.identity.local_config();
+            if created >= host.local_since.unwrap_or(host.since) {
                 self.local.unrecorded.insert(id.to_owned());
             }
             self.local_containers

@@ -218,4 +218,14 @@ fn eviction_removes_a_container_without_a_record_unless_the_store_was_restored()
     cluster.restore(backup);
     assert!(cluster.state.eviction("a", "web").is_some());
     assert!(!removes(&cluster));
+    assert!(cluster.write(&force_remove_container(&cluster.state, "web", false).unwrap()));
+    assert!(removes(&cluster));
+    // Another host reclaims its copy, and evicts older ones, just after this host has confirmed the restore.
+    let mut cluster = cluster_with_web_on_host_a();
+    cluster.lose_hosts(&["a"]);
+    cluster.put(
+        &keys::eviction("a", "web"),
+        Some(r#"{"generation":1,"is_after_restore":true}"#),
+    );
+    assert!(!removes(&cluster));
 }
