@@ -458,8 +458,19 @@ fn roles_per_user_are_limited_and_leases_need_access_to_every_key() {
     for key in ["1", "3", "1"] {
         put(&user, key).unwrap();
     }
+    let puts = (7..12).map(|lease| json!({"request_put": {"key": base64(format!("3{lease}")), "lease": lease}}));
+    let many_leases = json!({"failure": puts.collect::<Vec<_>>()});
+    root.ok(
+        "auth/role/grant",
+        &json!({"name": "r", "perm": {"permType": "WRITE", "key": base64("3"), "range_end": base64("4")}}),
+    );
+    user.ok("kv/txn", &many_leases);
     put(&root, "1\0").unwrap();
-    for result in [put(&user, "3"), user.call("lease/revoke", &json!({"ID": 7}))] {
+    for result in [
+        put(&user, "3"),
+        user.call("kv/txn", &many_leases),
+        user.call("lease/revoke", &json!({"ID": 7})),
+    ] {
         assert!(result.unwrap_err().contains("permission denied"));
     }
 }

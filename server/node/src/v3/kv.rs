@@ -1,12 +1,12 @@
 //! The write methods of the `KV` service. Put and delete run as single-operation transactions.
 
-use super::call::{Call, ReadConsistency, WriteResult};
+use super::call::{Call, ReadConsistency, WriteResult, allow_any_user};
 use super::complexity;
 use super::failure::RpcFailure;
 use super::inbound::ApiMessage;
 use super::outbound::Reply;
 use crate::api::wait_for_slot;
-use crate::budget::Reservation;
+use crate::budget::{Permit, Reservation};
 use berth_etcd3::kv::{
     CompactionRequest, DeleteRangeRequest, Operation, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
@@ -14,6 +14,7 @@ use berth_etcd3::{Done, Error, Message as _, ResponseHeader};
 use berth_grpc::Code;
 use berth_mvcc::{Keyspace, OpResult, TxnCost, TxnOutcome, Version, check_txn};
 use berth_store::{Caller, CallerPermissions, RANGE_READ_OVERHEAD_BYTES, TXN_LIMITS_FEATURE_LEVEL, V3Write};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Limit on the work a transaction may do, since applying it blocks other writes. Measured in [`TxnCost`] steps;
@@ -23,6 +24,9 @@ const MAX_TXN_STEPS: u64 = 1_000_000;
 /// Transactions whose estimated work exceeds this many steps run one at a time, and their cost is checked on
 /// the blocking pool.
 const MAX_CHEAP_TXN_STEPS: u64 = 256;
+
+/// Transactions that attach keys to more leases than this run one at a time, unless the caller is unrestricted.
+const MAX_CHEAP_TXN_LEASES: usize = 4;
 
 /// The work limit for a transaction's range reads is this multiple of the limit for its writes, because reads
 /// do not block the event loop.
@@ -141,6 +145,11 @@ pub(super) async fn run_txn(call: &Call, txn: TxnRequest) -> Result<(ResponseHea
     if txn.encoded_len() > call.shared().limits.v3.request_bytes {
         return Err(Error::RequestTooLarge.into());
     }
+    let _permit = if uses_many_leases(&txn) {
+        Box::pin(serialize_lease_checks(call)).await?
+    } else {
+        Permit::default()
+    };
     let may_run = |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_txn(&txn, keyspace);
     let caller = call.authorize(may_run).await?.0;
     let WriteResult { header, outcome } = if TxnCost::depends_on_state(&txn) {
@@ -149,6 +158,28 @@ pub(super) async fn run_txn(call: &Call, txn: TxnRequest) -> Result<(ResponseHea
         call.write(caller, V3Write::Txn(txn)).await?
     };
     Ok((header, outcome.ok_or(Error::Timeout)?))
+}
+
+fn uses_many_leases(txn: &TxnRequest) -> bool {
+    let mut leases = BTreeSet::new();
+    txn.any_operation(&mut |operation| {
+        matches!(operation, Operation::Put(put) if put.lease != 0 && leases.insert(put.lease))
+            && leases.len() > MAX_CHEAP_TXN_LEASES
+    })
+}
+
+/// Makes a restricted user wait for other transactions with many leases, since each lease is checked against all
+/// of the user's permissions.
+async fn serialize_lease_checks(call: &Call) -> Result<Permit, RpcFailure> {
+    let is_restricted = {
+        let (caller, published) = call.authorize(allow_any_user).await?;
+        published.view.auth().caller_permissions(&caller)?.check_root().is_err()
+    };
+    Ok(if is_restricted {
+        wait_for_slot(&call.app.many_lease_txns).await?
+    } else {
+        Permit::default()
+    })
 }
 
 fn txn_work_limit(keyspace: &Keyspace) -> u64 {
