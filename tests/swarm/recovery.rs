@@ -241,19 +241,6 @@ fn outdated_container_record_is_replaced_from_the_store() {
         (record["generation"] == 3).then_some(())
     });
     assert_eq!(container_pid(&hosts, 1, "web"), before);
-
-    // Without any record, the host still removes the container once it has failed over.
-    expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
-    hosts.power_off(1);
-    std::fs::remove_file(&record).unwrap();
-    until("the failover", TIMEOUT, || {
-        (containers_running_on(&hosts, 0) == ["web"]).then_some(())
-    });
-    hosts.lan.heal();
-    hosts.start_host(1, "host1");
-    until("the removal", TIMEOUT, || {
-        hosts.docker(1)[0].ok(&["ps", "-aq"]).is_empty().then_some(())
-    });
 }
 
 #[test]

@@ -344,9 +344,6 @@ pub struct Eviction {
     /// Whether the evicted container has moved to another host, along with its networks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_moved: bool,
-    /// Whether a host wrote this while correcting a restored store, without knowing which instance is the newest.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_after_restore: bool,
 }
 
 /// An operator's request to move a container to another host.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use berth_wire::transaction::Transaction;
 
 use crate::documents::{
-    ContainerReport, ContainerStatus, Eviction, Health, Image, Placement, PlacementFailure, Plan, Request, RunState,
+    ContainerReport, ContainerStatus, Health, Image, Placement, PlacementFailure, Plan, Request, RunState,
     UploadedArchive,
 };
 use crate::keys;
@@ -55,8 +55,6 @@ impl Instance {
 pub struct LocalState {
     /// Local instances, by container id.
     pub instances: BTreeMap<String, Instance>,
-    /// Containers created since this host joined that have no record: local ones, and instances whose record was lost.
-    pub unrecorded: BTreeSet<String>,
     /// The last failed image fetch, create or start, by container id.
     pub failures: BTreeMap<String, PlacementFailure>,
     /// By container id: the store index of the host assignment for which this host last started or stopped
@@ -235,9 +233,6 @@ impl Agent<'_> {
             if !is_spared && instance.is_some_and(|instance| instance.generation <= eviction.generation) {
                 return Some(ReconcileStep::Remove);
             }
-            if local.unrecorded.contains(id) && self.evicts_any_generation(state, id, eviction) {
-                return Some(ReconcileStep::Remove);
-            }
             let key = keys::eviction(self.host, id);
             return Some(ReconcileStep::Write(
                 TransactionBuilder::default()
@@ -286,16 +281,6 @@ impl Agent<'_> {
         let is_standby = container.plan.as_ref().is_some_and(|plan| plan.standby == self.host);
         let image = &container.request.as_ref()?.image;
         (is_standby && !local.images.contains(&image.id)).then(|| ReconcileStep::Prefetch(image.clone()))
-    }
-
-    /// Whether an eviction also applies to a container whose record, and so its generation, was lost. One that
-    /// came from a backup, or from a host correcting a restored store, may be older than the container.
-    fn evicts_any_generation(&self, state: &State, id: &str, eviction: &Eviction) -> bool {
-        eviction.generation == u64::MAX
-            || !eviction.is_after_restore
-                && !eviction.is_unmade
-                && !state.restored.contains_key(self.host)
-                && recorded_generation(state, self.host, id).is_none()
     }
 
     fn is_instance_in_store(&self, container: &Container, instance: &Instance) -> bool {
@@ -365,7 +350,7 @@ impl Agent<'_> {
                     .eviction(&host, id)
                     .is_none_or(|existing| existing.generation <= generation)
             {
-                writes.evict_after_restore(id, &Placement { host, generation });
+                writes.evict(id, &Placement { host, generation });
             }
         }
         writes.end_handover(id, container);

@@ -115,15 +115,6 @@ impl TransactionBuilder {
         self.write_eviction(id, &report.placement, eviction)
     }
 
-    /// Like [`Self::evict`], for a host that reclaims a container that the restored store has elsewhere or not at all.
-    pub(crate) fn evict_after_restore(&mut self, id: &str, placement: &Placement) -> &mut Self {
-        let eviction = Eviction {
-            is_after_restore: true,
-            ..Eviction::default()
-        };
-        self.write_eviction(id, placement, eviction)
-    }
-
     fn write_eviction(&mut self, id: &str, placement: &Placement, mut eviction: Eviction) -> &mut Self {
         eviction.generation = placement.generation;
         self.set(keys::eviction(&placement.host, id), &eviction)

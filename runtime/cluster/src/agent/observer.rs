@@ -7,8 +7,6 @@ use berth_scheduler::{Instance, LocalResource, LocalState, Request, RunState, St
 use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
 use serde_json::Value;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::AgentState;
 use super::documents::{
@@ -152,16 +150,10 @@ impl EngineObserver {
         let inspected = agent.engines.local().container(id).await?;
         let was_neighbour = self.local_containers.remove(id).is_some();
         self.placed.remove(id);
-        self.local.unrecorded.remove(id);
         let Some(inspected) = inspected else {
             return Ok(was_neighbour);
         };
         if agent.records.get(id).is_none() {
-            let created = OffsetDateTime::parse(&inspected.created, &Rfc3339).map_or(0, OffsetDateTime::unix_timestamp);
-            let host = agent.identity.local_config();
-            if created >= host.local_since.unwrap_or(host.since) {
-                self.local.unrecorded.insert(id.to_owned());
-            }
             self.local_containers
                 .insert(id.to_owned(), Self::summarize_local_container(&inspected));
             return Ok(true);

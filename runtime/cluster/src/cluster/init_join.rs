@@ -107,7 +107,6 @@ impl Cluster {
             key: random_id()? + &random_id()?,
             other_keys: Vec::new(),
             since: now(),
-            local_since: None,
             peers: Vec::new(),
             is_fixed: !advertise_addr.is_empty(),
             id,
@@ -296,7 +295,6 @@ impl Cluster {
             address: admission.host.address,
             port: admission.host.port,
             since: admission.host.since,
-            local_since: Some(now()),
             key: admission.key,
             peers: admission.peers,
             ..own

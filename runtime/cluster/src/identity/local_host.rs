@@ -53,9 +53,6 @@ pub struct LocalHostConfig {
     pub other_keys: Vec<String>,
     /// When the host joined, in Unix seconds.
     pub since: i64,
-    /// The same by this host's clock, if `since` came from the host that admitted it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub local_since: Option<i64>,
     /// Last known `HOST:PORT` addresses of the other member hosts.
     #[serde(rename = "entrances")]
     pub peers: Vec<String>,
@@ -82,7 +79,6 @@ impl Default for LocalHostConfig {
             key: String::new(),
             other_keys: Vec::new(),
             since: 0,
-            local_since: None,
             peers: Vec::new(),
         }
     }

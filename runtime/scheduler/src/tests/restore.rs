@@ -4,7 +4,7 @@
 use berth_wire::cluster::Availability;
 
 use super::cluster::{Cluster, request_preferring_host};
-use crate::{Agent, LocalState, ReconcileStep, force_remove_container, keys, submit_create_request, submit_move_order};
+use crate::{force_remove_container, keys, submit_create_request, submit_move_order};
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 
@@ -199,33 +199,4 @@ fn removing_the_pre_failover_copy_before_a_restore_keeps_the_failed_over_contain
     revive_hosts_and_wait(&mut cluster, &["a", "c"]);
     revive_hosts_and_wait(&mut cluster, &["b"]);
     assert_eq!(cluster.hosts_running("web"), ["b"]);
-}
-
-#[test]
-fn eviction_removes_a_container_without_a_record_unless_the_store_was_restored() {
-    let mut cluster = cluster_with_web_on_host_a();
-    cluster.lose_hosts(&["a"]);
-    let local = LocalState {
-        unrecorded: ["web".to_owned()].into(),
-        ..LocalState::default()
-    };
-    let removes = |cluster: &Cluster| {
-        let steps = Agent { host: "a", lease: "" }.reconcile(&cluster.state, &local);
-        steps.contains(&("web".to_owned(), ReconcileStep::Remove))
-    };
-    assert!(removes(&cluster));
-    let backup = cluster.backup();
-    cluster.restore(backup);
-    assert!(cluster.state.eviction("a", "web").is_some());
-    assert!(!removes(&cluster));
-    assert!(cluster.write(&force_remove_container(&cluster.state, "web", false).unwrap()));
-    assert!(removes(&cluster));
-    // Another host reclaims its copy, and evicts older ones, just after this host has confirmed the restore.
-    let mut cluster = cluster_with_web_on_host_a();
-    cluster.lose_hosts(&["a"]);
-    cluster.put(
-        &keys::eviction("a", "web"),
-        Some(r#"{"generation":1,"is_after_restore":true}"#),
-    );
-    assert!(!removes(&cluster));
 }
