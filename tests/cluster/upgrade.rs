@@ -20,7 +20,7 @@ use crate::{FAST_ELECTION_FLAGS, berth};
 const PEER_PORT: u16 = 2380;
 const PROXY_PORT: u16 = 12_380;
 /// Peer protocol frame types whose payload includes the sender's supported version range: the handshake
-/// (`HELLO`) and the cluster information request (`QUERY`).
+/// (`HELLO_FRAME`) and the cluster information request (`QUERY_FRAME`).
 const HELLO_FRAME: u8 = 1;
 const QUERY_FRAME: u8 = 13;
 /// Frame header size: length, checksum and kind.

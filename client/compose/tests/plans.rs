@@ -147,7 +147,7 @@ fn format_steps(plan: &Plan) -> String {
     plan.steps.iter().map(line).collect::<Vec<_>>().join(", ")
 }
 
-/// Starts the sample project `SHOP`, then returns the steps that `compose up` plans for the changed Compose
+/// Starts `SHOP_COMPOSE_FILE`, then returns the steps that `compose up` plans for the changed Compose
 /// file `text`.
 fn up_steps_after_change(text: &'static str, options: &UpOptions) -> String {
     let shop = load_project(SHOP_COMPOSE_FILE);

@@ -13,7 +13,7 @@ use crate::keyspace::transaction_command;
 use crate::network::{RequestOrigin, StoreRequestBody, StoreResponse};
 use crate::world::{DaemonEvent, World};
 
-/// The normal TTL of a host's lease, followed by the TTL used while the host is [`AWAY`] (its daemon has
+/// The normal TTL of a host's lease, followed by the TTL used while the host is away (its daemon has
 /// exited, but its containers keep running).
 pub(crate) const LEASE_TTL_SECS: u64 = 9;
 const AWAY_LEASE_TTL_SECS: u64 = 60;

@@ -249,7 +249,7 @@ impl Cluster {
     }
 
     /// Resumes cluster membership after a daemon restart, either normally or as a [clone of another
-    /// host](is_duplicate). The caller must already have started the local store in the role saved for this
+    /// host](is_cloned_host). The caller must already have started the local store in the role saved for this
     /// host.
     ///
     /// # Errors

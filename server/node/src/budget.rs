@@ -105,7 +105,7 @@ pub(crate) struct MemoryBudget {
     pub(crate) requires_login: AtomicBool,
     pub(crate) history_bytes: AtomicUsize,
     /// Bytes of log entries applied since the snapshot now being written was started; see
-    /// [`berth_replica::Replica::snapshot_backlog`].
+    /// [`berth_replica::Replica::bytes_applied_during_snapshot`].
     pub(crate) snapshot_backlog: AtomicU64,
 }
 

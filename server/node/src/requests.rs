@@ -128,7 +128,7 @@ pub(crate) struct PublishedState {
     pub(crate) view: View,
     pub(crate) status: Status,
     /// The command set version that all members are known to support, based on committed entries; see
-    /// [`berth_replica::Replica::level`].
+    /// [`berth_replica::Replica::feature_level`].
     pub(crate) level: u16,
     pub(crate) times: ClockOffsets,
 }

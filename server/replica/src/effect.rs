@@ -177,7 +177,7 @@ pub struct SnapshotMeta {
     pub voters: Vec<u64>,
     /// The full membership at the snapshot's index. Empty in snapshots from older versions, which record only `voters`.
     pub membership: Membership,
-    /// The highest command set version ([`berth_store::Kind::level`]) committed up to the snapshot's index;
+    /// The highest command set version ([`berth_store::Kind::feature_level`]) committed up to the snapshot's index;
     /// all members support it. 0 in snapshots from older releases.
     pub level: u16,
 }

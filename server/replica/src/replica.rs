@@ -215,7 +215,7 @@ impl Replica {
         self.consensus.status(self.applied)
     }
 
-    /// The highest feature level (command set version, [`berth_store::Kind::level`]) that the applied entries
+    /// The highest feature level (command set version, [`berth_store::Kind::feature_level`]) that the applied entries
     /// prove all members to support, including unreachable ones.
     pub fn feature_level(&self) -> u16 {
         self.level

@@ -85,7 +85,8 @@ impl Bundle {
     }
 }
 
-/// Runs in the mount namespace that [`Bundle::time`] creates: times crun and runc and prints the medians as JSON.
+/// Runs in the mount namespace that [`Bundle::time_oci_runtimes`] creates: times crun and runc and prints the
+/// medians as JSON.
 pub(crate) fn time_commands(args: &[&str]) -> anyhow::Result<()> {
     let [bundle, state, pause] = args else {
         bail!("two paths and a pause expected")

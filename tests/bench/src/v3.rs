@@ -50,7 +50,7 @@ struct SingleMember {
 /// A server being benchmarked: Berth or a release of etcd.
 struct BenchmarkedServer {
     name: String,
-    /// For each workload in [`LOADS`]: its own single-member server and the results of its best round.
+    /// For each workload in [`WORKLOADS`]: its own single-member server and the results of its best round.
     loaded: Vec<(SingleMember, Vec<f64>)>,
     /// The memory and failover downtime results, printed after the throughput results.
     others: Vec<f64>,

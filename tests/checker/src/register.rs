@@ -82,7 +82,7 @@ pub enum CallResult {
 pub struct Op {
     /// The invocation time, in any unit.
     pub invoke: u64,
-    /// The return time; [`NEVER`] if there was no response.
+    /// The return time; [`NEVER_RETURNED`] if there was no response.
     pub returned_at: u64,
     /// The requested operation.
     pub call: Call,

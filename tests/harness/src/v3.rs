@@ -88,7 +88,7 @@ impl V3JsonClient {
     /// Writes a key and returns the new revision.
     ///
     /// # Errors
-    /// Same as [`V3::call`].
+    /// Same as [`Self::call`].
     pub fn put(&self, key: &str, value: &str) -> Result<i64, String> {
         let response = self.call("kv/put", &json!({"key": base64(key), "value": base64(value)}))?;
         Ok(decode_int64(&response["header"]["revision"]))
@@ -97,7 +97,7 @@ impl V3JsonClient {
     /// The value of a key, if it exists.
     ///
     /// # Errors
-    /// Same as [`V3::call`].
+    /// Same as [`Self::call`].
     pub fn get(&self, key: &str) -> Result<Option<String>, String> {
         let response = self.call("kv/range", &json!({"key": base64(key)}))?;
         Ok(response["kvs"].get(0).map(|kv| decode_text(&kv["value"])))

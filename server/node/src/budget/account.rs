@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicIsize, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::task::{Context, Poll};
 
-/// One connection may use at most `1 / ALLOWANCE_DIVISOR` of a memory pool. All unauthenticated connections
+/// One connection may use at most `1 / CONNECTION_QUOTA_DIVISOR` of a memory pool. All unauthenticated connections
 /// together count as one.
 const CONNECTION_QUOTA_DIVISOR: usize = 4;
 

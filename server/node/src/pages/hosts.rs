@@ -1,4 +1,4 @@
-//! Host information for the web UI, supplied by the `HostPages` implementation.
+//! Host information for the web UI, supplied by the `HostInfoHandler` implementation.
 
 use crate::api::AppState;
 use crate::api::error::{RouteError, require_method};

@@ -7,7 +7,7 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 /// The supported range of peer protocol versions. Two peers use the highest common version, which also
-/// determines the store commands that both understand ([`berth_store::Kind::level`]).
+/// determines the store commands that both understand ([`berth_store::Kind::feature_level`]).
 pub(crate) const PROTOCOL_VERSION_RANGE: (u16, u16) = (1, 4);
 
 /// Protocol identifier in the hello frame, to reject unrelated traffic.

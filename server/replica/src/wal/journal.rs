@@ -245,7 +245,7 @@ impl<F: Files> Journal<F> {
     }
 
     /// Drops the oldest segments whose entry indexes are all `< keep_from` and `<= through`, and returns
-    /// their paths, which the caller must pass to [`remove`] in order, now or later. The entry at a
+    /// their paths, which the caller must pass to [`remove_segment`] in order, now or later. The entry at a
     /// snapshot's index is kept, because its term shows whether the log matches the snapshot.
     pub fn compact(&mut self, through: u64, keep_from: u64) -> Result<Vec<PathBuf>, F::Error> {
         let done = self
@@ -268,7 +268,7 @@ pub fn remove_segment<F: Files>(files: &F, dir: &Path, segment: &Path) -> Result
     files.sync_dir(dir)
 }
 
-/// Converts a segment offset to `u32`; segments are at most [`MAX_SEGMENT_BYTES`].
+/// Converts a segment offset to `u32`; segments are at most `MAX_SEGMENT_BYTES`.
 fn offset_u32(offset: usize) -> u32 {
     u32::try_from(offset).unwrap_or(u32::MAX)
 }

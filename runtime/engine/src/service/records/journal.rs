@@ -369,7 +369,7 @@ fn read_journal_file(file: &File) -> io::Result<FileContents> {
     Ok(found)
 }
 
-/// Initial size of a journal file: [`CAPACITY`], unless `BERTH_TEST_JOURNAL_BYTES` lowers it for the test
+/// Initial size of a journal file: [`INITIAL_FILE_BYTES`], unless `BERTH_TEST_JOURNAL_BYTES` lowers it for the test
 /// suite, which starts a thousand engines.
 fn initial_capacity() -> u64 {
     let setting = std::env::var("BERTH_TEST_JOURNAL_BYTES").ok();
