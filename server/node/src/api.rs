@@ -51,8 +51,6 @@ pub(crate) struct AppState {
     pub(crate) costly_txns: Pool,
     /// Serializes changes to users and roles.
     pub(crate) auth_changes: Pool,
-    /// Serializes transactions whose permission check covers many leases.
-    pub(crate) many_lease_txns: Pool,
     /// Certificate expiry of each TLS port.
     pub(crate) certificates: Vec<CertificateExpiry>,
     /// The key that authenticates container hosts, if the cluster has any.
@@ -85,7 +83,6 @@ impl AppState {
             long_listings: Arc::new(Semaphore::new(MAX_LONG_LISTINGS)),
             costly_txns: Pool::new(1),
             auth_changes: Pool::new(1),
-            many_lease_txns: Pool::new(1),
             certificates: [("clients", &config.tls.client), ("members", &config.tls.peer)]
                 .into_iter()
                 // On a cluster host, do not monitor the peer certificate's expiry, because it is renewed automatically.

@@ -145,15 +145,15 @@ pub(super) async fn run_txn(call: &Call, txn: TxnRequest) -> Result<(ResponseHea
     if txn.encoded_len() > call.shared().limits.v3.request_bytes {
         return Err(Error::RequestTooLarge.into());
     }
-    let _permit = if uses_many_leases(&txn) {
+    let permit = if uses_many_leases(&txn) {
         Box::pin(serialize_lease_checks(call)).await?
     } else {
-        Permit::default()
+        None
     };
     let may_run = |permissions: &CallerPermissions<'_>, keyspace: &Keyspace| permissions.check_txn(&txn, keyspace);
     let caller = call.authorize(may_run).await?.0;
-    let WriteResult { header, outcome } = if TxnCost::depends_on_state(&txn) {
-        Box::pin(write_within_limits(call, caller, txn)).await?
+    let WriteResult { header, outcome } = if permit.is_some() || TxnCost::depends_on_state(&txn) {
+        Box::pin(write_within_limits(call, caller, txn, permit)).await?
     } else {
         call.write(caller, V3Write::Txn(txn)).await?
     };
@@ -168,17 +168,17 @@ fn uses_many_leases(txn: &TxnRequest) -> bool {
     })
 }
 
-/// Makes a restricted user wait for other transactions with many leases, since each lease is checked against all
+/// Takes the slot for costly transactions if the user is restricted, since each lease is then checked against all
 /// of the user's permissions.
-async fn serialize_lease_checks(call: &Call) -> Result<Permit, RpcFailure> {
+async fn serialize_lease_checks(call: &Call) -> Result<Option<Permit>, RpcFailure> {
     let is_restricted = {
         let (caller, published) = call.authorize(allow_any_user).await?;
         published.view.auth().caller_permissions(&caller)?.check_root().is_err()
     };
     Ok(if is_restricted {
-        wait_for_slot(&call.app.many_lease_txns).await?
+        Some(wait_for_slot(&call.app.costly_txns).await?)
     } else {
-        Permit::default()
+        None
     })
 }
 
@@ -188,7 +188,13 @@ fn txn_work_limit(keyspace: &Keyspace) -> u64 {
 
 /// Proposes a write transaction after checking its cost against the current state. The state may change
 /// before it is applied, so the cost limits are also put in the log entry, if all members support that.
-async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Result<WriteResult, RpcFailure> {
+/// `permit` is the slot for costly transactions, if the caller has taken it already.
+async fn write_within_limits(
+    call: &Call,
+    caller: Caller,
+    txn: TxnRequest,
+    permit: Option<Permit>,
+) -> Result<WriteResult, RpcFailure> {
     let keyspace = || Arc::clone(call.shared().published.load().view.v3());
     let quota = call.shared().limits.v3.quota_bytes;
     let limited = |txn, max_steps| {
@@ -198,7 +204,7 @@ async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Re
             V3Write::Txn(txn)
         }
     };
-    if keyspace().check_cost(&txn, MAX_CHEAP_TXN_STEPS, quota).is_ok() {
+    if permit.is_none() && keyspace().check_cost(&txn, MAX_CHEAP_TXN_STEPS, quota).is_ok() {
         match call
             .write(caller.clone(), limited(txn.clone(), 4 * MAX_CHEAP_TXN_STEPS))
             .await
@@ -209,7 +215,10 @@ async fn write_within_limits(call: &Call, caller: Caller, txn: TxnRequest) -> Re
             written => return written,
         }
     }
-    let permit = wait_for_slot(&call.app.costly_txns).await?;
+    let permit = match permit {
+        Some(permit) => permit,
+        None => wait_for_slot(&call.app.costly_txns).await?,
+    };
     let keyspace = keyspace();
     let max_steps = txn_work_limit(&keyspace);
     let txn = call
