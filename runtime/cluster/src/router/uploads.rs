@@ -11,6 +11,7 @@ use http::StatusCode;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
+use super::find::is_stale_copy;
 use super::request_head::RequestHead;
 use super::{Route, Router};
 use crate::agent::documents::COMPOSE_PROJECT_LABEL;
@@ -41,12 +42,11 @@ impl Router {
             Ok(found) => found,
             Err(error) => return Ok(Err(error)),
         };
-        let limit = self
-            .store
-            .snapshot()
-            .containers
-            .get(&id)
-            .and_then(remaining_upload_bytes);
+        let limit = {
+            let view = self.store.snapshot();
+            let container = view.containers.get(&id).filter(|_| !is_stale_copy(&view, &host, &id));
+            container.and_then(remaining_upload_bytes)
+        };
         if let Some(limit) = limit {
             if let Some(archive) = head.read_body_up_to(client, limit).await? {
                 let upload = UploadedArchive {
