@@ -204,7 +204,7 @@ fn lost_records_of_containers_are_recovered_from_the_store() {
 }
 
 #[test]
-fn a_member_rejects_a_backup_without_hosts() {
+fn a_member_rejects_a_backup_that_lacks_its_hosts() {
     let hosts = start_cluster(1);
     let [backup, target, cluster_dir] =
         ["backup", "restored", "data/cluster"].map(|name| hosts.path(0, name).display().to_string());
@@ -217,6 +217,16 @@ fn a_member_rejects_a_backup_without_hosts() {
             &["restore", &backup, "--data-dir", &target, "--cluster-dir", &cluster_dir],
         )
         .assert_fails("a store without hosts");
+    let backup = format!("{backup}2");
+    hosts.run_berth(0, &["backup", &backup]).ok();
+    let restore = ["restore", &backup, "--data-dir", &target, "--cluster-dir", &cluster_dir];
+    let members = [
+        "--name=a",
+        "--initial-cluster=a=https://192.0.2.1:2380,late=https://192.0.2.2:2380",
+    ];
+    hosts
+        .run_berth(0, &[&restore[..], &members].concat())
+        .assert_fails("no host with the name or address of late");
     assert!(!hosts.path(0, "restored").exists());
 }
 

@@ -92,6 +92,11 @@ pub enum RestoreError {
          and then restore without --initial-cluster"
     )]
     NoHosts,
+    /// The named member would vote without being listed as a host.
+    #[error(
+        "--initial-cluster: the backup has no host with the name or address of {0}. Leave it out, and join it again afterwards"
+    )]
+    UnknownHost(String),
     /// The data directory is not empty.
     #[error("--data-dir {}: the directory is not empty", path.display())]
     NotEmpty {
@@ -132,8 +137,8 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoredMember, 
         }
         None => store.erase_directory(&cluster_directory()),
     }
-    if options.ca_keys.as_deref().is_some_and(Path::exists) && !store.view().contains(&cluster_directory()) {
-        return Err(RestoreError::NoHosts);
+    if options.ca_keys.as_deref().is_some_and(Path::exists) {
+        check_members_are_hosts(&store, options)?;
     }
     let index = store.index();
     outdated::invalidate_stale_records(&mut store, options);
@@ -158,6 +163,23 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoredMember, 
     let parent = File::open(parent.unwrap_or(Path::new(".")));
     parent.and_then(|parent| parent.sync_all()).map_err(data_dir_error)?;
     Ok(restored)
+}
+
+fn check_members_are_hosts(store: &Store, options: &RestoreOptions) -> Result<(), RestoreError> {
+    if !store.view().contains(&cluster_directory()) {
+        return Err(RestoreError::NoHosts);
+    }
+    let hosts = secrets::list_hosts(store);
+    for member in options.initial_cluster.iter().flat_map(|cluster| &cluster.members) {
+        let urls = member.peer_urls.join(",").replace(['[', ']'], "");
+        if !hosts
+            .iter()
+            .any(|host| host.name == member.name || urls.contains(&format!("//{}:", host.address)))
+        {
+            return Err(RestoreError::UnknownHost(member.name.clone()));
+        }
+    }
+    Ok(())
 }
 
 fn remove_temp_dir(temp_dir: &Path) -> io::Result<()> {

@@ -45,17 +45,19 @@ pub(super) fn decrypt(store: &Store, ca_keys: &Path, backup_id: &str) -> Option<
 
 /// Returns the name of a host whose Berth version is too old to create or restore an encrypted backup, if there is one.
 pub(crate) fn find_host_lacking_encryption(store: &Store) -> Option<String> {
-    let hosts = store
-        .view()
-        .get(&Key::parse(format!("{DIRECTORY}/hosts")).ok()?, false)
-        .ok()?;
-    let mut hosts = hosts
-        .nodes
+    list_hosts(store)
         .into_iter()
-        .filter_map(|node| serde_json::from_slice::<HostDocument>(&node.value?).ok());
-    hosts
         .find(|host| !host.facts.contains_key(SECRETS_FACT))
         .map(|host| host.name)
+}
+
+pub(super) fn list_hosts(store: &Store) -> Vec<HostDocument> {
+    let key = Key::parse(format!("{DIRECTORY}/hosts")).ok();
+    let directory = key.and_then(|key| store.view().get(&key, false).ok());
+    let nodes = directory.into_iter().flat_map(|directory| directory.nodes);
+    nodes
+        .filter_map(|node| serde_json::from_slice(&node.value?).ok())
+        .collect()
 }
 
 /// Derives a backup-specific encryption key from each private key in the file.
