@@ -246,3 +246,17 @@ fn three_members_restored_from_one_file_are_a_cluster_that_old_ones_cannot_join(
     new.wait_healthy(2);
     assert_eq!(get(new.client(2), "/k?quorum=true")["node"]["value"], "new");
 }
+
+#[test]
+fn killed_backup_leaves_no_file() {
+    let (scratch, store) = (Scratch::new(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    store.set_nonblocking(true).unwrap();
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_berth"));
+    command.arg(format!("--endpoints=http://{}", store.local_addr().unwrap()));
+    let mut backup = command.arg("backup").arg(scratch.join("file")).spawn().unwrap();
+    // The command creates its file before it connects.
+    let _connection = until("the backup request", TIMEOUT, || store.accept().ok());
+    backup.kill().unwrap();
+    backup.wait().unwrap();
+    assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0);
+}

@@ -227,6 +227,19 @@ fn a_member_rejects_a_backup_that_lacks_its_hosts() {
     hosts
         .run_berth(0, &[&restore[..], &members].concat())
         .assert_fails("no host with the name or address of late");
+
+    // A reinstalled host has its old name and address, but another ID.
+    let [original, reinstalled] = ["data/cluster", "reinstalled/cluster"].map(|name| hosts.path(0, name));
+    let mut config: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(original.join("host.json")).unwrap()).unwrap();
+    config["id"] = "0".repeat(32).into();
+    std::fs::create_dir_all(&reinstalled).unwrap();
+    std::fs::write(reinstalled.join("host.json"), config.to_string()).unwrap();
+    std::fs::copy(original.join("ca-key.pem"), reinstalled.join("ca-key.pem")).unwrap();
+    let store = reinstalled.with_file_name("store").display().to_string();
+    hosts
+        .run_berth(0, &["restore", &backup, "--data-dir", &store])
+        .assert_fails("this host joined after the backup");
     assert!(!hosts.path(0, "restored").exists());
 }
 

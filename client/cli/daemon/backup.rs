@@ -2,12 +2,14 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use berth_node::{BackupHeader, BackupVerifier, InitialCluster, RestoreOptions};
 use berth_sdk::{BackupStream, SdkError};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 
 use crate::args::{BackupArgs, Output, RestoreArgs};
 use crate::exit::{FAILED, Failure, Outcome, store_failure};
@@ -63,7 +65,7 @@ async fn download(mut stream: BackupStream, temp_file: &TemporaryFile) -> anyhow
     let (mut bytes, mut synced) = (0, 0);
     while let Some(chunk) = stream.next().await? {
         check.push(&chunk)?;
-        (&temp_file.file).write_all(&chunk)?;
+        (&temp_file.file).write_all(&chunk).context("cannot write the file")?;
         bytes += chunk.len() as u64;
         if bytes - synced >= FSYNC_INTERVAL_BYTES {
             temp_file.file.sync_data()?;
@@ -103,35 +105,56 @@ fn describe_contents(header: &BackupHeader) -> String {
 /// A temporary file, deleted on drop unless persisted.
 struct TemporaryFile {
     file: File,
-    path: PathBuf,
+    /// Only set on file systems without unnamed files, which also disappear when the process is killed.
+    path: Option<PathBuf>,
 }
 
 impl TemporaryFile {
     /// Creates a temporary file next to `destination`, so that it can be hard-linked there. Uses mode 0600,
     /// since a backup may contain secrets.
     fn new(destination: &Path) -> io::Result<Self> {
+        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+        if Path::new("/proc/self/fd").exists()
+            && let Ok(file) = rustix::fs::open(parent_dir(destination), flags, Mode::RUSR | Mode::WUSR)
+        {
+            return Ok(Self {
+                file: file.into(),
+                path: None,
+            });
+        }
         let mut name = destination.file_name().unwrap_or_default().to_owned();
         name.push(format!(".{}.tmp", std::process::id()));
         let path = destination.with_file_name(name);
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600).open(&path)?;
-        Ok(Self { file, path })
+        Ok(Self { file, path: Some(path) })
     }
 
     /// Syncs the temporary file and hard-links it to `destination`. Unlike a rename, this never overwrites an
     /// existing file.
     fn persist(self, destination: &Path) -> io::Result<()> {
         self.file.sync_all()?;
-        fs::hard_link(&self.path, destination)?;
-        let parent = destination.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+        if let Some(path) = &self.path {
+            fs::hard_link(path, destination)?;
+        } else {
+            let descriptor = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+            rustix::fs::linkat(CWD, descriptor, CWD, destination, AtFlags::SYMLINK_FOLLOW)?;
+            // Make the new link count durable.
+            self.file.sync_all()?;
+        }
+        File::open(parent_dir(destination))?.sync_all()
     }
+}
+
+fn parent_dir(path: &Path) -> &Path {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
 }
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
         // Ignore errors: a leftover temporary file is harmless.
-        let _ = fs::remove_file(&self.path);
+        let _ = self.path.as_ref().map(fs::remove_file);
     }
 }
 
@@ -149,7 +172,10 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
     let sibling_dir = args.data_dir.with_file_name("cluster");
     let is_host_data_dir = args.data_dir.ends_with("store") && sibling_dir.is_dir();
     let cluster_dir = args.cluster_dir.or(is_host_data_dir.then_some(sibling_dir));
+    let host_dir = args.data_dir.parent().filter(|_| is_host_data_dir);
+    let host = host_dir.and_then(|directory| berth_cluster::read_host_config(directory).ok()?);
     let options = RestoreOptions {
+        host_id: host.map(|host| host.id),
         ca_keys: cluster_dir.map(|directory| directory.join(berth_cluster::CA_KEY_FILE)),
         data_dir: args.data_dir,
         name: args.name,

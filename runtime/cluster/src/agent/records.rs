@@ -145,13 +145,10 @@ impl ContainerRecords {
             return Ok(());
         };
         // Once the target of a move has created its instance, assume that the move is what stopped this one.
-        let moving_to = container
-            .placement
-            .as_ref()
-            .filter(|_| container.is_handing_over() && container.handover.is_some());
+        let move_placement = container.placement.as_ref().filter(|_| container.handover.is_some());
         let record = ContainerRecord {
             generation,
-            stopped_for: moving_to.map(|placement| placement.index),
+            stopped_for: move_placement.map(|placement| placement.index),
             staged: None,
             ..ContainerRecord::new(container, Arc::clone(&request.value))
         };

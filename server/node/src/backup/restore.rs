@@ -33,6 +33,8 @@ pub struct RestoreOptions {
     pub skip_hash_check: bool,
     /// The file with the cluster CA's private keys. Without it, the encrypted cluster records are omitted.
     pub ca_keys: Option<PathBuf>,
+    /// The ID of the cluster host whose store is being replaced, if any.
+    pub host_id: Option<String>,
     /// Callback that updates the backup's stale host and container records. It receives those keys with their
     /// values, and returns the sets and deletes to apply.
     pub cluster_writes: fn(&BTreeMap<String, String>) -> Vec<Write>,
@@ -94,9 +96,15 @@ pub enum RestoreError {
     NoHosts,
     /// The named member would vote without being listed as a host.
     #[error(
-        "--initial-cluster: the backup has no host with the name or address of {0}. Leave it out, and join it again afterwards"
+        "--initial-cluster: the backup has no host with the name or address of {0}. Keep it stopped and leave it out, \
+         and join it again afterwards"
     )]
     UnknownHost(String),
+    /// This host is not in the backup, although an earlier one may have had its name or address.
+    #[error(
+        "this host joined after the backup. Restore the others without it in --initial-cluster, and then join it again"
+    )]
+    JoinedLater,
     /// The data directory is not empty.
     #[error("--data-dir {}: the directory is not empty", path.display())]
     NotEmpty {
@@ -170,6 +178,13 @@ fn check_members_are_hosts(store: &Store, options: &RestoreOptions) -> Result<()
         return Err(RestoreError::NoHosts);
     }
     let hosts = secrets::list_hosts(store);
+    if options
+        .host_id
+        .as_ref()
+        .is_some_and(|id| hosts.iter().all(|host| host.id != *id))
+    {
+        return Err(RestoreError::JoinedLater);
+    }
     for member in options.initial_cluster.iter().flat_map(|cluster| &cluster.members) {
         let urls = member.peer_urls.join(",").replace(['[', ']'], "");
         if !hosts

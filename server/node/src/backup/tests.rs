@@ -154,6 +154,7 @@ fn create_temp_dir() -> tempfile::TempDir {
 
 fn options(dir: &Path, name: &str, cluster: Option<&str>) -> RestoreOptions {
     RestoreOptions {
+        host_id: None,
         data_dir: dir.join(name),
         name: name.to_owned(),
         initial_cluster: cluster.map(|list| InitialCluster {
