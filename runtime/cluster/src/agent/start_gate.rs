@@ -25,10 +25,15 @@ impl InterruptedContainers {
     pub(super) fn open(dir: &ClusterDir, is_placed: impl Fn(&str) -> bool) -> Self {
         let text = dir.read(INTERRUPTED_CONTAINERS_FILE).unwrap_or_default();
         let ids = text.lines().filter(|id| is_placed(id)).map(str::to_owned).collect();
-        Self {
+        let interrupted = Self {
             dir: dir.clone(),
             ids: Mutex::new(ids),
+        };
+        // Forget containers without a record for good, so that a recovered record does not restart them later.
+        if !text.lines().all(is_placed) {
+            interrupted.save([]);
         }
+        interrupted
     }
 
     fn ids(&self) -> MutexGuard<'_, BTreeSet<String>> {
