@@ -208,7 +208,9 @@ impl Effects {
                     term,
                     receiver,
                 }),
-                Effect::Notify { watch, event, last } => self.hub.notify(watch, event, last),
+                Effect::Notify { watches, event, last } => {
+                    watches.iter().for_each(|watch| self.hub.notify(*watch, &event, last))
+                }
                 Effect::WatchCleared {
                     watch,
                     oldest,

@@ -420,7 +420,13 @@ impl EventLoop {
                 self.effects.reads.insert(id, reply_tx);
                 Some(query.map_or(Input::QuorumRead { id }, |query| Input::LeaseRead { id, query }))
             }
-            Request::Watch { request, reply_tx } => self.effects.hub.open(request, reply_tx),
+            Request::Watch { request, reply_tx } => {
+                if request.stream && request.since.is_some() {
+                    // It may replay the whole history, as one effect per event.
+                    batch.bytes += berth_store::MAX_HISTORY_EVENTS * size_of::<berth_replica::Effect>();
+                }
+                self.effects.hub.open(request, reply_tx)
+            }
             Request::Snapshot { reply_tx } => {
                 let status = self.replica.status();
                 // Ignore a send error: the task that asked for the snapshot may have been cancelled.

@@ -202,6 +202,8 @@ impl SharedNodeState {
 #[derive(Debug)]
 pub(crate) struct WatchNotice {
     pub(crate) payload: WatchPayload,
+    /// Counts part of a long queue towards the memory limit for slow readers.
+    pub(crate) _queue_memory: Option<Box<EventMemoryGuard>>,
     pub(crate) last: bool,
 }
 

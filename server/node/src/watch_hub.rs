@@ -6,6 +6,7 @@ use crate::requests::{
 };
 use berth_replica::{Input, Millis};
 use berth_store::{Event, MAX_HISTORY_EVENTS, WatchId};
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -20,10 +21,15 @@ const STREAM_BUFFER_EVENTS: usize = MAX_QUEUED_REQUESTS;
 /// closed. A client that is still reading is rarely this far behind.
 const LAG_THRESHOLD_EVENTS: usize = 8;
 
+/// A queue of at least this many events counts towards the memory limit for slow readers, in steps of this size.
+const CHARGED_QUEUE_LEN: usize = 64;
+
 struct Watcher {
     /// The client's reply channel and event receiver, held until the replica confirms that the watch is open.
     opening: Option<(oneshot::Sender<WatchResponse>, WatchReceiver)>,
     events: mpsc::Sender<WatchNotice>,
+    /// The number of events sent so far.
+    sent: Cell<usize>,
 }
 
 /// A watcher's subscription to progress notifications.
@@ -90,6 +96,7 @@ impl WatchHub {
         let watcher = Watcher {
             opening: Some((reply_tx, receiver)),
             events: sender,
+            sent: Cell::new(0),
         };
         self.open.insert(id, watcher);
         self.progress
@@ -127,7 +134,7 @@ impl WatchHub {
         self.update_watcher_gauge();
     }
 
-    pub(crate) fn notify(&mut self, id: WatchId, event: Arc<Event>, last: bool) {
+    pub(crate) fn notify(&mut self, id: WatchId, event: &Arc<Event>, last: bool) {
         // Update the watcher count before the client can see its last event.
         let ended = if last { self.open.remove(&id) } else { None };
         if last {
@@ -147,10 +154,10 @@ impl WatchHub {
             // the memory limit for slow readers even if no other watcher has rendered it.
             drop(before.to_json());
         }
-        let same = before.filter(|rendered| Arc::ptr_eq(&rendered.event, &event));
+        let same = before.filter(|rendered| Arc::ptr_eq(&rendered.event, event));
         let rendered = same.unwrap_or_else(|| {
             Arc::new(RenderedEvent {
-                event,
+                event: Arc::clone(event),
                 times: self.shared.published.load().times,
                 receivers: AtomicU32::new(0),
                 previous_receivers,
@@ -166,7 +173,21 @@ impl WatchHub {
         self.rendered = Some(Arc::clone(&rendered));
         let is_full = lags && self.shared.backlog.is_full();
         let payload = WatchPayload::Event(rendered);
-        let delivered = !is_full && watcher.events.try_send(WatchNotice { payload, last }).is_ok();
+        let number = watcher.sent.replace(watcher.sent.get() + 1);
+        let queue_memory =
+            (!is_full && queued >= CHARGED_QUEUE_LEN && number.is_multiple_of(CHARGED_QUEUE_LEN)).then(|| {
+                Box::new(
+                    self.shared
+                        .backlog
+                        .add_event(CHARGED_QUEUE_LEN * size_of::<WatchNotice>()),
+                )
+            });
+        let notice = WatchNotice {
+            payload,
+            last,
+            _queue_memory: queue_memory,
+        };
+        let delivered = !is_full && watcher.events.try_send(notice).is_ok();
         if is_full {
             // Also close the longest-stalled connection, because a slow reader's unread events stay in memory
             // until its connection closes.
@@ -199,6 +220,7 @@ impl WatchHub {
                 // Drop the progress notification if the channel is full: the watcher has events to read anyway.
                 drop(watcher.events.try_send(WatchNotice {
                     payload: WatchPayload::Progress(index),
+                    _queue_memory: None,
                     last: subscription.is_poll,
                 }));
                 if subscription.is_poll {

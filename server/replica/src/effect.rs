@@ -64,13 +64,13 @@ pub enum Effect {
         /// The current term (`X-Raft-Term`).
         term: u64,
     },
-    /// An event for a watch.
+    /// An event for one or more watches.
     Notify {
-        /// The watch to notify.
-        watch: WatchId,
+        /// The watches to notify.
+        watches: Arc<[WatchId]>,
         /// The event to deliver.
         event: Arc<Event>,
-        /// Whether this event closes the watch (it is not a streaming watch).
+        /// Whether this event closes the watches (they are not streaming watches).
         last: bool,
     },
     /// The watch requested events that are no longer in the history and is closed (error 401). This can also

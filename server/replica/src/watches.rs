@@ -2,6 +2,7 @@
 
 use crate::effect::Effect;
 use berth_store::{ApplyOutcome, Key, RegisterOutcome, Store, WatchId, Watches};
+use std::sync::Arc;
 
 /// The applied Raft index and the term that are reported in watch responses.
 #[derive(Clone, Copy)]
@@ -22,6 +23,7 @@ pub(crate) struct WatchRequest {
 #[derive(Default)]
 pub(crate) struct WatchTable {
     open: Watches,
+    last_notified: Arc<[WatchId]>,
 }
 
 impl WatchTable {
@@ -58,11 +60,18 @@ impl WatchTable {
 
     pub(crate) fn notify(&mut self, applied: &ApplyOutcome, effects: &mut Vec<Effect>) {
         let notices = self.open.dispatch(applied);
-        effects.extend(notices.into_iter().map(|notice| Effect::Notify {
-            watch: notice.watch,
-            event: notice.event,
-            last: notice.last,
-        }));
+        // An effect takes hundreds of bytes, so one covers all watches of an event, and successive events share the list.
+        for group in notices.chunk_by(|a, b| a.last == b.last && Arc::ptr_eq(&a.event, &b.event)) {
+            let ids = group.iter().map(|notice| notice.watch);
+            if !ids.clone().eq(self.last_notified.iter().copied()) {
+                self.last_notified = ids.collect();
+            }
+            effects.push(Effect::Notify {
+                watches: Arc::clone(&self.last_notified),
+                event: Arc::clone(&group[0].event),
+                last: group[0].last,
+            });
+        }
     }
 
     /// After a snapshot is installed, sends each watch the events it missed since `previous_index`. If they
@@ -78,11 +87,11 @@ impl WatchTable {
             RegisterOutcome::Waiting => {}
             RegisterOutcome::FromHistory(events) => {
                 let last = !self.open.is_open(id);
-                effects.extend(
-                    events
-                        .into_iter()
-                        .map(|event| Effect::Notify { watch: id, event, last }),
-                );
+                effects.extend(events.into_iter().map(|event| Effect::Notify {
+                    watches: [id].into(),
+                    event,
+                    last,
+                }));
             }
             RegisterOutcome::Cleared { oldest, requested } => {
                 effects.push(Effect::WatchCleared {
@@ -100,7 +109,41 @@ impl WatchTable {
 mod tests {
     use super::{AppliedPosition, WatchRequest, WatchTable};
     use crate::effect::Effect;
-    use berth_store::{Key, Store, WatchId};
+    use berth_store::{Command, Key, Kind, Put, Store, WatchId};
+    use std::sync::Arc;
+
+    #[test]
+    fn events_with_the_same_watches_share_one_list() {
+        let (mut table, mut store, mut effects) = (WatchTable::default(), Store::new(), Vec::new());
+        let key = Key::parse("/a").unwrap();
+        for id in (0..100).map(WatchId) {
+            let request = WatchRequest {
+                id,
+                key: key.clone(),
+                recursive: false,
+                stream: true,
+                since: None,
+            };
+            table.open(
+                request,
+                &store,
+                AppliedPosition { applied: 0, term: 1 },
+                &mut Vec::new(),
+            );
+        }
+        for _ in 0..2 {
+            let set = Command::from(Kind::Set(Put::file(key.clone(), "v".as_bytes())));
+            table.notify(&store.apply(&set).unwrap(), &mut effects);
+        }
+        let [
+            Effect::Notify { watches: first, .. },
+            Effect::Notify { watches: second, .. },
+        ] = effects.as_slice()
+        else {
+            panic!("{effects:?}");
+        };
+        assert!(first.len() == 100 && Arc::ptr_eq(first, second));
+    }
 
     #[test]
     fn opening_a_watch_reports_the_current_index() {

@@ -15,6 +15,7 @@ use http_body::Body as _;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -74,7 +75,7 @@ pub(crate) async fn send_response<S: Socket>(
             long = append_event_line(&mut out, line);
             // Collecting the batch need not watch for shutdown or disconnect: the next loop iteration detects
             // the former, and the next write the latter.
-            let gathering = fill_batch(&mut body, &mut out, &mut long);
+            let gathering = fill_batch(&mut body, &mut out, &mut long, batch_limit(shared));
             if next_send > Instant::now() {
                 timeout_at(next_send, gathering).await.unwrap_or(Ok(()))?;
             } else {
@@ -93,9 +94,15 @@ pub(crate) async fn send_response<S: Socket>(
     }
 }
 
+/// All watchers may fill a batch at once, so batches shrink when there are many for the memory budget.
+fn batch_limit(shared: &SharedNodeState) -> usize {
+    let watchers = usize::try_from(shared.metrics.watchers.load(Ordering::Relaxed)).unwrap_or(1);
+    MAX_BATCH_BYTES.min(shared.budget.shares.connections / 4 / watchers.max(1))
+}
+
 /// Appends event lines until the batch is full or the future is cancelled.
-async fn fill_batch(body: &mut Body, out: &mut Vec<u8>, long: &mut Option<Bytes>) -> io::Result<()> {
-    while long.is_none() && out.len() < MAX_BATCH_BYTES && !body.is_end_stream() {
+async fn fill_batch(body: &mut Body, out: &mut Vec<u8>, long: &mut Option<Bytes>, limit: usize) -> io::Result<()> {
+    while long.is_none() && out.len() < limit && !body.is_end_stream() {
         match next_event_line(body).await? {
             Some(line) => *long = append_event_line(out, line),
             None => return Ok(()),
