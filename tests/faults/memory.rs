@@ -500,3 +500,30 @@ fn one_byte_chunks_are_charged_with_their_overhead() {
         (member.metric("berth_memory_clients_bytes") > 2 << 20).then_some(())
     });
 }
+
+#[test]
+fn transactions_on_keys_with_thousands_of_v2_streams_stay_within_the_budget() {
+    crate::hostile::raise_connection_limit(5_000);
+    let member = MemoryLimitedStore::start();
+    let (address, keys) = (member.store.address(), ["/d/a", "/d/b"]);
+    // Successive events have different sets of watchers.
+    let _streams = [("/d", 4_000), (keys[0], 1)].map(|(key, count)| {
+        let watch = format!("GET /v2/keys{key}?wait=true&stream=true&recursive=true HTTP/1.1\r\nHost: a\r\n\r\n");
+        open_connections(address, count, watch.as_bytes())
+    });
+    eventually("the watches", TIMEOUT, || {
+        (member.metric("berth_store_watchers") == 4_001).then_some(())
+    });
+    let writes: Vec<_> = (0..100)
+        .map(|number| json!({"action": "set", "key": keys[number % 2], "value": "v"}))
+        .collect();
+    let body = json!({ "writes": writes }).to_string();
+    let head = "POST /berth/transaction HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\n";
+    let transaction = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
+    for mut socket in open_connections(address, 300, transaction.as_bytes()) {
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let headers = crate::raw::read_headers(&mut socket);
+        assert!(headers.starts_with("HTTP/1.1 200"), "{headers}");
+    }
+    assert_eq!(member.v2_request("PUT", "k", "v").status, 201);
+}

@@ -208,9 +208,7 @@ impl Effects {
                     term,
                     receiver,
                 }),
-                Effect::Notify { watches, event, last } => {
-                    watches.iter().for_each(|watch| self.hub.notify(*watch, &event, last))
-                }
+                Effect::Notify { watches, events, last } => self.hub.notify(&watches, &events, last),
                 Effect::WatchCleared {
                     watch,
                     oldest,

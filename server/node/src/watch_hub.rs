@@ -134,7 +134,13 @@ impl WatchHub {
         self.update_watcher_gauge();
     }
 
-    pub(crate) fn notify(&mut self, id: WatchId, event: &Arc<Event>, last: bool) {
+    pub(crate) fn notify(&mut self, watches: &[WatchId], events: &[Arc<Event>], last: bool) {
+        for event in events {
+            watches.iter().for_each(|id| self.deliver(*id, event, last));
+        }
+    }
+
+    fn deliver(&mut self, id: WatchId, event: &Arc<Event>, last: bool) {
         // Update the watcher count before the client can see its last event.
         let ended = if last { self.open.remove(&id) } else { None };
         if last {

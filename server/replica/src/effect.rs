@@ -64,13 +64,13 @@ pub enum Effect {
         /// The current term (`X-Raft-Term`).
         term: u64,
     },
-    /// An event for one or more watches.
+    /// Events for one or more watches.
     Notify {
         /// The watches to notify.
-        watches: Arc<[WatchId]>,
-        /// The event to deliver.
-        event: Arc<Event>,
-        /// Whether this event closes the watches (they are not streaming watches).
+        watches: Vec<WatchId>,
+        /// The events to deliver to each of them, in order.
+        events: Vec<Arc<Event>>,
+        /// Whether this closes the watches. If so, there is only one event.
         last: bool,
     },
     /// The watch requested events that are no longer in the history and is closed (error 401). This can also

@@ -197,6 +197,7 @@ impl Replica {
             self.stopped = true;
             self.effects.push(Effect::Fatal(error));
         }
+        self.watches.end_batch();
         std::mem::take(&mut self.effects)
     }
 

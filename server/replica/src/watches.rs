@@ -4,6 +4,13 @@ use crate::effect::Effect;
 use berth_store::{ApplyOutcome, Key, RegisterOutcome, Store, WatchId, Watches};
 use std::sync::Arc;
 
+/// Notifications per batch of effects, plus [`BATCH_NOTIFICATIONS_PER_WATCH`] for each open watch. Beyond that,
+/// an event ends the streams that receive it, and their clients resume from its index. This bounds the time and
+/// memory (8 bytes per notification) of a batch.
+const BATCH_NOTIFICATIONS: usize = 1 << 20;
+/// Enough for a full batch of plain writes.
+const BATCH_NOTIFICATIONS_PER_WATCH: usize = 256;
+
 /// The applied Raft index and the term that are reported in watch responses.
 #[derive(Clone, Copy)]
 pub(crate) struct AppliedPosition {
@@ -23,7 +30,7 @@ pub(crate) struct WatchRequest {
 #[derive(Default)]
 pub(crate) struct WatchTable {
     open: Watches,
-    last_notified: Arc<[WatchId]>,
+    batch_notifications: usize,
 }
 
 impl WatchTable {
@@ -59,19 +66,23 @@ impl WatchTable {
     }
 
     pub(crate) fn notify(&mut self, applied: &ApplyOutcome, effects: &mut Vec<Effect>) {
-        let notices = self.open.dispatch(applied);
-        // An effect takes hundreds of bytes, so one covers all watches of an event, and successive events share the list.
-        for group in notices.chunk_by(|a, b| a.last == b.last && Arc::ptr_eq(&a.event, &b.event)) {
-            let ids = group.iter().map(|notice| notice.watch);
-            if !ids.clone().eq(self.last_notified.iter().copied()) {
-                self.last_notified = ids.collect();
-            }
-            effects.push(Effect::Notify {
-                watches: Arc::clone(&self.last_notified),
-                event: Arc::clone(&group[0].event),
+        for event in &applied.events {
+            let limit = BATCH_NOTIFICATIONS + self.open.len() * BATCH_NOTIFICATIONS_PER_WATCH;
+            let notices = self
+                .open
+                .dispatch_event(applied, event, self.batch_notifications > limit);
+            self.batch_notifications += notices.len();
+            // An effect takes hundreds of bytes, so one covers many watches.
+            effects.extend(notices.chunk_by(|a, b| a.last == b.last).map(|group| Effect::Notify {
+                watches: group.iter().map(|notice| notice.watch).collect(),
+                events: vec![Arc::clone(event)],
                 last: group[0].last,
-            });
+            }));
         }
+    }
+
+    pub(crate) fn end_batch(&mut self) {
+        self.batch_notifications = 0;
     }
 
     /// After a snapshot is installed, sends each watch the events it missed since `previous_index`. If they
@@ -87,11 +98,11 @@ impl WatchTable {
             RegisterOutcome::Waiting => {}
             RegisterOutcome::FromHistory(events) => {
                 let last = !self.open.is_open(id);
-                effects.extend(events.into_iter().map(|event| Effect::Notify {
-                    watches: [id].into(),
-                    event,
+                effects.push(Effect::Notify {
+                    watches: vec![id],
+                    events,
                     last,
-                }));
+                });
             }
             RegisterOutcome::Cleared { oldest, requested } => {
                 effects.push(Effect::WatchCleared {
@@ -110,10 +121,9 @@ mod tests {
     use super::{AppliedPosition, WatchRequest, WatchTable};
     use crate::effect::Effect;
     use berth_store::{Command, Key, Kind, Put, Store, WatchId};
-    use std::sync::Arc;
 
     #[test]
-    fn events_with_the_same_watches_share_one_list() {
+    fn streams_end_only_when_one_batch_exceeds_its_notification_limit() {
         let (mut table, mut store, mut effects) = (WatchTable::default(), Store::new(), Vec::new());
         let key = Key::parse("/a").unwrap();
         for id in (0..100).map(WatchId) {
@@ -131,18 +141,17 @@ mod tests {
                 &mut Vec::new(),
             );
         }
-        for _ in 0..2 {
-            let set = Command::from(Kind::Set(Put::file(key.clone(), "v".as_bytes())));
-            table.notify(&store.apply(&set).unwrap(), &mut effects);
+        let set = Command::from(Kind::Set(Put::file(key, "v".as_bytes())));
+        for (writes, still_open) in [(6_000, 100), (6_000, 100), (12_000, 0)] {
+            effects.clear();
+            for _ in 0..writes {
+                table.notify(&store.apply(&set).unwrap(), &mut effects);
+            }
+            table.end_batch();
+            assert_eq!(table.open.len(), still_open);
         }
-        let [
-            Effect::Notify { watches: first, .. },
-            Effect::Notify { watches: second, .. },
-        ] = effects.as_slice()
-        else {
-            panic!("{effects:?}");
-        };
-        assert!(first.len() == 100 && Arc::ptr_eq(first, second));
+        assert!(effects.len() < 11_000);
+        assert!(matches!(effects.last(), Some(Effect::Notify { watches, last: true, .. }) if watches.len() == 100));
     }
 
     #[test]

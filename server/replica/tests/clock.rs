@@ -86,10 +86,13 @@ impl Cluster {
                 } else if let Effect::Persist(persist) = effect {
                     self.in_flight.extend(persist.send_after);
                     inputs.push_back(Input::Persisted { number: persist.number });
-                } else if let Effect::Notify { event, .. } = effect {
-                    let key = event.node.key.to_string();
-                    let event = (event.index, event.action.name(), key, self.true_ms);
-                    machine.events.push(event);
+                } else if let Effect::Notify { events, .. } = effect {
+                    for event in events {
+                        let key = event.node.key.to_string();
+                        machine
+                            .events
+                            .push((event.index, event.action.name(), key, self.true_ms));
+                    }
                 } else if let Effect::LeaseReady { .. } = effect {
                     machine
                         .renewals

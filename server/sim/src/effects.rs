@@ -33,12 +33,14 @@ impl World {
             Effect::LeaseReady { .. } | Effect::PreCompactionKeyspace(_) => Ok(()),
             Effect::ReadFailed { id, error } => self.complete_request(at, id, outcome_from_error(&error, self.now)),
             Effect::WatchOpened { watch, index, .. } => self.watches.on_watch_opened(watch, index),
-            Effect::Notify { watches, event, last } => watches.iter().try_for_each(|watch| {
+            Effect::Notify { watches, events, last } => watches.iter().try_for_each(|watch| {
                 if self.should_trigger_bug(PlantedBug::NotifyLost) {
                     return Ok(());
                 }
                 self.record_coverage("events watched");
-                self.watches.check_notification(*watch, &event, last, &self.oracle)
+                events
+                    .iter()
+                    .try_for_each(|event| self.watches.check_notification(*watch, event, last, &self.oracle))
             }),
             Effect::WatchCleared {
                 watch,

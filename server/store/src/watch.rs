@@ -16,7 +16,16 @@ pub struct WatchId(pub u64);
 #[derive(Debug, Default)]
 pub struct Watches {
     by_id: BTreeMap<WatchId, Watch>,
-    by_key: BTreeMap<Key, BTreeSet<WatchId>>,
+    by_key: BTreeMap<Key, KeyWatches>,
+}
+
+/// The watches on one key as `(recursive, since, id)`, so that an event visits only the watches it matches.
+type KeyWatches = BTreeSet<(bool, u64, WatchId)>;
+
+/// The recursive or the non-recursive watches that start at or before `index`.
+fn started_by(watches: &KeyWatches, recursive: bool, index: u64) -> impl Iterator<Item = WatchId> {
+    let range = (recursive, 0, WatchId(0))..=(recursive, index, WatchId(u64::MAX));
+    watches.range(range).map(|(_, _, id)| *id)
 }
 
 #[derive(Clone, Debug)]
@@ -109,7 +118,7 @@ impl Watches {
             return false;
         };
         if let Some(ids) = self.by_key.get_mut(&watch.key) {
-            ids.remove(&id);
+            ids.remove(&(watch.recursive, watch.since, id));
             if ids.is_empty() {
                 self.by_key.remove(&watch.key);
             }
@@ -119,22 +128,33 @@ impl Watches {
 
     /// Returns the notifications for an applied command. Non-streaming watches are closed by their first event.
     pub fn dispatch(&mut self, applied: &ApplyOutcome) -> Vec<WatchNotification> {
+        let events = applied.events.iter();
+        events
+            .flat_map(|event| self.dispatch_event(applied, event, false))
+            .collect()
+    }
+
+    /// Like [`Watches::dispatch`], for one of the command's events. With `end_streams`, it closes streaming watches too.
+    pub fn dispatch_event(
+        &mut self,
+        applied: &ApplyOutcome,
+        event: &Arc<Event>,
+        end_streams: bool,
+    ) -> Vec<WatchNotification> {
         let mut notifications = Vec::new();
         if self.is_empty() {
             return notifications;
         }
-        for event in &applied.events {
-            for watch in self.matches(event, applied.tree_before_removal(event.index)) {
-                let last = self.by_id.get(&watch).is_some_and(|watch| !watch.stream);
-                if last {
-                    self.unregister(watch);
-                }
-                notifications.push(WatchNotification {
-                    watch,
-                    event: Arc::clone(event),
-                    last,
-                });
+        for watch in self.matches(event, applied.tree_before_removal(event.index)) {
+            let last = end_streams || self.by_id.get(&watch).is_some_and(|watch| !watch.stream);
+            if last {
+                self.unregister(watch);
             }
+            notifications.push(WatchNotification {
+                watch,
+                event: Arc::clone(event),
+                last,
+            });
         }
         notifications
     }
@@ -177,7 +197,10 @@ impl Watches {
             .filter(|event| watch.matches_historical(event));
         let events: Vec<Arc<Event>> = found.take(limit).cloned().collect();
         if watch.stream || events.is_empty() {
-            self.by_key.entry(watch.key.clone()).or_default().insert(id);
+            self.by_key
+                .entry(watch.key.clone())
+                .or_default()
+                .insert((watch.recursive, watch.since, id));
             self.by_id.insert(id, watch);
         }
         if events.is_empty() {
@@ -198,16 +221,22 @@ impl Watches {
         let root = Some(1).filter(|_| !key.is_root());
         let prefixes = key.ancestor_path_lengths().chain(root).chain([key.as_bytes().len()]);
         for end in prefixes {
-            let ids = self.by_key.get(&key.as_bytes()[..end]).into_iter().flatten();
-            matched.extend(ids.filter(|id| self.by_id.get(id).is_some_and(|watch| watch.matches(event))));
+            let Some((watched, ids)) = self.by_key.get_key_value(&key.as_bytes()[..end]) else {
+                continue;
+            };
+            if watched == key {
+                matched.extend(started_by(ids, false, event.index));
+            }
+            if !is_hidden(watched, key) {
+                matched.extend(started_by(ids, true, event.index));
+            }
         }
         if let Some(before) = before.filter(|_| event.removes_directory()) {
             let (from, to) = descendant_range(key.as_bytes());
             let range = (Bound::Included(from.as_slice()), Bound::Excluded(to.as_slice()));
             for (watched, ids) in self.by_key.range::<[u8], _>(range) {
                 if before.contains(watched) {
-                    let due = |id: &&WatchId| self.by_id.get(id).is_some_and(|watch| event.index >= watch.since);
-                    matched.extend(ids.iter().filter(due));
+                    matched.extend(started_by(ids, false, event.index).chain(started_by(ids, true, event.index)));
                 }
             }
         }
