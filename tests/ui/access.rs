@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use berth_harness::{Process, free_port, request, until};
 
-use crate::{UiFixture, berth, form_request};
+use crate::browser::Browser;
+use crate::{UiFixture, berth, form_request, v3};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -27,7 +28,17 @@ pub(crate) fn page_works_through_a_gateway_and_reconnects_to_the_store(mut fixtu
     fixture.store.restart();
     fixture.put("/after", "value=1");
     fixture.browser.wait_text(".row .name", "after");
+    v3::add_prefix_user(&fixture);
     users_sign_in(&fixture);
+    v3::user_sees_only_the_permitted_prefix(&fixture);
+}
+
+pub(crate) fn sign_in(browser: &Browser, user: &str) {
+    browser.click("#user");
+    browser.fill("#login [name=user]", user);
+    browser.fill("#login [name=password]", "pw");
+    browser.click("#login .first");
+    browser.wait_text("#user", user);
 }
 
 /// Enables auth: Alice can read one directory, root everything, and guests nothing.

@@ -92,6 +92,25 @@ impl Browser {
         self.execute("/url", &json!({ "url": url }));
     }
 
+    /// Navigates to a view or key by setting the URL fragment, without reloading the page.
+    pub(crate) fn navigate_to(&self, view: &str) {
+        self.run_script(&format!("location.hash = {}", json!(format!("#/{view}"))));
+    }
+
+    /// Clicks an element and returns the file that it downloads into the new `directory`.
+    pub(crate) fn download(&self, css: &str, directory: &Path) -> Vec<u8> {
+        let behavior = json!({"behavior": "allow", "downloadPath": directory});
+        self.execute(
+            "/goog/cdp/execute",
+            &json!({"cmd": "Browser.setDownloadBehavior", "params": behavior}),
+        );
+        self.click(css);
+        until("the download", TIMEOUT, || {
+            let file = std::fs::read_dir(directory).ok()?.next()?.ok()?;
+            std::fs::read(file.path()).ok().filter(|bytes| !bytes.is_empty())
+        })
+    }
+
     /// Runs JavaScript in the page and returns the result.
     pub(crate) fn run_script(&self, script: &str) -> Value {
         self.execute("/execute/sync", &json!({"script": script, "args": []}))

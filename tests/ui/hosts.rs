@@ -1,42 +1,149 @@
-//! The web UI's view of a cluster's hosts and their containers.
+//! The web UI on a cluster of hosts: containers, logs, a lost host and a lost majority.
 
-use berth_harness::{Hosts, Scratch, need_root};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
-use crate::access::add_users;
+use berth_harness::{Hosts, Scratch, base64, need_root, request, until};
+
+use crate::access::{add_users, sign_in};
 use crate::berth;
 use crate::browser::Browser;
 
+const TIMEOUT: Duration = Duration::from_secs(60);
+const KEYS_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
+const MARKUP: &str = "<img/src=x>";
+
 #[test]
-fn the_page_shows_the_containers_of_all_hosts_and_their_logs() {
+fn the_page_shows_containers_logs_and_what_is_wrong_in_a_cluster() {
     need_root();
-    let mut hosts = Hosts::start(&berth(), 2);
+    let mut hosts = Hosts::start(&berth(), 3);
     hosts.join_all();
-    let message = "<b>it works</b>";
-    let script = format!("echo '{message}'; exec sleep 1000");
-    // A container without ports, so it has no service registration.
-    let args = ["run", "-d", "--name", "worker", "app", "sh", "-c", &script];
-    hosts.docker(1)[0].ok(&args);
+    let worker = run_containers(&hosts);
     let scratch = Scratch::new();
     let browser = hosts.lan.on_host(0, || {
+        until("three voters", TIMEOUT, || {
+            let members = request(KEYS_PORT, "GET", "/berth/members", &[], b"").ok()?;
+            (members.text().matches("\"isLearner\":false").count() == 3).then_some(())
+        });
         let browser = Browser::start(&scratch);
-        browser.open("http://127.0.0.1:2379/ui/#/hosts");
-        browser.wait_text(".group h2", "host0");
-        browser.wait_text(".group", "worker");
-        // Anyone can view the hosts page, but container logs require access to the engine or a login.
-        browser.click(".container .quiet");
-        browser.wait_text(".container .command", "berth -H cluster logs --tail 100 ");
-        add_users("127.0.0.1:2379".parse().unwrap());
-        browser.open("http://127.0.0.1:2379/ui/#/services");
-        browser.click(".notice button");
-        browser.fill("#login [name=user]", "root");
-        browser.fill("#login [name=password]", "pw");
-        browser.click("#login .first");
-        browser.wait_text("#user", "root");
-        browser.run_script("location.hash = '#/hosts'");
-        browser.click(".container .quiet");
-        browser.wait_text(".container .log", message);
+        healthy_cluster_is_shown(&browser);
+        only_root_may_read_logs(&browser, &worker);
+        log_is_followed(&browser, &hosts);
         browser
     });
-    hosts.process(1).kill();
-    hosts.lan.on_host(0, || browser.wait_text(".group .bad", "silent for"));
+    hosts.power_off(2);
+    hosts.lan.on_host(0, || lost_host_is_shown(&browser));
+    hosts.power_off(1);
+    hosts.lan.on_host(0, || {
+        browser.navigate_to("hosts");
+        browser.wait_text("#banner.is-bad", "No majority");
+        browser.wait_text(".stale .title", "last known state");
+        browser.wait_text(".hosts .badge", "reachable");
+        browser.wait("!document.querySelector('.badge.good')");
+    });
+}
+
+/// Runs `db`, which cannot move, and `web`, which can, on host2. Returns the id of `worker` on host1.
+fn run_containers(hosts: &Hosts) -> String {
+    let docker = hosts.cluster_docker_clis(0).remove(0);
+    let run = |line: &str| docker.ok(&line.split(' ').collect::<Vec<_>>());
+    let set_others = |availability: &str| {
+        for host in ["host0", "host1"] {
+            run(&format!("node update --availability {availability} {host}"));
+        }
+    };
+    run(&format!("node update --label-add note={MARKUP}\u{202e} host2"));
+    set_others("pause");
+    for flags in ["db -v data:/data -p 80 -e SERVICE_NAME=orders", "web"] {
+        run(&format!(
+            "run -d --stop-signal KILL --restart always --name {flags} app sleep 1000"
+        ));
+    }
+    set_others("active");
+    let script = format!("echo '{MARKUP}'; exec sleep 1000");
+    hosts.docker(1)[0].ok(&["run", "-d", "--name", "worker", "app", "sh", "-c", &script])
+}
+
+/// Searches a table for one row and opens it.
+fn open_row(browser: &Browser, view: &str, search: &str) {
+    browser.navigate_to(view);
+    browser.wait_text(".tabs [aria-current]", &view[1..]);
+    browser.fill("#search", search);
+    browser.wait("document.querySelectorAll('tbody tr').length === 1");
+    browser.click("td a");
+}
+
+fn healthy_cluster_is_shown(browser: &Browser) {
+    browser.open(&format!("http://{KEYS_PORT}/ui"));
+    browser.wait_text(".group h2", "orders");
+    browser.wait_text("#banner.is-good", "3 hosts ready");
+    browser.press_keys("3");
+    browser.wait("document.querySelectorAll('.hosts [role=meter]').length === 9");
+    browser.wait_text("[data-title=Memory]", "GiB");
+    open_row(browser, "hosts", "host2");
+    browser.wait_text(".tag", &format!("note={MARKUP}\\u{{202e}}"));
+    browser.wait_text("[data-title=Image]", "app");
+    browser.wait("document.querySelectorAll('tbody tr').length === 2 && !document.querySelector('main img')");
+}
+
+fn only_root_may_read_logs(browser: &Browser, worker: &str) {
+    open_row(browser, "containers", "worker");
+    browser.wait_text(".card", "Not scheduled");
+    browser.wait_text(".command", &format!("logs --tail 100 -f {}", &worker[..12]));
+    let host = browser.run_script("return document.querySelector('.facts a').hash.slice(2)");
+    let statuses = |user: &str| {
+        let authorization = format!("Basic {}", base64(format!("{user}:pw")));
+        ["", "/1.000000000"].map(|since| {
+            let target = format!("/berth/{}/logs/{worker}{since}", host.as_str().unwrap());
+            let response = request(KEYS_PORT, "GET", &target, &[("Authorization", &authorization)], b"");
+            response.unwrap().status
+        })
+    };
+    assert_eq!(statuses("root"), [404, 404]);
+    add_users(KEYS_PORT);
+    assert_eq!(statuses("alice"), [401, 401]);
+    sign_in(browser, "root");
+    browser.wait_text(".log", MARKUP);
+    sign_in(browser, "alice");
+    browser.wait_text(".notice", "not permitted");
+    browser.wait_text("#banner.is-dim", "hosts and services are not checked");
+    browser.wait("!document.querySelector('.card')");
+    sign_in(browser, "root");
+}
+
+fn log_is_followed(browser: &Browser, hosts: &Hosts) {
+    let docker = hosts.docker(1).remove(0);
+    let print = |script: &str| docker.ok(&["exec", "worker", "sh", "-c", &format!("({script}) >/proc/1/fd/1")]);
+    browser.wait_text(".log", MARKUP);
+    print("echo same; echo same");
+    browser.wait_text(".log", "same");
+    print("echo last");
+    browser.wait_text(".log", "last");
+    let lines = browser.run_script("return [...document.querySelectorAll('.log bdi')].map((one) => one.textContent)");
+    assert_eq!(lines, serde_json::json!([MARKUP, "same", "same", "last"]));
+    browser.click(".pause");
+    print("i=0; while [ $i -lt 1200 ]; do i=$((i+1)); echo line $i; done");
+    browser.click(".pause");
+    browser.wait_text(".log", "line 1200");
+    browser.wait_text(".log .mild", "skipped");
+}
+
+fn lost_host_is_shown(browser: &Browser) {
+    browser.navigate_to("services");
+    for problem in ["1 host lost", "Service orders has no instance", "1 container waiting"] {
+        browser.wait_text("#banner.is-bad", problem);
+    }
+    browser.wait_text(".group:has(.missing) h2", "orders");
+    browser.click(".missing a");
+    browser.wait_text(".title .badge", "unknown");
+    browser.wait_text(".facts dt", "Waiting");
+    open_row(browser, "containers", "web running");
+    browser.wait_text(".moves", "failoverhost2 → host");
+    browser.wait_text(".placement dt", "Reasons");
+    browser.emulate_screen(390, 844, "dark");
+    browser.navigate_to("hosts");
+    browser.wait_text(".hosts tr:first-child:has(.badge.bad)", "host2");
+    browser.wait("document.documentElement.scrollWidth <= 390");
+    browser.navigate_to("members");
+    browser.wait_text(".member.unreachable", "host2");
 }

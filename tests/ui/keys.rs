@@ -2,8 +2,8 @@
 
 use crate::UiFixture;
 
-const SAVE_BUTTON: &str = ".panel .first";
-const VALUE_FIELD: &str = ".panel textarea";
+pub(crate) const SAVE_BUTTON: &str = ".panel .first";
+pub(crate) const VALUE_FIELD: &str = ".panel textarea";
 
 /// Number of keys used to test how the UI displays a large directory.
 const LARGE_DIRECTORY_ENTRIES: usize = 300;
@@ -11,7 +11,7 @@ const WRITER_THREADS: usize = 20;
 
 pub(crate) fn key_is_created_edited_and_deleted(fixture: &UiFixture) {
     let browser = &fixture.browser;
-    fixture.navigate_to("keys");
+    browser.navigate_to("keys");
     browser.click(".bar .new");
     browser.fill(".panel input.mono", "/notes/a b/50%?#");
     browser.fill(VALUE_FIELD, "1&2;3+4 5%");
@@ -41,7 +41,7 @@ pub(crate) fn key_is_created_edited_and_deleted(fixture: &UiFixture) {
 pub(crate) fn deleting_directory_with_hidden_keys_needs_second_confirmation(fixture: &UiFixture) {
     let browser = &fixture.browser;
     fixture.put("/cellar/_wine", "value=1");
-    fixture.navigate_to("keys/cellar");
+    browser.navigate_to("keys/cellar");
     browser.wait_text(".panel h2", "cellar");
     browser.click(".panel .danger");
     browser.click("dialog .danger");
@@ -55,7 +55,7 @@ pub(crate) fn deleting_directory_with_hidden_keys_needs_second_confirmation(fixt
 pub(crate) fn concurrent_changes_are_not_overwritten(fixture: &UiFixture) {
     let browser = &fixture.browser;
     fixture.put("/shared", "value=first");
-    fixture.navigate_to("keys/shared");
+    browser.navigate_to("keys/shared");
     browser.wait_text("#state", "live");
     browser.fill(VALUE_FIELD, "mine");
     // The `pagehide` event suspends the page's watch on the store, so the concurrent write is only detected on save.
@@ -93,7 +93,7 @@ pub(crate) fn malicious_names_and_values_are_rendered_as_text(fixture: &UiFixtur
     fixture.put("/services/_instances/none/1", "value=[");
     let javascript_link = r#"{"name":"lure","id":"1","image":"app","state":"healthy","engine":"javascript:1//"}"#;
     fixture.put("/services/_instances/lure/1", &format!("value={javascript_link}"));
-    fixture.navigate_to(&format!("keys/hostile/{name}"));
+    browser.navigate_to(&format!("keys/hostile/{name}"));
     browser.wait_text(".row .name", "<img src=x");
     browser.wait_text(".row .name", "\\u{202e}exe");
     browser.wait(&format!(
@@ -101,10 +101,14 @@ pub(crate) fn malicious_names_and_values_are_rendered_as_text(fixture: &UiFixtur
     ));
     browser.press_keys("1");
     browser.wait_text(".group h2", "<img src=x");
+    let unhealthy = r#"value={"state":"unhealthy"}"#;
+    fixture.put(&format!("/services/_instances/{name}2/1"), unhealthy);
+    browser.wait_text("#banner", "Service <img src=x");
     browser.run_script("document.querySelectorAll('summary').forEach((one) => one.click())");
     browser.wait_text(".facts dd", "<script>");
     assert_eq!(browser.run_script("return document.title"), "Services · Berth");
-    let count_injected = "return document.querySelectorAll('main img, main script, a[href^=javascript]').length";
+    let count_injected =
+        "return document.querySelectorAll('#banner img, main img, main script, a[href^=javascript]').length";
     assert_eq!(browser.run_script(count_injected), 0);
 }
 
@@ -120,11 +124,11 @@ pub(crate) fn large_directories_and_values_are_shown_in_parts(fixture: &UiFixtur
         }
     });
     fixture.put("/long", &format!("value={}", "0123456789".repeat(100_000)));
-    fixture.navigate_to("keys/large/1-1");
+    browser.navigate_to("keys/large/1-1");
     browser.wait_text(".row.more", "100 left");
     browser.click(".row.more");
     browser.wait("!document.querySelector('.row.more')");
-    fixture.navigate_to("keys/long");
+    browser.navigate_to("keys/long");
     browser.wait_text(".panel .value", "The beginning of 1.0 MB");
     let file = fixture.scratch.join("value");
     std::fs::write(&file, "a line; 100% & more\r\n".repeat(6_000)).unwrap();

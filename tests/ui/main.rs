@@ -5,14 +5,15 @@ mod access;
 mod browser;
 mod hosts;
 mod keys;
+mod members;
 mod rendering;
+mod v3;
 
 use std::net::SocketAddr;
 use std::panic::resume_unwind;
 
 use berth_harness::{Berth, Response, Scratch, Store, enter_new_netns, need_root, request};
 use browser::Browser;
-use serde_json::json;
 
 fn berth() -> Berth {
     Berth::new(env!("CARGO_BIN_EXE_berth"))
@@ -44,12 +45,6 @@ impl UiFixture {
         let port = log.split("[::1]:").nth(1).unwrap();
         let port: String = port.chars().take_while(char::is_ascii_digit).collect();
         format!("http://[::1]:{port}")
-    }
-
-    /// Navigates to a view or key by setting the URL fragment, without reloading the page.
-    fn navigate_to(&self, view: &str) {
-        self.browser
-            .run_script(&format!("location.hash = {}", json!(format!("#/{view}"))));
     }
 
     fn request(&self, method: &str, target: &str, body: &str) -> Response {
@@ -90,6 +85,11 @@ fn the_page_shows_and_changes_what_is_in_the_store() {
         keys::concurrent_changes_are_not_overwritten(&fixture);
         keys::malicious_names_and_values_are_rendered_as_text(&fixture);
         keys::large_directories_and_values_are_shown_in_parts(&fixture);
+        v3::keys_are_paged_and_searched(&fixture);
+        v3::edits_keep_the_lease_and_overwrite_nothing(&fixture);
+        v3::binary_key_is_created_downloaded_and_deleted(&fixture);
+        members::dead_members_and_a_lost_majority_are_shown(&fixture.browser);
+        members::full_store_without_v2_is_shown(&fixture.browser);
         access::page_works_through_a_gateway_and_reconnects_to_the_store(fixture);
     };
     let result = std::thread::scope(|scope| scope.spawn(run_steps).join());

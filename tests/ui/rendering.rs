@@ -58,7 +58,7 @@ pub(crate) fn all_views_fit_on_every_screen(fixture: &UiFixture) {
         (1280, 800, "light", services),
     ] {
         browser.emulate_screen(width, height, theme);
-        fixture.navigate_to(view);
+        browser.navigate_to(view);
         browser.wait_text(css, text);
         let screenshot_bytes = browser.screenshot().len();
         assert!(

@@ -3,6 +3,8 @@
 const API = new URL('../v2/', import.meta.url);
 /** Default request timeout. */
 const REQUEST_TIMEOUT_MS = 30_000;
+/** A status request that takes longer counts as no response. */
+const POLL_TIMEOUT_MS = 8_000;
 
 /** The keys API error codes that the page handles. */
 export const NOT_FOUND = 100;
@@ -11,7 +13,7 @@ export const EXISTS = 105;
 export const NOT_EMPTY = 108;
 export const CLEARED = 401;
 
-/** The user's name and Authorization header, kept only in memory. */
+/** The user's name, Authorization header and v3 token, kept only in memory. */
 let user = null;
 
 /** A failed request. `status` is 0 if there was no response; `code` is the keys API error code. */
@@ -84,9 +86,10 @@ function form(fields) {
 }
 
 /** Sends a request to a path under `/v2/`. Returns the response, or throws if it is an error. */
-export async function send(path, { method = 'GET', body, signal } = {}) {
-  const headers = user ? { Authorization: user.header } : {};
-  if (body !== undefined) headers['Content-Type'] = 'application/x-www-form-urlencoded';
+export async function send(path, { method = 'GET', body, signal, isWrite = method !== 'GET' } = {}) {
+  const isV3 = path.startsWith('../v3/');
+  const headers = user ? { Authorization: (isV3 && user.token) || user.header } : {};
+  if (body !== undefined) headers['Content-Type'] = isV3 ? 'application/json' : 'application/x-www-form-urlencoded';
   let response;
   try {
     response = await fetch(new URL(path, API), {
@@ -100,7 +103,7 @@ export async function send(path, { method = 'GET', body, signal } = {}) {
   } catch (error) {
     if (error.name === 'AbortError') throw error;
     throw new RequestError(
-      method === 'GET' ? 'the store does not respond' : 'no response: the change may or may not have been applied',
+      isWrite ? 'no response: the change may or may not have been applied' : 'the store does not respond',
     );
   }
   if (response.ok) return response;
@@ -115,7 +118,8 @@ function parseError(status, text) {
     // Gateways and proxies send plain-text errors.
   }
   const description = [parsed.message, parsed.cause].filter(Boolean).join(': ') || text.trim().slice(0, 200);
-  if (status === 401) return new RequestError('not permitted', status, parsed.errorCode);
+  const isV3Denial = /^etcdserver: (permission denied|user name is empty)/.test(description);
+  if (status === 401 || isV3Denial) return new RequestError('not permitted', 401, parsed.errorCode);
   if (status === 501) return new RequestError('this gateway is read-only', status);
   return new RequestError(description || `HTTP status ${status}`, status, parsed.errorCode, parsed.index);
 }
@@ -123,8 +127,24 @@ function parseError(status, text) {
 /** Fetches JSON from a path under `/v2/`. */
 export const json = async (path) => (await send(path)).json();
 
-/** Resolves if the member serving this page is healthy. */
-export const healthy = () => send('../health').then(() => true);
+/** @type {(path: string) => Promise<Response>} Like `send`, with the short timeout of a repeated request. */
+export const poll = (path) => send(path, { signal: AbortSignal.timeout(POLL_TIMEOUT_MS) });
+
+/** @type {(method: string, request: object) => Promise<any>} Calls a method of the v3 JSON gateway. */
+export const call = async (method, request) =>
+  (
+    await send(`../v3/${method}`, { method: 'POST', body: JSON.stringify(request), isWrite: method === 'kv/txn' })
+  ).json();
+
+/**
+ * Gets a v3 token for the signed-in user. Without one, v3 requests carry the password.
+ * @param {string} password @returns {Promise<boolean>} Whether the store accepted the password.
+ */
+export async function authenticate(password) {
+  const current = user;
+  current.token = (await call('auth/authenticate', { name: current.name, password }).catch(() => ({}))).token;
+  return Boolean(current.token);
+}
 
 /**
  * Reads a key and the store index; `node` is null if the key does not exist. Directories are requested with a
@@ -137,6 +157,7 @@ export async function read(key, { directory = false, recursive = false } = {}) {
     const index = Number(response.headers.get('X-Etcd-Index'));
     return { node: (await response.json()).node, index };
   } catch (error) {
+    if (error.status === 404 && !error.code) error.message = 'the v2 API is disabled';
     if (error.code !== NOT_FOUND) throw error;
     return { node: null, index: error.index };
   }

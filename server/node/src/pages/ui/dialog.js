@@ -1,6 +1,6 @@
 // Confirmation and sign-in dialogs.
 
-import { canonical, read, signIn, userName } from './api.js';
+import { authenticate, canonical, read, signIn, userName } from './api.js';
 import { el } from './dom.js';
 
 /** Shows a modal dialog and removes it when it is closed, including by Esc. */
@@ -51,7 +51,7 @@ const field = (label, props) => el('label', {}, label, el('input', { required: t
 export function login(done) {
   const name = field('User', { name: 'user', autocomplete: 'username', value: userName() });
   const password = field('Password', { name: 'password', type: 'password', autocomplete: 'current-password' });
-  const start = field('Directory that this user may read', { name: 'directory', value: '/', spellcheck: 'false' });
+  const start = field('v2 directory to open', { name: 'directory', value: '/', spellcheck: 'false' });
   const errorNotice = el('p', { class: 'trouble', role: 'alert' });
   const submit = el('button', { type: 'submit', class: 'first' }, 'Sign in');
   const signOut = () => {
@@ -88,12 +88,12 @@ export function login(done) {
   });
 }
 
-/** Signs in if the user may read the directory; otherwise returns an error message. */
+/** Signs in if the password is right, since a user may have only v3 permissions; otherwise returns an error message. */
 async function attempt(name, password, directory) {
   if (name.includes(':')) return 'a user name cannot contain a colon';
   const undo = signIn(name, password);
   try {
-    await read(directory, { directory: true });
+    if (!(await authenticate(password))) await read(directory, { directory: true });
     return '';
   } catch (error) {
     undo();

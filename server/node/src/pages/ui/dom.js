@@ -63,6 +63,24 @@ export function sync(parent, items, { key, fingerprint, make }) {
   return [...parent.children];
 }
 
+/** The state that `update` last rendered into each parent. */
+const rendered = new WeakMap();
+
+/**
+ * Replaces the children of `parent` only if `state` has changed, so that polling keeps the focus and the selection.
+ * @param {HTMLElement} parent @param {unknown} state @param {() => any} make
+ */
+export function update(parent, state, make) {
+  const version = JSON.stringify([state]);
+  if (rendered.get(parent) === version) return;
+  rendered.set(parent, version);
+  parent.replaceChildren(...el('div', {}, make()).childNodes);
+}
+
+/** @type {(parent: HTMLElement, ...children: any[]) => void} Sets the children; those that stay are not moved. */
+export const showOnly = (parent, ...children) =>
+  sync(parent, children.filter(Boolean), { key: (child) => child, fingerprint: () => '', make: (child) => child });
+
 /** Replaces an element and preserves the focus. */
 function swap(old, element) {
   const focusable = 'summary, button, a, input, [tabindex]';
@@ -81,6 +99,8 @@ const ICON_PATHS = {
   close: 'M4 4l8 8M12 4l-8 8',
   plus: 'M8 3v10M3 8h10',
   folder: 'M1.8 4.2c0-.6.4-1 1-1h3.4l1.6 1.8h5.4c.6 0 1 .4 1 1v6c0 .6-.4 1-1 1H2.8c-.6 0-1-.4-1-1z',
+  warning: 'M8 2l6.5 11.5h-13zM8 6.5v3M8 11.5v.1',
+  info: 'M8 2a6 6 0 100 12A6 6 0 008 2zM8 7.5V11M8 5.2v.1',
   clock: 'M8 2a6 6 0 100 12A6 6 0 008 2zM8 4.8V8l2.2 1.6',
 };
 

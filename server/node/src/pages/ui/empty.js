@@ -28,4 +28,16 @@ export const noKeys = (make) =>
     el('p', {}, 'Write the first one:'),
     command(`curl -X PUT ${address('/message')} -d value=Hello`),
     el('p', {}, 'or ', el('button', { type: 'button', onclick: make }, 'create one here')),
+    el('p', {}, 'Kubernetes and etcdctl 3 write to a separate keyspace: ', el('a', { href: '#/v3' }, 'v3 keys')),
+  );
+
+/** @type {(make: () => void) => HTMLElement} */
+export const noV3Keys = (make) =>
+  el(
+    'div',
+    { class: 'empty' },
+    el('h2', {}, 'No v3 key yet'),
+    el('p', {}, 'Write the first one:'),
+    command(`etcdctl --endpoints ${STORE} put /message Hello`),
+    el('p', {}, 'or ', el('button', { type: 'button', onclick: make }, 'create one here')),
   );

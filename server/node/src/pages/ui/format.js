@@ -12,6 +12,14 @@ export function bytes(length) {
   return length < 1e6 ? `${(length / 1e3).toFixed(1)} kB` : `${(length / 1e6).toFixed(1)} MB`;
 }
 
+/** @param {number} size Memory or disk space in bytes. @returns {string} `7.6 GiB`, `120 GiB`. */
+export function binaryBytes(size) {
+  const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB', 'EiB'];
+  const power = Math.floor(Math.log2(Math.max(1, size)) / 10);
+  const scaled = size / 1024 ** power;
+  return `${Number(scaled.toFixed(scaled < 10 ? 1 : 0))} ${units[power]}`;
+}
+
 /** The size of a string in UTF-8 bytes. */
 export const sizeOf = (text) => new Blob([text]).size;
 

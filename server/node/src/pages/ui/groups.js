@@ -1,9 +1,11 @@
 // Grouped, paginated instance lists for the services and hosts views.
 
 import { PREFIX, STATES, inOrder } from './catalog.js';
-import { el, untrusted, sync } from './dom.js';
+import { el, untrusted, sync, update } from './dom.js';
 import { count, pluralize } from './format.js';
 import { instanceRow } from './instance.js';
+import { containerLink } from './route.js';
+import { badge } from './table.js';
 import { errorNotice } from './trouble.js';
 
 /** Initial page sizes. "Show more" adds `GROUPS` groups or `MORE_INSTANCES` instances. */
@@ -21,13 +23,23 @@ function matches(instance, text) {
 /** The button at the end of a truncated list. */
 const moreButton = (label, onclick) => el('button', { type: 'button', class: 'more', onclick }, label);
 
+/** @type {(entry: {container: string, container_name: string, host: string}) => HTMLElement} */
+const missingRow = ({ container, container_name: name, host }) =>
+  el(
+    'p',
+    { class: 'missing' },
+    el('a', { href: containerLink(container) }, untrusted(name)),
+    badge('bad', 'missing'),
+    el('span', { class: 'dim' }, 'should be running', host && [' on ', untrusted(host)]),
+  );
+
 /**
  * A view of the catalog. `by` returns an instance's group name, `extra` renders an additional column of its row, and
- * `empty` renders the empty state.
+ * `empty` renders the empty state. `missing` returns the services without instances, which are listed first.
  */
 export class Groups {
-  constructor(catalog, { by, extra, empty, title }) {
-    Object.assign(this, { catalog, by, extra, empty, limit: GROUPS, opened: new Map() });
+  constructor(catalog, { by, extra, empty, title, missing = () => [] }) {
+    Object.assign(this, { catalog, by, extra, empty, missing, limit: GROUPS, opened: new Map() });
     this.note = el('div', {});
     this.list = el('div', { class: 'groups' });
     this.rest = el('div', {});
@@ -36,13 +48,16 @@ export class Groups {
 
   render(search) {
     const text = search.trim().toLowerCase();
-    const all = this.catalog.ready ? this.catalog.groups(this.by) : [];
-    const groups = text ? all.map((group) => this.found(group, text)).filter(({ instances }) => instances.length) : all;
-    this.note.replaceChildren(...this.notices(all.length, groups.length, search));
+    const absent = [...this.missing()].map(([title, expected]) => ({ title, expected, instances: [] }));
+    const all = this.catalog.ready ? [...absent, ...this.catalog.groups(this.by)] : [];
+    const isMatch = ({ title, instances }) => instances.length || title.toLowerCase().includes(text);
+    const groups = text ? all.map((group) => this.found(group, text)).filter(isMatch) : all;
+    const notices = this.notices(all.length, groups.length, search);
+    update(this.note, notices[0]?.textContent, () => notices);
     const visible = groups.slice(0, this.limit);
     const frames = sync(this.list, visible, {
       key: ({ title }) => title,
-      fingerprint: () => '',
+      fingerprint: ({ expected }) => Boolean(expected),
       make: ({ title }) => {
         const heading = el('h2', {}, title ? untrusted(title) : 'Unknown host');
         return el('article', { class: 'group' }, el('header', {}, heading, el('span', {})), el('div', {}));
@@ -51,15 +66,15 @@ export class Groups {
     visible.forEach((group, at) => this.fill(group, frames[at]));
     const left = groups.length - visible.length;
     const show = () => this.redraw((this.limit += GROUPS));
-    this.rest.replaceChildren(...(left ? [moreButton(`Show more: ${count(left)} left`, show)] : []));
+    update(this.rest, left, () => left > 0 && moreButton(`Show more: ${count(left)} left`, show));
   }
 
   redraw() {
     this.catalog.changed();
   }
 
-  found({ title, instances }, text) {
-    return { title, instances: instances.filter((instance) => matches(instance, text)) };
+  found(group, text) {
+    return { ...group, instances: group.instances.filter((instance) => matches(instance, text)) };
   }
 
   notices(all, found, search) {
@@ -71,11 +86,16 @@ export class Groups {
   }
 
   /** Renders a group's header and rows. */
-  fill({ title, instances }, frame) {
+  fill({ title, instances, expected }, frame) {
+    const [header, rows] = frame.children;
+    if (expected) {
+      header.lastChild.replaceChildren(el('span', { class: 'count bad' }, 'no instances'));
+      update(rows, expected, () => expected.slice(0, INSTANCES).map(missingRow));
+      return;
+    }
     const counts = new Map();
     for (const { state } of instances) counts.set(state, (counts.get(state) ?? 0) + 1);
     const states = Object.keys(STATES).filter((state) => counts.has(state));
-    const [header, rows] = frame.children;
     header.lastChild.replaceChildren(
       ...states.map((state) => el('span', { class: `count ${STATES[state]}` }, `${count(counts.get(state))} ${state}`)),
     );

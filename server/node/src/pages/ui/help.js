@@ -4,9 +4,9 @@ import { el } from './dom.js';
 import { show } from './dialog.js';
 
 const KEYS = [
-  ['/', 'search the current view; under Keys, both names and values'],
+  ['/', 'search the current view; for v2 keys, both names and values'],
   ['Esc', 'clear the search, close the panel or dialog'],
-  ['1 … 4', 'services, keys, hosts, members'],
+  ['1 … 6', 'services, keys, hosts, members, containers, v3 keys'],
   ['↑ ↓ ← →', 'navigate the tree, open and close directories'],
   ['a letter', 'the next name in the tree that begins with it'],
   ['Enter', 'open a key or a row'],

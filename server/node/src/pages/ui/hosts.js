@@ -1,123 +1,159 @@
-// The hosts view: cluster hosts with their containers or, without a cluster, the hosts named in registrations.
+// The hosts view: a table of the cluster's hosts, or one host. Without a cluster, the hosts named in registrations.
 
-import { json, send } from './api.js';
-import { command } from './copy.js';
-import { el, untrusted, sync } from './dom.js';
-import { bytes, count, duration } from './format.js';
+import { ContainerList, clusterTabs } from './containers.js';
+import { el, showOnly, untrusted, update } from './dom.js';
+import { binaryBytes, count, duration, pluralize } from './format.js';
+import { hostLink, route } from './route.js';
+import { Table, badge, card, detail } from './table.js';
+import { errorNotice } from './trouble.js';
 
-/** The number of containers initially shown per host. */
-const CONTAINERS = 20;
+/** @typedef {{host: object, state: string, disk: ?{free: number, total: number}} & Record<string, any>} HostRow */
 
-/** The CSS class for each container state. */
-const STATES = { running: 'good', paused: 'mild', restarting: 'new', created: 'dim', exited: 'dim', dead: 'bad' };
+/** The CSS class for each host state, healthiest first. */
+const STATES = { ready: 'good', reachable: 'dim', stopped: 'mild', lost: 'bad' };
+/** The used shares at which a bar turns amber and red. */
+const HIGH_USAGE = 0.8;
+const CRITICAL_USAGE = 0.95;
 
-const portOf = ({ IP, PublicPort, PrivatePort, Type }) =>
-  PublicPort ? `${IP ? `${IP}:` : ''}${PublicPort}→${PrivatePort}/${Type}` : `${PrivatePort}/${Type}`;
+/** @type {(free?: number, total?: number) => ?[number, string]} */
+const space = (free, total) =>
+  total ? [Math.max(0, 1 - free / total), `${binaryBytes(free)} free of ${binaryBytes(total)}`] : null;
 
-const nameOf = ({ names, id }) => (names?.[0] ?? id.slice(0, 12)).replace(/^\//, '');
+/** @type {Record<string, (row: HostRow) => ?[number, string]>} The used share of each resource, and its caption. */
+const RESOURCES = {
+  Processor: ({ load, host }) => [load / (host.cpus || 1), `load ${load.toFixed(2)} on ${pluralize(host.cpus, 'CPU')}`],
+  Memory: ({ memory_free: free, host }) => space(free, free && host.memory),
+  Disk: ({ disk }) => space(disk?.free, disk?.total),
+};
+
+/** @type {(row: HostRow) => boolean} */
+const isSilent = ({ state }) => state === 'lost' || state === 'stopped';
+
+/** @param {string} title @param {HostRow} row @returns {HTMLElement} */
+function meter(title, row) {
+  const usage = !isSilent(row) && RESOURCES[title](row);
+  if (!usage) return el('span', { class: 'dim', title: 'not reported' }, '–');
+  const [share, caption] = usage;
+  const percent = Math.round(100 * share);
+  const filled = Math.min(100, percent);
+  const tone = share >= CRITICAL_USAGE ? 'bad' : share >= HIGH_USAGE ? 'mild' : '';
+  const bar = el('span', { role: 'meter', class: tone, 'aria-label': title, 'aria-valuenow': filled });
+  bar.style.setProperty('--used', `${filled}%`);
+  return el('div', { class: 'usage' }, bar, `${percent}%`, el('small', {}, caption));
+}
+
+/** @param {HostRow} row @returns {any[]} */
+function stateOf(row) {
+  const { state, silent, settings } = row;
+  const scheduling = { pause: 'scheduling paused', drain: 'drained' }[settings.availability];
+  const note = isSilent(row) && silent ? `for ${duration(silent)}` : scheduling;
+  return [badge(STATES[state] ?? 'dim', state), note && el('small', {}, note)];
+}
+
+/** @type {(row: HostRow) => string} */
+const roleOf = ({ host, has_vote: hasVote }) =>
+  !host.is_member ? 'gateway' : hasVote === false ? 'learner' : 'member';
+
+/** @type {(row: HostRow) => string[]} */
+const labelsOf = ({ host, settings }) =>
+  Object.entries({ ...host.labels, ...settings.labels }).map((pair) => pair.join('='));
+
+/** @type {import('./table.js').Column[]} */
+const COLUMNS = [
+  {
+    title: 'Host',
+    order: ({ host }) => host.name,
+    cell: (row) => [
+      el('a', { href: hostLink(row.host.id) }, untrusted(row.host.name)),
+      el('small', {}, untrusted(row.host.address), ` · ${roleOf(row)}`),
+    ],
+  },
+  { title: 'State', order: (row) => 2 * Object.keys(STATES).indexOf(row.state) + row.hasProblem, cell: stateOf },
+  ...Object.entries(RESOURCES).map(([title, usage]) => ({
+    title,
+    order: (row) => (isSilent(row) ? -1 : (usage(row)?.[0] ?? -1)),
+    cell: (row) => meter(title, row),
+  })),
+  {
+    title: 'Containers',
+    order: ({ containers }) => containers,
+    cell: (row) => [
+      count(row.containers),
+      el('small', {}, isSilent(row) ? 'unknown' : `${count(row.running)} running`),
+    ],
+  },
+];
+
+/** @param {HostRow} row @returns {HTMLElement[]} */
+function hostDetails(row) {
+  const { name, address, version, facts, since } = row.host;
+  const system = [facts.operatingsystem, facts.kernelversion, facts.architecture].filter(Boolean).join(' · ');
+  const labels = labelsOf(row).map((label) => untrusted(label, 'tag'));
+  const description = [
+    detail('Address', untrusted(address, 'mono')),
+    detail('Berth', untrusted(version), ` · ${roleOf(row)} of the store`),
+    system && detail('System', untrusted(system)),
+    detail('Joined', new Date(1000 * since).toLocaleString()),
+    labels.length > 0 && detail('Labels', labels),
+  ];
+  const meters = Object.keys(RESOURCES).map((title) => detail(title, meter(title, row)));
+  const list = (entries) => el('dl', { class: 'facts' }, entries);
+  const title = [el('a', { href: '#/hosts' }, 'Hosts'), '›', el('h1', {}, untrusted(name)), stateOf(row)];
+  return [
+    el('header', { class: 'title' }, title),
+    el('div', { class: 'cards' }, card('Details', list(description)), card('Resources', list(meters))),
+  ];
+}
 
 export class Hosts {
-  /** `services` is the fallback view for a store without cluster hosts. */
-  constructor(services, changed) {
-    Object.assign(this, { services, changed, hosts: [], opened: new Set() });
-    this.list = el('div', { class: 'groups' });
-    this.element = el('section', { class: 'page', 'aria-label': 'Hosts' }, this.list, services.element);
+  /**
+   * @param {import('./monitor.js').Monitor} monitor
+   * @param {import('./groups.js').Groups} services The fallback for a store without cluster hosts.
+   * @param {() => void} changed
+   */
+  constructor(monitor, services, changed) {
+    Object.assign(this, { monitor, services, head: el('div', {}), table: new Table('hosts', COLUMNS) });
+    this.containers = new ContainerList(monitor, changed);
+    this.element = el('section', { class: 'page', 'aria-label': 'Hosts' });
   }
 
-  async load() {
-    try {
-      const { hosts, logs } = await json('../berth/hosts');
-      Object.assign(this, { hosts, logs });
-    } catch {
-      // The store may have no hosts, or the user may lack permission.
-      this.hosts = [];
-    }
-    this.changed();
+  /** Discards what was read, so that it is never shown later or to another user. */
+  clear() {
+    this.containers.list.clear();
   }
 
+  load() {
+    if (route().id) this.containers.list.load();
+    else this.clear();
+  }
+
+  /** @param {string} search */
   render(search) {
-    const text = search.trim().toLowerCase();
-    const matches = ({ row, list }) =>
-      [row.host.name, row.host.address, ...list.flatMap((item) => [nameOf(item), item.image])].some((field) =>
-        field.toLowerCase().includes(text),
+    const { value, error } = this.monitor.summary;
+    const { id } = route();
+    if (!value) {
+      update(
+        this.head,
+        [error?.message],
+        () => error?.isUnauthorized && errorNotice('The hosts cannot be read', error),
       );
-    this.services.element.hidden = this.hosts.length > 0;
-    sync(this.list, this.hosts.filter(matches), {
-      key: ({ row }) => row.host.id,
-      fingerprint: (item) => JSON.stringify([item, this.opened.has(item.row.host.id), this.logs]),
-      make: (item) => this.host(item),
-    });
-    if (!this.hosts.length) this.services.render(search);
-  }
-
-  host({ row, list }) {
-    const { host, silent, running, load, memory_free: free } = row;
-    const isReady = silent === null;
-    const state = isReady ? 'ready' : `silent for ${duration(silent)}`;
-    const summary = [
-      `${count(running)} of ${count(list.length)} containers running`,
-      `load ${load.toFixed(2)} on ${count(host.cpus)} CPUs`,
-      `${bytes(free)} of ${bytes(host.memory)} free`,
-      `berth ${host.version}`,
-    ];
-    const byName = (item, other) => (nameOf(item) < nameOf(other) ? -1 : 1);
-    const limit = this.opened.has(host.id) ? list.length : CONTAINERS;
-    const left = list.length - limit;
-    const more = () => {
-      this.opened.add(host.id);
-      this.changed();
-    };
-    return el(
-      'article',
-      { class: 'group' },
-      el(
-        'header',
-        {},
-        el('h2', {}, untrusted(host.name)),
-        el('span', { class: `count ${isReady ? 'good' : 'bad'}` }, state),
-      ),
-      el('p', { class: 'dim' }, untrusted(host.address), ` · ${summary.join(' · ')}`),
-      el(
-        'div',
-        {},
-        list
-          .toSorted(byName)
-          .slice(0, limit)
-          .map((item) => this.container(host, item, isReady)),
-        left > 0 && el('button', { type: 'button', class: 'more', onclick: more }, `Show ${count(left)} more`),
-      ),
-    );
-  }
-
-  container(host, item, isReady) {
-    // Without store authentication anyone can open this page, so show a command that needs engine access instead.
-    const logCommand = () =>
-      el('div', { hidden: true }, command(`berth -H cluster logs --tail 100 ${item.id.slice(0, 12)}`));
-    const log = this.logs ? el('pre', { class: 'log', hidden: true }) : logCommand();
-    const show = async () => {
-      log.hidden = !log.hidden;
-      if (log.hidden || !this.logs) return;
-      log.textContent = 'reading …';
-      try {
-        const response = await send(`../berth/hosts/${host.id}/logs/${item.id}`);
-        log.textContent = (await response.text()) || 'No log output.';
-      } catch (error) {
-        log.textContent = error.message;
-      }
-    };
-    return el(
-      'div',
-      { class: 'container' },
-      el(
-        'span',
-        { class: `badge ${isReady ? (STATES[item.state] ?? 'dim') : 'dim'}` },
-        isReady ? item.state : 'unknown',
-      ),
-      untrusted(nameOf(item)),
-      el('span', { class: 'dim' }, untrusted(item.image)),
-      el('span', { class: 'dim mono' }, untrusted((item.ports ?? []).map(portOf).join(' '))),
-      el('button', { type: 'button', class: 'quiet', onclick: show }, 'Log'),
-      log,
-    );
+      if (error) this.services.render(search);
+      showOnly(this.element, this.head, error && this.services.element);
+    } else if (id) {
+      const row = value.hosts.find(({ host }) => host.id === id);
+      update(this.head, row ?? id, () => (row ? hostDetails(row) : errorNotice('There is no such host.')));
+      this.containers.render(search, id);
+      showOnly(this.element, this.head, row && this.containers.element);
+    } else {
+      const troubled = new Set(value.problems.map(({ host }) => host));
+      const rows = value.hosts.map((row) => {
+        const { id: key, name, address } = row.host;
+        const text = [name, address, row.state, roleOf(row), ...labelsOf(row)].join(' ');
+        return { ...row, key, text, hasProblem: troubled.has(key) };
+      });
+      clusterTabs(this.head, 'hosts', rows, STATES, this.monitor.isStale);
+      this.table.show(rows, search);
+      showOnly(this.element, this.head, this.table.element);
+    }
   }
 }

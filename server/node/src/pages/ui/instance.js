@@ -6,6 +6,7 @@ import { command, copyButton } from './copy.js';
 import { el, untrusted, icon } from './dom.js';
 import { ago } from './format.js';
 import { linkTo } from './route.js';
+import { detail } from './table.js';
 
 /** The number of addresses in a collapsed row. The details show all of them. */
 const MAX_INLINE_PORTS = 3;
@@ -27,8 +28,6 @@ export const since = (timestamp) =>
   ago(timestamp)
     ? el('time', { datetime: timestamp, title: new Date(timestamp).toLocaleString() }, ago(timestamp))
     : null;
-
-const detail = (name, ...values) => [el('dt', {}, name), el('dd', {}, ...values)];
 
 function details(instance) {
   const { attributes, host, id, image, ports, service, tags } = instance;

@@ -2,11 +2,12 @@
 
 import { nameOf, parent, parts } from './api.js';
 import { noKeys } from './empty.js';
-import { el, untrusted, icon, preview, sync } from './dom.js';
+import { el, untrusted, icon, preview, sync, update } from './dom.js';
 import { count } from './format.js';
 import { Finder } from './finder.js';
 import { Panel } from './panel.js';
 import { goTo, linkTo } from './route.js';
+import { tabs } from './table.js';
 import { isBelow } from './tree.js';
 import { errorNotice } from './trouble.js';
 
@@ -31,7 +32,7 @@ export class Keys {
       icon('plus'),
       'New key',
     );
-    const bar = el('header', { class: 'bar' }, this.path, make);
+    const bar = el('header', { class: 'bar' }, tabs('keys', { keys: 'v2', v3: 'v3' }), this.path, make);
     this.element = el(
       'section',
       { class: 'keys' },
@@ -83,9 +84,10 @@ export class Keys {
     const steps = parts(tree.root).map((part, at, all) => [part, `/${all.slice(0, at + 1).join('/')}`]);
     const crumb = ([part, key]) =>
       el('button', { type: 'button', class: 'quiet', onclick: () => this.enter(key) }, untrusted(part, 'mono'));
-    this.path.replaceChildren(...[['/', ''], ...steps].map(crumb));
+    update(this.path, steps, () => [['/', ''], ...steps].map(crumb));
     const rows = tree.rows();
-    this.note.replaceChildren(...(rows.length || this.rows.hidden ? [] : this.placeholder()));
+    const notes = rows.length || this.rows.hidden ? [] : this.placeholder();
+    update(this.note, [tree.root, notes[0]?.textContent], () => notes);
     const elements = sync(this.rows, rows, {
       key: (row) => row.key,
       fingerprint: ({ node, open, more, error, placeholder }) =>

@@ -1,8 +1,10 @@
 // The entry point: wires up views, routing, watches and sign-in.
 
-import { healthy, userName } from './api.js';
+import { userName } from './api.js';
+import { Banner } from './banner.js';
 import { Catalog, DOCUMENTS, PREFIX } from './catalog.js';
-import { confirmAction, login } from './dialog.js';
+import { Containers } from './containers.js';
+import { login } from './dialog.js';
 import { untrusted } from './dom.js';
 import { noServices } from './empty.js';
 import { Streams } from './follow.js';
@@ -12,12 +14,15 @@ import { Hosts } from './hosts.js';
 import { help } from './help.js';
 import { Keys } from './keys.js';
 import { Members } from './members.js';
+import { Monitor } from './monitor.js';
 import { VIEWS, goTo, linkTo, route } from './route.js';
 import { Tree, minIndex } from './tree.js';
+import { V3Keys } from './v3-keys.js';
 
-/** Poll intervals for the health check, and for the members and hosts views. */
-const HEALTH_MS = 15_000;
-const MEMBERS_MS = 5_000;
+/** Poll interval for the banner and for the views that have no watch. */
+const POLL_INTERVAL_MS = 3_000;
+/** The entry of the top bar for the views that have none of their own. */
+const PARENT_VIEWS = { v3: 'keys', containers: 'hosts' };
 /** Refresh interval for relative times such as "5 min". */
 const CLOCK_MS = 20_000;
 /** Render throttling: wait this multiple of the last render's duration, up to the maximum. */
@@ -32,6 +37,8 @@ const search = byId('search');
 
 const tree = new Tree(draw);
 const catalog = new Catalog(draw);
+const monitor = new Monitor(catalog, draw);
+const banner = new Banner(byId('banner'), monitor);
 const imageOf = ({ host, image, plain }) =>
   !plain && [host && untrusted(host), host && image && ' · ', image && untrusted(image)];
 const views = {
@@ -39,10 +46,12 @@ const views = {
     title: 'Services',
     by: (instance) => instance.service,
     extra: imageOf,
+    missing: () => monitor.missingServices(),
     empty: noServices,
   }),
   keys: new Keys(tree, (key, index) => streams.set(new Map([...wanted, [key, index]]))),
   hosts: new Hosts(
+    monitor,
     new Groups(catalog, {
       title: 'Services by host',
       by: (instance) => instance.host,
@@ -51,7 +60,9 @@ const views = {
     }),
     draw,
   ),
-  members: new Members(),
+  members: new Members(monitor, draw),
+  containers: new Containers(monitor, draw),
+  v3: new V3Keys(draw),
 };
 const { panel } = views.keys;
 const streams = new Streams({ onEvent, lost: relist, changed: updateStatus });
@@ -61,7 +72,6 @@ let wanted = new Map();
 /** Incremented by each `start`, so that superseded calls can be ignored. */
 let generation = 0;
 let isReading = false;
-let unhealthy = '';
 let drawing = false;
 let cost = 0;
 
@@ -75,7 +85,10 @@ function draw() {
 function render() {
   const begin = performance.now();
   drawing = false;
-  views[route().view].render?.(search.value);
+  monitor.isWatchLost = streams.state === 'lost';
+  banner.render();
+  updateStatus();
+  views[route().view].render(search.value);
   cost = performance.now() - begin;
 }
 
@@ -121,6 +134,7 @@ async function start(directory = '', pause = INITIAL_BACKOFF_MS) {
   wanted = new Map([...read.keys()].map((key) => [key, index]));
   streams.set(wanted);
   const { view, key } = route();
+  if (catalog.error?.status === 404 && !window.location.hash) window.location.replace('#/v3');
   if (view === 'keys' && key) views.keys.open(key);
 }
 
@@ -128,48 +142,60 @@ async function start(directory = '', pause = INITIAL_BACKOFF_MS) {
 function updateStatus() {
   const labels = { live: 'live', lost: 'reconnecting …', refused: 'not live', '': 'connecting …' };
   const state = byId('state');
-  const now = isReading ? '' : streams.state;
+  const { value, error } = monitor.store;
+  const now = error ? 'lost' : isReading ? '' : streams.state;
+  const unhealthy = !error && value?.isHealthy === false && 'not healthy';
+  byId('view').classList.toggle('stale', monitor.isStale || now === 'lost');
   const label = unhealthy || labels[now];
   if (state.textContent !== label) state.textContent = label;
   state.className = `state ${unhealthy ? 'unhealthy' : now}`;
 }
 
-/** Checks the member's health. If it does not respond, its streams may be dead too, so reconnect them. */
-async function checkHealth() {
-  if (document.hidden) return;
-  try {
-    await healthy();
-    unhealthy = '';
-  } catch (error) {
-    unhealthy = error.status ? 'not healthy' : '';
-    if (!error.status) streams.reconnect();
-  }
-  updateStatus();
+/** Polls for the banner and the view. A member that does not respond may have dead streams, so reconnect them. */
+async function refresh() {
+  if (!document.hidden) views[route().view].load?.();
+  await monitor.load();
+  if (monitor.store.error?.status === 0 && !monitor.store.request) streams.reconnect();
+  draw();
+}
+
+/** Reads everything again after a sign-in or sign-out. @param {string} directory */
+function changeUser(directory) {
+  for (const holder of [monitor.summary, ...Object.values(views)]) holder.clear?.();
+  start(directory).then(() => panel.reload());
+  refresh();
+  draw();
 }
 
 /** Shows the view in the URL. Asks before discarding unsaved edits to open another key. */
 function navigate() {
-  const { view, key } = route();
+  const { view, key, id } = route();
+  const name = view === 'v3' ? 'keys' : view;
   const { element } = views[view];
   const isShown = element.isConnected;
   const stays = view === 'keys' && panel.isChanged && key !== (panel.key ?? '');
   if (stays) history.replaceState(null, '', linkTo(panel.key ?? ''));
   for (const link of document.querySelectorAll('.top nav a')) {
-    if (link.hash === `#/${view}`) link.setAttribute('aria-current', 'page');
+    if (link.hash === `#/${PARENT_VIEWS[view] ?? view}`) link.setAttribute('aria-current', 'page');
     else link.removeAttribute('aria-current');
   }
   if (!isShown) {
+    for (const other of Object.values(views)) other.clear?.();
     byId('view').replaceChildren(element);
-    search.value = '';
-    search.disabled = view === 'members';
-    search.placeholder = `Search ${view}`;
   }
-  document.title = `${view[0].toUpperCase()}${view.slice(1)} · Berth`;
-  if (view === 'members' || view === 'hosts') views[view].load();
+  if (!isShown || name !== 'keys') {
+    search.value = '';
+    search.disabled = view === 'members' || (view === 'containers' && id !== '');
+    search.placeholder = `Search ${view === 'hosts' && id ? 'containers' : name}`;
+    window.scrollTo(0, 0);
+  }
+  document.title = `${name[0].toUpperCase()}${name.slice(1)} · Berth`;
+  if (view === 'v3') views.v3.open(id, !isShown);
+  views[view].load?.();
   if (view === 'keys' && !stays) views.keys.open(key);
   // Returning to the keys view keeps unsaved edits without asking.
   if (stays && (isShown || key)) panel.leave(key);
-  draw();
+  render();
 }
 
 function onKeyDown(event) {
@@ -179,6 +205,7 @@ function onKeyDown(event) {
       search.value = '';
       draw();
     } else if (event.target !== search && panel.element.isConnected && !panel.element.hidden) panel.leave('');
+    else if (event.target !== search && route().view === 'v3') views.v3.leave('');
     search.blur();
   } else if (isTyping) return;
   else if (event.key === '/') search.focus();
@@ -189,17 +216,20 @@ function onKeyDown(event) {
 }
 
 search.addEventListener('input', draw);
-byId('user').addEventListener('click', () => login((directory) => start(directory).then(() => panel.reload())));
+byId('user').addEventListener('click', () => login(changeUser));
 byId('help').addEventListener('click', help);
 window.addEventListener('hashchange', navigate);
 window.addEventListener('keydown', onKeyDown);
-window.addEventListener('beforeunload', (event) => panel.isChanged && event.preventDefault());
-setInterval(checkHealth, HEALTH_MS);
-setInterval(() => !document.hidden && views[route().view].load?.(), MEMBERS_MS);
+window.addEventListener(
+  'beforeunload',
+  (event) => (panel.isChanged || views.v3.editor?.isChanged) && event.preventDefault(),
+);
+document.addEventListener('visibilitychange', refresh);
+setInterval(refresh, POLL_INTERVAL_MS);
 setInterval(
   () => document.querySelectorAll('time').forEach((time) => (time.textContent = ago(time.dateTime))),
   CLOCK_MS,
 );
 navigate();
-checkHealth();
+refresh();
 start();

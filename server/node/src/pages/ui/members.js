@@ -1,9 +1,10 @@
 // The members view: Raft roles, addresses, and statistics of the member serving this page.
 
-import { healthy, json } from './api.js';
+import { call, poll } from './api.js';
 import { copyButton } from './copy.js';
-import { el, untrusted, sync } from './dom.js';
+import { el, untrusted, sync, update } from './dom.js';
 import { count, duration } from './format.js';
+import { Polled } from './monitor.js';
 import { errorNotice } from './trouble.js';
 
 /** The URL of a member's page. Only HTTP and HTTPS are linked, whatever the member advertises. */
@@ -28,55 +29,54 @@ const ROLES = {
   StatePreCandidate: 'candidate',
 };
 
-/** Fetches several paths independently; a failed request yields null. */
-const all = (paths) => Promise.all(paths.map((path) => json(path).catch(() => null)));
+/** @type {(path: string) => Promise<?object>} A failed request yields null. */
+const optional = (path) =>
+  poll(path)
+    .then((response) => response.json())
+    .catch(() => null);
 
-async function fetchStatus() {
-  const [{ members }, rest, health] = await Promise.all([
-    json('members'),
-    all(['members/leader', 'stats/self', 'stats/leader', 'stats/store']),
-    healthy().then(
-      () => '',
-      (error) => (error.status ? 'not healthy: its log says why' : error.message),
-    ),
-  ]);
-  const [leader, own, leaderStats, store] = rest;
-  return { members: members ?? [], leader, own, followers: leaderStats?.followers ?? {}, store, health };
-}
+/** @returns {Promise<?{id: string}>} From the v3 API if the v2 API names none, as with `--enable-v2=false`. */
+const readLeader = async () =>
+  (await optional('members/leader')) ??
+  call('maintenance/status', {}).then(
+    ({ leader }) => (leader ? { id: BigInt(leader).toString(16) } : null),
+    () => null,
+  );
+
+/** The CSS class for the roles that stand out. */
+const TONES = { leader: 'good', candidate: 'mild', unreachable: 'bad' };
 
 export class Members {
-  constructor() {
+  /** @param {import('./monitor.js').Monitor} monitor @param {() => void} changed */
+  constructor(monitor, changed) {
+    this.monitor = monitor;
+    this.stats = new Polled(() => Promise.all([readLeader(), ...['stats/self', 'stats/store'].map(optional)]), changed);
     this.noticeBox = el('div', {});
     this.list = el('div', { class: 'members' });
     this.metrics = el('dl', { class: 'figures' });
     this.element = el('section', { class: 'page', 'aria-label': 'Members' }, this.noticeBox, this.list, this.metrics);
   }
 
-  async load() {
-    try {
-      this.show(await fetchStatus());
-      this.noticeBox.replaceChildren(...this.notices);
-    } catch (error) {
-      this.noticeBox.replaceChildren(errorNotice('The members cannot be read', error));
-    }
+  clear() {
+    this.stats.clear();
   }
 
-  show({ members, leader, own, followers, store, health }) {
+  load() {
+    this.stats.load();
+  }
+
+  render() {
+    const { value, error } = this.monitor.store;
+    update(this.noticeBox, error?.message, () => error && errorNotice('The members cannot be read', error));
+    if (!value || !this.stats.value) return;
+    const { members } = value;
+    const [leader, own, store] = this.stats.value;
     const here = window.location.host;
     const isKnown = members.some(({ clientURLs }) =>
       (clientURLs ?? []).some((url) => hostPort(url) === hostPort(window.location.href)),
     );
-    this.notices = this.hint(leader, own);
     const byName = (one, other) => (one.name < other.name ? -1 : 1);
-    const rows = members.sort(byName).map((member) => {
-      const isOwn = member.id === own?.id;
-      const role = isOwn ? ROLES[own.state] : member.id === leader?.id ? 'leader' : 'follower';
-      const [statusText, bad] = isOwn
-        ? [health || 'healthy', Boolean(health)]
-        : this.followerStatus(member.id, followers);
-      return { ...member, role, isOwn, statusText, bad };
-    });
-    this.before = followers;
+    const rows = members.toSorted(byName).map((member) => ({ ...member, ...this.status(member, leader, own) }));
     if (!isKnown)
       rows.push({
         id: here,
@@ -90,25 +90,19 @@ export class Members {
     this.metrics.replaceChildren(...(store ? this.store(store, own) : []));
   }
 
-  /** Cluster-wide notices. */
-  hint(leader, own) {
-    if (!leader) {
-      return [
-        errorNotice('No leader: keys can be read but not written until a majority of the members is available.'),
-      ];
-    }
-    const link = leader.id !== own?.id && pageUrl(leader.clientURLs?.[0]);
-    if (!link) return [];
-    const page = el('a', { href: `${link}#/members`, rel: 'noreferrer' }, untrusted(leader.name));
-    return [el('p', { class: 'notice' }, 'Only the leader reports follower latency: see ', page, '.')];
-  }
-
-  /** A follower's status text and whether it is failing. Only the leader has these statistics. */
-  followerStatus(id, followers) {
-    const { counts, latency } = followers[id] ?? {};
-    if (!counts) return ['', false];
-    if (counts.fail > (this.before?.[id]?.counts.fail ?? counts.fail)) return ['does not respond to the leader', true];
-    return [counts.success ? `responds in ${latency.current.toFixed(1)} ms` : '', false];
+  /**
+   * A member's state, as the member that serves the page sees it.
+   * @param {import('./store-status.js').Member} member @param {?object} leader @param {?object} own
+   * @returns {{role: string, statusText: string, bad?: boolean}}
+   */
+  status({ id, isOwn, isDead, isLearner, roundTrip }, leader, own) {
+    const { value, error } = this.monitor.store;
+    if (error) return { role: 'unknown', statusText: 'no current information' };
+    if (isDead) return { role: 'unreachable', statusText: 'does not respond', bad: true };
+    const voter = id === own?.id ? ROLES[own.state] : id === leader?.id ? 'leader' : leader ? 'follower' : 'voter';
+    const role = isLearner ? 'learner' : voter;
+    if (isOwn) return { role, statusText: value.isHealthy ? 'healthy' : 'not healthy', bad: !value.isHealthy };
+    return { role, statusText: roundTrip ? `responds in ${(1000 * roundTrip).toFixed(1)} ms` : 'connected' };
   }
 
   member({ id, name, role, isOwn, statusText, bad, clientURLs, peerURLs }) {
@@ -128,7 +122,7 @@ export class Members {
         'h2',
         {},
         untrusted(name || 'not started yet'),
-        el('span', { class: `badge ${role === 'leader' ? 'good' : 'dim'}` }, role),
+        el('span', { class: `badge ${TONES[role] ?? 'dim'}` }, role),
         isOwn && el('span', { class: 'dim' }, 'serves this page'),
       ),
       el('p', { class: bad ? 'bad' : 'dim' }, statusText),
@@ -138,13 +132,16 @@ export class Members {
   }
 
   store(store, own) {
+    const sample = (name) => count(this.monitor.store.value.metrics.get(name) ?? 0);
     const writes = ['sets', 'create', 'update', 'delete', 'compareAndSwap', 'compareAndDelete'];
     const metrics = [
       [`${own?.name ?? 'Member'} uptime`, duration((Date.now() - Date.parse(own?.startTime)) / 1000 || 0)],
-      ['Reads', count(store.getsSuccess)],
-      ['Writes', count(writes.reduce((sum, name) => sum + (store[`${name}Success`] ?? 0), 0))],
-      ['Expired', count(store.expireCount)],
-      ['Watches', count(store.watchers)],
+      ['v2 reads', count(store.getsSuccess)],
+      ['v2 writes', count(writes.reduce((sum, name) => sum + (store[`${name}Success`] ?? 0), 0))],
+      ['v2 expired', count(store.expireCount)],
+      ['v2 watches', count(store.watchers)],
+      ['v3 keys', sample('etcd_debugging_mvcc_keys_total')],
+      ['v3 revision', sample('etcd_debugging_mvcc_current_revision')],
     ];
     return metrics.map(([name, value]) => el('div', {}, el('dt', {}, name), el('dd', {}, value)));
   }

@@ -1,8 +1,18 @@
 // Routing. The URL fragment holds the view and the selected key.
 
 import { parts } from './api.js';
+import { escapeKey, unescapeKey } from './bytes.js';
 
-export const VIEWS = ['services', 'keys', 'hosts', 'members'];
+export const VIEWS = ['services', 'keys', 'hosts', 'members', 'containers', 'v3'];
+
+/** @type {(id: string) => string} */
+export const hostLink = (id) => `#/hosts/${encodeURIComponent(id)}`;
+
+/** @type {(id: string) => string} */
+export const containerLink = (id) => `#/containers/${encodeURIComponent(id)}`;
+
+/** @type {(key: import('./bytes.js').Bytes) => string} */
+export const v3Link = (key) => `#/v3/${encodeURIComponent(escapeKey(key)).replaceAll('%2F', '/')}`;
 
 /** The link to a key. */
 export const linkTo = (key) =>
@@ -10,7 +20,7 @@ export const linkTo = (key) =>
     .map((part) => `/${encodeURIComponent(part)}`)
     .join('')}`;
 
-/** Parses the view and key from the URL. Defaults to the services view. */
+/** Parses the URL: the view (services by default), and a v2 `key` or the `id` of a host, container or v3 key. */
 export function route() {
   const [, view, ...rest] = window.location.hash.split('/');
   try {
@@ -18,9 +28,10 @@ export function route() {
       .filter(Boolean)
       .map((part) => `/${decodeURIComponent(part)}`)
       .join('');
-    return { view: VIEWS.includes(view) ? view : VIEWS[0], key };
+    const id = unescapeKey(decodeURIComponent(rest.join('/')));
+    return { view: VIEWS.includes(view) ? view : VIEWS[0], key, id };
   } catch {
-    return { view: VIEWS[0], key: '' };
+    return { view: VIEWS[0], key: '', id: '' };
   }
 }
 

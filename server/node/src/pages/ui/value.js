@@ -11,7 +11,20 @@ const MAX_EDITABLE_LINES = 2_000;
 const PREVIEW_LENGTH = 5_000;
 
 const linesOf = (text) => text.split('\n').length;
-const link = (label, onclick) => el('button', { type: 'button', class: 'link', onclick }, label);
+
+/** @type {(text: string) => boolean} */
+export const isTooLong = (text) => text.length > MAX_EDITABLE_LENGTH || linesOf(text) > MAX_EDITABLE_LINES;
+
+/** Saves a value as a file. @param {string} key @param {BlobPart} value */
+export function download(key, value) {
+  const href = URL.createObjectURL(new Blob([value], { type: 'application/octet-stream' }));
+  el('a', { href, download: nameOf(key).replace(/[^\w.-]+/g, '_') || 'value' }).click();
+  // The download has started by then.
+  setTimeout(() => URL.revokeObjectURL(href), 60_000);
+}
+
+/** @type {(label: string, onclick: () => void) => HTMLElement} */
+export const link = (label, onclick) => el('button', { type: 'button', class: 'link', onclick }, label);
 
 /** A field for a key's value. `changed` is called on each edit. */
 export class ValueField {
@@ -39,7 +52,7 @@ export class ValueField {
 
   show(text, warning = '') {
     const lines = linesOf(text);
-    const isLong = text.length > MAX_EDITABLE_LENGTH || lines > MAX_EDITABLE_LINES;
+    const isLong = isTooLong(text);
     // A textarea normalizes line endings, so remember the original style.
     this.lineEnd = /\r\n/.test(text) && !/\r(?!\n)|(?<!\r)\n/.test(text) ? '\r\n' : '\n';
     this.area.hidden = isLong;
@@ -48,14 +61,15 @@ export class ValueField {
     this.area.value = isLong ? '' : text;
     this.area.rows = Math.min(24, Math.max(4, lines + 1));
     this.initialText = this.area.value;
-    const lossy = text.includes('\ufffd') && 'Some bytes are not valid UTF-8 and show as \ufffd: a change would lose them. ';
+    const lossy =
+      text.includes('\ufffd') && 'Some bytes are not valid UTF-8 and show as \ufffd: a change would lose them. ';
     const mixed =
       !isLong && this.lineEnd === '\n' && text.includes('\r') && 'Line endings are mixed: editing normalizes them. ';
     this.note.replaceChildren(
       ...[warning, lossy, mixed].filter(Boolean).map((label) => el('strong', {}, label)),
       isLong ? `The beginning of ${bytes(sizeOf(text))}` : bytes(sizeOf(text)),
       copyButton(() => this.get(), 'Copy the value'),
-      link('Download', () => this.download()),
+      link('Download', () => download(this.key, this.get())),
       link('Upload', () => this.file.click()),
     );
   }
@@ -71,13 +85,6 @@ export class ValueField {
     }
     this.file.value = '';
     this.changed();
-  }
-
-  download() {
-    const href = URL.createObjectURL(new Blob([this.get()]));
-    el('a', { href, download: nameOf(this.key).replace(/[^\w.-]+/g, '_') || 'value' }).click();
-    // The download has started by then.
-    setTimeout(() => URL.revokeObjectURL(href), 60_000);
   }
 
   /** Whether the user has changed the value. */

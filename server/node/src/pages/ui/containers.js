@@ -1,0 +1,223 @@
+// The containers view: a table of the cluster's containers, or one container with its placement, moves and log.
+
+import { command, copyButton } from './copy.js';
+import { el, showOnly, untrusted, update } from './dom.js';
+import { count, duration } from './format.js';
+import { since } from './instance.js';
+import { Log } from './log.js';
+import { Polled, readCluster } from './monitor.js';
+import { containerLink, hostLink, route } from './route.js';
+import { Table, badge, card, detail, tabs } from './table.js';
+import { errorNotice } from './trouble.js';
+
+/**
+ * @typedef {{id: string, name: string, host: string, hostName?: string, image: string, state: string, waits: string,
+ *   created: number, ports: ?object[], placement?: ?object, moves?: object[]}} Container
+ */
+
+/** The CSS class for each container state, least urgent first. */
+const STATES = {
+  exited: 'dim',
+  created: 'dim',
+  removing: 'dim',
+  running: 'good',
+  paused: 'mild',
+  restarting: 'new',
+  pending: 'mild',
+  unknown: 'bad',
+  dead: 'bad',
+};
+const RANKS = Object.keys(STATES);
+
+/** @type {(container: Container) => string} */
+const portsOf = ({ ports }) => {
+  const label = ({ PublicPort, PrivatePort, Type }) => `${PublicPort ? `${PublicPort}→` : ''}${PrivatePort}/${Type}`;
+  return [...new Set(ports?.map(label))].join(', ');
+};
+
+/** @type {(container: Container) => HTMLElement | string} */
+const hostOf = ({ host, hostName }) =>
+  host ? el('a', { href: hostLink(host) }, untrusted(hostName ?? host.slice(0, 12))) : 'no host';
+
+/** @type {(container: Container) => HTMLElement} */
+const stateOf = ({ state }) => badge(STATES[state] ?? 'dim', state);
+
+/** @type {(unixSeconds: number) => any} */
+const age = (unixSeconds) => (unixSeconds ? [since(new Date(1000 * unixSeconds).toJSON()), ' ago'] : '–');
+
+/** @type {import('./table.js').Column[]} */
+const COLUMNS = [
+  {
+    title: 'Container',
+    order: ({ name }) => name,
+    cell: ({ id, name, waits }) => [
+      el('a', { href: containerLink(id) }, untrusted(name)),
+      waits && el('small', { class: 'mild' }, untrusted(waits)),
+    ],
+  },
+  { title: 'State', order: ({ state, waits }) => (waits ? RANKS.length : RANKS.indexOf(state)), cell: stateOf },
+  { title: 'Host', order: ({ hostName }) => hostName ?? '', cell: hostOf },
+  { title: 'Image', order: ({ image }) => image, cell: ({ image }) => untrusted(image, 'dim') },
+  { title: 'Ports', order: (row) => row.portText, cell: (row) => row.portText && untrusted(row.portText, 'mono') },
+  { title: 'Created', order: ({ created }) => created, cell: ({ created }) => age(created) },
+];
+
+/**
+ * Renders the links between hosts and containers, and the number of rows in each state.
+ * @param {HTMLElement} parent @param {string} view @param {{state: string}[]} rows
+ * @param {Record<string, string>} tones @param {boolean} isStale
+ */
+export function clusterTabs(parent, view, rows, tones, isStale) {
+  const counts = [...Map.groupBy(rows, ({ state }) => state)].map(([state, { length }]) => [state, length]).sort();
+  const label = ([state, total]) => el('span', { class: `count ${tones[state]}` }, `${count(total)} ${state}`);
+  update(parent, [counts, isStale], () =>
+    el(
+      'header',
+      { class: 'title' },
+      tabs(view, { hosts: 'Hosts', containers: 'Containers' }),
+      counts.map(label),
+      isStale && el('span', { class: 'count mild' }, 'last known state'),
+    ),
+  );
+}
+
+/** The table of all containers, or those of one host. */
+export class ContainerList {
+  /** @param {import('./monitor.js').Monitor} monitor @param {() => void} changed */
+  constructor(monitor, changed) {
+    Object.assign(this, { monitor, note: el('div', {}), element: el('div', {}) });
+    this.list = new Polled(() => readCluster('containers'), changed);
+    this.table = new Table('containers', COLUMNS);
+  }
+
+  /** @param {string} search @param {string} [hostId] */
+  render(search, hostId) {
+    const { value, error } = this.list;
+    const names = new Map(this.monitor.summary.value?.hosts.map(({ host }) => [host.id, host.name]));
+    const toRow = (container) => {
+      const { id, name, host, image, state, waits } = container;
+      const [hostName, portText] = [names.get(host), portsOf(container)];
+      // A short search would match most ids by chance.
+      const text = [name, hostName, image, state, portText, waits && `waiting ${waits}`, search.length > 5 ? id : ''];
+      return { ...container, hostName, portText, key: `${host}/${id}`, text: text.join(' ') };
+    };
+    if (value) this.table.show(value.filter(({ host }) => !hostId || host === hostId).map(toRow), search);
+    update(this.note, [error?.message], () => notice(error, 'This store is not part of a cluster of hosts.'));
+    this.element.classList.toggle('stale', Boolean(error));
+    showOnly(this.element, (error || !value) && this.note, value && this.table.element);
+  }
+}
+
+/** @param {?Error} error @param {string} notFound @returns {HTMLElement} */
+function notice(error, notFound) {
+  if (error && error.status !== 404) return errorNotice('The containers cannot be read', error);
+  return el('p', { class: 'notice' }, error ? notFound : 'reading …');
+}
+
+/** @param {Container} container @returns {HTMLElement} */
+function placementOf({ placement }) {
+  if (!placement) return el('p', { class: 'dim' }, 'Not scheduled: it was created at its host’s own socket.');
+  const { reasons, fail_over: failOver, stays, refusal } = placement;
+  return el(
+    'dl',
+    { class: 'facts placement' },
+    reasons.length > 0 && detail('Reasons', ...reasons.map((reason) => el('p', {}, untrusted(reason)))),
+    failOver && detail('Failover', untrusted(failOver)),
+    stays && detail('Stays', untrusted(stays)),
+    refusal && detail('Rejected', untrusted(refusal, 'bad')),
+  );
+}
+
+/** @param {Container} container @returns {HTMLElement} */
+function movesOf({ moves }) {
+  const line = ({ time, from, to, kind, milliseconds }) =>
+    el(
+      'li',
+      {},
+      el('span', { class: 'dim' }, age(time)),
+      badge(kind === 'failover' ? 'mild' : 'new', kind),
+      el('span', {}, untrusted(from), ' → ', untrusted(to)),
+      el(
+        'span',
+        { class: 'dim' },
+        `took ${milliseconds < 1000 ? `${milliseconds} ms` : duration(milliseconds / 1000)}`,
+      ),
+    );
+  return moves.length ? el('ul', { class: 'moves' }, moves.map(line)) : el('p', { class: 'dim' }, 'None.');
+}
+
+/** @param {Container} container @returns {any[]} */
+function containerDetails(container) {
+  const { id, name, image, created, waits, placement } = container;
+  const title = [el('a', { href: '#/containers' }, 'Containers'), '›', el('h1', {}, untrusted(name))];
+  const description = el(
+    'dl',
+    { class: 'facts' },
+    waits && detail('Waiting', untrusted(waits, 'mild')),
+    detail('Host', hostOf(container)),
+    detail('Image', untrusted(image, 'mono')),
+    detail('Id', untrusted(id.slice(0, 12), 'mono'), copyButton(id, 'Copy the id')),
+    portsOf(container) && detail('Ports', untrusted(portsOf(container), 'mono')),
+    detail('Created', age(created)),
+  );
+  return [
+    el('header', { class: 'title' }, title, stateOf(container)),
+    el('div', { class: 'cards' }, card('Details', description), card('Placement', placementOf(container))),
+    placement && card('Recent moves', movesOf(container)),
+  ];
+}
+
+/** @type {(container: Container) => HTMLElement} Users paste the command, so it gets only the id's digits. */
+const logCommand = ({ id }) =>
+  card(
+    'Log',
+    el('p', { class: 'dim' }, 'Only root can follow logs here, once authentication is enabled. On a host, run:'),
+    command(`berth -H cluster logs --tail 100 -f ${id.replace(/[^0-9a-f]/g, '').slice(0, 12)}`),
+  );
+
+export class Containers {
+  /** @param {import('./monitor.js').Monitor} monitor @param {() => void} changed */
+  constructor(monitor, changed) {
+    Object.assign(this, { monitor, head: el('div', {}), all: new ContainerList(monitor, changed), log: null });
+    this.one = new Polled(() => readCluster(`containers/${encodeURIComponent(this.id)}`), changed);
+    this.element = el('section', { class: 'page', 'aria-label': 'Containers' });
+  }
+
+  /** Discards what was read, so that it is never shown later or to another user. */
+  clear() {
+    this.all.list.clear();
+    this.one.clear();
+    this.log?.end();
+    this.log = null;
+  }
+
+  load() {
+    if (this.id !== route().id) this.clear();
+    this.id = route().id;
+    (this.id ? this.one : this.all.list).load();
+  }
+
+  /** @param {string} search */
+  render(search) {
+    const { value, error } = this.one;
+    this.head.classList.toggle('stale', Boolean(error));
+    if (!this.id) {
+      clusterTabs(this.head, 'containers', this.all.list.value ?? [], STATES, this.monitor.isStale);
+      this.all.render(search);
+      showOnly(this.element, this.head, this.all.element);
+      return;
+    }
+    const { hosts, logs } = this.monitor.summary.value ?? {};
+    const hostName = hosts?.find(({ host }) => host.id === value?.host)?.host.name;
+    update(this.head, [value, hostName, logs, error?.message], () => [
+      (error || !value) && notice(error, 'There is no such container.'),
+      value && [containerDetails({ ...value, hostName }), logs === false && logCommand(value)],
+    ]);
+    const path = logs && value?.host ? [value.host, 'logs', value.id].map(encodeURIComponent).join('/') : undefined;
+    if (path !== this.log?.path) {
+      this.log?.end();
+      this.log = path ? new Log(path) : null;
+    }
+    showOnly(this.element, this.head, this.log?.element);
+  }
+}

@@ -1,0 +1,125 @@
+// Polls the state of the store and the hosts, and derives the list of problems.
+
+import { poll } from './api.js';
+import { STATES } from './catalog.js';
+import { readStoreStatus } from './store-status.js';
+
+/** A stopped container deregisters before its host reports the stop, so a service must be missing for this long. */
+const MISSING_SERVICE_DELAY_MS = 5_000;
+
+/**
+ * The latest result of a repeated request. After an error, `value` is the last known one, unless the resource is gone
+ * or the user may not read it.
+ * @template T
+ */
+export class Polled {
+  /** @param {() => Promise<T>} read @param {() => void} changed */
+  constructor(read, changed) {
+    Object.assign(this, { read, changed });
+    this.clear();
+  }
+
+  /** Discards the result and any request in flight. */
+  clear() {
+    Object.assign(this, { value: null, error: null, request: null });
+  }
+
+  /** Sends the request, unless one is in flight. */
+  async load() {
+    if (this.request) return;
+    const request = (this.request = this.read());
+    const [{ value, reason: error = null }] = await Promise.allSettled([request]);
+    if (request !== this.request) return;
+    const lastKnown = error?.isUnauthorized || error?.status === 404 ? null : this.value;
+    Object.assign(this, { value: value ?? lastKnown, error, request: null });
+    this.changed();
+  }
+}
+
+/** @param {string} path Under `/berth/hosts/`. @returns {Promise<any>} */
+export const readCluster = async (path) => (await poll(`../berth/hosts/${path}`)).json();
+
+export class Monitor {
+  /** @param {import('./catalog.js').Catalog} catalog @param {() => void} changed */
+  constructor(catalog, changed) {
+    Object.assign(this, { catalog, missingSince: new Map(), summaryTime: 0, isOutdated: false, isWatchLost: false });
+    this.store = new Polled(readStoreStatus, changed);
+    this.summary = new Polled(
+      () => readCluster('summary'),
+      () => changed(this.trackMissing()),
+    );
+  }
+
+  /** Polls once. A hidden tab does not poll, so its data is outdated until the next responses. */
+  async load() {
+    if (document.hidden) this.isOutdated = true;
+    else await Promise.all([this.store.load(), this.summary.load()]);
+    if (!document.hidden && !this.store.request && !this.summary.request) this.isOutdated = false;
+  }
+
+  /** @returns {boolean} Whether the state is not known yet. */
+  get isChecking() {
+    return this.isOutdated || [this.store, this.summary].some(({ value, error }) => !value && !error);
+  }
+
+  /** @returns {boolean} Whether the page may be showing the past. */
+  get isStale() {
+    const { store, summary } = this;
+    const hasNoMajority = store.value?.problems.some(({ kind }) => kind === 'no_majority');
+    const isOld = summary.value && (summary.error || !summary.value.is_current);
+    return Boolean(this.isOutdated || store.error || hasNoMajority || isOld);
+  }
+
+  /** @returns {object[]} The summary's services that the catalog lacks right now. */
+  unregistered() {
+    const { ready, error, plain, documents } = this.catalog;
+    if (!ready || error || this.isWatchLost) return [];
+    const registered = new Set([...plain.values(), ...documents.values()].map(({ service }) => service));
+    const { services = [], hosts = [] } = this.summary.value ?? {};
+    // If the catalog has always been empty, the hosts that are up register under another prefix.
+    this.isPrefixUsed ||= registered.size > 0;
+    const up = new Set(hosts.filter(({ state }) => state === 'ready').map(({ host }) => host.name));
+    const elsewhere = this.isPrefixUsed ? [] : services.filter(({ host }) => up.has(host));
+    for (const { name } of elsewhere) registered.add(name);
+    return services.filter(({ name }) => !registered.has(name));
+  }
+
+  trackMissing() {
+    if (this.summary.error) return;
+    const now = (this.summaryTime = performance.now());
+    this.missingSince = new Map(this.unregistered().map(({ name }) => [name, this.missingSince.get(name) ?? now]));
+  }
+
+  /** @returns {Map<string, object[]>} The services without instances, with the containers that should provide them. */
+  missingServices() {
+    const hosts = this.summary.value?.hosts;
+    const lost = new Set(hosts?.filter(({ state }) => state === 'lost').map(({ host }) => host.name));
+    const isConfirmed = ({ name, host }) =>
+      lost.has(host) || this.summaryTime - this.missingSince.get(name) >= MISSING_SERVICE_DELAY_MS;
+    return Map.groupBy(this.unregistered().filter(isConfirmed), ({ name }) => name);
+  }
+
+  /** @returns {import('./store-status.js').Problem[]} */
+  problems() {
+    const { store, summary } = this;
+    if (store.error) {
+      const cause = store.error.status ? ` (${store.error.message})` : '';
+      return [{ kind: 'no_response', text: `The page shows the last known state and keeps trying${cause}.` }];
+    }
+    const ofHosts = summary.value?.problems ?? [];
+    // A host's full disk is also its member's.
+    const ofStore = (store.value?.problems ?? []).filter(({ kind }) => !ofHosts.some((other) => other.kind === kind));
+    const problems = [...ofHosts, ...ofStore];
+    if (summary.error && !summary.error.isUnauthorized && summary.error.status !== 404) {
+      problems.push({ kind: 'hosts_unknown', text: summary.error.message });
+    }
+    for (const [name, [{ container }]] of this.missingServices()) {
+      problems.push({ kind: 'service_missing', text: `Service ${name} has no instance.`, container });
+    }
+    for (const [name, instances] of Map.groupBy(this.catalog.instances(), ({ service }) => service)) {
+      if (instances.some(({ state }) => STATES[state] !== 'bad')) continue;
+      problems.push({ kind: 'service_unhealthy', text: `Service ${name} has no healthy instance.` });
+    }
+    return problems;
+  }
+}

@@ -1,0 +1,71 @@
+// The health of the store, from the public `/health` and `/metrics` of the member that serves the page.
+
+import { call, poll } from './api.js';
+
+/**
+ * @typedef {{kind: string, text: string, host?: string, container?: string}} Problem
+ * @typedef {{id: string, name: string, clientURLs?: string[], peerURLs?: string[], isOwn: boolean, isDead: boolean,
+ *   isLearner: boolean, roundTrip?: number}} Member
+ * @typedef {{members: Member[], problems: Problem[], metrics: Map<string, number>, isHealthy: boolean}} StoreStatus
+ */
+
+/** The problem kind and text for each reason of `berth_health_failures_total`. */
+const FAILURES = {
+  no_leader: ['no_majority', 'has no leader: nothing can be written until a majority of the members is available'],
+  no_quorum: ['no_majority', 'gets no timely response from a majority of the members'],
+  disk_full: ['disk_full', 'has no disk space left and rejects writes'],
+  no_space: ['store_full', 'has reached its quota or memory budget: delete keys and compact'],
+  disk_hangs: ['member_unhealthy', 'waits for a disk that does not respond'],
+  no_image: ['member_unhealthy', 'cannot save a snapshot'],
+  other_cluster: ['member_unhealthy', 'is also listed by another cluster'],
+};
+
+/** @returns {Promise<Map<string, number>>} The samples by name and labels. */
+async function readMetrics() {
+  const text = await (await poll('../metrics')).text();
+  return new Map([...text.matchAll(/^([^#\n].*) (\S+)$/gm)].map(([, name, value]) => [name, Number(value)]));
+}
+
+/** @returns {Promise<boolean>} Rejects if there is no response. */
+const readHealth = () =>
+  poll('../health').then(
+    () => true,
+    (error) => (error.status ? false : Promise.reject(error)),
+  );
+
+/** @returns {Promise<object[]>} From the v3 API if the member runs with `--enable-v2=false`. */
+async function readMembers() {
+  try {
+    return (await (await poll('members')).json()).members ?? [];
+  } catch (error) {
+    if (error.status !== 404) throw error;
+    const { members } = await call('cluster/member/list', {});
+    return members.map((member) => ({ ...member, id: BigInt(member.ID).toString(16) }));
+  }
+}
+
+/** @returns {Promise<StoreStatus>} Rejects if the store does not respond. */
+export async function readStoreStatus() {
+  const metrics = await readMetrics();
+  const [isHealthy, list] = await Promise.all([readHealth(), readMembers()]);
+  const members = list.map((member) => ({
+    ...member,
+    isOwn: metrics.has(`etcd_server_id{server_id="${member.id}"}`),
+    isDead: metrics.get(`berth_peer_reached{to="${member.id}"}`) === 0,
+    isLearner: metrics.get(`berth_raft_member_votes{member="${member.id}"}`) === 0,
+    roundTrip: metrics.get(`berth_peer_round_trip_seconds{to="${member.id}"}`),
+  }));
+  const own = members.find(({ isOwn }) => isOwn)?.name ?? '';
+  const problems = members
+    .filter(({ isDead }) => isDead)
+    .map(({ id, name }) => ({ kind: 'member_dead', text: `Member ${name || id} does not respond to ${own}.` }));
+  if (!isHealthy) {
+    // The failed check has incremented the counter of its reason.
+    const after = await readMetrics();
+    const hasRisen = (name) => after.get(name) > metrics.get(name);
+    const reason = Object.keys(FAILURES).find((name) => hasRisen(`berth_health_failures_total{reason="${name}"}`));
+    const [kind, text] = FAILURES[reason] ?? ['member_unhealthy', 'is not healthy: its log says why'];
+    problems.push({ kind, text: `Member ${own} ${text}.` });
+  }
+  return { members, problems, metrics, isHealthy };
+}
