@@ -527,3 +527,22 @@ fn transactions_on_keys_with_thousands_of_v2_streams_stay_within_the_budget() {
     }
     assert_eq!(member.v2_request("PUT", "k", "v").status, 201);
 }
+
+#[test]
+fn long_polls_share_the_large_events_that_they_replay() {
+    let member = MemoryLimitedStore::start();
+    // Control characters take six bytes in JSON, so an event does not fit into a socket's buffers.
+    let value = "\u{1}".repeat(900_000);
+    let polls = ["a", "b"].map(|key| {
+        let index = &member.v2_request("PUT", key, &value).json()["node"]["modifiedIndex"];
+        format!("GET /v2/keys/{key}?wait=true&waitIndex={index} HTTP/1.1\r\nHost: a\r\n\r\n")
+    });
+    let sockets = (0..40).flat_map(|number| open_connections(member.store.address(), 1, polls[number % 2].as_bytes()));
+    let mut sockets: Vec<_> = sockets.collect();
+    for bytes in [1_000, 5_000_000] {
+        for socket in &mut sockets {
+            std::io::Read::read_exact(socket, &mut vec![0; bytes]).unwrap();
+        }
+    }
+    assert_eq!(member.metric("berth_http_cut_connections_total"), 0);
+}

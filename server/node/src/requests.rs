@@ -244,7 +244,28 @@ impl AsRef<[u8]> for TrackedEventJson {
     }
 }
 
+/// An event's JSON that keeps the event available to other watchers while a connection sends it.
+struct SharedJson {
+    text: Bytes,
+    _event: Arc<RenderedEvent>,
+}
+
+impl AsRef<[u8]> for SharedJson {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
+    }
+}
+
 impl RenderedEvent {
+    /// Like [`Self::to_json`]. A large event is not rendered again while the result exists.
+    pub(crate) fn into_json(self: Arc<Self>) -> Bytes {
+        const MIN_SHARED_BYTES: usize = 16 << 10;
+        match self.to_json() {
+            text if text.len() < MIN_SHARED_BYTES => text,
+            text => Bytes::from_owner(SharedJson { text, _event: self }),
+        }
+    }
+
     /// The event as JSON, with a trailing newline.
     pub(crate) fn to_json(&self) -> Bytes {
         let text = self.text.get_or_init(|| {

@@ -7,10 +7,10 @@ use crate::requests::{
 use berth_replica::{Input, Millis};
 use berth_store::{Event, MAX_HISTORY_EVENTS, WatchId};
 use std::cell::Cell;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::{mpsc, oneshot};
 
 /// Events buffered per streaming watch (etcd buffers 100), enough for a burst from a full request queue.
@@ -45,6 +45,8 @@ pub(crate) struct WatchHub {
     open: HashMap<WatchId, Watcher>,
     /// The last event delivered, cached so that watchers share its rendering.
     rendered: Option<Arc<RenderedEvent>>,
+    /// The events still queued for some watcher, by index, so that watchers replaying the history share them too.
+    in_flight: BTreeMap<u64, Weak<RenderedEvent>>,
     /// The watches that asked for progress notifications. Entries of closed watches are removed within a second.
     progress: Vec<ProgressSubscription>,
     /// When progress notifications were last sent, in whole seconds of monotonic time.
@@ -59,6 +61,7 @@ impl WatchHub {
             shared,
             open: HashMap::new(),
             rendered: None,
+            in_flight: BTreeMap::new(),
             progress: Vec::new(),
             last_progress_second: 0,
             next_id: 0,
@@ -160,9 +163,12 @@ impl WatchHub {
             // the memory limit for slow readers even if no other watcher has rendered it.
             drop(before.to_json());
         }
-        let same = before.filter(|rendered| Arc::ptr_eq(&rendered.event, event));
+        let is_same = |rendered: &Arc<RenderedEvent>| Arc::ptr_eq(&rendered.event, event);
+        let same = before
+            .filter(is_same)
+            .or_else(|| self.in_flight.get(&event.index)?.upgrade().filter(is_same));
         let rendered = same.unwrap_or_else(|| {
-            Arc::new(RenderedEvent {
+            let new = Arc::new(RenderedEvent {
                 event: Arc::clone(event),
                 times: self.shared.published.load().times,
                 receivers: AtomicU32::new(0),
@@ -170,13 +176,27 @@ impl WatchHub {
                 text: OnceLock::new(),
                 queued: OnceLock::new(),
                 backlog: Arc::clone(&self.shared.backlog),
-            })
+            });
+            self.in_flight.insert(event.index, Arc::downgrade(&new));
+            if self.in_flight.len() > MAX_HISTORY_EVENTS {
+                self.in_flight.pop_first();
+            }
+            new
         });
         if (1..LAG_THRESHOLD_EVENTS).contains(&queued) {
             rendered.track_queued_memory();
         }
         rendered.receivers.fetch_add(1, Ordering::Relaxed);
         self.rendered = Some(Arc::clone(&rendered));
+        self.enqueue(id, ended, rendered, queued);
+    }
+
+    /// Queues an event behind `queued` others, or closes the watch if it lags too much.
+    fn enqueue(&mut self, id: WatchId, ended: Option<Watcher>, rendered: Arc<RenderedEvent>, queued: usize) {
+        let Some(watcher) = ended.as_ref().or_else(|| self.open.get(&id)) else {
+            return;
+        };
+        let (last, lags) = (ended.is_some(), queued >= LAG_THRESHOLD_EVENTS);
         let is_full = lags && self.shared.backlog.is_full();
         let payload = WatchPayload::Event(rendered);
         let number = watcher.sent.replace(watcher.sent.get() + 1);

@@ -86,7 +86,7 @@ impl WatchTable {
     }
 
     /// After a snapshot is installed, sends each watch the events it missed since `previous_index`. If they
-    /// are no longer in the event history, the watch ends with a "history cleared" error.
+    /// are no longer in the event history, the watch ends, and resuming it fails with error 401.
     pub(crate) fn catch_up(&mut self, previous_index: u64, store: &Store, effects: &mut Vec<Effect>) {
         for (id, outcome) in self.open.catch_up(previous_index, store) {
             self.push_events(id, outcome, store, effects);

@@ -61,7 +61,7 @@ impl WatchBody {
         let text = match notice.payload {
             WatchPayload::Event(rendered) => {
                 self.receivers = rendered.watcher_count();
-                rendered.to_json()
+                rendered.into_json()
             }
             WatchPayload::Progress(index) => keys_render::render_watch_progress(index).into(),
         };
