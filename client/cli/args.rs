@@ -64,9 +64,9 @@ pub(crate) use hosts::{
     ClusterCommand, DrainArgs, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, RebalanceArgs, StrategyName,
 };
 pub(crate) use keys::{
-    DirArgs, ElectArgs, ExecWatchArgs, ExportArgs, GetArgs, HealthArgs, ImportCommandArgs, LockArgs, LookupArgs,
-    LsArgs, MemberArgs, MemberCommand, MkArgs, PortFilter, RmArgs, RmdirArgs, SetArgs, StoreClientFlags, TreeArgs,
-    UpdateArgs, WatchArgs, WhyArgs, parse_duration, parse_port_filter,
+    DirArgs, ElectArgs, ExecWatchArgs, ExportArgs, GetArgs, HealthArgs, ImportCommandArgs, KeyspaceFlags, LockArgs,
+    LookupArgs, LsArgs, MemberArgs, MemberCommand, MkArgs, PortFilter, RmArgs, RmdirArgs, SetArgs, StoreClientFlags,
+    TreeArgs, UpdateArgs, WatchArgs, WhyArgs, parse_duration, parse_port_filter,
 };
 pub(crate) use machine::{
     DriverName, MachineCommand, MachineCreateArgs, MachineEnvArgs, MachineLsArgs, MachineNamesArgs, MachineScpArgs,

@@ -6,7 +6,7 @@ mod machine;
 use std::io::Read as _;
 use std::path::Path;
 
-use berth_wire::cluster::{Availability, HostRow, JoinRequest, SettingsChange, Strategy};
+use berth_wire::cluster::{Availability, HostDetails, HostRow, JoinRequest, SettingsChange, Strategy};
 
 use crate::args::{ClusterCommand, GlobalFlags, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, Output, StrategyName};
 use crate::docker::containers::{engine_client, for_each_name};
@@ -154,11 +154,12 @@ async fn run_hosts_command(global: &GlobalFlags, args: HostsArgs) -> Outcome {
         }
         None => {}
     }
-    let hosts = engine.hosts().await?;
+    let details = engine.host_details().await?;
     if global.output == Output::Json {
-        print_line(&serde_json::to_string(&hosts)?)?;
+        print_line(&serde_json::to_string(&details)?)?;
         return Ok(0);
     }
+    let hosts: Vec<HostRow> = details.iter().map(|host| host.row.clone()).collect();
     if hosts.is_empty() {
         return Err(Failure::usage(
             "this host belongs to no cluster: berth up creates one, berth join joins one. If its store was \
@@ -166,7 +167,7 @@ async fn run_hosts_command(global: &GlobalFlags, args: HostsArgs) -> Outcome {
                 .to_owned(),
         ));
     }
-    print(&format_host_table(&hosts))?;
+    print(&format_host_table(&details))?;
     if hosts.iter().any(|row| row.is_own && row.silent.is_some()) {
         if let Ok(Some(problem)) = engine.authority_problem().await {
             eprint_line(&problem);
@@ -251,7 +252,7 @@ fn format_host_labels(row: &HostRow) -> String {
     labels.collect::<Vec<_>>().join(",")
 }
 
-fn format_host_table(hosts: &[HostRow]) -> String {
+fn format_host_table(hosts: &[HostDetails]) -> String {
     let header = [
         "NAME",
         "ADDRESS",
@@ -262,9 +263,10 @@ fn format_host_table(hosts: &[HostRow]) -> String {
         "LOAD",
         "MEMORY FREE",
         "VERSION",
+        "DISK FREE",
         "LABELS",
     ];
-    let lines = hosts.iter().map(|row| {
+    let lines = hosts.iter().map(|HostDetails { row, disk, .. }| {
         let host = &row.host;
         let size = |bytes: u64| output::format_size(i64::try_from(bytes).unwrap_or(i64::MAX));
         // Show `?` if the host has not reported its metrics yet, as right after joining.
@@ -286,6 +288,9 @@ fn format_host_table(hosts: &[HostRow]) -> String {
             reported(format!("{:.2}", row.load)),
             format!("{} of {}", reported(size(row.memory_free)), size(host.memory)),
             host.version.clone(),
+            disk.map_or("?".to_owned(), |disk| {
+                format!("{} of {}", size(disk.free), size(disk.total))
+            }),
             format_host_labels(row),
         ]
     });

@@ -3,6 +3,7 @@
 
 mod applet;
 mod args;
+mod atomic_file;
 mod boot_time;
 mod cert;
 mod child;
@@ -210,14 +211,15 @@ fn dispatch(
             Command::Rm(args) => remove_keys_or_containers(global, session, args).await,
             Command::Inspect(args) => docker::containers::inspect(global, args).await,
             Command::Images(args) => docker::images::images(global, args).await,
+            Command::Import(args) if args.v3 => keys::transfer::v3_file::import(&session()?, args).await,
             Command::Import(args) if args.keys => keys::transfer::import(&session()?, args).await,
             Command::Import(args) if args.etcd => keys::transfer::etcd3::import(&session()?, args).await,
             Command::Import(args) => docker::images::import(global, args.image).await,
             Command::Rmi(args) => docker::images::remove(global, args).await,
             Command::More(command) => docker::groups::dispatch(global, command).await,
-            Command::Set(args) => keys::kv::set(&session()?, args).await,
-            Command::Get(args) => keys::kv::get(&session()?, args).await,
-            Command::Ls(args) => keys::kv::ls(&session()?, args).await,
+            Command::Set(args) => keys::keyspaces::set(&session()?, args).await,
+            Command::Get(args) => keys::keyspaces::get(&session()?, args).await,
+            Command::Ls(args) => keys::keyspaces::ls(&session()?, args).await,
             Command::Mk(args) => keys::kv::mk(&session()?, args).await,
             Command::Mkdir(args) => keys::kv::write_directory(&session()?, args, keys::kv::DirWriteMode::Create).await,
             Command::Setdir(args) => keys::kv::write_directory(&session()?, args, keys::kv::DirWriteMode::Set).await,
@@ -231,7 +233,7 @@ fn dispatch(
             Command::Register(args) => services::register::run(&session()?, *args).await,
             Command::Template(args) => services::template::run(&session()?, *args).await,
             Command::Why(args) => services::why::why(global, &session()?, args).await,
-            Command::Watch(args) => keys::kv::watch::watch(&session()?, args).await,
+            Command::Watch(args) => keys::keyspaces::watch(&session()?, args).await,
             Command::ExecWatch(args) => keys::kv::exec::run(&session()?, args).await,
             Command::Notify(args) => services::notify::run(&session()?, args).await,
             Command::Member(args) => keys::kv::members::run_member_command(&session()?, args.command).await,
@@ -241,7 +243,7 @@ fn dispatch(
             Command::ClusterHealth(args) => keys::kv::members::run_cluster_health(&session()?, args).await,
             Command::Lock(args) => keys::lock::run(&session()?, args).await,
             Command::Elect(args) => keys::elect::run(&session()?, args).await,
-            Command::Export(args) => keys::transfer::export(&session()?, args).await,
+            Command::Export(args) => keys::keyspaces::export(&session()?, args).await,
             Command::Backup(args) => daemon::backup::backup(&session()?, global.output, args).await,
             Command::Restore(args) => daemon::backup::restore(global.output, args),
             Command::Cert(args) => cert::run(args),
@@ -262,8 +264,8 @@ async fn remove_keys_or_containers(
     args: RmArgs,
 ) -> Outcome {
     let keys = args.names.iter().filter(|name| keys::kv::is_key(name)).count();
-    if keys > 0 && keys == args.names.len() {
-        return keys::kv::remove(&session()?, args).await;
+    if args.keyspace.v3 || keys > 0 && keys == args.names.len() {
+        return keys::keyspaces::remove(&session()?, args).await;
     }
     if keys > 0 {
         return Err(Failure::usage(

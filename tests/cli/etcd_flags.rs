@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use berth_harness::{Process, Scratch, Store, free_port, request, run, until};
+use berth_harness::{Process, Scratch, Store, V3JsonClient, free_port, request, run, until};
 
 use crate::berth;
 
@@ -38,16 +38,27 @@ const NO_OP_FLAGS: &[&str] = &[
     "--experimental-enable-lease-checkpoint=true",
     "--experimental-compaction-batch-limit=1",
     "--experimental-warning-apply-duration=1s",
+    "--experimental-snapshot-catchup-entries=5000",
+    "--feature-gates=InitialCorruptCheck=true,LeaseCheckpoint=true",
+    "--compaction-sleep-interval=1s",
+    "--memory-mlock",
+    "--max-learners=2",
+    "--logger=zap",
+    "--log-format=json",
+    "--discovery-insecure-transport",
+    "--proxy-dial-timeout=1",
+    "--auto-compaction-mode=revision",
 ];
 
 /// Rejected flags and their expected error messages.
 const REJECTED_FLAGS: &[(&str, &str)] = &[
     ("--wal-dir=x", "log and snapshots are in --data-dir"),
     ("--experimental-enable-v2v3=/x", "v2 has a separate keyspace"),
-    ("--enable-v2=false", "the v2 API is always served"),
-    ("--log-outputs=stdout", "the log goes to standard error"),
+    ("--discovery-token=t", "there is no v3 discovery"),
+    ("--discovery-endpoints=http://127.0.0.1:1", "there is no v3 discovery"),
+    ("--log-outputs=missing/log", "--log-outputs \"missing/log\": "),
     ("--logger=odd", "there is only one log format"),
-    ("--metrics=odd", "/metrics always includes all metrics"),
+    ("--metrics=odd", "it can be basic or extensive"),
     ("--cipher-suites=odd", "is not a known cipher suite"),
     (
         "--discovery-fallback=odd --discovery=http://127.0.0.1:1/x",
@@ -232,4 +243,72 @@ fn store_command_supports_host_whitelist_and_metrics_listener() {
         "{}",
         refused.stderr
     );
+}
+
+#[test]
+fn log_outputs_receive_the_warnings_about_capped_flags() {
+    let etcd = EtcdSymlink::new();
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", taken.local_addr().unwrap());
+    std::fs::write(etcd.scratch.join("old.log"), "earlier\n").unwrap();
+    let mut command = etcd.command(&["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+    command.args(["--max-request-bytes=10485760", "--watch-progress-notify-interval=1ms"]);
+    let output = run(
+        command.arg("--log-outputs=/dev/full,stdout,old.log,new.log,stdout"),
+        TIMEOUT,
+    );
+    assert_eq!((output.code, output.stderr.as_str()), (1, ""));
+    for warning in [
+        "--max-request-bytes is capped at ",
+        "--watch-progress-notify-interval is raised to 100ms",
+    ] {
+        assert_eq!(output.stdout.matches(warning).count(), 1, "{output:?}");
+    }
+    let read = |name| std::fs::read_to_string(etcd.scratch.join(name)).unwrap();
+    assert_eq!(read("new.log"), output.stdout);
+    assert_eq!(read("old.log"), format!("earlier\n{}", output.stdout));
+}
+
+#[test]
+fn disabled_v2_api_is_not_found_and_v3_works_through_a_proxy() {
+    let etcd = EtcdSymlink::new();
+    let [client, http, peer, proxy] = [(); 4].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
+    let mut command = etcd.command(&[
+        "--enable-v2=false",
+        &format!("--listen-client-urls=http://{client}"),
+        &format!("--listen-client-http-urls=http://{http}"),
+        &format!("--advertise-client-urls=http://{client}"),
+        &format!("--listen-peer-urls=http://{peer}"),
+    ]);
+    let _member = Process::start(&mut command, &etcd.scratch.join("log"));
+    until("a member", TIMEOUT, || V3JsonClient::new(http).put("k", "1").ok());
+    for (method, path) in [
+        ("GET", "/v2/keys"),
+        ("PUT", "/v2/keys/k?value=1"),
+        ("PUT", "/%762/keys/k?value=1"),
+        ("GET", "/v2/members"),
+        ("GET", "/v2/auth/users"),
+        ("GET", "/v2/stats/self"),
+        ("POST", "/mod/v2/lock/l?ttl=1"),
+        ("POST", "/berth/transaction"),
+    ] {
+        let response = request(client, method, path, &[], b"").unwrap();
+        assert_eq!(
+            (response.status, &*response.text()),
+            (404, "404 page not found\n"),
+            "{path}"
+        );
+    }
+    let (listen, member) = (proxy.to_string(), client.to_string());
+    let mut command = berth().command(&["proxy", "--listen-client", &listen, "--endpoints", &member]);
+    let _proxy = Process::start(&mut command, &etcd.scratch.join("proxy.log"));
+    let ready = until("a proxy", TIMEOUT, || {
+        request(proxy, "GET", "/readyz/non_learner?verbose", &[], b"").ok()
+    });
+    assert_eq!(ready.text(), "[+]non_learner ok\nok\n");
+    let mut etcdctl = Command::new("/usr/bin/etcdctl");
+    etcdctl
+        .env("ETCDCTL_API", "3")
+        .args(["--endpoints", &listen, "get", "k"]);
+    assert_eq!(run(&mut etcdctl, TIMEOUT).ok().trim(), "k\n1");
 }

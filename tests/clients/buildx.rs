@@ -1,4 +1,4 @@
-//! Tests builds over the BuildKit API with Debian 13's Docker CLI, buildx and Compose. Base images are
+//! Tests builds over the BuildKit API with the Docker CLI, buildx and Compose. Base images are
 //! imported or pulled from a test registry, so Docker Hub is never contacted.
 
 use std::fs;
@@ -226,11 +226,7 @@ services:
 /// only once; both builds must still get it.
 #[test]
 fn two_services_share_a_build_context() {
-    let fixture = if is_full_run() {
-        DockerFixture::with_latest_clients()
-    } else {
-        DockerFixture::new()
-    };
+    let fixture = DockerFixture::new();
     let text = "FROM base AS one\nCOPY word /\nCOPY --from=source a /\nFROM base AS two\nCOPY word /\n";
     let files = [
         ("compose.yaml", SHARED_CONTEXT_COMPOSE),
@@ -417,11 +413,7 @@ target "app" {
 /// `berth compose`.
 #[test]
 fn built_image_can_be_context_of_another_build() {
-    let fixture = if is_full_run() {
-        DockerFixture::with_latest_clients()
-    } else {
-        DockerFixture::new()
-    };
+    let fixture = DockerFixture::new();
     let text = "FROM tools\nRUN echo app > /word\nCOPY --from=tools /word /tools\nCMD cat /word /tools\n";
     let files = [
         ("compose.yaml", SERVICE_CONTEXT_COMPOSE),

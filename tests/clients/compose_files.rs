@@ -1,7 +1,7 @@
 //! Differential test of Compose file parsing. For each case in `client/compose/tests/projects`, Berth must
 //! make the same engine calls from the original files as from the output of `docker compose config`.
 //!
-//! Uses Debian 13's Compose, and with `BERTH_TEST_FULL=1` also Debian sid's.
+//! Uses Debian 13's Compose, and with `BERTH_TEST_FULL=1` also conda-forge's.
 
 #[path = "../../client/compose/tests/projects/case.rs"]
 mod case;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use berth_harness::{Scratch, is_full_run, run};
 
-use crate::debian13::{debian13_clients_dir, latest_clients_dir};
+use crate::debian13::DockerClients;
 use crate::programs::{SHORT_TIMEOUT, command_with_clean_env};
 use case::{Case, PROJECT_DIR};
 
@@ -24,7 +24,7 @@ fn path_under_root(root: &Path, path: &Path) -> PathBuf {
 }
 
 /// The output of `docker compose config` for a test case, with the temporary root stripped from paths.
-fn compose_config(programs: &Path, case: &Case) -> Result<String, String> {
+fn compose_config(program: &Path, case: &Case) -> Result<String, String> {
     let scratch = Scratch::new();
     let root = scratch.path();
     let dir = path_under_root(root, Path::new(PROJECT_DIR));
@@ -34,7 +34,7 @@ fn compose_config(programs: &Path, case: &Case) -> Result<String, String> {
         fs::create_dir_all(place.parent().unwrap()).unwrap();
         fs::write(place, text).unwrap();
     }
-    let mut compose = command_with_clean_env(programs.join("usr/libexec/docker/cli-plugins/docker-compose"), root);
+    let mut compose = command_with_clean_env(program, root);
     compose.current_dir(&dir);
     for (name, value) in &case.variables {
         let is_home = name == "HOME";
@@ -62,11 +62,11 @@ fn compose_config(programs: &Path, case: &Case) -> Result<String, String> {
 }
 
 /// Describes how Berth and Compose differ on a test case, or `None` if they agree.
-fn describe_compose_mismatch(programs: &Path, case: &Case) -> Option<String> {
+fn describe_compose_mismatch(program: &Path, case: &Case) -> Option<String> {
     let ours = case
         .load_project()
         .and_then(|project| case.planned_engine_calls(&project));
-    let theirs = match (compose_config(programs, case), &ours) {
+    let theirs = match (compose_config(program, case), &ours) {
         (Err(_), Err(_)) => return None,
         (Err(refused), Ok(_)) => return Some(format!("Compose refuses it: {refused}")),
         (Ok(text), _) => case.with_config_output(text),
@@ -83,7 +83,7 @@ fn describe_compose_mismatch(programs: &Path, case: &Case) -> Option<String> {
     }
 }
 
-fn compare_with_docker_compose(programs: &Path) {
+fn compare_with_docker_compose(program: &Path) {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("client/compose/tests/projects");
     let texts = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let texts = texts.filter(|path| path.extension().is_some_and(|end| end == "txt"));
@@ -98,7 +98,7 @@ fn compare_with_docker_compose(programs: &Path) {
     let check_cases = |cases: &[&str]| -> Vec<String> {
         let found = cases.iter().filter_map(|text| {
             let case = Case::read(text);
-            let found = describe_compose_mismatch(programs, &case).filter(|_| !case.differs)?;
+            let found = describe_compose_mismatch(program, &case).filter(|_| !case.differs)?;
             Some(format!("{}\n{found}", text.lines().next().unwrap_or_default()))
         });
         found.collect()
@@ -114,8 +114,8 @@ fn compare_with_docker_compose(programs: &Path) {
 
 #[test]
 fn parsing_matches_docker_compose() {
-    compare_with_docker_compose(&debian13_clients_dir());
+    compare_with_docker_compose(&DockerClients::debian13().compose);
     if is_full_run() {
-        compare_with_docker_compose(&latest_clients_dir());
+        compare_with_docker_compose(&DockerClients::for_this_run().compose);
     }
 }

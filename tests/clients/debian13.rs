@@ -1,32 +1,66 @@
-//! Test fixture that runs Debian 13's Docker CLI, buildx and Compose against a test engine.
+//! Test fixture that runs the Docker CLI, buildx and Compose against a test engine: Debian 13's, or in the full
+//! run the newest.
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use berth_harness::{Berth, CommandOutput, Engine, Scratch, need_root, run, write_busybox_rootfs};
+use berth_harness::{Berth, CommandOutput, Engine, Scratch, is_full_run, need_root, run, write_busybox_rootfs};
 
-use crate::programs::{LONG_TIMEOUT, command_with_clean_env, install_once, require_package, source_path};
+use crate::programs::{
+    LONG_TIMEOUT, command_with_clean_env, install_from_conda_forge, install_once, require_package, source_path,
+};
 
-/// Installs the latest Docker clients from Debian sid, which changes daily.
-pub(crate) fn latest_clients_dir() -> PathBuf {
-    require_package("/usr/bin/apt-get", "apt");
-    install_once("docker-debian-sid", |dir| {
-        let mut script = Command::new(source_path("debian13.sh"));
-        script
-            .arg(dir)
-            .args(["--suite", "sid", "docker-cli", "docker-buildx", "docker-compose"]);
-        script
-    })
+const DEBIAN_PLUGINS: &str = "usr/libexec/docker/cli-plugins";
+
+/// The paths of the Docker CLI and its plugins.
+pub(crate) struct DockerClients {
+    pub(crate) docker: PathBuf,
+    pub(crate) compose: PathBuf,
+    buildx: PathBuf,
 }
 
-/// Installs Debian 13's Docker clients and returns their directory. They also run on Debian 12.
-pub(crate) fn debian13_clients_dir() -> PathBuf {
+impl DockerClients {
+    /// Installs Debian 13's clients, which also run on Debian 12.
+    pub(crate) fn debian13() -> Self {
+        let dir = unpack("docker-debian-13", &["docker-cli", "docker-buildx", "docker-compose"]);
+        Self {
+            docker: dir.join("usr/bin/docker"),
+            compose: dir.join(DEBIAN_PLUGINS).join("docker-compose"),
+            buildx: dir.join(DEBIAN_PLUGINS).join("docker-buildx"),
+        }
+    }
+
+    /// Installs Debian 13's clients, or in the full run conda-forge's CLI and Compose with Debian sid's buildx.
+    pub(crate) fn for_this_run() -> Self {
+        if !is_full_run() {
+            return Self::debian13();
+        }
+        let conda = install_from_conda_forge(&["docker-cli", "docker-compose"]);
+        let sid = unpack("buildx-debian-sid", &["--suite", "sid", "docker-buildx"]);
+        Self {
+            docker: conda.join("docker"),
+            compose: conda.join("docker-compose"),
+            buildx: sid.join(DEBIAN_PLUGINS).join("docker-buildx"),
+        }
+    }
+
+    /// Adds the plugins to a `DOCKER_CONFIG` directory.
+    pub(crate) fn link_plugins(&self, config: &Path) {
+        let plugins = config.join("cli-plugins");
+        fs::create_dir_all(&plugins).unwrap();
+        for plugin in [&self.buildx, &self.compose] {
+            symlink(plugin, plugins.join(plugin.file_name().unwrap())).unwrap();
+        }
+    }
+}
+
+fn unpack(name: &str, arguments: &[&str]) -> PathBuf {
     require_package("/usr/bin/apt-get", "apt");
-    install_once("docker-debian-13", |dir| {
+    install_once(name, |dir| {
         let mut script = Command::new(source_path("debian13.sh"));
-        script.arg(dir).args(["docker-cli", "docker-buildx", "docker-compose"]);
+        script.arg(dir).args(arguments);
         script
     })
 }
@@ -35,7 +69,7 @@ pub(crate) fn debian13_clients_dir() -> PathBuf {
 pub(crate) struct DockerFixture {
     pub(crate) engine: Engine,
     pub(crate) scratch: Scratch,
-    programs: PathBuf,
+    clients: DockerClients,
 }
 
 impl DockerFixture {
@@ -45,28 +79,14 @@ impl DockerFixture {
 
     /// Like `new`, with extra engine flags.
     pub(crate) fn with_flags(flags: &[&str]) -> Self {
-        Self::with_clients(debian13_clients_dir(), flags)
-    }
-
-    /// Like `new`, with the latest clients from Debian sid.
-    pub(crate) fn with_latest_clients() -> Self {
-        Self::with_clients(latest_clients_dir(), &[])
-    }
-
-    fn with_clients(programs: PathBuf, flags: &[&str]) -> Self {
         need_root();
-        let scratch = Scratch::new();
-        let plugins = scratch.join("docker/cli-plugins");
-        fs::create_dir_all(&plugins).unwrap();
-        for plugin in ["docker-buildx", "docker-compose"] {
-            let program = programs.join("usr/libexec/docker/cli-plugins").join(plugin);
-            symlink(program, plugins.join(plugin)).unwrap();
-        }
+        let (scratch, clients) = (Scratch::new(), DockerClients::for_this_run());
+        clients.link_plugins(&scratch.join("docker"));
         let engine = Engine::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), &scratch, flags);
         let fixture = Self {
             engine,
             scratch,
-            programs,
+            clients,
         };
         let rootfs = write_busybox_rootfs(fixture.scratch.path());
         fixture.docker(&["import", rootfs.to_str().unwrap(), "base"]).ok();
@@ -74,7 +94,7 @@ impl DockerFixture {
     }
 
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
-        let mut docker = command_with_clean_env(self.programs.join("usr/bin/docker"), self.scratch.path());
+        let mut docker = command_with_clean_env(&self.clients.docker, self.scratch.path());
         docker
             .env("DOCKER_CONFIG", self.scratch.join("docker"))
             .env("DOCKER_HOST", self.engine.socket_url())

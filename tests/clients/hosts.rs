@@ -7,7 +7,7 @@ use std::process::Command;
 
 use berth_harness::{Berth, Hosts, Scratch, need_root, run, write_busybox_rootfs};
 
-use crate::debian13::debian13_clients_dir;
+use crate::debian13::DockerClients;
 use crate::docker_py::install_latest_docker_py;
 use crate::programs::{LONG_TIMEOUT, command_with_clean_env, require_package, source_path};
 
@@ -48,8 +48,7 @@ impl Project {
         fs::create_dir(scratch.join("project")).unwrap();
         let plugins = scratch.join("docker/cli-plugins");
         fs::create_dir_all(&plugins).unwrap();
-        let plugin = "usr/libexec/docker/cli-plugins/docker-compose";
-        symlink(debian13_clients_dir().join(plugin), plugins.join("docker-compose")).unwrap();
+        symlink(DockerClients::for_this_run().compose, plugins.join("docker-compose")).unwrap();
         let project = Self(scratch);
         project.write_compose_file(file);
         project
@@ -65,7 +64,7 @@ impl Project {
         let scratch = &self.0;
         let mut command: Command = match client {
             0 => command_with_clean_env("/usr/bin/docker-compose", scratch.path()),
-            1 => command_with_clean_env(debian13_clients_dir().join("usr/bin/docker"), scratch.path()),
+            1 => command_with_clean_env(DockerClients::for_this_run().docker, scratch.path()),
             _ => command_with_clean_env(env!("CARGO_BIN_EXE_berth"), scratch.path()),
         };
         command

@@ -1,4 +1,4 @@
-//! Runs kube-apiserver 1.20 on three members: it serves kubectl and loses no data while members are killed.
+//! Runs the newest kube-apiserver on three members: it serves kubectl and loses no data while members are killed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,14 +15,11 @@ use serde_json::{Value, json};
 use crate::members::Members;
 use crate::network::run_in_new_netns;
 use crate::programs::{
-    GO, LONG_TIMEOUT, command_with_clean_env, install_once_with_timeout, is_full_run_or_skip, require_package,
-    source_path,
+    LONG_TIMEOUT, command_with_clean_env, install_from_conda_forge, is_full_run_or_skip, source_path,
 };
 
-/// Timeout for building the apiserver, allowing for a busy machine.
-const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// Timeout for apiserver readiness. It writes several hundred objects at startup.
-const START_TIMEOUT: Duration = Duration::from_secs(240);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(240);
 /// Plain HTTP address of `kubectl proxy`.
 const PROXY_ADDRESS: ([u8; 4], u16) = ([127, 0, 0, 1], 8001);
 const CONFIGMAPS_PATH: &str = "/api/v1/namespaces/shop/configmaps";
@@ -300,13 +297,9 @@ fn assert_nothing_lost(workload: &Workload, maps: &[String]) {
     println!("the watch delivered all {events} versions, each once");
 }
 
-/// The directory with kube-apiserver and kubectl, built from Debian's sources.
+/// The directory with kube-apiserver, kubectl and kubeadm.
 pub(crate) fn binaries_dir() -> PathBuf {
-    install_once_with_timeout("kubernetes-debian-12", BUILD_TIMEOUT, |dir| {
-        let mut script = Command::new(source_path("kubernetes.sh"));
-        script.arg(dir);
-        script
-    })
+    install_from_conda_forge(&["kubernetes-server", "kubernetes-client", "kubernetes-node"])
 }
 
 #[test]
@@ -314,7 +307,6 @@ fn kubernetes_serves_kubectl_and_loses_nothing_while_members_are_killed() {
     if !is_full_run_or_skip("Kubernetes' apiserver") {
         return;
     }
-    require_package(GO, "golang-go");
     let programs = binaries_dir();
     run_in_new_netns(|| {
         let mut members = Members::start();

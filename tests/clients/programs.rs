@@ -73,13 +73,9 @@ pub(crate) fn command_with_clean_env(program: impl AsRef<std::ffi::OsStr>, home:
 
 /// Runs an installation step with the inherited environment, which configures the package registries.
 pub(crate) fn install(what: &str, command: &mut Command) -> CommandOutput {
-    install_with_timeout(what, INSTALL_TIMEOUT, command)
-}
-
-fn install_with_timeout(what: &str, limit: Duration, command: &mut Command) -> CommandOutput {
     // Serialize installations, because they share package manager caches.
     let _lock = acquire_file_lock("installing");
-    let finished = run(command.stdin(std::process::Stdio::null()), limit);
+    let finished = run(command.stdin(std::process::Stdio::null()), INSTALL_TIMEOUT);
     assert_eq!(
         finished.code, 0,
         "cannot install {what}, so its tests cannot run:\n{}{}",
@@ -111,15 +107,6 @@ pub(crate) fn build_go_tests(name: &str, package: &Path, flags: &[&str]) -> Path
 /// `name` includes the versions. The directory is renamed into place when complete, so a partial install is
 /// never visible.
 pub(crate) fn install_once(name: &str, command: impl FnOnce(&Path) -> Command) -> PathBuf {
-    install_once_with_timeout(name, INSTALL_TIMEOUT, command)
-}
-
-/// Like `install_once`, with a custom timeout.
-pub(crate) fn install_once_with_timeout(
-    name: &str,
-    limit: Duration,
-    command: impl FnOnce(&Path) -> Command,
-) -> PathBuf {
     let _lock = acquire_file_lock(name);
     let parent = cache_dir("installed");
     let complete = parent.join(name);
@@ -129,7 +116,22 @@ pub(crate) fn install_once_with_timeout(
     let partial = parent.join(format!("{name}.partial"));
     let _ = fs::remove_dir_all(&partial);
     fs::create_dir_all(&partial).unwrap();
-    install_with_timeout(name, limit, &mut command(&partial));
+    install(name, &mut command(&partial));
     fs::rename(&partial, &complete).unwrap();
     complete
+}
+
+/// Installs the newest version of conda-forge packages on first use, and returns the directory of their programs.
+pub(crate) fn install_from_conda_forge(packages: &[&str]) -> PathBuf {
+    let dir = install_once(&format!("conda-{}", packages.join("-")), |dir| {
+        assert!(
+            Command::new("micromamba").arg("--version").output().is_ok(),
+            "micromamba is not in PATH: the full run needs it to install {packages:?} from conda-forge"
+        );
+        let mut command = Command::new("micromamba");
+        command.args(["create", "-y", "--override-channels", "-c", "conda-forge", "-p"]);
+        command.arg(dir.join("env")).args(packages);
+        command
+    });
+    dir.join("env/bin")
 }

@@ -30,7 +30,7 @@ const STOP_TIMEOUT_SECS: &str = "1";
 enum ComposeClient {
     /// Debian 12's Python `docker-compose`.
     DockerCompose,
-    /// Debian 13's `docker compose` CLI plugin.
+    /// The `docker compose` CLI plugin.
     Compose,
     Berth,
 }

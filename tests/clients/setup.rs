@@ -7,7 +7,7 @@ use crate::{debian13, docker_py, etcdctl3, kubernetes, libkv, migration, node, p
 #[test]
 fn clients_are_installed() {
     let mut paths = vec![
-        debian13::debian13_clients_dir(),
+        debian13::DockerClients::debian13().docker,
         docker_py::install_latest_docker_py(),
         etcdctl3::etcdctl_3_5_path(),
         libkv::build_libkv_tests(),
@@ -18,7 +18,10 @@ fn clients_are_installed() {
         rust_crate::build_client(),
     ];
     if is_full_run() {
-        paths.extend([debian13::latest_clients_dir(), kubernetes::binaries_dir()]);
+        paths.extend([
+            debian13::DockerClients::for_this_run().docker,
+            kubernetes::binaries_dir(),
+        ]);
     }
     for path in paths {
         assert!(path.exists(), "{} is missing", path.display());

@@ -20,6 +20,7 @@ mod metrics;
 mod nemesis;
 mod partitions;
 mod power;
+mod probes;
 mod proxy;
 mod quorum;
 mod recorder;

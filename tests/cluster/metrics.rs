@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use berth_harness::{Cluster, Scratch, until};
+use berth_harness::{Cluster, Scratch, V3JsonClient, until};
 
 use crate::{FAST_ELECTION_FLAGS, berth};
 
@@ -92,5 +92,90 @@ fn exports_raft_disk_and_peer_metrics_and_accurate_health() {
             .lines()
             .filter(|line| line.starts_with("etcd_network_active_peers{"));
         active.all(|line| line.ends_with(" 0")).then_some(())
+    });
+}
+
+/// Every series in etcd's monitoring mixin (3.5 and later) and in the rules and dashboards of its website (2.3 and later).
+const PUBLISHED_SERIES: &[&str] = &[
+    "etcd_debugging_mvcc_db_total_size_in_bytes",
+    "etcd_disk_backend_commit_duration_seconds_bucket",
+    "etcd_disk_wal_fsync_duration_seconds_bucket",
+    "etcd_grpc_requests_failed_total",
+    "etcd_grpc_total",
+    "etcd_grpc_unary_requests_duration_seconds_bucket",
+    "etcd_http_failed_total",
+    "etcd_http_received_total",
+    "etcd_http_successful_duration_second_bucket",
+    "etcd_http_successful_duration_seconds_bucket",
+    "etcd_mvcc_db_total_size_in_bytes",
+    "etcd_mvcc_db_total_size_in_use_in_bytes",
+    "etcd_network_client_grpc_received_bytes_total",
+    "etcd_network_client_grpc_sent_bytes_total",
+    "etcd_network_member_round_trip_time_seconds_bucket",
+    "etcd_network_peer_received_bytes_total",
+    "etcd_network_peer_round_trip_time_seconds_bucket",
+    "etcd_network_peer_sent_bytes_total",
+    "etcd_network_peer_sent_failures_total",
+    "etcd_server_has_leader",
+    "etcd_server_leader_changes_seen_total",
+    "etcd_server_proposal_failed_total",
+    "etcd_server_proposals_applied_total",
+    "etcd_server_proposals_committed_total",
+    "etcd_server_proposals_failed_total",
+    "etcd_server_proposals_pending",
+    "etcd_server_quota_backend_bytes",
+    "etcd_wal_fsync_durations_seconds_bucket",
+    "grpc_server_handled_total",
+    "grpc_server_handling_seconds_bucket",
+    "grpc_server_started_total",
+    "process_max_fds",
+    "process_open_fds",
+    "process_resident_memory_bytes",
+];
+
+#[test]
+fn series_of_etcd_alerts_and_dashboards_are_exported_or_explained() {
+    let scratch = Scratch::new();
+    let flags = [&FAST_ELECTION_FLAGS[..], &["--metrics", "extensive"]].concat();
+    let mut cluster = Cluster::start(&berth(), &scratch, 3, &flags);
+    cluster.wait_all_healthy();
+    let leader = cluster.leader();
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/ETCD-3.md")).unwrap();
+    let table = manual
+        .split_once("| missing series |")
+        .unwrap()
+        .1
+        .split("\n\n")
+        .next()
+        .unwrap();
+    let page = scrape_metrics(&cluster, leader);
+    for name in PUBLISHED_SERIES {
+        let is_exported = page.lines().any(|line| line.split([' ', '{']).next() == Some(name));
+        let is_explained = table.contains(&format!("`{}`", name.trim_end_matches("_bucket")));
+        assert_ne!(is_exported, is_explained, "{name}");
+    }
+    V3JsonClient::new(cluster.client(leader)).put("k", "1").unwrap();
+    let value = |cluster: &Cluster, sample: &str| metric_value(&scrape_metrics(cluster, leader), sample);
+    let put = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
+    for sample in [
+        format!("sum{{{put}}}"),
+        format!("count{{{put}}}"),
+        format!("bucket{{{put},le=\"+Inf\"}}"),
+    ] {
+        let sample = format!("grpc_server_handling_seconds_{sample}");
+        until(&sample, TIMEOUT, || (value(&cluster, &sample) > 0.0).then_some(()));
+    }
+    let failed = format!("grpc_server_handled_total{{grpc_code=\"Unavailable\",{put}}}");
+    assert!(value(&cluster, &failed) < 1.0);
+    // etcdMembersDown needs this counter to keep rising while a member is down.
+    let lost = (leader + 1) % 3;
+    let failures = format!(
+        "etcd_network_peer_sent_failures_total{{To=\"{}\"}}",
+        cluster.member_id(leader, lost)
+    );
+    let before = value(&cluster, &failures);
+    cluster.kill(lost);
+    until(&failures, TIMEOUT, || {
+        (value(&cluster, &failures) > before + 5.0).then_some(())
     });
 }

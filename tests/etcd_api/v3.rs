@@ -199,6 +199,45 @@ fn permissions_apply_to_nested_txns_open_watches_and_both_apis() {
 }
 
 #[test]
+fn same_password_keeps_tokens_and_watches() {
+    let scratch = Scratch::new();
+    let (store, client) = start_store_and_client(&scratch, &[]);
+    let same = json!({"name": "ann", "password": "pw"});
+    for name in ["root", "ann"] {
+        client.ok("auth/user/add", &json!({"name": name, "password": "pw"}));
+        client.ok("auth/user/grant", &json!({"user": name, "role": "root"}));
+    }
+    client.ok("auth/enable", &json!({}));
+    let (root, ann) = (log_in(&client, "root"), log_in(&client, "ann"));
+    let mut watch = open_watch(&ann, &json!({"key": base64("k")}));
+    assert_eq!(
+        client.call("auth/user/changepw", &same).unwrap_err(),
+        "etcdserver: user name is empty"
+    );
+    root.ok("auth/user/changepw", &same);
+    let (basic, body) = (
+        format!("Basic {}", base64("root:pw")),
+        br#"{"user":"ann","password":"pw"}"#,
+    );
+    let through_v2 = request(
+        store.address(),
+        "PUT",
+        "/v2/auth/users/ann",
+        &[("Authorization", &basic)],
+        body,
+    );
+    assert_eq!(through_v2.unwrap().status, 200);
+    ann.put("k", "1").unwrap();
+    assert_eq!(decode_text(&watch.next().unwrap()["events"][0]["kv"]["value"]), "1");
+    // Going back to an earlier password does not revive its tokens.
+    root.ok("auth/user/changepw", &json!({"name": "ann", "password": "new"}));
+    root.ok("auth/user/changepw", &same);
+    root.put("k", "2").unwrap();
+    assert_eq!(watch.next().unwrap()["canceled"], true);
+    assert_eq!(ann.get("k").unwrap_err(), "etcdserver: invalid auth token");
+}
+
+#[test]
 fn auth_enabled_through_v2_requires_a_token_in_v3() {
     let scratch = Scratch::new();
     let (store, client) = start_store_and_client(&scratch, &[]);

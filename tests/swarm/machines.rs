@@ -14,22 +14,7 @@ use crate::{
 /// Timeout for a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Script that runs sshd in a sandbox: changes to `/etc` and berth's install paths stay private, and all
-/// processes die with PID 1. `admin` may use sudo; `guest` may not. Each login prints a greeting.
-const SSHD_SANDBOX_SCRIPT: &str = r#"
-    mkdir "$1/etc"; mount -t tmpfs tmpfs "$1/etc"; mkdir "$1/etc/upper" "$1/etc/work"
-    mount -t overlay overlay -o "lowerdir=/etc,upperdir=$1/etc/upper,workdir=$1/etc/work" /etc
-    for place in /run /usr/local/bin /var/log; do mount -t tmpfs -o mode=755 tmpfs $place; done
-    mkdir /run/sshd; mkdir -m 777 /run/open; cp "$1/authorized" /etc/authorized; chmod 644 /etc/authorized
-    for user in admin:4711 guest:4712; do
-        echo "${user%:*}:x:${user#*:}:65534::/run/open:/bin/bash" >> /etc/passwd; echo "${user%:*}:*:1::::::" >> /etc/shadow
-    done
-    echo 'echo Welcome' > /run/open/.bashrc
-    grep -q ^sshd: /etc/passwd || echo sshd:x:4713:65534::/run/sshd:/bin/false >> /etc/passwd
-    printf 'Defaults !fqdn\nadmin ALL=(ALL) NOPASSWD: ALL\n' > /etc/sudoers.d/admin
-    /usr/sbin/sshd -D -e -f /dev/null -h "$1/host-key" -o AuthorizedKeysFile=/etc/authorized -o StrictModes=no -o UsePAM=no \
-        -o PasswordAuthentication=no -o 'Subsystem=sftp internal-sftp' -o PermitUserRC=no -o KexAlgorithms=curve25519-sha256 &
-    wait"#;
+const SSHD_SANDBOX_SCRIPT: &str = include_str!("sshd.sh");
 
 /// A simulated user on the first host, with a private home directory.
 struct SimulatedUser<'a> {
@@ -209,6 +194,31 @@ fn check_machine_subcommands(operator: &SimulatedUser<'_>) {
     );
 }
 
+/// Upgrades `box` from a configuration without a cluster port, as older versions wrote, by following the advice.
+fn check_upgrade_to_cluster_port(operator: &SimulatedUser<'_>) {
+    let remove = "berth machine ssh box sudo sed -i /listen-cluster/d /etc/berth/berth.toml";
+    operator.shell(remove).ok();
+    operator.shell("berth machine env --swarm box").assert_fails(
+        r#"listen-cluster = "tcp://0.0.0.0:3376" in /etc/berth/berth.toml there, then run: berth machine upgrade box"#,
+    );
+    let advice = r#"
+        echo 'listen-cluster = "tcp://0.0.0.0:4376"' | berth machine ssh box sudo tee -a /etc/berth/berth.toml
+        berth machine upgrade box"#;
+    operator.shell(advice).ok();
+    let inspect = "eval docker $(berth machine config --swarm box) inspect -f {{.Node.Name}} db";
+    assert_eq!(operator.shell(inspect).ok(), "box");
+}
+
+/// Checks that the cluster port of the rebooted `host1` reaches the container `web` on another host.
+fn check_env_swarm(operator: &SimulatedUser<'_>) {
+    let line =
+        "eval $(berth machine env --swarm host1); echo $DOCKER_HOST | docker exec -i web cat; berth machine active";
+    assert_eq!(operator.shell(line).ok(), "tcp://198.19.255.2:3376\nhost1");
+    operator
+        .shell("eval $(berth machine env host1); docker exec web true")
+        .assert_fails("No such container");
+}
+
 #[test]
 fn generic_driver_provisions_a_cluster_host_over_ssh() {
     need_root();
@@ -255,7 +265,7 @@ fn generic_driver_provisions_a_cluster_host_over_ssh() {
     let started = "eval $(berth machine env box); docker inspect -f '{{.State.Running}} {{.State.StartedAt}}' db";
     let before = operator.shell(started).ok().to_owned();
     check_machine_subcommands(&operator);
-    operator.shell("berth machine upgrade box").ok();
+    check_upgrade_to_cluster_port(&operator);
     assert_eq!(
         operator.shell(started).ok(),
         before,
@@ -364,6 +374,7 @@ fn local_machines_form_a_cluster_on_one_host() {
     });
     expect_stop_and_restart(&operator, &docker);
     crate::expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
+    check_env_swarm(&operator);
     operator.shell("berth machine rm -y host2").ok();
     until("web on another host", TIMEOUT, || {
         (docker.run(&["exec", "web", "true"]).code == 0).then_some(())

@@ -16,6 +16,7 @@ mod host_loss;
 mod join;
 mod leave;
 mod machines;
+mod monitoring;
 mod names;
 mod nodes;
 mod outages;

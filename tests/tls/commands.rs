@@ -117,6 +117,9 @@ fn every_key_command_takes_certificates_from_flags_or_variables() {
     for args in [
         &["tree", "/a"][..],
         &["export", "/a"],
+        &["set", "--v3", "k", "1"],
+        &["watch", "--v3", "--after-index", "1", "k"],
+        &["export", "--v3"],
         &["update", "/a/b", "2"],
         &["mk", "/a/c", "3"],
         &["mkdir", "/a/d"],

@@ -11,13 +11,13 @@ use crate::member::{Member, TIMEOUT, curl, curl_http_status, file_flags, free_ad
 use crate::test_ca::{CertPair, TestCa};
 
 /// A `berth proxy` process, killed on drop.
-struct Gateway {
-    address: SocketAddr,
+pub(crate) struct Gateway {
+    pub(crate) address: SocketAddr,
     process: Process,
 }
 
 impl Gateway {
-    fn spawn(scratch: &Scratch, args: &[String]) -> Gateway {
+    pub(crate) fn spawn(scratch: &Scratch, args: &[String]) -> Gateway {
         let address = free_address();
         let mut command = berth().command(&["proxy", "--listen-client", &address.to_string()]);
         command
@@ -36,7 +36,7 @@ impl Gateway {
         format!("https://{}{path}", self.address)
     }
 
-    fn wait_ready(&mut self) {
+    pub(crate) fn wait_ready(&mut self) {
         until("the gateway's ready line", TIMEOUT, || {
             let log = self.process.output();
             assert!(self.process.exit_status().is_none(), "{log}");

@@ -1,6 +1,7 @@
 //! Black-box TLS tests: which connections are accepted and which are rejected.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod balancer;
 mod certificates;
 mod cipher_suites;
 mod client_auth;
@@ -11,6 +12,7 @@ mod flags;
 mod gateway;
 mod grpc;
 mod hostile;
+mod kubeadm;
 mod member;
 mod openssl_certs;
 mod peer_tls;

@@ -1,6 +1,7 @@
 //! Parses the flags and environment variables of `etcd` the way Go does.
 
 mod flags;
+mod table;
 
 pub(crate) use flags::{DEFAULT_CLIENT_URLS, DEFAULT_PEER_URLS, documented_flags};
 
@@ -8,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use flags::{FLAGS, FlagKind};
+use flags::{FLAGS, FlagKind, current_name};
 
 /// Exit code for arguments that cannot be parsed.
 pub(crate) const EXIT_PARSE_ERROR: u8 = 2;
@@ -69,9 +70,28 @@ pub(crate) struct ParsedFlags {
 }
 
 impl ParsedFlags {
-    /// The value of flag `name`; `None` if it was not set.
+    /// The value of flag `name`, under its old or new name; `None` if it was not set.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.values.get(name).map(String::as_str)
+        let mut values = self.values.iter();
+        let found = values.find(|(given, _)| current_name(given) == current_name(name));
+        found.map(|(_, value)| value.as_str())
+    }
+
+    /// Warnings about flags of a member that were given to a proxy, or the reverse.
+    pub(crate) fn role_warnings(&self, is_proxy: bool) -> Vec<String> {
+        let (prefixes, reason) = if is_proxy {
+            (
+                table::MEMBER_FLAG_PREFIXES,
+                "it applies to members, and this is a proxy",
+            )
+        } else {
+            (&[flags::GATEWAY_FLAG_PREFIX][..], "it applies only with --proxy")
+        };
+        let given = self.values.iter().filter(|(_, value)| !value.is_empty());
+        given
+            .filter(|(name, _)| prefixes.iter().any(|prefix| current_name(name).starts_with(prefix)))
+            .map(|(name, _)| format!("--{name} has no effect: {reason}"))
+            .collect()
     }
 }
 
@@ -112,7 +132,7 @@ pub(crate) fn parse(
         };
         let value = match value {
             Some(value) => value,
-            None if kind.is_bool(name) => "true",
+            None if kind.is_bool() => "true",
             None => match args.next() {
                 Some(arg) => to_utf8(arg)?,
                 None => return Err(parse_error(format!("flag needs an argument: -{name}"))),
@@ -134,6 +154,28 @@ pub(crate) fn parse(
     Ok(EtcdAction::Serve(parsed))
 }
 
+fn normalize_bool(value: &str) -> Result<&'static str, String> {
+    match value {
+        "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok("true"),
+        "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok("false"),
+        _ => Err(format!("invalid boolean value {value:?}")),
+    }
+}
+
+/// Parses `NAME=BOOL[,..]`, and returns a warning for each gate, unless it asks for what a member always does.
+fn feature_gate_warnings(gates: &str) -> Result<Vec<String>, FlagError> {
+    let mut warnings = Vec::new();
+    for gate in gates.split(',').filter(|gate| !gate.trim().is_empty()) {
+        let (name, value) = gate.split_once('=').unwrap_or((gate, ""));
+        let value = normalize_bool(value.trim());
+        let value = value.map_err(|reason| parse_error(format!("{reason} for feature gate {name:?}")))?;
+        if (name.trim(), value) != ("InitialCorruptCheck", "true") {
+            warnings.push(format!("--feature-gates has no effect: {name:?} is not configurable"));
+        }
+    }
+    Ok(warnings)
+}
+
 fn to_utf8(arg: &OsString) -> Result<&str, FlagError> {
     let arg = arg.to_str();
     arg.ok_or_else(|| parse_error("a command-line argument is not UTF-8".to_owned()))
@@ -142,12 +184,8 @@ fn to_utf8(arg: &OsString) -> Result<&str, FlagError> {
 impl ParsedFlags {
     /// Sets a flag; the last value wins.
     fn set(&mut self, name: &'static str, kind: FlagKind, value: &str) -> Result<(), String> {
-        let value = match value {
-            _ if !kind.is_bool(name) => value,
-            "1" | "t" | "T" | "TRUE" | "true" | "True" => "true",
-            "0" | "f" | "F" | "FALSE" | "false" | "False" => "false",
-            _ => return Err(format!("invalid boolean value {value:?}")),
-        };
+        let value = if kind.is_bool() { normalize_bool(value)? } else { value };
+        self.values.retain(|given, _| current_name(given) != current_name(name));
         self.values.insert(name, value.to_owned());
         Ok(())
     }
@@ -167,7 +205,7 @@ impl ParsedFlags {
                 None => self
                     .warnings
                     .push(format!("unrecognized environment variable {variable}")),
-                Some((name, _, _)) if self.values.contains_key(name.as_str()) => {}
+                Some((name, _, _)) if self.get(name).is_some() => {}
                 Some((name, kind, _)) => self
                     .set(name, *kind, value)
                     .map_err(|reason| parse_error(format!("{reason} for {variable}: parse error")))?,
@@ -192,6 +230,8 @@ impl ParsedFlags {
         self.values.clear();
         for setting in settings {
             let ConfigFileSetting { name, value, location } = setting;
+            let renamed = table::CONFIG_FILE_NAMES.iter().find(|(key, _)| *key == name);
+            let name = renamed.map_or(name.as_str(), |(_, flag)| flag);
             let known = FLAGS
                 .iter()
                 .find(|(known, kind, _)| *known == name && !matches!(kind, FlagKind::Removed(_)));
@@ -212,9 +252,9 @@ impl ParsedFlags {
                 continue;
             };
             match kind {
+                FlagKind::Text if name == "feature-gates" => self.warnings.extend(feature_gate_warnings(value)?),
                 FlagKind::Text | FlagKind::Bool => {}
-                FlagKind::OneOf(values, _) if values.contains(&value.as_str()) => {}
-                FlagKind::OneOf(values, reason) => {
+                FlagKind::OneOf(values, reason) if !values.contains(&value.as_str()) => {
                     let known: Vec<&str> = values.iter().copied().filter(|known| !known.is_empty()).collect();
                     let known = known.join(", ");
                     return Err(config_error(format!(
@@ -226,7 +266,10 @@ impl ParsedFlags {
                     return Err(config_error(format!("--{name} is not supported: {reason}")));
                 }
                 FlagKind::AlwaysOn(_) if value == "true" => {}
-                FlagKind::AlwaysOn(reason) | FlagKind::Ignored(reason) | FlagKind::IgnoredBool(reason) => {
+                FlagKind::OneOf(_, reason)
+                | FlagKind::AlwaysOn(reason)
+                | FlagKind::Ignored(reason)
+                | FlagKind::IgnoredBool(reason) => {
                     self.warnings.push(format!("--{name} has no effect: {reason}"));
                 }
                 FlagKind::Removed(hint) => {
@@ -304,6 +347,26 @@ mod tests {
     }
 
     #[test]
+    fn old_and_new_name_are_one_flag() {
+        let old = "experimental-watch-progress-notify-interval";
+        let environment = [("ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL", "1s")];
+        for (args, expected) in [
+            (String::new(), "1s"),
+            (format!("--{old}=2s"), "2s"),
+            (format!("--{old}=2s --watch-progress-notify-interval=3s"), "3s"),
+        ] {
+            assert_eq!(parse_server_flags(&args, &environment).get(old), Some(expected));
+        }
+        for name in table::GRADUATED_FLAGS {
+            assert_eq!(
+                FLAGS.iter().filter(|flag| current_name(&flag.0) == *name).count(),
+                2,
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
     fn config_file_replaces_flags_and_environment() {
         let line = parse_server_flags("--name flag --config-file sound", &[("ETCD_CORS", "*")]);
         assert_eq!(
@@ -356,9 +419,9 @@ mod tests {
                 "bad line 1: debug: invalid boolean value \"perhaps\"",
             ),
             (
-                "--enable-v2=false",
-                1,
-                "--enable-v2 \"false\" is not supported: it can be true; the v2 API is always served",
+                "--feature-gates=A",
+                2,
+                "invalid boolean value \"\" for feature gate \"A\"",
             ),
             (
                 "-peers a:7001",

@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use berth_wire::duration::nanoseconds;
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 
 use super::containers::ImportArgs;
 
@@ -58,6 +58,17 @@ pub(crate) fn parse_duration(text: &str) -> Result<std::time::Duration, &'static
         .ok_or("it must be a duration such as 500ms, 10s or 1m30s")
 }
 
+/// Selects the keyspace of a key command.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub(crate) struct KeyspaceFlags {
+    /// Use the v3 keyspace, which etcdctl 3 and Kubernetes write to; indexes are then revisions
+    #[arg(long)]
+    pub(crate) v3: bool,
+    /// Give and list v3 keys in hexadecimal, for keys that are not text
+    #[arg(long, requires = "v3")]
+    pub(crate) hex: bool,
+}
+
 /// Write a key and print its value.
 ///
 /// Exit codes match etcdctl's: 1 usage error, 2 store unreachable, 4 request rejected.
@@ -78,10 +89,10 @@ pub(crate) struct SetArgs {
     #[arg(long)]
     pub(crate) update: bool,
     /// Create a directory; takes no value
-    #[arg(long, conflicts_with = "value")]
+    #[arg(long, conflicts_with_all = ["value", "v3", "hex"])]
     pub(crate) dir: bool,
     /// Reset the key's TTL without changing its value or notifying watchers
-    #[arg(long, requires = "ttl", conflicts_with = "value")]
+    #[arg(long, requires = "ttl", conflicts_with_all = ["value", "v3", "hex"])]
     pub(crate) refresh: bool,
     /// Write only if the key currently has this value (compare-and-swap)
     #[arg(long, value_name = "VALUE")]
@@ -89,6 +100,8 @@ pub(crate) struct SetArgs {
     /// Write only if the key was last modified at this index (compare-and-swap)
     #[arg(long, value_name = "INDEX")]
     pub(crate) swap_with_index: Option<u64>,
+    #[command(flatten)]
+    pub(crate) keyspace: KeyspaceFlags,
 }
 
 /// Print the value of a key.
@@ -105,6 +118,8 @@ pub(crate) struct GetArgs {
     /// Use a quorum (linearizable) read, which never returns stale data
     #[arg(short, long)]
     pub(crate) quorum: bool,
+    #[command(flatten)]
+    pub(crate) keyspace: KeyspaceFlags,
 }
 
 /// List the keys of a directory, sorted.
@@ -112,8 +127,8 @@ pub(crate) struct GetArgs {
 /// Exit codes match etcdctl's: 1 usage error, 2 store unreachable, 4 request rejected.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LsArgs {
-    /// Directory to list
-    #[arg(default_value = "/")]
+    /// Directory to list; with --v3 a key prefix, and all keys if omitted
+    #[arg(default_value = "/", default_value_if("v3", "true", ""))]
     pub(crate) key: String,
     /// Accepted for etcdctl compatibility; listings are always sorted
     #[arg(short, long, hide = true)]
@@ -122,11 +137,13 @@ pub(crate) struct LsArgs {
     #[arg(short, long)]
     pub(crate) recursive: bool,
     /// Append a slash to directory names
-    #[arg(short = 'p', long)]
+    #[arg(short = 'p', long, conflicts_with_all = ["v3", "hex"])]
     pub(crate) slash: bool,
     /// Use a quorum (linearizable) read, which never returns stale data
     #[arg(short, long)]
     pub(crate) quorum: bool,
+    #[command(flatten)]
+    pub(crate) keyspace: KeyspaceFlags,
 }
 
 /// Wait for a key to change and print the new value.
@@ -137,7 +154,7 @@ pub(crate) struct LsArgs {
 pub(crate) struct WatchArgs {
     /// Key to watch
     pub(crate) key: String,
-    /// Watch recursively; each change is printed with its action and key
+    /// Watch recursively (with --v3: a key prefix); each change is printed with its action and key
     #[arg(short, long)]
     pub(crate) recursive: bool,
     /// Keep watching until Ctrl-C instead of exiting after one change
@@ -146,6 +163,8 @@ pub(crate) struct WatchArgs {
     /// Start with the first change after this index
     #[arg(long, value_name = "INDEX")]
     pub(crate) after_index: Option<u64>,
+    #[command(flatten)]
+    pub(crate) keyspace: KeyspaceFlags,
 }
 
 /// Remove keys or containers; a name with a leading slash is a key.
@@ -158,16 +177,16 @@ pub(crate) struct RmArgs {
     #[arg(required = true, value_name = "KEY|CONTAINER")]
     pub(crate) names: Vec<String>,
     /// Kill a running container first
-    #[arg(short, long, help_heading = "Containers")]
+    #[arg(short, long, help_heading = "Containers", conflicts_with_all = ["v3", "hex"])]
     pub(crate) force: bool,
     /// Also remove the container's anonymous volumes
-    #[arg(short, long, help_heading = "Containers")]
+    #[arg(short, long, help_heading = "Containers", conflicts_with_all = ["v3", "hex"])]
     pub(crate) volumes: bool,
-    /// Remove a directory and its contents
+    /// Remove a directory and its contents; with --v3, KEY and all keys that begin with KEY/
     #[arg(short, long, help_heading = "Keys")]
     pub(crate) recursive: bool,
     /// Allow removing an empty directory
-    #[arg(long, help_heading = "Keys")]
+    #[arg(long, help_heading = "Keys", conflicts_with_all = ["v3", "hex"])]
     pub(crate) dir: bool,
     /// Remove the key only if it has this value
     #[arg(long, value_name = "VALUE", help_heading = "Keys")]
@@ -175,6 +194,8 @@ pub(crate) struct RmArgs {
     /// Remove the key only if it was last modified at this index
     #[arg(long, value_name = "INDEX", help_heading = "Keys")]
     pub(crate) with_index: Option<u64>,
+    #[command(flatten)]
+    pub(crate) keyspace: KeyspaceFlags,
 }
 
 /// Create a new key and print its value.
@@ -416,17 +437,21 @@ pub(crate) struct ElectArgs {
 /// Each line is {"key":…,"value":…} or {"key":…,"dir":true}, with ttl, createdIndex and modifiedIndex.
 /// Directories are read one at a time, so concurrent changes may be missing. Hidden keys (_name) are exported
 /// only if given as arguments.
+///
+/// With --v3, writes the v3 keys of one revision with their leases, for `berth import --v3`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ExportArgs {
-    /// Keys or directories, with a leading slash
-    #[arg(default_value = "/", value_name = "KEY")]
+    /// Keys or directories, with a leading slash; with --v3 key prefixes, and all keys if omitted
+    #[arg(default_value = "/", default_value_if("v3", "true", ""), value_name = "KEY")]
     pub(crate) keys: Vec<String>,
     /// Write to this file instead of standard output
     #[arg(long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) keyspace: KeyspaceFlags,
 }
 
-/// Import an image from a tar archive, or keys with --keys or --etcd.
+/// Import an image from a tar archive, or keys with --keys, --v3 or --etcd.
 ///
 /// Example: tar -C rootfs -c . | berth import - app
 ///
@@ -434,17 +459,22 @@ pub(crate) struct ExportArgs {
 ///
 /// Example: berth import --etcd http://old:2379 --follow
 #[derive(Debug, Clone, Args)]
+#[command(group(ArgGroup::new("key_file_format").args(["keys", "v3"]).multiple(true)))]
 pub(crate) struct ImportCommandArgs {
     #[command(flatten)]
     pub(crate) image: ImportArgs,
     /// Import keys, from `berth export` output or a /v2/keys response
     #[arg(long, help_heading = "Keys", conflicts_with_all = ["reference", "change", "message"])]
     pub(crate) keys: bool,
+    /// Import v3 keys and their leases, from `berth export --v3` output
+    #[arg(long, help_heading = "Keys", conflicts_with_all = ["reference", "change", "message"])]
+    #[arg(conflicts_with_all = ["etcd", "follow", "etcd_user", "etcd_cacert", "etcd_cert", "etcd_key"])]
+    pub(crate) v3: bool,
     /// Prefix to add to every key
-    #[arg(long, value_name = "KEY", requires = "keys", help_heading = "Keys")]
+    #[arg(long, value_name = "KEY", requires = "key_file_format", help_heading = "Keys")]
     pub(crate) prefix: Option<String>,
     /// Keep existing keys as they are
-    #[arg(long, requires = "keys", help_heading = "Keys")]
+    #[arg(long, requires = "key_file_format", help_heading = "Keys")]
     pub(crate) skip_existing: bool,
     /// Copy the v3 keys and leases of a running etcd; give its client URLs instead of the archive
     #[arg(long, help_heading = "From etcd 3", conflicts_with_all = ["reference", "change", "message", "keys"])]

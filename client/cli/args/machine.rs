@@ -15,7 +15,13 @@ pub(crate) enum MachineCommand {
     /// Example: eval $(berth machine env b)
     Env(MachineEnvArgs),
     /// Print the flags that connect docker's client to a machine
-    Config(MachineNameArgs),
+    Config {
+        #[command(flatten)]
+        machine: MachineNameArgs,
+        /// Connect to the whole cluster through this machine
+        #[arg(long)]
+        swarm: bool,
+    },
     /// Print the name of the machine that DOCKER_HOST points to
     Active,
     /// Open a shell on a machine, or run a command there
@@ -186,6 +192,9 @@ pub(crate) enum UserShell {
 pub(crate) struct MachineEnvArgs {
     /// Name of the machine
     pub(crate) name: Option<String>,
+    /// Connect to the whole cluster through this machine
+    #[arg(long)]
+    pub(crate) swarm: bool,
     /// Print commands that unset the DOCKER_* variables instead of setting them
     #[arg(short, long)]
     pub(crate) unset: bool,

@@ -48,6 +48,12 @@ pub(crate) struct RestoreArgs {
     /// Accept an etcd database without a trailing checksum, such as a copy of member/snap/db
     #[arg(long)]
     pub(crate) skip_hash_check: bool,
+    /// Add this to the v3 revision, so that it exceeds any that clients have seen; must be the same on all members
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) bump_revision: u64,
+    /// Compact at the bumped revision, so that v3 watches end and clients read again; required with --bump-revision
+    #[arg(long)]
+    pub(crate) mark_compacted: bool,
     /// A member's DATA/cluster directory, which holds the key that decrypts the backup's host and container
     /// records; defaults to the sibling of the DATA/store being restored
     #[arg(long, value_name = "DIR")]

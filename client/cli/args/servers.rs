@@ -410,6 +410,12 @@ pub(crate) struct DevArgs {
     /// host is a gateway (a proxy, not a member)
     #[arg(long, env, value_name = "SECONDS", default_value_t = 600)]
     pub(crate) replace_member_after: u64,
+    /// TCP port of the Docker API for all hosts, such as tcp://0.0.0.0:3376; only with --tlsverify
+    #[arg(long, env, value_name = "tcp://HOST:PORT[,..]", value_delimiter = ',')]
+    pub(crate) listen_cluster: Vec<String>,
+    /// Address for Prometheus, without TLS or authentication: metrics of the engine, the store and the cluster
+    #[arg(long, env, value_name = "IP:PORT")]
+    pub(crate) metrics_addr: Option<std::net::SocketAddr>,
     #[command(flatten)]
     pub(crate) store: StoreFlags,
     #[command(flatten)]

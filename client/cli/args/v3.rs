@@ -45,21 +45,46 @@ pub(crate) struct V3Flags {
         help_heading = "Store"
     )]
     watch_progress_notify_interval: Duration,
+    /// basic, or extensive to add the latency histogram of each v3 method to /metrics
+    // `metrics` is only an alias, because `BERTH_METRICS` is the ambassador's address.
+    #[arg(long, alias = "metrics", env, value_name = "LEVEL", default_value = "basic", value_parser = ["basic", "extensive"], help_heading = "Store")]
+    metrics_level: String,
 }
 
 /// etcd's minimum interval between watch progress notifications.
 const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 impl V3Flags {
+    pub(crate) fn has_extensive_metrics(&self) -> bool {
+        self.metrics_level == "extensive"
+    }
+
+    /// Warnings about values that are capped or have no effect.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let max = V3Limits::MAX_REQUEST_BYTES;
+        if self.max_request_bytes > max {
+            warnings.push(format!(
+                "--max-request-bytes is capped at {max}: larger writes are rejected"
+            ));
+        }
+        let interval = self.watch_progress_notify_interval;
+        if !interval.is_zero() && interval < MIN_PROGRESS_INTERVAL {
+            warnings.push(format!(
+                "--watch-progress-notify-interval is raised to {MIN_PROGRESS_INTERVAL:?}"
+            ));
+        }
+        let retention = self.auto_compaction_retention.as_deref().unwrap_or_default();
+        if self.auto_compaction_mode == "revision" && retention.parse::<u64>().is_err() {
+            warnings
+                .push("--auto-compaction-mode has no effect: --auto-compaction-retention is not a number".to_owned());
+        }
+        warnings
+    }
+
     /// The v3 API limits from the flags. A value of 0 selects the default, as in etcd's config files.
     pub(crate) fn limits(&self, memory: u64) -> V3Limits {
         let defaults = V3Limits::for_memory(memory);
-        if self.max_request_bytes > V3Limits::MAX_REQUEST_BYTES {
-            tracing::warn!(
-                most = V3Limits::MAX_REQUEST_BYTES,
-                "--max-request-bytes exceeds the supported maximum; larger writes are rejected"
-            );
-        }
         V3Limits {
             quota_bytes: match self.quota_backend_bytes {
                 0 => defaults.quota_bytes,

@@ -160,6 +160,11 @@ impl Drop for TemporaryFile {
 
 /// Restores a backup into the data directory of a member of a new cluster.
 pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
+    if (args.bump_revision > 0) != args.mark_compacted {
+        return Err(Failure::usage(
+            "--bump-revision above 0 and --mark-compacted must be given together".to_owned(),
+        ));
+    }
     let failed = |error: anyhow::Error| Failure::new(FAILED, error);
     let initial_cluster = match args.initial_cluster.as_deref().map(str::trim) {
         None | Some("") => None,
@@ -181,19 +186,10 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
         name: args.name,
         initial_cluster,
         skip_hash_check: args.skip_hash_check,
+        bump_revision: args.bump_revision,
         cluster_writes: berth_cluster::writes_after_restore,
     };
-    let next = if is_host_data_dir {
-        "restore any other members, and then start berth on all of them".to_owned()
-    } else {
-        // The suggested start command needs no `--initial-cluster` flags, because the restored data directory
-        // contains the membership.
-        format!(
-            "berth store --data-dir {} --name {}",
-            options.data_dir.display(),
-            options.name
-        )
-    };
+    let next = next_step(&options, is_host_data_dir);
     let restored = berth_node::restore(&args.file, &options).map_err(|error| failed(error.into()))?;
     warn_about_incomplete_restore(&restored, &options, is_host_data_dir);
     let text = match output {
@@ -222,6 +218,21 @@ pub(crate) fn restore(output: Output, args: RestoreArgs) -> Outcome {
     Ok(0)
 }
 
+/// How to start the restored member. It needs no `--initial-cluster`, because its data contains the membership.
+fn next_step(options: &RestoreOptions, is_host_data_dir: bool) -> String {
+    let RestoreOptions { data_dir, name, .. } = options;
+    if is_host_data_dir {
+        "restore any other members, and then start berth on all of them".to_owned()
+    } else if data_dir.ends_with("store") && data_dir.with_file_name("engine").is_dir() {
+        format!(
+            "start berth as before: its service, or berth dev --data-dir {}",
+            parent_dir(data_dir).display()
+        )
+    } else {
+        format!("berth store --data-dir {} --name {name}", data_dir.display())
+    }
+}
+
 /// Warns about data that a restore omitted or could not verify.
 fn warn_about_incomplete_restore(
     restored: &berth_node::RestoredMember,
@@ -235,6 +246,12 @@ fn warn_about_incomplete_restore(
     } else if restored.header.encrypted && !is_host_data_dir {
         eprint_line(
             "the records of hosts and containers are valid only in DATA/store, with that host's own DATA/cluster beside it",
+        );
+    }
+    if restored.header.revision > 1 && options.bump_revision == 0 {
+        eprint_line(
+            "if v3 keys changed after this file was saved, clients that watch or cache them will keep the lost values: \
+             restart those clients, or restore with --bump-revision 1000000000 --mark-compacted",
         );
     }
     if options.skip_hash_check && restored.header.id.is_empty() {

@@ -125,6 +125,10 @@ pub(crate) fn build_node_config(flags: &StoreFlags, data_dir: &Path, names: Flag
     };
     let cors = parse_cors_origins(&flags.cors);
     check_cors("--cors", &cors)?;
+    // As `etcd`, the log opens only after the flags are validated, so the caller logs these.
+    if matches!(names, FlagStyle::Berth) {
+        log::warn_all(&flags.v3.warnings());
+    }
     Ok(NodeConfig {
         name: flags.name.clone(),
         data_dir: data_dir.to_owned(),
@@ -143,6 +147,8 @@ pub(crate) fn build_node_config(flags: &StoreFlags, data_dir: &Path, names: Flag
         cors,
         host_whitelist: flags.host_whitelist.clone(),
         metrics_listen: resolve_metrics_addresses(&names.address_flag_name("listen-metrics"), &flags.listen_metrics)?,
+        extensive_metrics: flags.v3.has_extensive_metrics(),
+        enable_v2: true,
         clients: client_limits(flags),
         auto_compaction: flags.v3.auto_compaction().map_err(anyhow::Error::msg)?,
         tls,
@@ -239,7 +245,11 @@ fn resolve_metrics_addresses(flag: &str, lists: &[String]) -> anyhow::Result<Vec
 }
 
 /// Builds the Engine API configuration.
-pub(crate) fn build_api_config(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<ApiConfig> {
+pub(crate) fn build_api_config(
+    global: &GlobalFlags,
+    flags: &EngineFlags,
+    listen_cluster: &[String],
+) -> anyhow::Result<ApiConfig> {
     let socket = socket_path(global, flags);
     if !socket.starts_with('/') {
         bail!("--socket {:?}: it must be an absolute path", flags.socket);
@@ -247,7 +257,7 @@ pub(crate) fn build_api_config(global: &GlobalFlags, flags: &EngineFlags) -> any
     Ok(ApiConfig {
         socket: PathBuf::from(socket),
         socket_group: flags.socket_group.clone(),
-        tcp: build_tcp_config(global, flags)?,
+        tcp: build_tcp_config(global, flags, listen_cluster)?,
         front: resolve_frontend_user(flags)?,
         version: VERSION.to_owned(),
         git_commit: option_env!("BERTH_GIT_COMMIT").unwrap_or_default().to_owned(),
@@ -313,35 +323,48 @@ fn resolve_frontend_user(flags: &EngineFlags) -> anyhow::Result<Option<FrontProc
     Ok(Some(FrontProcessUser { user, group }))
 }
 
-/// The engine's TCP listeners: --listen, plus --host if given on the command line, as in dockerd.
-fn build_tcp_config(global: &GlobalFlags, flags: &EngineFlags) -> anyhow::Result<Option<TcpConfig>> {
-    let mut texts: Vec<&str> = flags.listen.iter().map(String::as_str).collect();
-    if global.host_typed && !global.host.starts_with("unix://") {
-        texts.push(&global.host);
-    }
+/// Resolves the `tcp://HOST:PORT` values of a flag, which are allowed only with `--tlsverify`.
+fn resolve_api_addresses(flag: &str, texts: &[String], tls: &EngineApiTlsFlags) -> anyhow::Result<Vec<SocketAddr>> {
     let mut listen = Vec::new();
-    for text in texts.into_iter().map(str::trim).filter(|text| !text.is_empty()) {
+    for text in texts.iter().map(|text| text.trim()).filter(|text| !text.is_empty()) {
         let Some(address) = text.strip_prefix("tcp://") else {
-            bail!("--listen {text:?}: it must be tcp://HOST:PORT; the unix socket is that of --socket");
+            bail!("{flag} {text:?}: it must be tcp://HOST:PORT; the unix socket is that of --socket");
         };
-        listen.extend(resolve_addresses("--listen", address)?);
+        listen.extend(resolve_addresses(flag, address)?);
     }
-    if listen.is_empty() {
+    if let Some(address) = listen.first().filter(|_| !tls.tlsverify) {
+        bail!(
+            "{flag} tcp://{address}: it needs --tlsverify, with --tlscacert, --tlscert and --tlskey: anyone who \
+             can reach the API is root on this host"
+        );
+    }
+    Ok(listen)
+}
+
+/// The engine's TCP listeners: --listen, --listen-cluster, and --host if given on the command line, as in dockerd.
+fn build_tcp_config(
+    global: &GlobalFlags,
+    flags: &EngineFlags,
+    listen_cluster: &[String],
+) -> anyhow::Result<Option<TcpConfig>> {
+    let mut texts = flags.listen.clone();
+    if global.host_typed && !global.host.starts_with("unix://") {
+        texts.push(global.host.clone());
+    }
+    let listen = resolve_api_addresses("--listen", &texts, &flags.tls)?;
+    let listen_cluster = resolve_api_addresses("--listen-cluster", listen_cluster, &flags.tls)?;
+    if listen.is_empty() && listen_cluster.is_empty() {
         if flags.tlscrl.is_some() {
             bail!("--tlscrl: it needs --listen");
         }
         return Ok(None);
     }
-    let EngineApiTlsFlags { tlsverify, .. } = &flags.tls;
-    if !tlsverify {
-        bail!(
-            "--listen tcp://{}: it needs --tlsverify, with --tlscacert, --tlscert and --tlskey: anyone who \
-             can reach the API is root on this host",
-            listen[0]
-        );
-    }
     let tls = flags.tls.for_server(flags.tlscrl.clone())?;
-    Ok(Some(TcpConfig { listen, tls }))
+    Ok(Some(TcpConfig {
+        listen,
+        listen_cluster,
+        tls,
+    }))
 }
 
 /// Makes a path absolute, because mounts and sockets outlive this process's working directory.

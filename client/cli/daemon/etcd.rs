@@ -28,40 +28,35 @@ pub(crate) fn run(argv: &[OsString]) -> u8 {
     let environment: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let started = match etcd_args::parse(argv.get(1..).unwrap_or_default(), &environment, &config_yaml::load) {
-        Ok(EtcdAction::Version) => return print_info(&etcd_version_text()),
-        Ok(EtcdAction::Help) => return print_info(&etcd_help_text()),
-        Ok(EtcdAction::Serve(parsed)) => match proxy_mode_config(&parsed) {
-            Ok(None) => member_settings(&parsed).map(|settings| (parsed, settings)),
-            Ok(Some(settings)) => return run_gateway(&parsed, settings),
-            Err(refused) => Err(refused),
-        },
-        Err(refused) => Err(refused),
+    let result = match etcd_args::parse(argv.get(1..).unwrap_or_default(), &environment, &config_yaml::load) {
+        Ok(EtcdAction::Version) => Ok(print_info(&etcd_version_text())),
+        Ok(EtcdAction::Help) => Ok(print_info(&etcd_help_text())),
+        Ok(EtcdAction::Serve(parsed)) => run_server(&parsed),
+        Err(error) => Err(error),
     };
-    let (parsed, settings) = match started {
-        Ok(started) => started,
-        Err(FlagError { code, message: text }) => {
-            print_diagnostic(&format!("{text}\nSee 'etcd --help'."));
-            return code;
-        }
-    };
-    log::init_stderr_with_level(settings.level);
-    for warning in &parsed.warnings {
-        tracing::warn!("{warning}");
+    result.unwrap_or_else(|FlagError { code, message }| {
+        print_diagnostic(&format!("{message}\nSee 'etcd --help'."));
+        code
+    })
+}
+
+/// Runs a proxy or a member and returns its exit code.
+fn run_server(parsed: &ParsedFlags) -> Result<u8, FlagError> {
+    if let Some((settings, level)) = proxy_mode_config(parsed)? {
+        open_log(parsed, level, &parsed.role_warnings(true))?;
+        return Ok(exit_code(serve::run_gateway_blocking(settings)));
     }
-    let MemberSettings { mut node, fallback, .. } = settings;
-    use_dual_stack(&mut node);
-    match serve::run_member_blocking(node) {
-        Ok(()) => 0,
-        Err(error) if fallback.is_some() && serve::is_discovery_full(&error) => {
+    let mut settings = member_settings(parsed)?;
+    open_log(parsed, settings.level, &settings.warnings)?;
+    use_dual_stack(&mut settings.node);
+    let result = match (serve::run_member_blocking(settings.node), settings.fallback) {
+        (Err(error), Some(fallback)) if serve::is_discovery_full(&error) => {
             tracing::warn!("{error:#}: continuing as a gateway to it (--discovery-fallback proxy)");
-            exit_code(fallback.map_or(Ok(()), serve::run_gateway_blocking))
+            serve::run_gateway_blocking(fallback)
         }
-        Err(error) => {
-            tracing::error!("{error:#}");
-            exit::FAILED
-        }
-    }
+        (result, _) => result,
+    };
+    Ok(exit_code(result))
 }
 
 /// The proxy configuration and log level, if the flags select etcd's proxy mode.
@@ -82,12 +77,12 @@ fn proxy_mode_config(parsed: &ParsedFlags) -> Result<Option<(ProxyConfig, log::L
     Ok(Some((proxy::from_etcd_flags(parsed, &data_dir)?, log_level(parsed)?)))
 }
 
-fn run_gateway(parsed: &ParsedFlags, (settings, level): (ProxyConfig, log::Level)) -> u8 {
-    log::init_stderr_with_level(level);
-    for warning in &parsed.warnings {
-        tracing::warn!("{warning}");
-    }
-    exit_code(serve::run_gateway_blocking(settings))
+fn open_log(parsed: &ParsedFlags, level: log::Level, warnings: &[String]) -> Result<(), FlagError> {
+    let outputs = parsed.get("log-outputs").or(parsed.get("log-output"));
+    log::init_outputs(level, outputs.unwrap_or_default()).map_err(config_error)?;
+    log::warn_all(&parsed.warnings);
+    log::warn_all(warnings);
+    Ok(())
 }
 
 fn exit_code(result: anyhow::Result<()>) -> u8 {
@@ -145,6 +140,7 @@ fn etcd_help_text() -> String {
 struct MemberSettings {
     node: NodeConfig,
     level: log::Level,
+    warnings: Vec<String>,
     /// Configuration for running as a proxy if discovery finds that the cluster already has all its members.
     fallback: Option<ProxyConfig>,
 }
@@ -186,6 +182,16 @@ fn member_settings(parsed: &ParsedFlags) -> Result<MemberSettings, FlagError> {
     flags.initial_advertise_peer_urls = own.map_or(peers.advertise, |member| member.peer_urls.clone());
     flags.advertise_client_urls = clients.advertise;
     flags.listen_client = clients.listen;
+    let mut warnings = flags.v3.warnings();
+    if fallback.is_none() {
+        warnings.extend(parsed.role_warnings(false));
+    }
+    if let Some(text) = parsed.get("listen-client-http-urls").filter(|text| !text.is_empty()) {
+        flags
+            .listen_client
+            .extend(urls::parse_url_list("listen-client-http-urls", text)?);
+        warnings.push("--listen-client-http-urls: all client URLs serve both HTTP and gRPC".to_owned());
+    }
     flags.listen_peer = peers.listen.join(",");
     // Clear `--initial-cluster`, so that it is not parsed again: it was already parsed above with etcd's rules.
     flags.initial_cluster = None;
@@ -194,9 +200,11 @@ fn member_settings(parsed: &ParsedFlags) -> Result<MemberSettings, FlagError> {
     Ok(MemberSettings {
         node: NodeConfig {
             initial_cluster,
+            enable_v2: parsed.get("enable-v2") != Some("false"),
             ..node
         },
         level,
+        warnings,
         fallback,
     })
 }

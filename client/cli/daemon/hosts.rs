@@ -11,6 +11,7 @@ use berth_docker_api::{ApiConfig, ClusterBackend, ClusterResponse};
 use berth_engine::{ClusterStartControl, FetchedImage, ImageSource, StartDecision};
 use berth_node::{HostInfoFuture, HostInfoHandler};
 use berth_sdk::EtcdClient;
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::args::DevArgs;
@@ -35,14 +36,8 @@ impl HostStore {
     pub(crate) async fn start(args: &DevArgs, api: &ApiConfig) -> anyhow::Result<Self> {
         let labels = parse_host_labels(&args.label)?;
         let store_dir = args.data_dir.join("store");
-        if args.data_dir.join("member").exists() && !store_dir.exists() {
-            let data_dir = args.data_dir.display();
-            bail!(
-                "{data_dir} is the data directory of a standalone store: start it with berth store --data-dir {data_dir}, or move \
-                 what is in it to {}",
-                store_dir.display()
-            );
-        }
+        reject_store_directory(args, &store_dir)?;
+        let metrics = bind_metrics(args).await?;
         let own = berth_cluster::read_host_config(&args.data_dir)?;
         let odd_voters = Arc::new(AtomicBool::new(true));
         let (role, is_duplicate) = match &own {
@@ -85,12 +80,16 @@ impl HostStore {
             facts: berth_docker_api::host_constraint_attributes().await,
             bridge: args.engine.bridge.clone(),
             replace_member_after: Duration::from_secs(args.replace_member_after),
+            metrics_address: metrics.as_ref().map(TcpListener::local_addr).transpose()?,
         };
         let store = Arc::clone(&process_store) as Arc<dyn StoreControl>;
         let cluster = Cluster::new(settings, store, client.clone(), odd_voters);
         drop(pages.0.set(Arc::downgrade(&cluster)));
         if let Some(own) = own {
             cluster.resume(own, is_duplicate).await?;
+        }
+        if let Some(listener) = metrics {
+            tokio::spawn(Arc::clone(&cluster).serve_metrics(listener));
         }
         Ok(Self {
             process_store,
@@ -133,6 +132,26 @@ impl HostStore {
         self.cluster.stop();
         self.process_store.stop().await;
     }
+}
+
+fn reject_store_directory(args: &DevArgs, store_dir: &std::path::Path) -> anyhow::Result<()> {
+    if args.data_dir.join("member").exists() && !store_dir.exists() {
+        let data_dir = args.data_dir.display();
+        bail!(
+            "{data_dir} is the data directory of a standalone store: start it with berth store --data-dir {data_dir}, or move \
+                 what is in it to {}",
+            store_dir.display()
+        );
+    }
+    Ok(())
+}
+
+async fn bind_metrics(args: &DevArgs) -> anyhow::Result<Option<TcpListener>> {
+    let Some(address) = args.metrics_addr else {
+        return Ok(None);
+    };
+    let listener = TcpListener::bind(address).await;
+    listener.map(Some).with_context(|| format!("--metrics-addr {address}"))
 }
 
 fn parse_host_labels(args: &[String]) -> anyhow::Result<BTreeMap<String, String>> {

@@ -1,7 +1,9 @@
-//! Server logging to standard error.
+//! Server logging to standard error, standard output or files.
 
+use std::collections::BTreeSet;
+use std::fs::File;
 use std::io::{self, IsTerminal, Write};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use berth_node::{LogLevel, LogLevelCallback};
 use berth_wire::failure::explained;
@@ -42,6 +44,40 @@ pub(crate) fn init_stderr() {
 
 /// Initializes logging with a default level, which `BERTH_LOG` overrides.
 pub(crate) fn init_stderr_with_level(level: Level) {
+    init(level, vec![Output::Stderr]);
+}
+
+/// Initializes logging to the destinations of etcd's `--log-outputs`. Fails if a file cannot be opened.
+pub(crate) fn init_outputs(level: Level, list: &str) -> Result<(), String> {
+    const JOURNAL: &str = "systemd/journal";
+    let mut names = list.split(',').map(str::trim);
+    let distinct = names.clone().map(|name| match name {
+        "" | "default" | JOURNAL => "stderr",
+        name => name,
+    });
+    let outputs = distinct.collect::<BTreeSet<_>>().into_iter().map(|name| match name {
+        "stderr" => Ok(Output::Stderr),
+        "stdout" => Ok(Output::Stdout),
+        path => {
+            let file = File::options().append(true).create(true).open(path);
+            file.map(Output::File)
+                .map_err(|error| format!("--log-outputs {path:?}: {error}"))
+        }
+    });
+    init(level, outputs.collect::<Result<_, _>>()?);
+    if names.any(|name| name == JOURNAL) {
+        tracing::warn!("--log-outputs {JOURNAL}: logging to standard error, which systemd sends to the journal");
+    }
+    Ok(())
+}
+
+pub(crate) fn warn_all(warnings: &[String]) {
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+}
+
+fn init(level: Level, outputs: Vec<Output>) {
     let default = || EnvFilter::new(level.name());
     let (filter, error) = match std::env::var(LOG_ENV_VAR).as_deref() {
         Err(_) | Ok("") => (default(), None),
@@ -52,9 +88,9 @@ pub(crate) fn init_stderr_with_level(level: Level) {
     };
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_ansi(std::io::stderr().is_terminal())
+        .with_ansi(matches!(outputs[..], [Output::Stderr]) && io::stderr().is_terminal())
         .with_target(false)
-        .with_writer(|| AnnotatedStderr(io::stderr()))
+        .with_writer(Arc::new(LogWriter(outputs)))
         // Drop lines that cannot be written (on a full disk, say); reporting the error would crash the process.
         .log_internal_errors(false)
         .with_filter_reloading();
@@ -69,20 +105,34 @@ pub(crate) fn init_stderr_with_level(level: Level) {
     }
 }
 
-/// A stderr writer that adds a diagnostic hint to disk-full errors.
-struct AnnotatedStderr(io::Stderr);
+enum Output {
+    Stderr,
+    Stdout,
+    File(File),
+}
 
-impl Write for AnnotatedStderr {
-    /// Writes a log line to stderr, adding a troubleshooting hint if one applies. Expects one complete line per call.
+/// Writes to all outputs, and adds a diagnostic hint to disk-full errors.
+struct LogWriter(Vec<Output>);
+
+impl Write for &LogWriter {
+    /// Expects one complete line per call. An output that fails does not keep the line from the others.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
-        let text = explained(text.trim_end_matches('\n').to_owned());
-        self.0.write_all(format!("{text}\n").as_bytes())?;
-        Ok(line.len())
+        let text = explained(text.trim_end_matches('\n').to_owned()) + "\n";
+        let mut result = Ok(());
+        for output in &self.0 {
+            result = result.and(match output {
+                Output::Stderr => io::stderr().write_all(text.as_bytes()),
+                Output::Stdout => io::stdout().write_all(text.as_bytes()),
+                Output::File(file) => (&*file).write_all(text.as_bytes()),
+            });
+        }
+        result.map(|()| line.len())
     }
 
+    /// No output buffers a complete line.
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        Ok(())
     }
 }
 

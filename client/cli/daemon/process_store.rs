@@ -331,6 +331,12 @@ impl StoreControl for InProcessStore {
         self.is_data_missing.load(Ordering::Relaxed)
     }
 
+    fn metrics(&self) -> Option<ClusterFuture<'_, String>> {
+        // The lock is held only while the member starts or stops.
+        let text = self.node.try_lock().ok()?.as_ref()?.metrics();
+        Some(Box::pin(async { Ok(text.await) }))
+    }
+
     fn addresses(&self) -> Vec<SocketAddr> {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -41,7 +41,7 @@ pub(crate) async fn run_dev(global: &GlobalFlags, args: DevArgs) -> anyhow::Resu
     }
     let dns = dns::listen(&args.dns, true).await?;
     let flags = &args.engine;
-    let api = config::build_api_config(global, flags)?;
+    let api = config::build_api_config(global, flags, &args.listen_cluster)?;
     let host = shutdown.exit_on_signal_during(HostStore::start(&args, &api)).await?;
     let dns = dns.serve(Some(host.client.clone()), &flags.prefix, true)?;
     let api = ApiConfig {
@@ -142,7 +142,7 @@ pub(crate) async fn run_engine(global: &GlobalFlags, args: EngineArgs) -> anyhow
     if store.is_none() {
         tracing::warn!("no --store is given: containers are not registered");
     }
-    let api = config::build_api_config(global, &args.engine)?;
+    let api = config::build_api_config(global, &args.engine, &[])?;
     let store = store.map(|store| (store, None));
     let gate = super::cleanup::cleanup_only_start_gate(&args);
     let engine = start_engine(&mut shutdown, api, &args.engine, &args.data_dir, store, &dns, gate).await?;

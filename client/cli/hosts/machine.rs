@@ -7,6 +7,7 @@
 mod client_files;
 mod create;
 mod local;
+mod ports;
 mod qemu;
 mod shell;
 mod show;
@@ -80,8 +81,10 @@ impl Machines {
                 print_line(self.state(self.find(&machine.name)?, &self.engine.hosts().await?))?
             }
             MachineCommand::Active => print_line(&self.active_machine().context("no active machine found")?.name)?,
-            MachineCommand::Url(machine) => print_line(&show::engine_url(self.find(&machine.name)?))?,
-            MachineCommand::Config(machine) => client_files::print_docker_flags(self.find(&machine.name)?)?,
+            MachineCommand::Url(machine) => print_line(&ports::engine_url(self.find(&machine.name)?))?,
+            MachineCommand::Config { machine, swarm } => {
+                client_files::print_docker_flags(self.find(&machine.name)?, swarm)?
+            }
             MachineCommand::Env(args) => client_files::print_docker_env(self, &args)?,
             MachineCommand::Ssh { machine, command } => {
                 return run_interactive(Shell::for_machine(self.find_manageable(&machine)?)?.login(&command));

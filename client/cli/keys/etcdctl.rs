@@ -14,7 +14,7 @@ use tokio::runtime::Builder;
 use self::commands::{CommandSpec, GLOBAL_FLAGS, UNSUPPORTED_COMMANDS, command_help, command_spec, top_level_help};
 use self::flags::{FlagValues, move_flags_to_front, parse};
 use crate::args::{
-    DirArgs, GetArgs, HealthArgs, LsArgs, MemberCommand, MkArgs, RmArgs, SetArgs, UpdateArgs, WatchArgs,
+    DirArgs, GetArgs, HealthArgs, KeyspaceFlags, LsArgs, MemberCommand, MkArgs, RmArgs, SetArgs, UpdateArgs, WatchArgs,
 };
 use crate::discover;
 use crate::exit::{Failure, Outcome};
@@ -234,9 +234,20 @@ impl Invocation {
         let quorum = self.flags.is_set("quorum");
         if self.spec.name == "get" {
             let key = self.key(session)?;
-            return kv::get(session, GetArgs { key, sort, quorum }).await;
+            let keyspace = KeyspaceFlags::default();
+            return kv::get(
+                session,
+                GetArgs {
+                    key,
+                    sort,
+                    quorum,
+                    keyspace,
+                },
+            )
+            .await;
         }
         let args = LsArgs {
+            keyspace: KeyspaceFlags::default(),
             key: self.args.first().cloned().unwrap_or_else(|| "/".to_owned()),
             sort,
             recursive: self.flags.is_set("recursive"),
@@ -253,6 +264,7 @@ impl Invocation {
         match self.spec.name {
             "set" => {
                 let args = SetArgs {
+                    keyspace: KeyspaceFlags::default(),
                     key,
                     value,
                     ttl,
@@ -286,6 +298,7 @@ impl Invocation {
 
     async fn remove(&self, session: &StoreSession, key: String) -> Outcome {
         let args = RmArgs {
+            keyspace: KeyspaceFlags::default(),
             names: vec![key],
             force: false,
             volumes: false,
@@ -302,6 +315,7 @@ impl Invocation {
         let after_index = self.flags.positive_number("after-index");
         if self.spec.name == "watch" {
             let args = WatchArgs {
+                keyspace: KeyspaceFlags::default(),
                 key: self.key(session)?,
                 recursive,
                 forever: self.flags.is_set("forever"),

@@ -4,6 +4,8 @@
 mod batch;
 mod documents;
 pub(crate) mod etcd3;
+mod export_output;
+pub(crate) mod v3_file;
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -133,14 +135,11 @@ pub(crate) async fn export(session: &StoreSession, args: ExportArgs) -> Outcome 
     if let Some(name) = args.keys.iter().find(|key| !key.starts_with('/')) {
         return Err(Failure::usage(format!("{name:?}: a key begins with a slash")));
     }
-    let out: Box<dyn Write> = match &args.file {
-        Some(path) => Box::new(File::create(path).map_err(|error| file_error(path, error))?),
-        None => Box::new(io::stdout().lock()),
-    };
+    let mut output = export_output::ExportOutput::open(args.file.as_deref(), 0o666)?;
     let session = session.with_keep_alive();
     let mut export = KeyExporter {
         session: &session,
-        out: BufWriter::new(out),
+        out: &mut output.writer,
         bar: progress_spinner("lines"),
         count: 0,
         removed_directories: 0,
@@ -148,7 +147,7 @@ pub(crate) async fn export(session: &StoreSession, args: ExportArgs) -> Outcome 
     for key in &args.keys {
         export.export_subtree(key).await?;
     }
-    export.out.flush()?;
+
     export.bar.finish_and_clear();
     if export.removed_directories > 0 {
         eprint_line(&format!(
@@ -156,6 +155,7 @@ pub(crate) async fn export(session: &StoreSession, args: ExportArgs) -> Outcome 
             export.removed_directories
         ));
     }
+    output.finish()?;
     Ok(0)
 }
 
@@ -165,7 +165,7 @@ fn file_error(path: &Path, error: io::Error) -> Failure {
 
 struct KeyExporter<'a> {
     session: &'a StoreSession,
-    out: BufWriter<Box<dyn Write>>,
+    out: &'a mut BufWriter<Box<dyn Write>>,
     bar: ProgressBar,
     count: u64,
     removed_directories: u64,
@@ -228,8 +228,8 @@ fn error_code(failures: &Failures) -> Option<u16> {
     failures.refusal()?.store_code()
 }
 
-pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> Outcome {
-    let path = &args.image.archive;
+/// Opens a file, or standard input for `-`, as UTF-8.
+fn open_input(path: &Path) -> Result<Box<dyn BufRead>, Failure> {
     let input: Box<dyn Read> = if path.as_os_str() == "-" {
         Box::new(io::stdin().lock())
     } else {
@@ -245,6 +245,18 @@ pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> O
     } else {
         Box::new(input)
     };
+    Ok(input)
+}
+
+pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> Outcome {
+    let mut input = open_input(&args.image.archive)?;
+    if String::from_utf8_lossy(input.fill_buf()?)
+        .lines()
+        .next()
+        .is_some_and(v3_file::is_header)
+    {
+        return Err(Failure::usage("this is an export of v3 keys: add --v3".to_owned()));
+    }
     let session = session.with_keep_alive();
     let mut import = KeyImporter {
         session: &session,

@@ -57,7 +57,7 @@ use documents::instance_documents;
 pub use documents::{
     CHANGE_LOG_SUBDIR, ChangeLogEntry, INSTANCES_SUBDIR, InstanceDocument, PortDocument, STATE_HEALTHY,
 };
-pub use fencing::{Fencing, FencingConditions};
+pub use fencing::{Fencing, FencingConditions, RegisteredServices};
 pub use host::{engine_url, hostname};
 use instances::desired_instances;
 pub use instances::{SHORT_ID_LEN, parse_endpoint_key, why_unreachable};
@@ -333,8 +333,17 @@ impl Announcer {
 
     fn report_sync_result(&self, containers: Registrations, is_synced: bool) {
         if let Some(fencing) = &self.fencing {
-            let registered = self.known.ours.values().map(|key| key.container.clone());
-            fencing.registered.send_replace(Some(registered.collect()));
+            let (documents, mut registered) = (
+                format!("{}/{INSTANCES_SUBDIR}/", self.prefix),
+                RegisteredServices::new(),
+            );
+            for (key, written) in &self.known.ours {
+                let service = directory_of(key).strip_prefix(&documents).map(str::to_owned);
+                registered.entry(written.container.clone()).or_default().extend(service);
+            }
+            fencing
+                .registered
+                .send_if_modified(|known| known.replace(registered) != *known);
         }
         match &self.confirmation {
             Some(confirmation) if is_synced => confirmation.on_synced(containers),

@@ -219,6 +219,26 @@ pub struct HostRow {
     pub settings: HostSettings,
 }
 
+/// The space of a file system, in bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskSpace {
+    /// The space available to unprivileged users; 0 if no inode is free.
+    pub free: u64,
+    /// The size of the file system.
+    pub total: u64,
+}
+
+/// A [`HostRow`] with the fields that older versions do not report.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HostDetails {
+    /// The fields that all versions report.
+    #[serde(flatten)]
+    pub row: HostRow,
+    /// The fullest file system of the host's data directory.
+    pub disk: Option<DiskSpace>,
+}
+
 /// A request to join a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

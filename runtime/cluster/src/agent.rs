@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use berth_discovery::announce::SHORT_ID_LEN;
+use berth_discovery::announce::{RegisteredServices, SHORT_ID_LEN};
 use berth_scheduler::{Container, PlacementFailure, ReconcileStep};
 use berth_wire::cluster::Reserved;
 use berth_wire::transaction::Transaction;
@@ -59,8 +59,8 @@ pub(crate) struct AgentState {
     pub(crate) fencing: Fencing,
     interrupted: start_gate::InterruptedContainers,
     pub(crate) events: EngineEvents,
-    /// Short IDs of this host's containers that are registered for service discovery; `None` until known.
-    pub(crate) registered: watch::Sender<Option<BTreeSet<String>>>,
+    /// This host's containers that are registered for service discovery; `None` until known.
+    pub(crate) registered: watch::Sender<Option<RegisteredServices>>,
     pub(crate) fetching: ImageFetches,
     /// IDs that belong both to a cluster container and to a non-cluster container on this host. This happens
     /// if the host left the cluster, kept its containers, and rejoined.
@@ -308,7 +308,7 @@ fn is_evicted(agent: &AgentState, id: &str) -> bool {
 /// for service discovery; this host then first waits until its own registration is removed.
 async fn commit_transaction(agent: &AgentState, id: &str, transaction: &Transaction, releases: bool) -> StepOutcome {
     let (mut registered, short) = (agent.registered.subscribe(), id.get(..SHORT_ID_LEN).unwrap_or(id));
-    let gone = registered.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains(short)));
+    let gone = registered.wait_for(|all| all.as_ref().is_some_and(|all| !all.contains_key(short)));
     // Do not wait for deregistration if a local (non-cluster) container has the same ID, since that one stays
     // registered.
     let is_local =

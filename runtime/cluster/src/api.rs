@@ -2,8 +2,10 @@
 
 mod hosts;
 mod machines;
+mod metrics;
 mod node_filters;
 mod nodes;
+mod overview;
 mod placement;
 mod swarm;
 mod web_ui;

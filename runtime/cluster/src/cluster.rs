@@ -20,7 +20,7 @@ use std::time::Duration;
 use berth_discovery::announce::Fencing;
 use berth_scheduler::keys;
 use berth_sdk::EtcdClient;
-use berth_wire::cluster::HOSTS_KEY;
+use berth_wire::cluster::{HOSTS_KEY, HostRow};
 use http::HeaderName;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -34,6 +34,7 @@ use crate::identity::{HostAttributes, Identity};
 use crate::membership::faults::report_faults;
 use crate::membership::heartbeat::Heartbeat;
 use crate::membership::host_status::report_status;
+use crate::membership::monitor::Monitor;
 use crate::membership::peer_server::PeerServer;
 use crate::membership::roles::{ClusterRegistration, FailedPromotion, StoreControl};
 use crate::membership::rotation::{Rotation, encode_secret_header};
@@ -77,6 +78,8 @@ pub struct ClusterSettings {
     pub bridge: String,
     /// How long a store member may be down before a non-member host (gateway) is promoted to replace it.
     pub replace_member_after: Duration,
+    /// The address of the metrics listener, which is published for Prometheus.
+    pub metrics_address: Option<SocketAddr>,
 }
 
 /// The components of a host that has joined a cluster. Each task gets only those that it uses.
@@ -89,6 +92,9 @@ pub(crate) struct JoinedHost {
     pub(crate) transport: Arc<PeerTransport>,
     pub(crate) engines: Arc<Engines>,
     pub(crate) heartbeat: Arc<Heartbeat>,
+    pub(crate) monitor: Arc<Monitor>,
+    /// The last host list for metrics and the web UI, and when it was made.
+    pub(crate) cached_hosts: tokio::sync::Mutex<Option<(tokio::time::Instant, Vec<HostRow>)>>,
     agent: Arc<AgentState>,
     router: Arc<Router>,
     rotation: Arc<Rotation>,
@@ -124,9 +130,9 @@ struct ClusterTasks {
 /// Manages this daemon's cluster membership, if any.
 #[derive(Debug)]
 pub struct Cluster {
-    settings: ClusterSettings,
+    pub(crate) settings: ClusterSettings,
     dir: ClusterDir,
-    store_control: Arc<dyn StoreControl>,
+    pub(crate) store_control: Arc<dyn StoreControl>,
     /// Store client that connects to this host's own client port, which is served by a local Raft member or by a proxy.
     store: EtcdClient,
     /// Serializes membership changes.
@@ -301,7 +307,9 @@ impl Cluster {
         agents.spawn(report_status(
             joined.heartbeat.client.clone(),
             Arc::clone(&joined.agent),
+            Arc::clone(&joined.monitor),
         ));
+        agents.spawn(Arc::clone(&joined.monitor).track_moves());
         agents.spawn(report_faults(Arc::clone(&joined.agent), joined.promotion.subscribe()));
         agents.spawn(agent::run(Arc::clone(&joined.agent)));
         agents.spawn(crate::schedule::run(
@@ -417,6 +425,13 @@ impl Cluster {
                 revoked: watch::Sender::default(),
             }),
             promotion: watch::Sender::new(None),
+            monitor: Arc::new(Monitor::new(
+                Arc::clone(&agent),
+                self.settings.data_dir.clone(),
+                self.settings.services.clone(),
+                self.settings.metrics_address,
+            )),
+            cached_hosts: tokio::sync::Mutex::default(),
             router: Arc::new(Router::new(Arc::clone(&agent))),
             identity,
             store,

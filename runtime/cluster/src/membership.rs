@@ -5,6 +5,7 @@ pub(crate) mod faults;
 pub(crate) mod heartbeat;
 pub(crate) mod host_status;
 pub(crate) mod join;
+pub(crate) mod monitor;
 pub(crate) mod peer_server;
 pub(crate) mod roles;
 pub(crate) mod rotation;

@@ -57,6 +57,8 @@ pub trait ClusterBackend: Debug + Send + Sync {
 pub struct TcpConfig {
     /// TCP addresses to listen on.
     pub listen: Vec<SocketAddr>,
+    /// TCP addresses that serve the API of the cluster socket instead.
+    pub listen_cluster: Vec<SocketAddr>,
     /// Certificate and key files for mutual TLS.
     pub tls: TlsFiles,
 }

@@ -103,6 +103,8 @@ pub(crate) enum Failure {
     /// The route requires Swarm mode. Holds dockerd's message.
     #[error("{0}")]
     NotInSwarm(&'static str),
+    #[error("the cluster socket did not respond: {0}")]
+    ClusterSocket(String),
     #[error("{0}")]
     NoSuchObject(String),
     #[error("{0} is not supported yet")]

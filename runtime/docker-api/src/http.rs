@@ -1,6 +1,7 @@
 //! The routing table of the Docker Engine API. Submodules parse requests, call the engine and render responses.
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use crate::version::{API_MINOR, API_VERSION, MIN_API_MINOR};
 pub(crate) use build::{REGISTRY_CONFIG_HEADER, SECRETS_HEADER};
 pub(crate) use buildkit::SESSION_ID_HEADER;
 pub(crate) use client_socket::ClientSocket;
+pub(crate) use cluster_port::ForCluster;
 pub(crate) use drain::DrainOnDrop;
 pub(crate) use registry::REGISTRY_AUTH_HEADER;
 pub(crate) use transfer::HangupHandle;
@@ -33,6 +35,7 @@ mod body;
 mod build;
 mod buildkit;
 mod client_socket;
+mod cluster_port;
 mod commit;
 mod containers;
 mod create;
@@ -82,6 +85,7 @@ pub(crate) struct Api {
     /// Expiry of the TCP listeners' TLS certificate.
     certificate: Option<CertificateExpiry>,
     hosts: Option<Arc<dyn ClusterBackend>>,
+    cluster_socket: PathBuf,
     /// Set at shutdown, to disconnect attached clients.
     stop: watch::Sender<bool>,
 }
@@ -105,6 +109,7 @@ impl Api {
                 .as_ref()
                 .map(|tcp| CertificateExpiry::watch("engine", &tcp.tls.cert)),
             hosts: config.hosts.clone(),
+            cluster_socket: config.socket.with_file_name(berth_wire::cluster::SOCKET),
             stop: watch::Sender::new(false),
         }
     }
@@ -138,9 +143,11 @@ type ApiResult = Result<Response<Body>, Failure>;
 pub(crate) async fn serve(api: Arc<Api>, request: Request<Body>) -> Result<Response<Body>, Infallible> {
     let version = api.identity.version.clone();
     let head = request.method() == Method::HEAD;
-    let mut response = route(api, request)
-        .await
-        .unwrap_or_else(|failure| error::error_response(&failure));
+    let result = match request.extensions().get() {
+        Some(ForCluster) => cluster_port::proxy(&api, request).await,
+        None => route(api, request).await,
+    };
+    let mut response = result.unwrap_or_else(|failure| error::error_response(&failure));
     if head {
         *response.body_mut() = Body::empty();
     }

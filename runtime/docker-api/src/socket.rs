@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep};
 use crate::config::TcpConfig;
 use crate::error::DaemonError;
 use crate::http::websocket::is_same_origin;
-use crate::http::{self, Api, DrainOnDrop, HangupHandle};
+use crate::http::{self, Api, DrainOnDrop, ForCluster, HangupHandle};
 use crate::tls::{HandshakeError, Tls};
 
 use disconnect::DisconnectWatch;
@@ -133,15 +133,21 @@ fn find_group(name: &str) -> Result<u32, DaemonError> {
 #[derive(Debug)]
 pub(crate) struct TcpPorts {
     listeners: Vec<TcpListener>,
+    /// How many of the listeners serve the engine. Those after them serve the cluster.
+    pub(crate) engine_ports: usize,
     tls: Tls,
 }
 
 impl TcpPorts {
     /// Wraps listeners bound by another process.
-    pub(crate) fn from_std(ports: Vec<std::net::TcpListener>, tls: Tls) -> io::Result<Self> {
+    pub(crate) fn from_std(ports: Vec<std::net::TcpListener>, engine_ports: usize, tls: Tls) -> io::Result<Self> {
         let listeners = ports.into_iter().map(TcpListener::from_std);
         let listeners = listeners.collect::<io::Result<_>>()?;
-        Ok(Self { listeners, tls })
+        Ok(Self {
+            listeners,
+            engine_ports,
+            tls,
+        })
     }
 
     /// The listeners' file descriptors, for passing to another process.
@@ -164,14 +170,18 @@ pub(crate) async fn bind_tcp(config: Option<&TcpConfig>) -> Result<Option<TcpPor
     };
     let tls = Tls::open(&config.tls)?;
     let mut listeners = Vec::new();
-    for address in &config.listen {
+    for address in config.listen.iter().chain(&config.listen_cluster) {
         let listener = bind_port(*address).await;
         listeners.push(listener.map_err(|source| DaemonError::Listen {
             address: *address,
             source,
         })?);
     }
-    Ok(Some(TcpPorts { listeners, tls }))
+    Ok(Some(TcpPorts {
+        listeners,
+        engine_ports: config.listen.len(),
+        tls,
+    }))
 }
 
 async fn bind_port(address: SocketAddr) -> io::Result<TcpListener> {
@@ -230,6 +240,7 @@ impl<A: RequestHandler> RequestHandler for SameOriginGuard<A> {
 #[derive(Debug, Clone)]
 struct ServerContext<A> {
     service: A,
+    is_cluster_port: bool,
     permits: Arc<Semaphore>,
     stop: watch::Receiver<bool>,
     /// Each connection holds a clone of this sender, so that shutdown can wait for the channel to close.
@@ -247,6 +258,7 @@ pub(crate) async fn serve<A: RequestHandler>(
     let (alive, mut all_closed) = mpsc::channel::<()>(1);
     let server_context = ServerContext {
         service,
+        is_cluster_port: false,
         permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
         stop,
         _alive: alive,
@@ -254,9 +266,10 @@ pub(crate) async fn serve<A: RequestHandler>(
     let mut listeners = JoinSet::new();
     if let Some(ports) = tcp {
         let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        for listener in ports.listeners {
+        for (index, listener) in ports.listeners.into_iter().enumerate() {
             let server_context = ServerContext {
                 service: SameOriginGuard(server_context.service.clone()),
+                is_cluster_port: index >= ports.engine_ports,
                 permits: Arc::clone(&permits),
                 stop: server_context.stop.clone(),
                 _alive: server_context._alive.clone(),
@@ -350,6 +363,9 @@ where
     let service = service_fn(|request: Request<Incoming>| {
         let mut request = request.map(DrainOnDrop::new);
         request.extensions_mut().insert(send_buffer.clone());
+        if server_context.is_cluster_port {
+            request.extensions_mut().insert(ForCluster);
+        }
         let (service, hangup, busy_sender) = (server_context.service.clone(), hangup.clone(), busy_sender.clone());
         async move {
             busy_sender.send_replace(true);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_wire::cluster::{HostSettings, HostStatus, Reserved};
+use berth_wire::cluster::{DiskSpace, HostSettings, HostStatus, Reserved};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -263,6 +263,44 @@ pub struct StoredStatus {
     /// are more up to date than their entries in this host status.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub placed: BTreeSet<String>,
+    /// Data for operators; empty for a host with an older version.
+    #[serde(default)]
+    pub monitoring: HostMonitoring,
+}
+
+/// The part of a host's status that only metrics and the web UI use.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostMonitoring {
+    /// The fullest file system of the data directory.
+    pub disk: Option<DiskSpace>,
+    /// When the host certificate expires, in Unix seconds.
+    pub certificate_expiry: Option<u64>,
+    /// The address of `--metrics-addr`.
+    pub metrics_address: Option<std::net::SocketAddr>,
+    /// The services that each container has registered, by short ID. Unlike the registrations, this outlives the host.
+    pub services: BTreeMap<String, BTreeSet<String>>,
+    /// The directory of those services, such as `/services`.
+    pub prefix: String,
+    /// The latest moves to this host, oldest first.
+    pub moves: Vec<CompletedMove>,
+}
+
+/// A container's move between two hosts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompletedMove {
+    /// The container's short ID.
+    pub container: String,
+    /// The generation of the new placement.
+    pub generation: u64,
+    /// The name of the previous host.
+    pub from: String,
+    /// Whether the previous host was lost.
+    pub is_failover: bool,
+    /// When the move ended, in Unix seconds.
+    pub time: i64,
+    /// The time from the lease expiry or the scheduler's decision until the container was ready.
+    pub milliseconds: u64,
 }
 
 impl StoredStatus {

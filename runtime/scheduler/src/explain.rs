@@ -13,13 +13,27 @@ use crate::state::{Container, ContainerState, State};
 /// Explains the placement of every container in the cluster.
 #[must_use]
 pub fn explain_placements(state: &State) -> Vec<PlacementRow> {
+    explain_selected(state, |_| true)
+}
+
+/// Explains the placement of one container.
+#[must_use]
+pub fn explain_placement(state: &State, id: &str) -> Option<PlacementRow> {
+    explain_selected(state, |other| other == id).pop()
+}
+
+fn explain_selected(state: &State, is_selected: impl Fn(&str) -> bool) -> Vec<PlacementRow> {
     let mut fail_over: BTreeMap<&str, String> = BTreeMap::new();
     let ledger = ResourceLedger::from_state(state);
     for group in colocation_groups(state.containers.iter()) {
+        if !group.members.iter().any(|member| is_selected(member.id)) {
+            continue;
+        }
         let description = describe_failover(&ledger, &group);
         fail_over.extend(group.members.iter().map(|member| (member.id, description.clone())));
     }
-    let rows = state.containers.iter().map(|(id, container)| {
+    let selected = state.containers.iter().filter(|(id, _)| is_selected(id));
+    let rows = selected.map(|(id, container)| {
         let plan = container.clone_plan();
         PlacementRow {
             id: id.clone(),

@@ -35,12 +35,12 @@ mod writes;
 mod tests;
 
 pub use documents::{
-    ContainerReport, ContainerStatus, Eviction, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults, Image,
-    LEASE_DAEMON_STOPPED, LocalResource, MoveOrder, Placement, PlacementFailure, Plan, Rejection, Request,
-    Requirements, ReschedulePolicy, ResourceLocation, RunState, SchedulerIdentity, StoredHostSettings, StoredStatus,
-    UploadedArchive,
+    CompletedMove, ContainerReport, ContainerStatus, Eviction, HANDOVER_ATTRIBUTE, Handover, Health, HostFaults,
+    HostMonitoring, Image, LEASE_DAEMON_STOPPED, LocalResource, MoveOrder, Placement, PlacementFailure, Plan,
+    Rejection, Request, Requirements, ReschedulePolicy, ResourceLocation, RunState, SchedulerIdentity,
+    StoredHostSettings, StoredStatus, UploadedArchive,
 };
-pub use explain::{explain_placements, explain_rejection};
+pub use explain::{explain_placement, explain_placements, explain_rejection};
 pub use group::{failover_dependencies_on, pinned_containers_on};
 pub use host_selection::meets_constraints;
 pub use lease_clock::{LeaseClock, LeaseWrite, SINGLE_INSTANCE_LABEL};

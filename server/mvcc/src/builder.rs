@@ -8,7 +8,7 @@ use berth_etcd3::kv::KeyValue;
 
 /// The highest revision accepted. No real store reaches it; a larger one indicates corruption and could
 /// overflow arithmetic.
-const MAX_REVISION: i64 = i64::MAX >> 1;
+pub(crate) const MAX_REVISION: i64 = i64::MAX >> 1;
 
 /// Stored data that cannot be part of a valid keyspace.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,5 +1,6 @@
 //! The v3 keyspace state, and the two primitives behind all writes: starting a revision and recording a key version.
 
+use crate::builder::MAX_REVISION;
 use crate::history::{Change, History};
 use crate::lease::Leases;
 use crate::span::{LiveKeys, Span};
@@ -73,6 +74,9 @@ impl Default for Keyspace {
 }
 
 impl Keyspace {
+    /// The limit of [`Keyspace::bumped`]. It leaves half of the revisions that a snapshot may have for later writes.
+    pub const MAX_BUMPED_REVISION: i64 = MAX_REVISION / 2;
+
     /// Splits the history into small chunks, so that the caller can free it incrementally.
     pub fn into_chunks(self) -> impl Iterator<Item = impl Sized> {
         self.history.into_chunks()
@@ -183,6 +187,17 @@ impl Keyspace {
         self.compacted = revision;
         self.history.compact(revision);
         Ok(())
+    }
+
+    /// A copy that is `amount` revisions ahead and compacted there; `None` above [`Self::MAX_BUMPED_REVISION`].
+    pub fn bumped(&self, amount: u64) -> Option<Keyspace> {
+        let revision = self.revision.checked_add_unsigned(amount)?;
+        (revision <= Self::MAX_BUMPED_REVISION).then(|| {
+            let mut bumped = self.clone();
+            (bumped.revision, bumped.compacted) = (revision, revision);
+            bumped.history.compact(revision);
+            bumped
+        })
     }
 
     /// Makes a version the current one for its key, and returns the previous one. Does not update the history.

@@ -30,6 +30,8 @@ pub(crate) const X_ETCD_INDEX: HeaderName = HeaderName::from_static("x-etcd-inde
 /// Maximum concurrent large listings. Each may use a full CPU and as much memory as the whole keyspace.
 const MAX_LONG_LISTINGS: usize = 1;
 
+const MAX_CONCURRENT_REPLAYS: usize = 8;
+
 /// State shared by the HTTP handlers.
 #[derive(Debug)]
 pub(crate) struct AppState {
@@ -42,6 +44,8 @@ pub(crate) struct AppState {
     pub(crate) host_whitelist: HostWhitelist,
     pub(crate) set_log_level: Option<LogLevelCallback>,
     pub(crate) extra_metrics: Option<fn(&mut Page)>,
+    pub(crate) extensive_metrics: bool,
+    pub(crate) enable_v2: bool,
     pub(crate) passwords: auth::Passwords,
     /// Limits concurrent backup downloads.
     pub(crate) backups: Arc<Semaphore>,
@@ -49,6 +53,8 @@ pub(crate) struct AppState {
     pub(crate) long_listings: Arc<Semaphore>,
     /// Serializes transactions that occupy the event loop for milliseconds, so that other writes can run between them.
     pub(crate) costly_txns: Pool,
+    /// Limits the v2 streams that replay history in one batch, so that writes do not queue behind thousands.
+    pub(crate) replays: Pool,
     /// Serializes changes to users and roles.
     pub(crate) auth_changes: Pool,
     /// Certificate expiry of each TLS port.
@@ -78,10 +84,13 @@ impl AppState {
             set_log_level: config.set_log_level.clone(),
             extra_metrics: config.extra_metrics,
             started: keys_render::datetime_from_ms(crate::clock::unix_time_ms()),
+            extensive_metrics: config.extensive_metrics,
+            enable_v2: config.enable_v2,
             passwords: auth::Passwords::new(),
             backups: Arc::new(Semaphore::new(MAX_CONCURRENT_BACKUPS)),
             long_listings: Arc::new(Semaphore::new(MAX_LONG_LISTINGS)),
             costly_txns: Pool::new(1),
+            replays: Pool::new(MAX_CONCURRENT_REPLAYS),
             auth_changes: Pool::new(1),
             certificates: [("clients", &config.tls.client), ("members", &config.tls.peer)]
                 .into_iter()
@@ -98,6 +107,12 @@ impl AppState {
             host_pages: config.hosts.as_ref().map(|hosts| Arc::clone(&hosts.pages)),
             handle,
         }
+    }
+
+    /// Whether `--enable-v2=false` turns off this path, which must be decoded and clean.
+    pub(crate) fn is_disabled_path(&self, path: &[u8]) -> bool {
+        let v2 = ["/v2/", "/mod/v2/", "/berth/transaction"];
+        !self.enable_v2 && v2.iter().any(|prefix| path.starts_with(prefix.as_bytes()))
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) use listener::ServerHandle;
 
 use crate::api::{AppState, error};
 use crate::listen::BoundListener;
-use crate::pages::{backup, debug, health, hosts, log_level, metrics, ui, version};
+use crate::pages::{backup, debug, health, hosts, log_level, metrics, probes, ui, version};
 use crate::tls::Tls;
 use crate::v2::{auth, leader, lock, members, stats};
 use axum::Router;
@@ -32,7 +32,7 @@ use std::sync::Arc;
 /// `PortService` passes those directly to `keys::respond` and `transaction::respond`. The handlers reject
 /// unsupported methods with etcd's messages.
 fn routes(app: Arc<AppState>) -> Router {
-    Router::new()
+    monitoring_routes()
         .route("/v2/members", any(members::serve_members))
         .route("/v2/members/", any(members::serve_members))
         .route("/v2/members/{*rest}", any(members::serve_member))
@@ -48,8 +48,6 @@ fn routes(app: Arc<AppState>) -> Router {
         .route("/v2/stats/leader", any(stats::serve_leader_stats))
         .route("/v2/stats/store", any(stats::serve_store_stats))
         .route("/version", any(version::serve_version))
-        .route("/health", any(health::serve_health))
-        .route("/metrics", any(metrics::serve_metrics))
         .route("/debug/vars", any(debug::serve_debug_vars))
         .route("/berth/backup", any(backup::serve_backup))
         .route("/berth/members", any(members::member_roles))
@@ -61,7 +59,6 @@ fn routes(app: Arc<AppState>) -> Router {
         .route("/ui/{name}", any(ui::serve_asset))
         .route("/mod/v2/lock/{*name}", any(lock::serve_lock))
         .route("/mod/v2/leader/{*name}", any(leader::serve_leader_election))
-        .fallback(error::page_not_found)
         .with_state(app)
 }
 
@@ -69,23 +66,26 @@ fn routes(app: Arc<AppState>) -> Router {
 /// reserved file descriptors. Monitoring needs only a few; further connections wait.
 const MAX_METRICS_CONNECTIONS: usize = 64;
 
-/// Routes for the metrics listeners.
-fn metrics_routes(app: Arc<AppState>) -> Router {
+/// The routes that both client and metrics listeners serve.
+fn monitoring_routes() -> Router<Arc<AppState>> {
     Router::new()
         .route("/health", any(health::serve_health))
+        .route("/livez", any(probes::serve_probe))
+        .route("/livez/{check}", any(probes::serve_probe))
+        .route("/readyz", any(probes::serve_probe))
+        .route("/readyz/{check}", any(probes::serve_probe))
         .route("/metrics", any(metrics::serve_metrics))
         .fallback(error::page_not_found)
-        .with_state(app)
 }
 
-/// Serves `/metrics` and `/health` until shutdown.
+/// Serves `/metrics` and the probes until shutdown.
 pub(crate) fn serve_metrics(
     listeners: Vec<BoundListener>,
     tls: Option<&Arc<Tls>>,
     app: &Arc<AppState>,
 ) -> ServerHandle {
     let shared = Arc::clone(&app.handle.shared);
-    let port_service = PortService::metrics(metrics_routes(Arc::clone(app)));
+    let port_service = PortService::metrics(monitoring_routes().with_state(Arc::clone(app)));
     listener::serve(
         listeners,
         tls,

@@ -48,8 +48,12 @@ pub struct NodeConfig {
     pub cors: Vec<String>,
     /// Allowed `Host` header values for plaintext requests, to prevent DNS rebinding. Empty or `*` allows all.
     pub host_whitelist: Vec<String>,
-    /// Addresses that serve only `/metrics` and `/health`; `true` enables TLS with the client-facing settings.
+    /// Addresses that serve only `/metrics` and the probes; `true` enables TLS with the client-facing settings.
     pub metrics_listen: Vec<(SocketAddr, bool)>,
+    /// Adds the latency histogram of each v3 method to `/metrics`.
+    pub extensive_metrics: bool,
+    /// Whether this member serves the v2 API. It stores and replicates v2 keys either way.
+    pub enable_v2: bool,
     /// Client resource limits.
     pub clients: ClientLimits,
     /// Retention policy for v3 history.
@@ -125,6 +129,8 @@ impl NodeConfig {
             cors: Vec::new(),
             host_whitelist: Vec::new(),
             metrics_listen: Vec::new(),
+            extensive_metrics: false,
+            enable_v2: true,
             clients: ClientLimits::default(),
             auto_compaction: AutoCompaction::Adaptive,
             tls: NodeTls::default(),

@@ -1,6 +1,6 @@
 //! Node counters for `/metrics` and `/v2/stats/store`. They are used only for reporting.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Metric label values for failed health checks.
@@ -13,6 +13,17 @@ pub(crate) const UNHEALTHY_REASONS: [&str; 7] = [
     "other_cluster",
     "no_space",
 ];
+
+/// The number of checks in `/livez` and `/readyz` together.
+pub(crate) const PROBE_CHECK_COUNT: usize = 5;
+
+/// The results of one check of `/livez` or `/readyz`.
+#[derive(Debug, Default)]
+pub(crate) struct CheckCounts {
+    pub(crate) successes: AtomicU64,
+    pub(crate) errors: AtomicU64,
+    pub(crate) last_passed: AtomicBool,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
@@ -46,6 +57,8 @@ pub(crate) struct Metrics {
     pub(crate) healthy: AtomicU64,
     /// Failed `/health` checks, by reason.
     pub(crate) unhealthy: [AtomicU64; UNHEALTHY_REASONS.len()],
+    /// Results of `/livez` and `/readyz`, by check.
+    pub(crate) probe_checks: [CheckCounts; PROBE_CHECK_COUNT],
     /// Number of backups started.
     pub(crate) backups: AtomicU64,
     /// Leader changes observed.

@@ -39,6 +39,7 @@ const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub struct Node {
     handle: Handle,
+    app: Arc<AppState>,
     data_dir: std::path::PathBuf,
     stopped: Option<oneshot::Receiver<()>>,
     clients: ServerHandle,
@@ -125,9 +126,10 @@ impl Node {
                 .probe_for_foreign_cluster(config.initial_cluster.as_ref())
                 .await;
         }
-        let clients = clients::serve_clients(listeners, loaded.clients.as_ref(), app);
+        let clients = clients::serve_clients(listeners, loaded.clients.as_ref(), Arc::clone(&app));
         Ok(Node {
             _tasks: tasks,
+            app,
             handle,
             data_dir: config.data_dir.clone(),
             stopped: Some(stopped),
@@ -150,6 +152,11 @@ impl Node {
     #[must_use]
     pub fn client_urls(&self) -> &[String] {
         &self.client_urls
+    }
+
+    /// The text of `/metrics`.
+    pub fn metrics(&self) -> impl Future<Output = String> + use<> {
+        crate::pages::metrics::collect(Arc::clone(&self.app))
     }
 
     /// The first bound peer address.

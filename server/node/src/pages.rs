@@ -7,6 +7,7 @@ pub(crate) mod hosts;
 pub(crate) mod log_level;
 pub(crate) mod metrics;
 mod metrics_v3;
+pub(crate) mod probes;
 mod process;
 pub(crate) mod ui;
 pub(crate) mod version;

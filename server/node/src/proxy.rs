@@ -2,6 +2,7 @@
 
 mod forward;
 mod health;
+mod member_list;
 mod members;
 mod tunnel;
 mod upstream;

@@ -2,7 +2,7 @@
 
 mod counts;
 
-pub(crate) use counts::{CallCounts, GRPC_CODE_NAMES, V3Counters};
+pub(crate) use counts::{CallCounts, GRPC_CODE_NAMES, LATENCY_BOUNDS_MS, V3Counters};
 
 use berth_mvcc::{EventEncoder, Keyspace, Watches};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -54,6 +54,7 @@ pub(crate) const SERVERS: &[Package] = &[
     PATRONI,
     POSTGRESQL,
     DOCKER_REGISTRY,
+    package("prometheus", "/usr/bin/prometheus"),
     package("openssh-server", "/usr/sbin/sshd"),
 ];
 
@@ -88,6 +89,7 @@ pub(crate) const TEST_PACKAGES: &[Package] = &[
     ),
     package("python3-etcd3", "/usr/lib/python3/dist-packages/etcd3"),
     package("openssh-client", "/usr/bin/ssh"),
+    package("openssl", "/usr/bin/openssl"),
     package("sudo", "/usr/bin/sudo"),
 ];
 

@@ -10,8 +10,8 @@ use anyhow::{Context, ensure};
 use berth_wire::cluster::Machine;
 
 use super::Machines;
+use super::ports::{cluster_url, engine_url};
 use super::shell::Shell;
-use super::show::engine_url;
 use crate::args::{MachineEnvArgs, UserShell};
 use crate::terminal::print;
 
@@ -82,13 +82,21 @@ fn ensure_certificates(machine: &Machine) -> anyhow::Result<String> {
     Ok(directory.to_string_lossy().into_owned())
 }
 
-pub(super) fn print_docker_flags(machine: &Machine) -> anyhow::Result<()> {
-    let directory = ensure_certificates(machine)?;
+fn docker_host(machine: &Machine, swarm: bool) -> anyhow::Result<String> {
+    if swarm {
+        cluster_url(machine)
+    } else {
+        Ok(engine_url(machine))
+    }
+}
+
+pub(super) fn print_docker_flags(machine: &Machine, swarm: bool) -> anyhow::Result<()> {
+    let (url, directory) = (docker_host(machine, swarm)?, ensure_certificates(machine)?);
     let files = ["tlscacert", "tlscert", "tlskey"].iter().zip(TLS_FILES);
     let files: String = files
         .map(|(flag, file)| format!("--{flag}=\"{directory}/{file}\"\n"))
         .collect();
-    Ok(print(&format!("--tlsverify\n{files}-H={}\n", engine_url(machine)))?)
+    Ok(print(&format!("--tlsverify\n{files}-H={url}\n"))?)
 }
 
 pub(super) fn print_docker_env(machines: &Machines, args: &MachineEnvArgs) -> anyhow::Result<()> {
@@ -103,11 +111,12 @@ pub(super) fn print_docker_env(machines: &Machines, args: &MachineEnvArgs) -> an
         return Ok(print(&env_script(shell, [None; 4], "-u"))?);
     };
     let machine = machines.find(name)?;
-    let (url, directory) = (engine_url(machine), ensure_certificates(machine)?);
+    let (url, directory) = (docker_host(machine, args.swarm)?, ensure_certificates(machine)?);
+    let flag = if args.swarm { "--swarm " } else { "" };
     Ok(print(&env_script(
         shell,
         ["1", &url, &directory, name].map(Some),
-        name,
+        &format!("{flag}{name}"),
     ))?)
 }
 

@@ -7,6 +7,7 @@ use anyhow::{Context, bail, ensure};
 use berth_wire::cluster::{HostRow, Machine, MachineDriver, SshAccess};
 use toml::{Table, Value};
 
+use super::ports::{CLUSTER_PORT_FLAG, DEFAULT_CLUSTER_PORT, listen_url};
 use super::shell::{Shell, ssh};
 use super::{Machines, client_files, local, qemu};
 use crate::args::{DriverName, MachineCreateArgs};
@@ -220,12 +221,11 @@ fn render_config_file(machine: &Machine, args: &MachineCreateArgs) -> anyhow::Re
         };
         table.insert(name.to_owned(), all);
     };
-    let wildcard = if machine.address.contains(':') {
-        "[::]"
-    } else {
-        "0.0.0.0"
-    };
-    add("listen", &format!("tcp://{wildcard}:{}", machine.engine_port));
+    add("listen", &listen_url(machine, machine.engine_port));
+    let sets_cluster_port = |option: &String| option.trim_start_matches('-').starts_with(CLUSTER_PORT_FLAG);
+    if machine.engine_port != DEFAULT_CLUSTER_PORT && !args.engine_opt.iter().any(sets_cluster_port) {
+        add(CLUSTER_PORT_FLAG, &listen_url(machine, DEFAULT_CLUSTER_PORT));
+    }
     add("tlsverify", "true");
     for (name, file) in [("tlscacert", "ca"), ("tlscert", "server"), ("tlskey", "server-key")] {
         add(name, &format!("{}/tls/{file}.pem", machine.settings));

@@ -80,6 +80,7 @@ case $action in
         mv -f "$etc/berth.toml.new" "$etc/berth.toml"
         if has_systemd; then printf %s "$1" > /etc/systemd/system/berth.service; fi
         ;;
+    configuration) cat "$etc/berth.toml" ;;
     # NAME
     name)
         if has_systemd; then printf '%s\n' "$1" > /etc/hostname; fi

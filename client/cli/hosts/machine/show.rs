@@ -4,6 +4,7 @@ use anyhow::{anyhow, bail};
 use berth_wire::cluster::{HostRow, Machine, MachineDriver};
 use serde_json::{Value, json};
 
+use super::ports::{DEFAULT_CLUSTER_PORT, client_url, engine_url};
 use super::{Machines, client_files, local};
 use crate::args::{GlobalFlags, MachineLsArgs, Output};
 use crate::exit::Failure;
@@ -21,17 +22,6 @@ const MACHINE_COLUMN_HEADERS: [(&str, &str); 8] = [
     ("Error", "ERRORS"),
 ];
 
-pub(super) fn engine_url(machine: &Machine) -> String {
-    let Machine {
-        address, engine_port, ..
-    } = machine;
-    if address.contains(':') {
-        format!("tcp://[{address}]:{engine_port}")
-    } else {
-        format!("tcp://{address}:{engine_port}")
-    }
-}
-
 fn failure_to_anyhow(failure: Failure) -> anyhow::Error {
     failure.error.unwrap_or_else(|| anyhow!("broken pipe"))
 }
@@ -40,7 +30,9 @@ impl Machines {
     /// The machine that `DOCKER_HOST` points to.
     pub(super) fn active_machine(&self) -> Option<&Machine> {
         let host = std::env::var("DOCKER_HOST").ok()?;
-        self.all.iter().find(|machine| engine_url(machine) == host)
+        self.all
+            .iter()
+            .find(|machine| engine_url(machine) == host || client_url(machine, DEFAULT_CLUSTER_PORT) == host)
     }
 
     pub(super) fn state(&self, machine: &Machine, hosts: &[HostRow]) -> &'static str {

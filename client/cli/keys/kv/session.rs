@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use berth_etcd3::auth::Credentials;
 use berth_sdk::{
     ClientTls, Endpoint, EtcdClient, Failures, KeyAnswer, KeysCall, MembersError, Method, TlsFiles, parse_endpoints,
 };
@@ -10,7 +11,7 @@ use tokio::time::timeout;
 
 use super::{failures, show, users};
 use crate::args::{Format, GlobalFlags, StoreClientFlags};
-use crate::exit::{self, FAILED, Failure, STORE_ERROR, STORE_UNREACHABLE};
+use crate::exit::{self, FAILED, Failure, Outcome, STORE_ERROR, STORE_UNREACHABLE};
 use crate::terminal::{eprint_line, print};
 
 /// Port used when an endpoint specifies none.
@@ -55,6 +56,7 @@ pub(crate) struct ConnectionConfig {
 #[derive(Debug, Clone)]
 pub(crate) struct StoreSession {
     client: EtcdClient,
+    credentials: Option<Credentials>,
     key_format: KeyFormat,
     style: CliStyle,
     total_timeout: Option<Duration>,
@@ -109,6 +111,7 @@ impl StoreSession {
         {
             client = client.with_limit(request_timeout);
         }
+        let mut credentials = None;
         if let Some(user) = &connection.user {
             let prompted;
             let (name, password) = match user.split_once(':') {
@@ -119,6 +122,10 @@ impl StoreSession {
                 }
             };
             client = client.with_user(name, password);
+            credentials = Some(Credentials {
+                name: name.to_owned(),
+                password: password.to_owned(),
+            });
         }
         if !connection.tls.is_empty() {
             let tls = ClientTls::new(&connection.tls).map_err(|error| {
@@ -132,6 +139,7 @@ impl StoreSession {
         }
         Ok(Self {
             client,
+            credentials,
             key_format,
             style,
             total_timeout: connection
@@ -191,6 +199,18 @@ impl StoreSession {
 
     pub(crate) fn client(&self) -> &EtcdClient {
         &self.client
+    }
+
+    pub(crate) fn credentials(&self) -> Option<&Credentials> {
+        self.credentials.as_ref()
+    }
+
+    /// Runs a command, subject to `--total-timeout`.
+    pub(crate) async fn within_total_timeout(&self, command: impl Future<Output = Outcome>) -> Outcome {
+        match self.total_timeout {
+            None => command.await,
+            Some(limit) => timeout(limit, command).await.map_err(|_| self.timeout_error(limit))?,
+        }
     }
 
     pub(crate) fn style(&self) -> CliStyle {

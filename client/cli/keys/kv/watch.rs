@@ -116,7 +116,7 @@ pub(crate) async fn watch(session: &StoreSession, args: WatchArgs) -> Outcome {
 }
 
 /// Exit code of a watch stopped by a signal. Ctrl-C gives 0, as in etcdctl.
-pub(super) fn signal_exit_code(session: &StoreSession, signal: &str) -> u8 {
+pub(crate) fn signal_exit_code(session: &StoreSession, signal: &str) -> u8 {
     match (session.style(), signal) {
         (_, "SIGINT") => 0,
         (CliStyle::Etcdctl | CliStyle::Berth, _) => 143,

@@ -11,13 +11,14 @@ use anyhow::{Context, bail, ensure};
 use berth_etcd3::kv::{DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 use berth_etcd3::watch::{EventType, WatchResponse};
 use berth_etcd3::{Bytes, Done};
-use berth_sdk::{EtcdClient, SdkError, V3Error};
+use berth_sdk::EtcdClient;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
 
 use crate::args::ImportCommandArgs;
 use crate::exit::{FAILED, Failure, Outcome};
 use crate::keys::kv::StoreSession;
+use crate::keys::v3::{Pages, key_range};
 use crate::terminal::eprint_line;
 use leases::LeaseMirror;
 use source::SourceEtcd;
@@ -25,14 +26,9 @@ use source::SourceEtcd;
 /// `\0`: the smallest key, and as `range_end`, no upper limit.
 const ALL_KEYS: &[u8] = b"\0";
 
-/// Initial and maximum number of keys per range request. Each request makes etcd count all remaining keys, so
-/// fewer pages are cheaper: the limit doubles while responses are smaller than [`PAGE_BYTES`].
-const KEYS_PER_PAGE_RANGE: std::ops::RangeInclusive<i64> = 64..=16_384;
-const PAGE_BYTES: usize = 4 << 20;
-
 /// Operation and byte limits per transaction, within the store's default limits. A single large key may
-/// exceed the byte limit.
-const MAX_TXN_OPS: usize = 128;
+/// exceed the byte limit. One of the 128 operations is left for a nested transaction.
+const MAX_TXN_OPS: usize = 127;
 const MAX_TXN_BYTES: usize = 1 << 20;
 
 /// Delay before reopening a broken watch on the source etcd. The import fails after `MAX_WATCH_RETRIES`
@@ -42,6 +38,7 @@ const MAX_WATCH_RETRIES: u32 = 30;
 
 /// Changes to apply to the target store: each key's new value, or `None` to delete it.
 type KeyChanges = BTreeMap<Bytes, Option<KeyValue>>;
+pub(super) type KeyChange = (Bytes, Option<KeyValue>);
 
 pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> Outcome {
     let source = SourceEtcd::new(&args)?;
@@ -98,7 +95,7 @@ impl EtcdMirror {
 
     /// Checks the source etcd and the target store before the import writes anything.
     async fn preflight_check(&mut self) -> anyhow::Result<()> {
-        let source_has_auth = self.source.log_in().await.context("cannot log in to etcd")?;
+        let source_has_auth = self.source.client.log_in().await.context("cannot log in to etcd")?;
         let source_header = self.source.fetch_response_header().await?;
         let own: Result<RangeResponse, _> = self.target.v3("kv/range", &probe_request()).await;
         let own = own
@@ -121,36 +118,18 @@ impl EtcdMirror {
     /// Copies all keys at a single revision and returns their count.
     async fn copy_all_keys(&self) -> anyhow::Result<u64> {
         let bar = super::progress_spinner("keys");
-        let mut request = RangeRequest {
-            key: Bytes::from_static(ALL_KEYS),
-            range_end: Bytes::from_static(ALL_KEYS),
+        let mut pages = Pages::new(RangeRequest {
             revision: self.revision,
-            limit: *KEYS_PER_PAGE_RANGE.start(),
-            ..Default::default()
-        };
-        loop {
-            let page: RangeResponse = match self.source.call("kv/range", &request).await {
-                Err(V3Error::Call(SdkError::TooLong { .. })) if request.limit > 1 => {
-                    request.limit /= 2;
-                    continue;
-                }
-                page => page.context("cannot read the keys of etcd")?,
-            };
-            let sizes = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len());
-            if sizes.sum::<usize>() < PAGE_BYTES {
-                request.limit = (request.limit * 2).min(*KEYS_PER_PAGE_RANGE.end());
-            }
-            let last = page.kvs.last().filter(|_| page.more);
-            let next = last.map(|last| [&last.key[..], ALL_KEYS].concat());
-            bar.inc(page.kvs.len() as u64);
-            let changes = page.kvs.into_iter().map(|kv| (kv.key.clone(), Some(kv)));
+            ..key_range(b"", true)
+        });
+        let source = &self.source.client;
+        while let Some(page) = pages.next(source).await.context("cannot read the keys of etcd")? {
+            bar.inc(page.len() as u64);
+            let changes = page.into_iter().map(|kv| (kv.key.clone(), Some(kv)));
             self.write_changes(changes.collect()).await?;
-            let Some(next) = next else {
-                bar.finish_and_clear();
-                return Ok(bar.position());
-            };
-            request.key = next.into();
         }
+        bar.finish_and_clear();
+        Ok(bar.position())
     }
 
     /// Copies changes from the source etcd until a shutdown signal arrives, then finishes copying those made
@@ -211,22 +190,15 @@ impl EtcdMirror {
     async fn write_changes(&self, changes: KeyChanges) -> anyhow::Result<()> {
         let lease_ids = changes.values().flatten().map(|kv| kv.lease);
         let expired = self.leases.copy(lease_ids).await?;
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        for (key, kv) in changes {
-            // Treat a key whose lease has expired as deleted, since the source etcd has already removed it.
-            let kv = kv.filter(|kv| !expired.contains(&kv.lease));
-            let size = key.len() + kv.as_ref().map_or(0, |kv| kv.value.len());
-            if batch.len() == MAX_TXN_OPS || bytes + size > MAX_TXN_BYTES {
-                self.commit_batch(std::mem::take(&mut batch)).await?;
-                bytes = 0;
-            }
-            bytes += size;
-            batch.push((key, kv));
+        // Treat a key whose lease has expired as deleted, since the source etcd has already removed it.
+        let unless_expired = |(key, kv): KeyChange| (key, kv.filter(|kv| !expired.contains(&kv.lease)));
+        for batch in split_into_batches(changes.into_iter().map(unless_expired)) {
+            self.commit_batch(batch).await?;
         }
-        self.commit_batch(batch).await
+        Ok(())
     }
 
-    async fn commit_batch(&self, batch: Vec<(Bytes, Option<KeyValue>)>) -> anyhow::Result<()> {
+    async fn commit_batch(&self, batch: Vec<KeyChange>) -> anyhow::Result<()> {
         let Some(first) = batch.first().map(|(key, _)| key.escape_ascii().to_string()) else {
             return Ok(());
         };
@@ -241,7 +213,25 @@ impl EtcdMirror {
     }
 }
 
-fn put_or_delete_op(key: Bytes, kv: Option<KeyValue>) -> RequestOp {
+/// Groups changes so that each group fits in one transaction.
+pub(super) fn split_into_batches(changes: impl Iterator<Item = KeyChange>) -> Vec<Vec<KeyChange>> {
+    let (mut batches, mut bytes) = (Vec::<Vec<KeyChange>>::new(), 0);
+    for (key, kv) in changes {
+        // A conditional write contains its key twice.
+        let size = 2 * key.len() + kv.as_ref().map_or(0, |kv| kv.value.len());
+        bytes += size;
+        match batches.last_mut() {
+            Some(batch) if batch.len() < MAX_TXN_OPS && bytes <= MAX_TXN_BYTES => batch.push((key, kv)),
+            Some(_) | None => {
+                batches.push(vec![(key, kv)]);
+                bytes = size;
+            }
+        }
+    }
+    batches
+}
+
+pub(super) fn put_or_delete_op(key: Bytes, kv: Option<KeyValue>) -> RequestOp {
     match kv {
         Some(KeyValue { value, lease, .. }) => RequestOp::from(PutRequest {
             key,

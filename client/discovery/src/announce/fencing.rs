@@ -12,6 +12,9 @@ use tokio::sync::watch;
 /// if another host now owns it. Unlisted containers exist only on this host and need no condition.
 pub type FencingConditions = BTreeMap<String, Option<Condition>>;
 
+/// The names of the services that each container has registered, by its short ID.
+pub type RegisteredServices = BTreeMap<String, BTreeSet<String>>;
+
 /// State shared between the cluster and this host's service registration task, so that only a container's
 /// current host can register it.
 #[derive(Debug, Clone)]
@@ -20,10 +23,10 @@ pub struct Fencing {
     pub lease_pointer_key: String,
     /// Receives the current precondition for writing each movable container's keys.
     pub fences: watch::Receiver<Arc<FencingConditions>>,
-    /// After each sync, publishes the short IDs of the containers that this host may still have registered
+    /// After each sync, publishes the containers that this host may still have registered
     /// (`None` before the first sync). A moved container starts on its new host only after this host has
     /// deregistered it.
-    pub registered: watch::Sender<Option<BTreeSet<String>>>,
+    pub registered: watch::Sender<Option<RegisteredServices>>,
 }
 
 impl Fencing {

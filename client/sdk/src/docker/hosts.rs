@@ -1,6 +1,8 @@
 //! Cluster management endpoints, available on any host's socket.
 
-use berth_wire::cluster::{HostRow, JoinRequest, Machine, MoveRow, PlacementRow, SettingsChange, Strategy};
+use berth_wire::cluster::{
+    HostDetails, HostRow, JoinRequest, Machine, MoveRow, PlacementRow, SettingsChange, Strategy,
+};
 use http::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -162,6 +164,14 @@ impl EngineClient {
         let mut document: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let notes = document.get_mut("Notes").map(Value::take).unwrap_or_default();
         Ok(serde_json::from_value(notes).unwrap_or_default())
+    }
+
+    /// Like [`Self::hosts`], with disk space.
+    ///
+    /// # Errors
+    /// If the connection fails or the engine returns an error.
+    pub async fn host_details(&self) -> Result<Vec<HostDetails>, SdkError> {
+        self.get("/berth/hosts", &Query::new()).await
     }
 
     /// Lists the cluster's hosts; empty if this host is not in a cluster.

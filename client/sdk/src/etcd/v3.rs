@@ -101,6 +101,13 @@ impl EtcdClient {
         self
     }
 
+    /// Sends neither a password nor a token. etcd rejects even a login that carries an invalid token.
+    #[must_use]
+    pub fn without_credentials(mut self) -> Self {
+        self.authorization = None;
+        self
+    }
+
     /// Calls a unary method, or `lease/keepalive` with a single request. `path` is relative to `/v3/`, such
     /// as `kv/range`.
     ///

@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_scheduler::keys;
 use berth_sdk::GetOptions;
-use berth_wire::cluster::HostRow;
+use berth_wire::cluster::{HostDetails, HostRow};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -42,6 +42,28 @@ impl JoinedHost {
             .ok_or_else(|| ClusterError::NotFound(format!("node {reference} not found")))
     }
 
+    /// Whether this host renews its lease, and so has the current cluster state.
+    pub(super) fn is_state_current(&self) -> bool {
+        let is_renewed = self.heartbeat.renewed.borrow().elapsed() < STALE_AFTER;
+        is_renewed && self.store.snapshot().is_synced && !self.identity.is_cloned_host()
+    }
+
+    pub(super) fn host_details(&self, row: HostRow) -> HostDetails {
+        let mut details = HostDetails::default();
+        // Measure this host's disk now: if it is full, the store may not accept the report.
+        details.disk = if row.is_own {
+            self.monitor.disk()
+        } else {
+            self.store
+                .snapshot()
+                .status
+                .get(&row.host.id)
+                .and_then(|status| status.monitoring.disk)
+        };
+        details.row = row;
+        details
+    }
+
     /// Lists all hosts and whether each is a Raft voter.
     pub(super) async fn host_rows_with_voter_status(&self) -> Vec<HostRow> {
         let mut rows = self.host_rows().await;
@@ -72,7 +94,7 @@ impl JoinedHost {
         self.store.wait_for_initial_sync().await;
         let (view, age) = (self.store.snapshot(), self.heartbeat.renewed.borrow().elapsed());
         let mut rows = view.host_table_rows(&self.identity.id);
-        if view.is_synced && age < STALE_AFTER && !self.identity.is_cloned_host() {
+        if view.is_synced && self.is_state_current() {
             return rows;
         }
         if !view.is_synced {

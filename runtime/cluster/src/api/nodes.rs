@@ -17,7 +17,10 @@ use crate::state::view::{View, host_port};
 
 pub(super) async fn list_hosts(State(cluster): State<Arc<Cluster>>) -> ApiResult {
     match cluster.joined() {
-        Some(joined) => json_response(&joined.host_rows_with_voter_status().await),
+        Some(joined) => {
+            let rows = joined.host_rows_with_voter_status().await.into_iter();
+            json_response(&rows.map(|row| joined.host_details(row)).collect::<Vec<_>>())
+        }
         None => json_response(&json!([])),
     }
 }

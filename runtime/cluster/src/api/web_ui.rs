@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
+use berth_scheduler::{Container, explain_placement};
 use berth_wire::docker::FrameDecoder;
 use http::Request;
 use http_body_util::Full;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
+use super::overview::Overview;
 use crate::cluster::{Cluster, JoinedHost};
 use crate::state::view::host_port;
-use crate::transport::http::send;
+use crate::transport::http::{send, url_encode};
 use crate::transport::tls::{PeerService, peer_has_host_id};
 
 const JSON_CONTENT_TYPE: &str = "application/json";
@@ -24,8 +26,15 @@ const LOGS_TIMEOUT: Duration = Duration::from_secs(5);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// Serves web UI data. An empty path lists hosts and containers, `HOST/logs/CONTAINER` returns a
-    /// container's log, and `NAME/health` returns that member's `/health` result or `unknown`.
+    /// Serves web UI data.
+    ///
+    /// | path | response |
+    /// |---|---|
+    /// | empty | hosts with their containers |
+    /// | `summary` | problems, hosts and expected services |
+    /// | `containers`, `containers/ID` | all containers; one, with its placement and moves |
+    /// | `HOST/logs/ID`, `HOST/logs/ID/SINCE` | the end of a container's log |
+    /// | `NAME/health` | that member's `/health` result, or `unknown` |
     pub async fn web_ui_data(&self, path: &str, may_see_secrets: bool) -> Option<(&'static str, Vec<u8>)> {
         let joined = self.joined()?;
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
@@ -42,18 +51,10 @@ impl Cluster {
                     json!({ "row": row, "list": list.collect::<Vec<Value>>() })
                 });
                 let rows: Vec<Value> = rows.collect();
-                Some((
-                    JSON_CONTENT_TYPE,
-                    serde_json::to_vec(&json!({ "hosts": rows, "logs": may_see_secrets })).ok()?,
-                ))
+                json_body(&json!({ "hosts": rows, "logs": may_see_secrets }))
             }
-            [host, "logs", container] if may_see_secrets => {
-                let is_id = container.bytes().all(|ch| ch.is_ascii_hexdigit());
-                let target =
-                    format!("/containers/{container}/logs?stdout=1&stderr=1&timestamps=1&tail={LOG_TAIL_LINES}");
-                let response = joined.engines.get(host, &target, LOGS_TIMEOUT).await.ok()?;
-                (is_id && response.status.is_success()).then(|| (TEXT_CONTENT_TYPE, demultiplex_log(&response.body)))
-            }
+            [host, "logs", container] if may_see_secrets => read_log(&joined, host, container, "0").await,
+            [host, "logs", container, since] if may_see_secrets => read_log(&joined, host, container, since).await,
             [name, "health"] => {
                 let health = timeout(HEALTH_TIMEOUT, is_healthy(&joined, name)).await;
                 let health = match health {
@@ -64,9 +65,45 @@ impl Cluster {
                 };
                 Some((JSON_CONTENT_TYPE, json!({ "health": health }).to_string().into_bytes()))
             }
+            ["summary"] => {
+                let overview = Overview::current_or_probed(&joined).await?;
+                json_body(
+                    &json!({ "is_current": overview.is_current, "logs": may_see_secrets, "hosts": overview.hosts,
+                    "problems": overview.problems(), "services": overview.services() }),
+                )
+            }
+            ["containers"] => json_body(&Overview::current_or_probed(&joined).await?.containers()),
+            ["containers", id] => json_body(&container_details(&Overview::current_or_probed(&joined).await?, id)?),
             _ => None,
         }
     }
+}
+
+fn json_body(document: &impl serde::Serialize) -> Option<(&'static str, Vec<u8>)> {
+    Some((JSON_CONTENT_TYPE, serde_json::to_vec(document).ok()?))
+}
+
+fn container_details(overview: &Overview, id: &str) -> Option<Value> {
+    // During a move, two hosts list the container.
+    let active = overview.view.containers.get(id).and_then(Container::active_host);
+    let rows = overview.containers().into_iter().filter(|row| row.id == id);
+    let mut details = json!(rows.max_by_key(|row| Some(row.host) == active)?);
+    details["placement"] = json!(explain_placement(&overview.view, id));
+    details["moves"] = overview.moves(id).into();
+    Some(details)
+}
+
+async fn read_log(joined: &JoinedHost, host: &str, id: &str, since: &str) -> Option<(&'static str, Vec<u8>)> {
+    if !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    let since = url_encode(since);
+    let target = format!("/containers/{id}/logs?stdout=1&stderr=1&timestamps=1&tail={LOG_TAIL_LINES}&since={since}");
+    let response = joined.engines.get(host, &target, LOGS_TIMEOUT).await.ok()?;
+    response
+        .status
+        .is_success()
+        .then(|| (TEXT_CONTENT_TYPE, demultiplex_log(&response.body)))
 }
 
 /// Checks a host's store member via the peer port, since its client port is loopback-only. Returns `None` if

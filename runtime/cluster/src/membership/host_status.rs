@@ -6,13 +6,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use berth_discovery::follow::time_until_aligned_tick;
-use berth_scheduler::StoredStatus;
 use berth_scheduler::keys::document_key as key;
+use berth_scheduler::{HostMonitoring, StoredStatus};
 use berth_sdk::{EtcdClient, SetOptions};
 use berth_wire::cluster::{HostStatus, Inventory};
 use berth_wire::docker::ContainerSummary;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::monitor::Monitor;
 use crate::agent::AgentState;
 use crate::agent::documents::{MAX_INVENTORY_ITEMS, is_anonymous_volume, is_user_network};
 use crate::error::ClusterError;
@@ -32,9 +33,11 @@ const MEMORY_THRESHOLD_DIVISOR: u64 = 50;
 const MAX_STATUS_BYTES: usize = 1 << 20;
 
 /// Publishes the host's containers and inventory whenever they change.
-pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
+pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>, monitor: Arc<Monitor>) {
+    monitor.load_moves().await;
+    let mut registered = agent.registered.subscribe();
     let key = key("status", &agent.identity.id);
-    let (mut reported, mut due) = (None, Instant::now());
+    let (mut reported, mut reported_monitoring, mut due) = (None, None, Instant::now());
     loop {
         if agent.events.status_may_be_stale.swap(false, Ordering::Relaxed) {
             due = Instant::now();
@@ -47,6 +50,8 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
             let mut placed: BTreeSet<String> = agent.records.ids().into_iter().collect();
             let containers = list_local_containers(&agent).await?;
             placed.extend(agent.records.ids());
+            registered.mark_unchanged();
+            let monitoring = monitor.collect(&containers, reported_monitoring.as_ref());
             let status = HostStatus {
                 containers,
                 load: load_average(),
@@ -58,23 +63,20 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
                 let is_same = reported.containers == status.containers && reported.inventory == status.inventory;
                 // Check that the store still has the last reported status: after a backup restore it has an
                 // older one, or none.
-                let is_stored = || {
-                    agent
-                        .store
-                        .view
-                        .borrow()
-                        .status
-                        .get(&agent.identity.id)
-                        .is_some_and(|stored| stored.time == reported.time)
-                };
-                is_same && (!is_due || is_stored() && has_similar_load(reported, &status, meminfo_bytes("MemTotal:")))
+                let stored = agent.store.snapshot().status.get(&agent.identity.id).cloned();
+                let is_stored = stored.is_some_and(|stored| stored.time == reported.time);
+                is_same && (!is_due || is_stored && has_similar_load(reported, &status, meminfo_bytes("MemTotal:")))
             });
-            if !is_reported {
+            if !is_reported || reported_monitoring.as_ref() != Some(&monitoring) {
                 let written = store
-                    .set(&key, &serialize_status(&status, &placed), &SetOptions::default())
+                    .set(
+                        &key,
+                        &serialize_status(&status, &placed, &monitoring),
+                        &SetOptions::default(),
+                    )
                     .await;
                 written.map_err(|error| ClusterError::unavailable(error.chain()))?;
-                reported = Some(status);
+                (reported, reported_monitoring) = (Some(status), Some(monitoring));
             }
             Ok::<_, ClusterError>(())
         };
@@ -86,7 +88,10 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>) {
         if is_due {
             due = Instant::now() + time_until_aligned_tick(SAMPLE_INTERVAL);
         }
-        drop(timeout_at(due, agent.events.for_status.notified()).await);
+        tokio::select! {
+            _ = timeout_at(due, agent.events.for_status.notified()) => {}
+            _ = registered.changed() => {}
+        }
         sleep(DEBOUNCE).await;
     }
 }
@@ -140,13 +145,20 @@ async fn collect_inventory(agent: &AgentState) -> Result<Inventory, ClusterError
 }
 
 /// Serializes the status. If it is too large, drops labels first, then stopped containers.
-fn serialize_status(status: &HostStatus, placed: &BTreeSet<String>) -> String {
+fn serialize_status(status: &HostStatus, placed: &BTreeSet<String>, monitoring: &HostMonitoring) -> String {
     let text = |status: &HostStatus| {
         let listed = status.containers.iter().filter(|one| placed.contains(&one.id));
-        let stored = StoredStatus {
+        let mut stored = StoredStatus {
+            monitoring: monitoring.clone(),
             placed: listed.map(|one| StoredStatus::short_id(&one.id).to_owned()).collect(),
             host: status.clone(),
         };
+        let ids: BTreeSet<&str> = status
+            .containers
+            .iter()
+            .map(|one| StoredStatus::short_id(&one.id))
+            .collect();
+        stored.monitoring.services.retain(|id, _| ids.contains(id.as_str()));
         serde_json::to_string(&stored).unwrap_or_default()
     };
     let whole = text(status);
@@ -188,7 +200,7 @@ mod tests {
             ..HostStatus::default()
         };
         for count in [0, 100, 2_000, 20_000] {
-            let text = serialize_status(&of(count), &BTreeSet::new());
+            let text = serialize_status(&of(count), &BTreeSet::new(), &HostMonitoring::default());
             assert!(text.len() <= MAX_STATUS_BYTES, "{count}: {}", text.len());
             let read: HostStatus = serde_json::from_str(&text).expect("a document");
             assert_eq!(read.containers.is_empty(), count == 0);

@@ -75,6 +75,9 @@ pub trait StoreControl: Debug + Send + Sync {
     /// Whether this host's Raft member was not started because its data directory was missing or empty.
     fn is_data_missing(&self) -> bool;
 
+    /// The `/metrics` text of this host's member; `None` if it runs none.
+    fn metrics(&self) -> Option<ClusterFuture<'_, String>>;
+
     /// The store's non-TLS client addresses.
     fn addresses(&self) -> Vec<SocketAddr>;
 

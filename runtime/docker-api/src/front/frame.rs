@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::PROTOCOL_VERSION;
-use crate::http::{REGISTRY_AUTH_HEADER, REGISTRY_CONFIG_HEADER, SECRETS_HEADER, SESSION_ID_HEADER, websocket};
+use crate::http::{
+    ForCluster, REGISTRY_AUTH_HEADER, REGISTRY_CONFIG_HEADER, SECRETS_HEADER, SESSION_ID_HEADER, websocket,
+};
 
 /// Maximum size of a header frame. Fits the longest URI that the HTTP server accepts.
 pub(super) const MAX_HEAD_FRAME_BYTES: usize = 256 * 1024;
@@ -69,6 +71,9 @@ pub(super) struct ForwardedRequest {
     /// The BuildKit session ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     session: Option<String>,
+    /// The request arrived on a cluster port.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    cluster: bool,
 }
 
 /// HTTP methods that the API uses.
@@ -204,6 +209,7 @@ impl ForwardedRequest {
             accept: text(ACCEPT.as_str()),
             secrets: text(SECRETS_HEADER),
             session: text(SESSION_ID_HEADER),
+            cluster: request.extensions().get::<ForCluster>().is_some(),
         })
     }
 
@@ -263,6 +269,9 @@ impl ForwardedRequest {
         if let Some(key) = self.websocket {
             let key = HeaderValue::try_from(key).map_err(|_| malformed_message_error("WebSocket key"))?;
             websocket::set_handshake_headers(headers, key);
+        }
+        if self.cluster {
+            request.extensions_mut().insert(ForCluster);
         }
         Ok(request)
     }

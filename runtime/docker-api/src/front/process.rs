@@ -38,15 +38,18 @@ pub(super) struct Settings {
     user: u32,
     group: u32,
     tls: Option<TlsFiles>,
+    /// How many TCP listeners serve the engine rather than the cluster; all if absent.
+    engine_ports: Option<usize>,
 }
 
 impl Settings {
-    pub(super) fn new(user: FrontProcessUser, tls: Option<&TlsFiles>) -> Self {
+    pub(super) fn new(user: FrontProcessUser, tls: Option<&TlsFiles>, engine_ports: Option<usize>) -> Self {
         Self {
             version: PROTOCOL_VERSION,
             user: user.user,
             group: user.group,
             tls: tls.cloned(),
+            engine_ports,
         }
     }
 
@@ -60,6 +63,7 @@ struct Listeners {
     control: OwnedFd,
     unix: StdUnixListener,
     tcp: Vec<std::net::TcpListener>,
+    engine_ports: usize,
     tls: Option<TlsFiles>,
     /// Number of worker threads. Determined before dropping privileges, while the system files needed to
     /// compute it are still readable.
@@ -102,6 +106,7 @@ fn receive_listeners_and_drop_privileges() -> Result<Listeners, DaemonError> {
     Ok(Listeners {
         control,
         unix: unix.into(),
+        engine_ports: settings.engine_ports.unwrap_or(listeners.len()),
         tcp: listeners.map(Into::into).collect(),
         tls: settings.tls,
         threads,
@@ -135,7 +140,7 @@ async fn serve_listeners(listeners: Listeners) -> Result<(), DaemonError> {
     };
     let tcp = tls
         .as_ref()
-        .map(|(tls, _)| TcpPorts::from_std(listeners.tcp, tls.clone()))
+        .map(|(tls, _)| TcpPorts::from_std(listeners.tcp, listeners.engine_ports, tls.clone()))
         .transpose()
         .map_err(failed)?;
     let (stop, stopped) = watch::channel(false);

@@ -52,7 +52,7 @@ pub(crate) fn start(
     tcp: Option<(TcpPorts, &TlsFiles)>,
 ) -> Result<FrontProcess, DaemonError> {
     let (ports, tls) = tcp.unzip();
-    let settings = Settings::new(user, tls);
+    let settings = Settings::new(user, tls, ports.as_ref().map(|ports| ports.engine_ports));
     let mut listeners = vec![OwnedFd::from(listener.into_std().map_err(DaemonError::Front)?)];
     if let Some(ports) = ports {
         listeners.extend(ports.into_descriptors().map_err(DaemonError::Front)?);

@@ -139,7 +139,7 @@ pub(crate) async fn read(
 }
 
 /// Drains the rest of a body in the background while the response is sent.
-fn drain_in_background(mut incoming: Incoming) {
+pub(crate) fn drain_in_background(mut incoming: Incoming) {
     tokio::spawn(async move { drain_up_to(&mut incoming, MAX_OVERSIZED_DRAIN_BYTES).await });
 }
 

@@ -7,6 +7,7 @@ use crate::config::InitialCluster;
 use crate::disk::{Disk, DiskError, Identity, NewMember};
 use crate::error::BootstrapError;
 use crate::host_access::cluster_directory;
+use berth_mvcc::Keyspace;
 use berth_replica::{HardState, Member, Membership, Persist, SnapshotMeta};
 use berth_store::{Restorer, Store};
 use berth_wire::transaction::Write;
@@ -31,6 +32,8 @@ pub struct RestoreOptions {
     pub initial_cluster: Option<InitialCluster>,
     /// Accept an etcd database without a trailing checksum.
     pub skip_hash_check: bool,
+    /// If not 0, the v3 revision is raised by this much and marked as compacted.
+    pub bump_revision: u64,
     /// The file with the cluster CA's private keys. Without it, the encrypted cluster records are omitted.
     pub ca_keys: Option<PathBuf>,
     /// The ID of the cluster host whose store is being replaced, if any.
@@ -43,7 +46,7 @@ pub struct RestoreOptions {
 /// The result of a successful restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoredMember {
-    /// The backup's header. For an etcd snapshot, only the v3 key count and revision are set.
+    /// The backup's header, with the revision after any bump. For an etcd snapshot, only the v3 key count and revision are set.
     pub header: BackupHeader,
     /// The new member's id.
     pub member: u64,
@@ -105,6 +108,9 @@ pub enum RestoreError {
         "this host joined after the backup. Restore the others without it in --initial-cluster, and then join it again"
     )]
     JoinedLater,
+    /// The bumped revision would be too large.
+    #[error("--bump-revision {0}: the revision would exceed {max}", max = Keyspace::MAX_BUMPED_REVISION)]
+    RevisionOverflow(u64),
     /// The data directory is not empty.
     #[error("--data-dir {}: the directory is not empty", path.display())]
     NotEmpty {
@@ -136,7 +142,7 @@ pub enum RestoreError {
 /// If the backup is corrupt, the directory is not empty, or disk I/O fails.
 pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoredMember, RestoreError> {
     check_data_dir_empty(&options.data_dir)?;
-    let (header, digest, mut store) = read_backup_file(file, options.skip_hash_check)?;
+    let (mut header, digest, mut store) = read_backup_file(file, options.skip_hash_check)?;
     match &options.ca_keys {
         _ if !header.encrypted => {}
         Some(path) => {
@@ -147,6 +153,11 @@ pub fn restore(file: &Path, options: &RestoreOptions) -> Result<RestoredMember, 
     }
     if options.ca_keys.as_deref().is_some_and(Path::exists) {
         check_members_are_hosts(&store, options)?;
+    }
+    if options.bump_revision > 0 {
+        let bumped = store.v3().bumped(options.bump_revision);
+        store.set_v3(bumped.ok_or(RestoreError::RevisionOverflow(options.bump_revision))?);
+        header.revision = store.v3().revision();
     }
     let index = store.index();
     outdated::invalidate_stale_records(&mut store, options);
@@ -321,10 +332,14 @@ fn new_member(options: &RestoreOptions, digest: &[u8; 32], changes: u64) -> Resu
         name: options.name.clone(),
     })?;
     let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    let token = match changes {
+    let mut token = match changes {
         0 => format!("{} {digest}", initial.token),
         _ => format!("{} {digest} {changes}", initial.token),
     };
+    if options.bump_revision > 0 {
+        // Members with different revisions must not form one cluster.
+        token.push_str(&format!(" +{}", options.bump_revision));
+    }
     let id = |urls: &[String]| bootstrap::member_id(urls, &token);
     let ids: BTreeSet<u64> = initial.members.iter().map(|member| id(&member.peer_urls)).collect();
     let founder = |member: &crate::config::InitialMember| Member {

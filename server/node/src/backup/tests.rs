@@ -163,6 +163,7 @@ fn options(dir: &Path, name: &str, cluster: Option<&str>) -> RestoreOptions {
             existing: false,
         }),
         skip_hash_check: false,
+        bump_revision: 0,
         ca_keys: None,
         cluster_writes: |_| Vec::new(),
     }
@@ -190,6 +191,9 @@ fn restored_members_form_one_new_cluster_with_the_data() {
     let mut again = options(scratch.path(), "a2", Some(list));
     again.name = "a".to_owned();
     assert_ne!(restore(&other, &again).unwrap().cluster, all[0].cluster);
+    // So does another revision.
+    (again.data_dir, again.bump_revision) = (scratch.path().join("a3"), 5);
+    assert_ne!(restore(&file, &again).unwrap().cluster, all[0].cluster);
     for name in ["a", "b", "c"] {
         let opened = Disk::open(&scratch.path().join(name), &NewMember::default()).unwrap();
         let (mark, snapshot) = opened.recovered.snapshot.unwrap();

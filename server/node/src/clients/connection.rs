@@ -18,7 +18,7 @@ use crate::http::timeouts::{ConnectionState, HEADER_TIMEOUT_MS, MAX_BUFFER_BYTES
 use crate::metrics::Metrics;
 use crate::requests::SharedNodeState;
 use crate::v2::{auth, keys, transaction};
-use crate::v3::gateway;
+use crate::v3::{gateway, grpc_http1};
 use axum::Router;
 use axum::response::IntoResponse as _;
 use bytes::BytesMut;
@@ -124,6 +124,9 @@ impl PortService {
         {
             return error::plain_text_response(StatusCode::URI_TOO_LONG, "414 URI Too Long\n");
         }
+        if crate::http::is_grpc(&request) {
+            return grpc_http1::respond(app, state, request);
+        }
         let path = path::parse(uri.path());
         if let ParsedPath::Clean(path) = &path
             && let Some(method) = gateway::method_path(path)
@@ -133,6 +136,7 @@ impl PortService {
         match path {
             ParsedPath::Malformed => error::malformed_path_response(),
             ParsedPath::Redirect(clean) => error::redirect(&clean, uri.query(), request.method()),
+            ParsedPath::Clean(path) if app.is_disabled_path(&path) => error::page_not_found().await.map(Body::Routed),
             ParsedPath::Clean(path) if app.handle.check_serves_clients().is_err() && serves_replicated_state(&path) => {
                 KeysError::from(AdmissionError::StaleData).into_api_response(&app.cluster_id)
             }
@@ -174,6 +178,8 @@ fn track_body_memory(body: Incoming, charge: Arc<Mutex<MemoryGuard>>) -> axum::b
 fn serves_replicated_state(path: &[u8]) -> bool {
     let local = [
         "/health",
+        "/livez",
+        "/readyz",
         "/metrics",
         "/version",
         "/debug/",

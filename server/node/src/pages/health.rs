@@ -1,6 +1,8 @@
 //! `/health`: checks that there is a leader, a quorum read succeeds in time, the disk accepts writes, no
 //! other cluster lists this member as its own, and the keys are within their quota and memory budget.
+//! With `serializable` or `exclude`, it has the checks and responses of etcd 3.5 instead.
 
+use super::probes::{Check, query_values};
 use crate::api::AppState;
 use crate::api::error::{RouteError, require_method};
 use crate::budget::SMALL_REQUEST_BYTES;
@@ -8,7 +10,7 @@ use crate::metrics::{Metrics, UNHEALTHY_REASONS};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use berth_wire::etcd::Health;
-use http::{HeaderValue, Method, header};
+use http::{HeaderValue, Method, StatusCode, Uri, header};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,9 +21,24 @@ const QUORUM_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// take tenths of a second.
 const MAX_WAL_WRITE_MS: u64 = 5_000;
 
-pub(crate) async fn serve_health(State(app): State<Arc<AppState>>, method: Method) -> Result<Response, RouteError> {
+pub(crate) async fn serve_health(
+    State(app): State<Arc<AppState>>,
+    method: Method,
+    uri: Uri,
+) -> Result<Response, RouteError> {
     require_method(&method, "GET")?;
     let metrics = &app.handle.shared.metrics;
+    let (serializable, excluded) = (query_values(&uri, "serializable"), query_values(&uri, "exclude"));
+    if !serializable.is_empty() || !excluded.is_empty() {
+        let is_local = serializable.first().is_some_and(|value| value == "true");
+        let Some((reason, message)) = etcd3_failure(&app, is_local, &excluded).await else {
+            Metrics::add(&metrics.healthy, 1);
+            return Ok(r#"{"health":"true","reason":""}"#.into_response());
+        };
+        Metrics::add(&metrics.unhealthy[reason], 1);
+        let body = serde_json::json!({"health": "false", "reason": message});
+        return Ok((StatusCode::SERVICE_UNAVAILABLE, format!("{body}\n")).into_response());
+    }
     if let Some(reason) = unhealthy_reason(&app).await {
         Metrics::add(&metrics.unhealthy[reason], 1);
         tracing::debug!(reason = UNHEALTHY_REASONS[reason], "not healthy");
@@ -34,6 +51,28 @@ pub(crate) async fn serve_health(State(app): State<Arc<AppState>>, method: Metho
     let text = HeaderValue::from_static("text/plain; charset=utf-8");
     let body = serde_json::to_string(&health).unwrap_or_default();
     Ok(([(header::CONTENT_TYPE, text)], body).into_response())
+}
+
+/// The first of etcd 3.5's checks that fails: an index into [`UNHEALTHY_REASONS`], and etcd's message.
+async fn etcd3_failure(app: &AppState, is_local: bool, excluded: &[String]) -> Option<(usize, String)> {
+    for (reason, alarm, is_raised) in [
+        (6, "NOSPACE", is_store_full(app)),
+        (2, "NOSPACE", !app.handle.has_disk_space()),
+        (5, "CORRUPT", app.handle.check_serves_clients().is_err()),
+    ] {
+        if is_raised && !excluded.iter().any(|excluded| excluded == alarm) {
+            return Some((reason, format!("ALARM {alarm}")));
+        }
+    }
+    if !is_local && app.handle.latest_state().status.leader == 0 {
+        return Some((0, "RAFT NO LEADER".to_owned()));
+    }
+    let read = if is_local {
+        Check::SerializableRead
+    } else {
+        Check::LinearizableRead
+    };
+    Some((1, format!("RANGE ERROR:{}", read.error(app).await?)))
 }
 
 /// The first failing check, as an index into [`UNHEALTHY_REASONS`].

@@ -14,11 +14,15 @@ use std::sync::Arc;
 
 /// Serves `/metrics`. Accepts any HTTP method, as etcd does.
 pub(crate) async fn serve_metrics(State(app): State<Arc<AppState>>) -> Response {
+    ([(header::CONTENT_TYPE, CONTENT_TYPE)], collect(app).await).into_response()
+}
+
+pub(crate) async fn collect(app: Arc<AppState>) -> String {
     // If the task fails, the process metrics default to zero.
     let process = tokio::task::spawn_blocking(ProcessStats::read)
         .await
         .unwrap_or_default();
-    ([(header::CONTENT_TYPE, CONTENT_TYPE)], render(&app, &process)).into_response()
+    render(&app, &process)
 }
 
 fn render(app: &AppState, process: &ProcessStats) -> String {
@@ -32,6 +36,7 @@ fn render(app: &AppState, process: &ProcessStats) -> String {
     write_voter_metrics(app, &mut page);
     write_berth_traffic_metrics(app, &mut page);
     write_health_metrics(app, &mut page);
+    super::probes::write_metrics(app, &mut page);
     write_peer_connectivity_metrics(app, &mut page);
     write_network_metrics(app, &mut page);
     if let Some(write_extra) = app.extra_metrics {

@@ -2,13 +2,30 @@
 
 use crate::api::AppState;
 use crate::metrics::Metrics;
-use crate::v3_shared::{CallCounts, GRPC_CODE_NAMES};
-use berth_wire::prometheus::Page;
+use crate::v3::services::call_counts;
+use crate::v3_shared::{CallCounts, GRPC_CODE_NAMES, LATENCY_BOUNDS_MS};
+use berth_wire::prometheus::{Page, seconds};
+
+/// The codes that etcd's alerts count as failures. A method in use exports them at 0, because `rate` misses
+/// the errors that create a series.
+const ALERTED_CODES: [&str; 7] = [
+    "Unknown",
+    "FailedPrecondition",
+    "ResourceExhausted",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "DeadlineExceeded",
+];
 
 pub(super) fn write_metrics(app: &AppState, page: &mut Page) {
     write_keyspace_metrics(app, page);
     write_traffic_metrics(app, page);
-    write_rpc_metrics(app, page);
+    let calls = call_counts(&app.handle.shared);
+    write_rpc_metrics(calls, page);
+    if app.extensive_metrics {
+        write_rpc_latency(calls, page);
+    }
 }
 
 fn write_keyspace_metrics(app: &AppState, page: &mut Page) {
@@ -25,6 +42,7 @@ fn write_keyspace_metrics(app: &AppState, page: &mut Page) {
             "The v3 storage quota.",
             shared.limits.v3.quota_bytes,
         ),
+        ("debugging_mvcc_db_total_size_in_bytes", size, keyspace.bytes()),
         ("mvcc_db_total_size_in_bytes", size, keyspace.bytes()),
         ("mvcc_db_total_size_in_use_in_bytes", size, keyspace.bytes()),
         (
@@ -101,30 +119,55 @@ fn write_traffic_metrics(app: &AppState, page: &mut Page) {
     }
 }
 
-/// Per-method RPC counters, for methods called over gRPC or the JSON gateway.
-fn write_rpc_metrics(app: &AppState, page: &mut Page) {
-    let Some(all) = app.handle.shared.v3.counts.calls.get() else {
-        return;
-    };
-    let called = || all.iter().filter(|counts| Metrics::get(&counts.started) > 0);
-    let labels = |of: &CallCounts| {
-        [
-            ("grpc_method", of.method),
-            ("grpc_service", of.service),
-            ("grpc_type", of.kind),
-        ]
-    };
+fn labels(of: &CallCounts) -> [(&str, &str); 3] {
+    [
+        ("grpc_method", of.method),
+        ("grpc_service", of.service),
+        ("grpc_type", of.kind),
+    ]
+}
+
+/// Per-method counters of the calls over gRPC and the JSON gateway.
+fn write_rpc_metrics(calls: &[CallCounts], page: &mut Page) {
     let name = "grpc_server_started_total";
     page.head("counter", name, "RPCs started.");
-    for counts in called() {
+    for counts in calls {
         page.sample(name, &labels(counts), Metrics::get(&counts.started));
     }
     let name = "grpc_server_handled_total";
     page.head("counter", name, "RPCs completed, by status code.");
-    for counts in called() {
-        let by_code = GRPC_CODE_NAMES.into_iter().zip(counts.handled.iter().map(Metrics::get));
-        for (code, count) in by_code.filter(|(code, count)| *count > 0 || *code == "OK") {
-            page.sample(name, &[&[("grpc_code", code)], &labels(counts)[..]].concat(), count);
+    for counts in calls {
+        let is_used = Metrics::get(&counts.started) > 0;
+        for (code, count) in GRPC_CODE_NAMES.into_iter().zip(counts.handled.iter().map(Metrics::get)) {
+            if count > 0 || code == "OK" || is_used && ALERTED_CODES.contains(&code) {
+                page.sample(name, &[&[("grpc_code", code)], &labels(counts)[..]].concat(), count);
+            }
         }
+    }
+}
+
+fn write_rpc_latency(calls: &[CallCounts], page: &mut Page) {
+    page.head(
+        "histogram",
+        "grpc_server_handling_seconds",
+        "Duration of completed RPCs.",
+    );
+    let bounds = LATENCY_BOUNDS_MS.map(|bound| seconds(bound * 1_000));
+    for counts in calls {
+        let (labels, mut total) = (labels(counts), 0);
+        for (bound, count) in bounds.iter().map(String::as_str).chain(["+Inf"]).zip(&counts.latency) {
+            total += Metrics::get(count);
+            page.sample(
+                "grpc_server_handling_seconds_bucket",
+                &[&labels[..], &[("le", bound)]].concat(),
+                total,
+            );
+        }
+        page.sample(
+            "grpc_server_handling_seconds_sum",
+            &labels,
+            seconds(Metrics::get(&counts.total_us)),
+        );
+        page.sample("grpc_server_handling_seconds_count", &labels, total);
     }
 }

@@ -90,6 +90,10 @@ impl Gateway {
         if request.method() == Method::CONNECT || !request.uri().path().starts_with('/') {
             return text_response(StatusCode::BAD_REQUEST, "");
         }
+        if crate::http::is_grpc(&request) {
+            let response = Box::pin(super::tunnel::relay_call(request, &self.members)).await;
+            return response.map_or_else(|| bad_gateway(1), |response| response.map(Body::new));
+        }
         let account = self.budget.open_account();
         tokio::select! {
             response = self.read_and_forward(request, client, &account) => response,

@@ -6,13 +6,12 @@ use crate::config::InitialMember;
 use crate::error::NodeError;
 use crate::peers::{fetch_cluster_info, wire};
 use crate::proxy::ProxyConfig;
+use crate::proxy::member_list::fetch_members;
 use crate::proxy::upstream::Upstream;
 use crate::random::random;
 use crate::tls::{ClientTls, ClientTlsSettings, FileFlag, Port, Setting, Tls};
-use berth_wire::etcd::{Member, MembersBody};
-use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Full, Limited};
+use berth_wire::etcd::Member;
+use http::{HeaderMap, HeaderValue};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -23,8 +22,6 @@ use tokio::time::{Instant, timeout};
 
 /// Timeout for one member list request.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Size limit for a member list response, far above any real one.
-const MAX_MEMBER_LIST_BYTES: usize = 256 << 10;
 /// Maximum tracked members; longer lists are truncated.
 const MAX_MEMBERS: usize = 64;
 /// Refresh interval until the member list has been fetched once.
@@ -321,37 +318,6 @@ async fn initial_urls(config: &ProxyConfig) -> Result<(Vec<String>, Vec<String>)
         peer_urls = saved.peer_urls;
     }
     Ok((endpoints, peer_urls))
-}
-
-/// Fetches a member list and the response headers. The client port wraps the list in an object; the peer port
-/// returns a bare array.
-async fn fetch_members(upstream: &Arc<Upstream>, url: &str, path: &str) -> Option<(HeaderMap, Vec<Member>)> {
-    let (_, address) = wire::split_url(url)?;
-    let request = Request::builder()
-        .uri(path)
-        .header(header::HOST, address)
-        .body(Full::new(Bytes::new()))
-        .ok()?;
-    let response = match upstream.send(url, request).await {
-        Ok(response) => response,
-        Err(failure) => {
-            tracing::debug!(
-                member = url,
-                error = &failure as &dyn std::error::Error,
-                "cannot fetch the member list"
-            );
-            return None;
-        }
-    };
-    if response.status() != StatusCode::OK {
-        return None;
-    }
-    let (head, body) = response.into_parts();
-    let body = Limited::new(body, MAX_MEMBER_LIST_BYTES).collect().await.ok()?;
-    let body = body.to_bytes();
-    let document = serde_json::from_slice(&body).map(|MembersBody { members }| members);
-    let members = document.or_else(|_| serde_json::from_slice(&body)).ok()?;
-    Some((head.headers, members))
 }
 
 /// Refreshes the member list periodically, more often until the first success.

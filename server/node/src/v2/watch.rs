@@ -5,6 +5,7 @@ use crate::api::auth::WatchPermissionCheck;
 use crate::api::body::Body;
 use crate::api::error::KeysError;
 use crate::api::watch_body::WatchBody;
+use crate::budget::ConnectionClass;
 use crate::http::timeouts::ConnectionState;
 use crate::metrics::Metrics;
 use crate::requests::{WatchRequest, WatchResponse};
@@ -12,6 +13,9 @@ use crate::v2::keys::KeysResponse;
 use berth_store::StoreError;
 use http::StatusCode;
 use std::sync::Arc;
+
+/// A stream that may replay more events than this waits for a slot of [`AppState::replays`].
+const MAX_CHEAP_REPLAY_EVENTS: u64 = 16;
 
 /// Opens a watch. Errors are only possible before the 200 response starts.
 pub(crate) async fn open(
@@ -24,6 +28,17 @@ pub(crate) async fn open(
     // Count the key twice towards the connection's memory: the replica and the watch's permission check each
     // hold a copy.
     let key = state.account.track_memory(2 * request.key.as_bytes().len());
+    let is_old = |since: u64| {
+        since > 0 && app.handle.latest_state().view.index().saturating_sub(since) > MAX_CHEAP_REPLAY_EVENTS
+    };
+    let waits = request.stream
+        && request.since.is_some_and(is_old)
+        && state.account.connection_class() != ConnectionClass::Host;
+    let _slot = if waits {
+        Some(Box::pin(app.replays.take(1)).await)
+    } else {
+        None
+    };
     match app.handle.watch(request).await? {
         WatchResponse::Open {
             index,

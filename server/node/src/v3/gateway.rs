@@ -53,11 +53,7 @@ pub(crate) async fn respond(
             return response;
         }
     };
-    let timeout = head
-        .headers
-        .get("grpc-timeout")
-        .and_then(|value| berth_http2::parse_timeout(value.as_bytes()));
-    let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+    let deadline = parse_deadline(&head.headers);
     let call = Call::new(
         app,
         &state.account,
@@ -75,7 +71,7 @@ pub(crate) async fn respond(
         Ok(Reply::Streaming(chunks)) => {
             let (state, chunks) = (Arc::clone(state), with_deadline(deadline, chunks));
             let open = ActiveStream { chunks, running, state };
-            let lines = stream::unfold(Some(open), async |open| open?.next().await);
+            let lines = stream::unfold(Some(open), async |open| open?.next_line().await);
             let body = axum::body::Body::from_stream(lines.map(Ok::<_, Infallible>));
             json_response(StatusCode::OK, Body::Routed(body))
         }
@@ -90,8 +86,12 @@ pub(crate) async fn respond(
     }
 }
 
+pub(super) fn parse_deadline(headers: &HeaderMap) -> Option<Instant> {
+    Instant::now().checked_add(berth_http2::parse_timeout(headers.get("grpc-timeout")?.as_bytes())?)
+}
+
 /// Resolves at the deadline of a call, if it has one.
-async fn wait_for_deadline(deadline: Option<Instant>) -> RpcFailure {
+pub(super) async fn wait_for_deadline(deadline: Option<Instant>) -> RpcFailure {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,
@@ -99,7 +99,7 @@ async fn wait_for_deadline(deadline: Option<Instant>) -> RpcFailure {
     RpcFailure::new(Code::DeadlineExceeded, "context deadline exceeded")
 }
 
-fn with_deadline(deadline: Option<Instant>, mut chunks: ResponseStream) -> ResponseStream {
+pub(super) fn with_deadline(deadline: Option<Instant>, mut chunks: ResponseStream) -> ResponseStream {
     let mut expired = Box::pin(wait_for_deadline(deadline));
     let next = move |context: &mut Context<'_>| match expired.as_mut().poll(context) {
         Poll::Ready(failure) => Poll::Ready(Some(Err(failure))),
@@ -138,30 +138,30 @@ fn stream_error_line(failure: &RpcFailure) -> Bytes {
     format!("{{\"error\":{error}}}\n").into()
 }
 
-/// A streaming JSON gateway response. The connection's idle timeout is suspended while waiting for its next chunk.
-struct ActiveStream {
-    chunks: ResponseStream,
-    running: InFlightCall,
-    state: Arc<ConnectionState>,
+/// A streaming response over HTTP/1.1. The connection's idle timeout is suspended while waiting for its next chunk.
+pub(super) struct ActiveStream {
+    pub(super) chunks: ResponseStream,
+    pub(super) running: InFlightCall,
+    pub(super) state: Arc<ConnectionState>,
 }
 
 impl ActiveStream {
-    async fn next(mut self) -> Option<(Bytes, Option<ActiveStream>)> {
+    pub(super) async fn next_chunk(&mut self) -> Option<Result<Bytes, RpcFailure>> {
         self.state.set_processing();
-        match self.chunks.next().await {
-            Some(Ok(chunk)) => {
-                self.running.record_sent(&chunk);
-                Some((chunk, Some(self)))
-            }
-            Some(Err(failure)) => {
-                self.running.code = failure.code;
-                Some((stream_error_line(&failure), None))
-            }
-            None => {
-                self.running.code = 0;
-                None
-            }
+        let next = self.chunks.next().await;
+        match &next {
+            Some(Ok(chunk)) => self.running.record_sent(chunk),
+            Some(Err(failure)) => self.running.code = failure.code,
+            None => self.running.code = 0,
         }
+        next
+    }
+
+    async fn next_line(mut self) -> Option<(Bytes, Option<ActiveStream>)> {
+        Some(match self.next_chunk().await? {
+            Ok(chunk) => (chunk, Some(self)),
+            Err(failure) => (stream_error_line(&failure), None),
+        })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::failure::RpcFailure;
-use super::inbound::RpcRequestBody;
+use super::inbound::{GrpcBody, RpcRequestBody};
 use super::outbound::{Encoding, Reply};
 use super::services::{InFlightCall, KV_SERVICE_NAME};
 use crate::api::AppState;
@@ -57,7 +57,8 @@ impl Service for GrpcService {
         let account = Arc::clone(&self.account);
         Box::pin(async move {
             let reply = {
-                let mut response = pin!(running.run(call, RpcRequestBody::Grpc(MessageReader::new(body))));
+                let mut response =
+                    pin!(running.run(call, RpcRequestBody::Grpc(MessageReader::new(GrpcBody::Http2(body)))));
                 poll_fn(|context| {
                     if account.is_closed() {
                         Poll::Pending

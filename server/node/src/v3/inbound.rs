@@ -11,11 +11,14 @@ use berth_etcd3::kv::TxnRequest;
 use berth_etcd3::{Error, Message};
 use berth_grpc::{Code, MessageReader};
 use berth_http2::RequestBody;
-use bytes::{Buf as _, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
+use http_body::Frame;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use serde_json::Value;
 use std::any::TypeId;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
 /// The gRPC message limit exceeds the request limit by this much, as in etcd, so a slightly oversized request
 /// gets etcd's error instead of gRPC's.
@@ -29,10 +32,41 @@ pub(super) trait ApiMessage: Message + Json + 'static {}
 
 impl<M: Message + Json + 'static> ApiMessage for M {}
 
+/// The bytes of a gRPC request.
+#[derive(Debug)]
+pub(super) enum GrpcBody {
+    Http2(RequestBody),
+    /// Drained when dropped: only then does hyper notice a disconnect, or reuse the connection.
+    Http1(Option<Incoming>),
+}
+
+impl http_body::Body for GrpcBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        match self.get_mut() {
+            GrpcBody::Http2(body) => Pin::new(body).poll_frame(context).map_err(|never| match never {}),
+            GrpcBody::Http1(Some(body)) => Pin::new(body).poll_frame(context),
+            GrpcBody::Http1(None) => Poll::Ready(None),
+        }
+    }
+}
+
+impl Drop for GrpcBody {
+    fn drop(&mut self) {
+        if let GrpcBody::Http1(body) = self
+            && let Some(body) = body.take()
+        {
+            body::drain_in_background(body);
+        }
+    }
+}
+
 /// The request body of an RPC.
 #[derive(Debug)]
 pub(super) enum RpcRequestBody {
-    Grpc(MessageReader<RequestBody>),
+    Grpc(MessageReader<GrpcBody>),
     /// A JSON gateway request body of concatenated JSON values, and a buffer for the partially read value.
     Json(Incoming, BytesMut),
 }
@@ -116,7 +150,7 @@ fn check_length(length: usize, limit: usize) -> Result<(), RpcFailure> {
 /// Reads until the first message is fully buffered.
 async fn buffer_first_message(
     call: &Call,
-    messages: &mut MessageReader<RequestBody>,
+    messages: &mut MessageReader<GrpcBody>,
     limit: usize,
     is_txn: bool,
 ) -> Result<RequestBodyMemory, RpcFailure> {

@@ -12,6 +12,7 @@ use crate::v3_shared::CallCounts;
 use berth_grpc::Code;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The gRPC name of the `KV` service. Unlike `Lock` calls, its calls never wait for another call.
 pub(super) const KV_SERVICE_NAME: &str = "etcdserverpb.KV";
@@ -158,6 +159,8 @@ async fn unary<Q: ApiMessage, A: ApiMessage, F: Future<Output = Result<A, RpcFai
 pub(super) struct InFlightCall {
     shared: Arc<SharedNodeState>,
     method: usize,
+    /// Set only with `--metrics extensive`.
+    started: Option<Instant>,
     pub(super) charge: MemoryGuard,
     /// The gRPC status code; `Cancelled` until the call completes.
     pub(super) code: i32,
@@ -194,6 +197,7 @@ impl InFlightCall {
     ) -> Option<InFlightCall> {
         let running = InFlightCall {
             method: METHODS.iter().position(is_match)?,
+            started: None,
             charge: account.track_memory(CALL_OVERHEAD_BYTES),
             shared: Arc::clone(shared),
             code: Code::Cancelled as i32,
@@ -210,6 +214,7 @@ impl InFlightCall {
     /// Checks that the RPC may proceed, then runs its method's handler.
     pub(super) async fn run(&mut self, call: Call, inbound: RpcRequestBody) -> Result<Reply, RpcFailure> {
         let method = &METHODS[self.method];
+        self.started = call.app.extensive_metrics.then(Instant::now);
         let reply = match call
             .check_can_serve(!ALWAYS_AVAILABLE_METHODS.contains(&method.name))
             .await
@@ -234,19 +239,19 @@ impl InFlightCall {
     }
 
     fn method_counters(&self) -> &CallCounts {
-        let new = |method: &Method| CallCounts {
-            service: method.service,
-            method: method.name,
-            kind: method.kind,
-            ..CallCounts::default()
-        };
-        &self
-            .shared
-            .v3
-            .counts
-            .calls
-            .get_or_init(|| METHODS.iter().map(new).collect())[self.method]
+        &call_counts(&self.shared)[self.method]
     }
+}
+
+/// The counters of all methods, in the order of the method table.
+pub(crate) fn call_counts(shared: &SharedNodeState) -> &[CallCounts] {
+    let new = |method: &Method| CallCounts {
+        service: method.service,
+        method: method.name,
+        kind: method.kind,
+        ..CallCounts::default()
+    };
+    shared.v3.counts.calls.get_or_init(|| METHODS.iter().map(new).collect())
 }
 
 impl Drop for InFlightCall {
@@ -255,5 +260,8 @@ impl Drop for InFlightCall {
             .ok()
             .and_then(|code| self.method_counters().handled.get(code));
         handled.inspect(|handled| Metrics::add(handled, 1));
+        if let Some(started) = self.started {
+            self.method_counters().record_latency(started.elapsed());
+        }
     }
 }

@@ -74,7 +74,19 @@ pub(super) async fn add_user(call: Call, request: AuthUserAddRequest) -> Result<
     apply_user_change(&call, UserChange::AddUser { name, hash }).await
 }
 
+/// Setting the current password writes nothing, because a new salt would end the user's tokens and watches.
+/// Writing the old hash again would not do: it could revive the tokens that a concurrent change has ended.
 pub(super) async fn change_password(call: Call, request: Credentials) -> Result<Done, RpcFailure> {
+    let current = {
+        let (_, published) = call.read(ReadConsistency::Linearizable, require_root).await?;
+        published.view.auth().user(&request.name).map(|user| user.hash.clone())
+    };
+    let (name, password) = (request.name.as_bytes(), request.password.as_bytes());
+    if let Some(hash) = current.filter(|hash| hash != NO_PASSWORD)
+        && call.app.passwords.check(name, password, Some(&hash)).await?
+    {
+        return Ok(Done { header: call.header() });
+    }
     let (name, hash) = (request.name, hash_password(&call, request.password).await?);
     apply_user_change(&call, UserChange::ChangePassword { name, hash }).await
 }

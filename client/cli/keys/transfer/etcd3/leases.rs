@@ -60,7 +60,11 @@ impl LeaseMirror {
     /// Copies all of etcd's leases, including those without keys.
     pub(super) async fn copy_all(&self) -> anyhow::Result<()> {
         let request = Empty {};
-        let all = self.source.call::<LeaseLeasesResponse>("lease/leases", &request).await;
+        let all = self
+            .source
+            .client
+            .call::<LeaseLeasesResponse>("lease/leases", &request)
+            .await;
         let all = all.context("cannot list the leases of etcd")?;
         self.copy(all.leases.iter().map(|lease| lease.id)).await.map(drop)
     }
@@ -107,7 +111,7 @@ impl LeaseMirror {
     async fn sync_lease(&self, id: i64) -> anyhow::Result<bool> {
         let is_known = self.lock_renewal_times().contains_key(&id);
         let request = LeaseTimeToLiveRequest { id, keys: false };
-        let source_ttl = match self.source.call("lease/timetolive", &request).await {
+        let source_ttl = match self.source.client.call("lease/timetolive", &request).await {
             Ok(LeaseTimeToLiveResponse { granted_ttl, .. }) => Some(granted_ttl),
             // Keep renewing through transient errors, so that no key expires during an etcd leader election.
             Err(error) if is_known && error.may_pass() => None,

@@ -1,11 +1,9 @@
 //! Client for the source etcd of an import, using its JSON gateway.
 
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
-use berth_etcd3::auth::{AuthenticateResponse, Credentials};
-use berth_etcd3::json::Json;
+use berth_etcd3::auth::Credentials;
 use berth_etcd3::kv::RangeResponse;
 use berth_etcd3::watch::{WatchCreateRequest, WatchRequest, WatchResponse};
 use berth_etcd3::{Bytes, ResponseHeader};
@@ -15,15 +13,14 @@ use super::{ALL_KEYS, probe_request};
 use crate::args::ImportCommandArgs;
 use crate::exit::Failure;
 use crate::keys::kv::{CliStyle, users};
+use crate::keys::v3::V3Client;
 
 /// Request timeout. A large etcd can take seconds per page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(super) struct SourceEtcd {
-    client: EtcdClient,
-    user: Option<Credentials>,
-    token: Arc<Mutex<Option<String>>>,
+    pub(super) client: V3Client,
 }
 
 impl SourceEtcd {
@@ -46,48 +43,15 @@ impl SourceEtcd {
             };
             Ok::<_, Failure>(Credentials { name, password })
         });
+        let client = client.with_tls(tls).with_limit(REQUEST_TIMEOUT);
         Ok(Self {
-            client: client.with_tls(tls).with_limit(REQUEST_TIMEOUT).keeping_connections(),
-            user: user.transpose()?,
-            token: Arc::default(),
+            client: V3Client::new(client, user.transpose()?),
         })
-    }
-
-    /// Fetches an auth token. Returns whether etcd requires one.
-    pub(super) async fn log_in(&self) -> Result<bool, V3Error> {
-        let Some(user) = &self.user else {
-            return Ok(false);
-        };
-        let token = match self.client.v3("auth/authenticate", user).await {
-            Ok(AuthenticateResponse { token, .. }) => Some(token),
-            Err(V3Error::Status { message, .. }) if message.ends_with("authentication is not enabled") => None,
-            Err(error) => return Err(error),
-        };
-        let auth_enabled = token.is_some();
-        *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
-        Ok(auth_enabled)
-    }
-
-    fn authenticated_client(&self) -> EtcdClient {
-        match &*self.token.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(token) => self.client.clone().with_token(token),
-            None => self.client.clone(),
-        }
-    }
-
-    /// Calls a v3 method. Auth tokens expire, so on a rejected token it logs in again and retries once.
-    pub(super) async fn call<A: Json>(&self, path: &str, request: &impl Json) -> Result<A, V3Error> {
-        match self.authenticated_client().v3(path, request).await {
-            Err(error) if error.is_token_refused() => {}
-            response => return response,
-        }
-        self.log_in().await?;
-        self.authenticated_client().v3(path, request).await
     }
 
     /// Fetches the source's cluster ID and current revision.
     pub(super) async fn fetch_response_header(&self) -> anyhow::Result<ResponseHeader> {
-        let response = self.call::<RangeResponse>("kv/range", &probe_request()).await;
+        let response = self.client.call::<RangeResponse>("kv/range", &probe_request()).await;
         let hint = match &response {
             Err(V3Error::Status { message, .. }) if message.ends_with("user name is empty") => " without --etcd-user",
             Ok(_) | Err(_) => "",
@@ -107,7 +71,7 @@ impl SourceEtcd {
             None => {
                 // Send a cheap range request first, which selects a reachable member and refreshes the auth
                 // token for the watch.
-                self.call::<RangeResponse>("kv/range", &probe_request()).await?;
+                self.client.call::<RangeResponse>("kv/range", &probe_request()).await?;
                 let create_request = Some(WatchCreateRequest {
                     key: Bytes::from_static(ALL_KEYS),
                     range_end: Bytes::from_static(ALL_KEYS),
@@ -119,7 +83,7 @@ impl SourceEtcd {
                     create_request,
                     ..WatchRequest::default()
                 };
-                watch.insert(self.authenticated_client().v3_stream("watch", &request).await?)
+                watch.insert(self.client.authenticated_client().v3_stream("watch", &request).await?)
             }
         };
         let response = stream.next().await;

@@ -1,7 +1,7 @@
 // Polls the state of the store and the hosts, and derives the list of problems.
 
 import { poll } from './api.js';
-import { STATES } from './catalog.js';
+import { PREFIX, STATES } from './catalog.js';
 import { readStoreStatus } from './store-status.js';
 
 /** A stopped container deregisters before its host reports the stop, so a service must be missing for this long. */
@@ -75,13 +75,8 @@ export class Monitor {
     const { ready, error, plain, documents } = this.catalog;
     if (!ready || error || this.isWatchLost) return [];
     const registered = new Set([...plain.values(), ...documents.values()].map(({ service }) => service));
-    const { services = [], hosts = [] } = this.summary.value ?? {};
-    // If the catalog has always been empty, the hosts that are up register under another prefix.
-    this.isPrefixUsed ||= registered.size > 0;
-    const up = new Set(hosts.filter(({ state }) => state === 'ready').map(({ host }) => host.name));
-    const elsewhere = this.isPrefixUsed ? [] : services.filter(({ host }) => up.has(host));
-    for (const { name } of elsewhere) registered.add(name);
-    return services.filter(({ name }) => !registered.has(name));
+    const { services = [] } = this.summary.value ?? {};
+    return services.filter(({ name, prefix }) => prefix === PREFIX && !registered.has(name));
   }
 
   trackMissing() {

@@ -211,6 +211,26 @@ fn resolve_user_roles(auth: &Auth, user: &User) -> Result<Vec<Role>, RouteError>
         .collect()
 }
 
+/// The user, if this is already its password. Hashing it again would end the user's tokens and watches.
+async fn user_with_password(app: &AppState, name: &str, password: &str) -> Option<User> {
+    let read = || {
+        app.handle
+            .latest_state()
+            .view
+            .auth()
+            .user(name)
+            .map(|user| User::clone(user))
+    };
+    let hash = read().filter(|_| !password.is_empty())?.hash;
+    app.passwords
+        .check(name.as_bytes(), password.as_bytes(), Some(&hash))
+        .await
+        .ok()
+        .filter(|is_same| *is_same)?;
+    app.handle.quorum_read().await.ok()?.ok()?;
+    read().filter(|user| user.hash == hash)
+}
+
 async fn put_user(app: &AppState, name: String, request: Request) -> Result<AuthApiResponse, RouteError> {
     let (requested, _memory) = decode_body(request, documents::parse_user_request).await?;
     if requested.user != name {
@@ -229,7 +249,13 @@ async fn put_user(app: &AppState, name: String, request: Request) -> Result<Auth
             "auth: the password is longer than 72 bytes",
         ));
     }
-    let hash = match requested.password.is_empty() {
+    let unchanged = user_with_password(app, &name, &requested.password)
+        .await
+        .filter(|_| requested.roles.is_empty());
+    if let Some(user) = unchanged.as_ref().filter(|_| !updates) {
+        return Ok(AuthApiResponse::with_document(Document::render_changed_user(user)));
+    }
+    let hash = match requested.password.is_empty() || unchanged.is_some() {
         true => None,
         false => Some(
             app.passwords

@@ -1,0 +1,230 @@
+//! `berth export --v3` and `berth import --v3`: a header, one JSON line per key, and a trailer with their
+//! number. An import validates the whole file in memory before it writes, so a truncated one changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead, Write};
+
+use berth_etcd3::kv::{CompareResult, KeyValue, RangeRequest, TxnRequest, TxnResponse};
+use berth_etcd3::lease::{LeaseGrantRequest, LeaseId, LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
+use berth_etcd3::{Bytes, Done};
+use serde::Deserialize;
+
+use super::etcd3::{KeyChange, put_or_delete_op, split_into_batches};
+use super::export_output::ExportOutput;
+use super::{describe_json_error, next_line, open_input, progress_spinner};
+use crate::args::{ExportArgs, ImportCommandArgs};
+use crate::exit::{Failure, Outcome};
+use crate::keys::kv::StoreSession;
+use crate::keys::v3::format::{JsonKey, parse_key};
+use crate::keys::v3::{Pages, V3Client, compare_revision, failure, key_range};
+use crate::terminal::print_diagnostic;
+
+/// Maximum size of an imported file, which is held in memory: etcd's largest recommended quota.
+const MAX_IMPORT_BYTES: u64 = 8 << 30;
+
+#[derive(Deserialize)]
+struct Header {
+    keyspace: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Trailer {
+    count: usize,
+}
+
+/// Whether this is the first line of a v3 export.
+pub(super) fn is_header(line: &str) -> bool {
+    serde_json::from_str(line.trim_start_matches('\u{feff}')).is_ok_and(|header: Header| header.keyspace == "v3")
+}
+
+pub(crate) async fn export(session: &StoreSession, args: &ExportArgs) -> Outcome {
+    let client = V3Client::for_session(session);
+    let prefixes = args.keys.iter().map(|key| parse_key(key, args.keyspace));
+    let mut prefixes = prefixes.collect::<Result<Vec<_>, _>>()?;
+    prefixes.sort();
+    prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+    // Check that every prefix is readable before anything is written.
+    let mut revision = 0;
+    for prefix in &prefixes {
+        let probe = RangeRequest {
+            count_only: true,
+            ..key_range(prefix, true)
+        };
+        revision = client
+            .range(&probe)
+            .await
+            .map_err(failure)?
+            .header
+            .unwrap_or_default()
+            .revision;
+    }
+    let mut output = ExportOutput::open(args.file.as_deref(), 0o600)?;
+    let out = &mut output.writer;
+    writeln!(out, r#"{{"keyspace":"v3","revision":{revision}}}"#)?;
+    let (bar, mut ttls) = (progress_spinner("keys"), BTreeMap::new());
+    for prefix in &prefixes {
+        let mut pages = Pages::new(RangeRequest {
+            revision,
+            ..key_range(prefix, true)
+        });
+        while let Some(page) = pages.next(&client).await.map_err(failure)? {
+            fetch_ttls(&client, &page, &mut ttls).await?;
+            for kv in &page {
+                let line = JsonKey::new(kv, ttls.get(&kv.lease).copied());
+                writeln!(out, "{}", serde_json::to_string(&line)?)?;
+            }
+            bar.inc(page.len() as u64);
+        }
+    }
+    writeln!(out, r#"{{"count":{}}}"#, bar.position())?;
+    output.finish()?;
+    bar.finish_and_clear();
+    Ok(0)
+}
+
+/// Adds the granted TTLs of the keys' leases. One that has expired meanwhile gets a second, as v2 keys do.
+async fn fetch_ttls(client: &V3Client, keys: &[KeyValue], ttls: &mut BTreeMap<i64, i64>) -> Result<(), Failure> {
+    let ids = keys.iter().map(|kv| kv.lease);
+    let ids: BTreeSet<i64> = ids.filter(|id| *id != 0 && !ttls.contains_key(id)).collect();
+    let requests = ids.into_iter().map(|id| LeaseTimeToLiveRequest { id, keys: false });
+    let leases: Vec<LeaseTimeToLiveResponse> = client.call_each("lease/timetolive", requests).await?;
+    ttls.extend(leases.iter().map(|lease| (lease.id, lease.granted_ttl.max(1))));
+    Ok(())
+}
+
+#[derive(Default)]
+struct ParsedExport {
+    keys: BTreeMap<Bytes, KeyValue>,
+    ttls: BTreeMap<i64, i64>,
+    has_header: bool,
+    has_trailer: bool,
+}
+
+impl ParsedExport {
+    fn read(mut input: impl BufRead, prefix: &str) -> Result<Self, String> {
+        let (mut export, mut number, mut bytes) = (Self::default(), 0_u64, 0);
+        while let Some(line) = next_line(&mut input).map_err(|error| error.to_string())? {
+            number += 1;
+            let line = line.map_err(|reason| format!("line {number}: {reason}"))?;
+            bytes += line.len() as u64;
+            if bytes > MAX_IMPORT_BYTES {
+                return Err(format!("the file is larger than {} GiB", MAX_IMPORT_BYTES >> 30));
+            }
+            if !line.trim().is_empty() {
+                export
+                    .add_line(&line, prefix)
+                    .map_err(|reason| format!("line {number}: {reason}"))?;
+            }
+        }
+        if !export.has_trailer {
+            return Err("the file is truncated: its last line, {\"count\":N}, is missing".to_owned());
+        }
+        Ok(export)
+    }
+
+    fn add_line(&mut self, line: &str, prefix: &str) -> Result<(), String> {
+        if self.has_trailer {
+            return Err("text follows the end of the export".to_owned());
+        }
+        if !self.has_header {
+            self.has_header = true;
+            let error = "not the header of `berth export --v3`; a v2 export needs --keys without --v3";
+            return is_header(line).then_some(()).ok_or(error.to_owned());
+        }
+        let error = match serde_json::from_str(line) {
+            Ok(key) => return Ok(self.add_key(key, prefix)?),
+            Err(error) => error,
+        };
+        let count = match serde_json::from_str(line) {
+            Ok(Trailer { count }) => count,
+            Err(other) if error.is_eof() || other.is_eof() => return Err("the line is truncated".to_owned()),
+            Err(_) => return Err(describe_json_error(&error)),
+        };
+        if count != self.keys.len() {
+            return Err(format!("expected {count} different keys, found {}", self.keys.len()));
+        }
+        self.has_trailer = true;
+        Ok(())
+    }
+
+    fn add_key(&mut self, line: JsonKey, prefix: &str) -> Result<(), &'static str> {
+        let key = [prefix.as_bytes(), &line.key.decode()?].concat();
+        if key.is_empty() {
+            return Err("the key is empty");
+        }
+        let mut kv = KeyValue {
+            value: line.value.decode()?.into(),
+            ..KeyValue::default()
+        };
+        match (line.lease.map(|id| u64::from_str_radix(&id, 16)), line.ttl) {
+            (None, None) => {}
+            (Some(Ok(id @ 1..)), Some(ttl @ 1..)) => {
+                kv.lease = id.cast_signed();
+                self.ttls.insert(kv.lease, ttl);
+            }
+            _ => return Err("a key that expires needs a hexadecimal lease and a positive ttl"),
+        }
+        self.keys.insert(key.into(), kv);
+        Ok(())
+    }
+}
+
+pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> Outcome {
+    let path = &args.image.archive;
+    let ParsedExport { keys, ttls, .. } =
+        ParsedExport::read(open_input(path)?, args.prefix.as_deref().unwrap_or(""))
+            .map_err(|reason| Failure::usage(format!("{}: {reason}; nothing was imported", path.display())))?;
+    let (client, bar) = (V3Client::for_session(session), progress_spinner("keys"));
+    let (total, mut written, mut skipped) = (keys.len(), 0, 0);
+    let write_all = async {
+        for batch in split_into_batches(keys.into_iter().map(|(key, kv)| (key, Some(kv)))) {
+            let count = batch.len();
+            grant_leases(&client, &batch, &ttls).await?;
+            let existing = write_batch(&client, batch, args.skip_existing).await?;
+            written += count - existing;
+            skipped += existing;
+            bar.inc(count as u64);
+        }
+        Ok(0)
+    };
+    let outcome = session.within_total_timeout(write_all).await;
+    bar.finish_and_clear();
+    print_diagnostic(&format!("{written} of {total} v3 keys written, {skipped} left alone"));
+    outcome
+}
+
+/// Renews or grants a batch's leases, so that even a short one outlasts the write.
+async fn grant_leases(client: &V3Client, batch: &[KeyChange], ttls: &BTreeMap<i64, i64>) -> Result<(), Failure> {
+    let ids: BTreeSet<i64> = batch.iter().flat_map(|(_, kv)| kv).map(|kv| kv.lease).collect();
+    let renewals = ids.into_iter().filter(|id| *id != 0).map(|id| LeaseId { id });
+    let renewed: Vec<LeaseResponse> = client.call_each("lease/keepalive", renewals).await?;
+    let missing = renewed.iter().filter(|lease| lease.ttl <= 0).map(|lease| lease.id);
+    let grants = missing.filter_map(|id| ttls.get(&id).map(|&ttl| LeaseGrantRequest { ttl, id }));
+    client.call_each::<Done>("lease/grant", grants).await.map(drop)
+}
+
+/// Returns how many keys were skipped.
+async fn write_batch(client: &V3Client, batch: Vec<KeyChange>, skip_existing: bool) -> Result<usize, Failure> {
+    let operation = |(key, kv): KeyChange| {
+        if !skip_existing {
+            return put_or_delete_op(key, kv);
+        }
+        let compare = vec![compare_revision(&key, CompareResult::Equal, 0)];
+        TxnRequest {
+            compare,
+            ..TxnRequest::with_single_operation(put_or_delete_op(key, kv))
+        }
+        .into()
+    };
+    let request = TxnRequest {
+        success: batch.into_iter().map(operation).collect(),
+        ..TxnRequest::default()
+    };
+    let response: TxnResponse = client.call("kv/txn", &request).await.map_err(failure)?;
+    let nested = response
+        .responses
+        .into_iter()
+        .filter_map(|response| response.response_txn);
+    Ok(nested.filter(|txn| !txn.succeeded).count())
+}

@@ -1,0 +1,116 @@
+# Prometheus rules for Berth. MONITORING.md describes the metrics and the scrape configuration.
+groups:
+  - name: berth
+    rules:
+      # A scraped host's own value, or else the one that it has reported to the cluster.
+      - record: berth:disk_free_bytes
+        expr: >-
+          min by (job, host) (label_replace(berth_disk_free_bytes, "host", "$1", "instance", "(.*)"))
+          or min by (job, host) (berth_cluster_host_disk_free_bytes)
+      - record: berth:disk_size_bytes
+        expr: >-
+          min by (job, host) (label_replace(berth_disk_size_bytes, "host", "$1", "instance", "(.*)"))
+          or min by (job, host) (berth_cluster_host_disk_size_bytes)
+
+      - alert: BerthHostLost
+        expr: >-
+          max by (job, host) (berth_cluster_host_state{state="lost"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: 'Host {{ $labels.host }} is lost. See berth hosts.'
+
+      - alert: BerthHostStopped
+        expr: >-
+          max by (job, host) (berth_cluster_host_state{state="stopped"}) == 1
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: 'berth is stopped on host {{ $labels.host }}.'
+
+      - alert: BerthScrapeFailing
+        expr: >-
+          up{job=~"berth.*"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Prometheus cannot scrape {{ $labels.instance }}.'
+
+      - alert: BerthNoTargets
+        expr: >-
+          absent(up{job=~"berth.*"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Prometheus finds no host.'
+
+      - alert: BerthNoQuorum
+        expr: >-
+          berth_cluster_has_quorum == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} cannot write to the store, and no container can move to it.'
+
+      - alert: BerthEngineDown
+        expr: >-
+          berth_engine_up == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The engine of {{ $labels.instance }} does not respond.'
+
+      - alert: BerthContainersWaiting
+        expr: >-
+          max by (job) (berth_cluster_containers_waiting) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Containers that wait for a host: {{ $value }}. See berth why NAME.'
+
+      - alert: BerthContainerRestarting
+        expr: >-
+          delta(berth_container_restarts[10m]) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: 'Container {{ $labels.name }} on {{ $labels.instance }} keeps restarting.'
+
+      - alert: BerthDiskFull
+        expr: >-
+          berth:disk_free_bytes < clamp_min(berth:disk_size_bytes / 20, 256 * 2^20)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Host {{ $labels.host }} has {{ $value | humanize }}B of disk space left.'
+
+      - alert: BerthHostCertificateExpiring
+        expr: >-
+          max by (job, host) (berth_cluster_host_certificate_expiry_seconds) - time() < 7 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Host {{ $labels.host }} has not renewed its certificate. See its log.'
+
+      - alert: BerthCertificateExpiring
+        expr: >-
+          (berth_certificate_end_seconds or berth_cluster_ca_expiry_seconds) - time() < 14 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A certificate of {{ $labels.instance }} expires within two weeks.'
+
+      - alert: BerthMemberUnreachable
+        expr: >-
+          berth_peer_reached == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} cannot reach member {{ $labels.to }} of the store.'
+
+      - alert: BerthStoreAlmostFull
+        expr: >-
+          berth_memory_keys_bytes / berth_memory_keys_limit_bytes > 0.9 or
+          etcd_mvcc_db_total_size_in_bytes{job=~"berth.*"} / etcd_server_quota_backend_bytes > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The store on {{ $labels.instance }} will soon reject writes.'

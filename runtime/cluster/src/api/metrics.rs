@@ -1,0 +1,260 @@
+//! The listener of `--metrics-addr`: metrics of the engine, the cluster and the store, and the scrape
+//! targets of all hosts for Prometheus's HTTP service discovery.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use berth_wire::cluster::Availability;
+use berth_wire::prometheus::{CONTENT_TYPE, Page};
+use bytes::Bytes;
+use http::{HeaderMap, Method, header};
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use serde_json::{Value, json};
+use tokio::net::{TcpListener, UnixStream};
+use tokio::task::AbortHandle;
+use tokio::time::{sleep, timeout};
+
+use super::overview::{HostOverview, Overview};
+use crate::cluster::{Cluster, JoinedHost};
+use crate::error::ClusterError;
+use crate::identity::local_host::CA_CERT_FILE;
+use crate::membership::monitor::{FIRST_BUCKET_MICROS, disk_space};
+use crate::state::view::host_port;
+use crate::transport::http::send_request;
+
+/// A further connection closes the oldest one, so that idle clients cannot block a scrape.
+const MAX_CONNECTIONS: usize = 32;
+const MAX_HEADER_BYTES: usize = 16 << 10;
+/// Timeout for a connection, which carries one request.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// After this time a scrape omits the engine's metrics. Prometheus waits 10 s by default.
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(5);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Cluster {
+    /// Serves `/metrics`, `/metrics/store` and `/targets`, in a cluster or not. Never returns.
+    pub async fn serve_metrics(self: Arc<Self>, listener: TcpListener) {
+        let router = Router::new()
+            .route("/metrics", get(host_metrics))
+            .route("/metrics/store", get(store_metrics))
+            .route("/targets", get(targets))
+            .with_state(self);
+        let mut open = VecDeque::<AbortHandle>::new();
+        loop {
+            let Ok((stream, _)) = listener.accept().await else {
+                sleep(ACCEPT_RETRY_INTERVAL).await;
+                continue;
+            };
+            open.retain(|task| !task.is_finished());
+            if open.len() >= MAX_CONNECTIONS
+                && let Some(oldest) = open.pop_front()
+            {
+                oldest.abort();
+            }
+            let connection = http1::Builder::new()
+                .keep_alive(false)
+                .max_buf_size(MAX_HEADER_BYTES)
+                .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.clone()));
+            open.push_back(tokio::spawn(timeout(CONNECTION_TIMEOUT, connection)).abort_handle());
+        }
+    }
+
+    async fn engine_metrics(&self) -> Option<Bytes> {
+        let socket = UnixStream::connect(&self.settings.engine).await.ok()?;
+        let response = send_request(socket, Method::GET, "/metrics", Bytes::new(), ENGINE_TIMEOUT)
+            .await
+            .ok()?;
+        Some(response.error_for_status().ok()?.body)
+    }
+}
+
+async fn store_metrics(State(cluster): State<Arc<Cluster>>) -> Result<Response, ClusterError> {
+    let text = cluster.store_control.metrics();
+    let text = text.ok_or_else(|| ClusterError::unavailable("this host runs no member of the store"))?;
+    Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], text.await?).into_response())
+}
+
+async fn host_metrics(State(cluster): State<Arc<Cluster>>) -> Response {
+    let (engine, mut page) = (cluster.engine_metrics().await, Page::default());
+    page.gauge(
+        "berth_engine_up",
+        "Whether the engine responds.",
+        u8::from(engine.is_some()),
+    );
+    if let Some(disk) = disk_space(&cluster.settings.data_dir) {
+        page.gauge("berth_disk_free_bytes", "Free space for the data directory.", disk.free);
+        page.gauge(
+            "berth_disk_size_bytes",
+            "Size of the data directory's file system.",
+            disk.total,
+        );
+    }
+    if let Some(joined) = cluster.joined() {
+        write_cluster_metrics(&joined, &mut page);
+    }
+    let text = [page.into_text().as_bytes(), &engine.unwrap_or_default()].concat();
+    ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()
+}
+
+fn write_cluster_metrics(joined: &JoinedHost, page: &mut Page) {
+    let overview = Overview::current(joined);
+    page.gauge(
+        "berth_cluster_has_quorum",
+        "Whether this host can write to the store.",
+        u8::from(overview.is_some()),
+    );
+    if let Some(expiry) = joined.monitor.certificate_expiry(CA_CERT_FILE) {
+        page.gauge(
+            "berth_cluster_ca_expiry_seconds",
+            "Expiry of the cluster CA, in Unix seconds.",
+            expiry,
+        );
+    }
+    let name = "berth_cluster_move_duration_seconds";
+    page.head(
+        "histogram",
+        name,
+        "Time until a moved container was ready on its new host.",
+    );
+    for (kind, durations) in ["planned", "failover"]
+        .into_iter()
+        .zip(*joined.monitor.durations.borrow())
+    {
+        page.times(
+            name,
+            &[("kind", kind)],
+            FIRST_BUCKET_MICROS,
+            durations.sum_micros,
+            &durations.counts,
+        );
+    }
+    // An isolated host would contradict the others with its outdated state.
+    if let Some(overview) = overview {
+        write_host_states(&overview, page);
+        write_host_resources(&overview, page);
+        write_containers(&overview, page);
+    }
+}
+
+fn write_host_states(overview: &Overview, page: &mut Page) {
+    let state = |host: &HostOverview| match (host.state, host.details.row.settings.availability) {
+        ("ready", Availability::Pause) => "paused",
+        ("ready", Availability::Drain) => "drained",
+        (state, _) => state,
+    };
+    let name = "berth_cluster_hosts";
+    page.head("gauge", name, "Hosts by state.");
+    for wanted in ["ready", "paused", "drained", "stopped", "lost"] {
+        page.sample(
+            name,
+            &[("state", wanted)],
+            overview.hosts.iter().filter(|host| state(host) == wanted).count(),
+        );
+    }
+    let name = "berth_cluster_host_state";
+    page.head("gauge", name, "Always 1; the label has the host's state.");
+    for host in &overview.hosts {
+        page.sample(
+            name,
+            &[("host", &host.details.row.host.name), ("state", state(host))],
+            1,
+        );
+    }
+}
+
+fn write_host_resources(overview: &Overview, page: &mut Page) {
+    let mut write = |name: &str, help: &str, value: &dyn Fn(&HostOverview) -> Option<u64>| {
+        let name = format!("berth_cluster_host_{name}");
+        page.head("gauge", &name, help);
+        for host in overview.hosts.iter().filter(|host| host.state == "ready") {
+            if let Some(value) = value(host) {
+                page.sample(&name, &[("host", &host.details.row.host.name)], value);
+            }
+        }
+    };
+    let status = |host: &HostOverview| overview.view.status.get(&host.details.row.host.id);
+    write("disk_free_bytes", "Free disk space.", &|host| {
+        Some(host.details.disk?.free)
+    });
+    write("disk_size_bytes", "Size of the disk.", &|host| {
+        Some(host.details.disk?.total)
+    });
+    write("memory_free_bytes", "Available memory.", &|host| {
+        Some(status(host)?.memory_free)
+    });
+    write(
+        "certificate_expiry_seconds",
+        "Expiry of the host certificate, in Unix seconds.",
+        &|host| status(host)?.monitoring.certificate_expiry,
+    );
+}
+
+fn write_containers(overview: &Overview, page: &mut Page) {
+    let mut counts = BTreeMap::<(&str, &str), u64>::new();
+    for container in overview.containers() {
+        *counts
+            .entry((overview.view.host_name(container.host), container.state))
+            .or_default() += 1;
+    }
+    let name = "berth_cluster_containers";
+    page.head("gauge", name, "Containers by host and state.");
+    for ((host, state), count) in counts {
+        page.sample(name, &[("host", host), ("state", state)], count);
+    }
+    let placed = || overview.view.containers.values();
+    let waiting = placed().filter_map(|container| overview.wait_reason(container)).count();
+    page.gauge(
+        "berth_cluster_containers_waiting",
+        "Containers that wait for a host.",
+        waiting,
+    );
+    let moving = placed().filter(|container| container.is_moving()).count();
+    page.gauge("berth_cluster_containers_moving", "Containers that are moving.", moving);
+}
+
+/// Lists lost hosts too, so that Prometheus reports them as down.
+async fn targets(State(cluster): State<Arc<Cluster>>, headers: HeaderMap) -> Result<Response, ClusterError> {
+    let mut groups = Vec::new();
+    let mut add = |address: &str, name: &str, is_member: bool| {
+        groups.push(json!({ "targets": [address], "labels": { "instance": name } }));
+        if is_member {
+            // etcd's own alert rules select the jobs with "etcd" in their name.
+            let labels = json!({ "instance": name, "job": "berth-etcd", "__metrics_path__": "/metrics/store" });
+            groups.push(json!({ "targets": [address], "labels": labels }));
+        }
+    };
+    if let Some(joined) = cluster.joined() {
+        // After an error, Prometheus keeps its last list.
+        joined.store.require_synced()?;
+        let view = joined.store.snapshot();
+        for host in view.hosts.values() {
+            match view
+                .status
+                .get(&host.id)
+                .and_then(|status| status.monitoring.metrics_address)
+            {
+                Some(address) if address.ip().is_unspecified() => {
+                    add(&host_port(&host.address, address.port()), &host.name, host.is_member)
+                }
+                Some(address) if !address.ip().is_loopback() || host.id == joined.identity.id => {
+                    add(&address.to_string(), &host.name, host.is_member)
+                }
+                _ => {}
+            }
+        }
+    } else if let Some(address) = headers.get(header::HOST).and_then(|host| host.to_str().ok()) {
+        add(address, &cluster.settings.host_name, true);
+    }
+    Ok((
+        [(header::CONTENT_TYPE, "application/json")],
+        Value::from(groups).to_string(),
+    )
+        .into_response())
+}

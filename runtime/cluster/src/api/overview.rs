@@ -1,0 +1,282 @@
+//! The state of hosts and containers, as metrics and the web UI show it. It has no commands, variables or
+//! container labels, which may contain secrets.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::{Container, ContainerState, RunState, StoredStatus};
+use berth_wire::cluster::{HostDetails, HostRow};
+use berth_wire::docker::ContainerSummary;
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::cluster::JoinedHost;
+use crate::identity::machine::now;
+use crate::membership::monitor::is_full;
+use crate::state::view::View;
+
+/// Without a majority, hosts are probed at most this often, however many clients ask.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// A host certificate with less time left has missed its renewal by three days.
+const MIN_CERTIFICATE_SECONDS: u64 = 7 * 86_400;
+
+#[derive(Debug, Serialize)]
+pub(super) struct HostOverview {
+    #[serde(flatten)]
+    pub(super) details: HostDetails,
+    /// `ready`, `stopped` or `lost`. Without a majority, `reachable` or `lost`.
+    pub(super) state: &'static str,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct ContainerOverview<'a> {
+    pub(super) id: &'a str,
+    name: &'a str,
+    /// The host's ID; empty if the container has none.
+    pub(super) host: &'a str,
+    image: &'a str,
+    /// Docker's state, `pending`, or `unknown` if the host is down.
+    pub(super) state: &'a str,
+    waits: String,
+    created: i64,
+    ports: Value,
+}
+
+#[derive(Debug)]
+pub(super) struct Overview {
+    pub(super) view: Arc<View>,
+    /// If false, `view` is the last known state.
+    pub(super) is_current: bool,
+    pub(super) hosts: Vec<HostOverview>,
+}
+
+impl Overview {
+    /// The current state; `None` if this host has lost contact with the majority.
+    pub(super) fn current(joined: &JoinedHost) -> Option<Self> {
+        let view = joined.is_state_current().then(|| joined.store.snapshot())?;
+        let rows = view.host_table_rows(&joined.identity.id);
+        Some(Self::new(joined, view, rows, true))
+    }
+
+    /// The current state, or else the last known one with the result of probing each host.
+    pub(super) async fn current_or_probed(joined: &JoinedHost) -> Option<Self> {
+        if let Some(current) = Self::current(joined) {
+            return Some(current);
+        }
+        let mut cached = joined.cached_hosts.lock().await;
+        cached.take_if(|(time, _)| time.elapsed() > PROBE_INTERVAL);
+        if cached.is_none() {
+            let rows = joined.host_rows().await;
+            *cached = Some((Instant::now(), rows));
+        }
+        Self::current(joined).or_else(|| {
+            Some(Self::new(
+                joined,
+                joined.store.snapshot(),
+                cached.as_ref()?.1.clone(),
+                false,
+            ))
+        })
+    }
+
+    fn new(joined: &JoinedHost, view: Arc<View>, rows: Vec<HostRow>, is_current: bool) -> Self {
+        let hosts = rows.into_iter().map(|row| HostOverview {
+            state: match (is_current, row.silent) {
+                (true, None) => "ready",
+                (true, Some(_)) if !view.is_host_lost(&row.host.id) => "stopped",
+                (false, silent) if silent.is_none() || row.is_own => "reachable",
+                _ => "lost",
+            },
+            details: joined.host_details(row),
+        });
+        Self {
+            hosts: hosts.collect(),
+            view,
+            is_current,
+        }
+    }
+
+    pub(super) fn containers(&self) -> Vec<ContainerOverview<'_>> {
+        let mut rows = Vec::new();
+        for host in &self.hosts {
+            let listed = self.view.containers_remaining_on(&host.details.row.host.id);
+            rows.extend(listed.map(|container| self.listed_container(host, container)));
+        }
+        let listed: BTreeSet<&str> = rows.iter().map(|row| row.id).collect();
+        let unlisted = self
+            .view
+            .containers
+            .iter()
+            .filter(|(id, _)| !listed.contains(id.as_str()));
+        rows.extend(unlisted.filter_map(|(id, container)| {
+            Some(ContainerOverview {
+                id,
+                name: container.name(),
+                host: container
+                    .host()
+                    .filter(|host| self.view.hosts.contains_key(*host))
+                    .unwrap_or_default(),
+                image: short_image(&container.request.as_ref()?.image.name),
+                state: if container.state() == ContainerState::Settled {
+                    "unknown"
+                } else {
+                    "pending"
+                },
+                waits: self.wait_reason(container).unwrap_or_default(),
+                created: 0,
+                ports: json!([]),
+            })
+        }));
+        rows
+    }
+
+    fn listed_container<'a>(&'a self, host: &'a HostOverview, summary: &'a ContainerSummary) -> ContainerOverview<'a> {
+        let (host_id, placed) = (&host.details.row.host.id, self.view.containers.get(&summary.id));
+        let requested = placed
+            .and_then(|container| container.request.as_ref())
+            .map(|request| &request.image.name);
+        let tag = || {
+            self.view
+                .status
+                .get(host_id)?
+                .inventory
+                .images
+                .get(&summary.image)?
+                .first()
+        };
+        let image = requested.filter(|name| !name.is_empty()).or_else(tag);
+        ContainerOverview {
+            id: &summary.id,
+            name: container_name(summary),
+            host: host_id,
+            image: short_image(image.unwrap_or(&summary.image)),
+            state: if host.state == "ready" {
+                &summary.state
+            } else {
+                "unknown"
+            },
+            waits: placed
+                .and_then(|container| self.wait_reason(container))
+                .unwrap_or_default(),
+            created: summary.created,
+            ports: json!(summary.ports),
+        }
+    }
+
+    /// Why a container that should run does not.
+    pub(super) fn wait_reason(&self, container: &Container) -> Option<String> {
+        self.view
+            .wait_reason(container)
+            .filter(|_| container.run_state() != RunState::Ended)
+    }
+
+    /// The services that should have an instance, once for each container that provides one.
+    pub(super) fn services(&self) -> Vec<Value> {
+        let mut rows = Vec::new();
+        for (host, status) in self
+            .view
+            .status
+            .iter()
+            .filter(|(host, _)| self.view.hosts.contains_key(*host))
+        {
+            // A container that is failing over has no new registration yet.
+            let is_expected = |summary: &&ContainerSummary| {
+                let placed = self.view.containers.get(&summary.id);
+                placed
+                    .is_none_or(|placed| placed.instance_host() == Some(host) || !placed.is_created_on_assigned_host())
+            };
+            for container in self.view.containers_listed_on(host).filter(is_expected) {
+                let names = status.monitoring.services.get(StoredStatus::short_id(&container.id));
+                rows.extend(names.into_iter().flatten().map(|name| {
+                    json!({ "name": name, "container": container.id, "container_name": container_name(container),
+                        "host": self.view.host_name(host), "prefix": status.monitoring.prefix })
+                }));
+            }
+        }
+        rows
+    }
+
+    /// What is wrong, the most severe first.
+    pub(super) fn problems(&self) -> Vec<Value> {
+        let mut problems = Vec::new();
+        if !self.is_current {
+            let text =
+                "This host cannot write to the store: a majority of the members is unreachable or has no disk space.";
+            problems.push(json!({ "kind": "no_majority", "text": text }));
+        }
+        let mut add =
+            |kind: &str, text: &str, applies: &dyn Fn(&HostOverview) -> bool| {
+                let hosts = self
+                    .hosts
+                    .iter()
+                    .filter(|host| applies(host))
+                    .map(|host| &host.details.row.host);
+                problems.extend(hosts.map(
+                    |host| json!({ "kind": kind, "text": format!("Host {} {text}.", host.name), "host": host.id }),
+                ));
+            };
+        add("host_lost", "is lost", &|host| host.state == "lost");
+        add(
+            "host_stopped",
+            "has stopped berth; its containers keep running",
+            &|host| host.state == "stopped",
+        );
+        add("disk_full", "has little or no disk space left", &|host| {
+            host.details.disk.is_some_and(is_full)
+        });
+        add(
+            "certificate",
+            "has not renewed its certificate, which expires within a week",
+            &|host| {
+                let status = self.view.status.get(&host.details.row.host.id);
+                let expiry = status.and_then(|status| status.monitoring.certificate_expiry);
+                host.state == "ready"
+                    && expiry.is_some_and(|expiry| expiry < now().unsigned_abs() + MIN_CERTIFICATE_SECONDS)
+            },
+        );
+        problems.extend(self.view.containers.iter().filter_map(|(id, container)| {
+            let reason = self.wait_reason(container)?;
+            Some(json!({ "kind": "container_waiting", "text": format!("{} {reason}", container.name()), "container": id }))
+        }));
+        problems
+    }
+
+    /// The moves of a container that its hosts have recorded, newest first.
+    pub(super) fn moves(&self, id: &str) -> Vec<Value> {
+        let mut moves = Vec::new();
+        for (host, status) in &self.view.status {
+            let own = status
+                .monitoring
+                .moves
+                .iter()
+                .filter(|entry| entry.container == StoredStatus::short_id(id));
+            moves.extend(own.map(|entry| (entry, self.view.host_name(host))));
+        }
+        moves.sort_by_key(|(entry, _)| (entry.time, entry.generation));
+        let rows = moves.into_iter().rev().map(|(entry, to)| {
+            let kind = if entry.is_failover { "failover" } else { "planned" };
+            json!({ "time": entry.time, "from": entry.from, "to": to, "kind": kind, "milliseconds": entry.milliseconds })
+        });
+        rows.collect()
+    }
+}
+
+/// A container's own name, without the aliases that links give it.
+fn container_name(container: &ContainerSummary) -> &str {
+    let mut names = container.names.iter().map(|name| name.trim_start_matches('/'));
+    names
+        .find(|name| !name.contains('/'))
+        .unwrap_or(StoredStatus::short_id(&container.id))
+}
+
+/// Shortens an image ID, and leaves a name as it is.
+fn short_image(image: &str) -> &str {
+    let digits = image.strip_prefix("sha256:").unwrap_or(image);
+    if digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        StoredStatus::short_id(digits)
+    } else {
+        image
+    }
+}

@@ -1,0 +1,234 @@
+//! Collects what only metrics and the web UI need: disk space, certificate expiry, services and moves.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::{CompletedMove, Container, ContainerState, HostMonitoring, StoredStatus};
+use berth_wire::cluster::DiskSpace;
+use berth_wire::docker::ContainerSummary;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::agent::AgentState;
+use crate::identity::local_host::HOST_PEM_FILE;
+use crate::identity::machine::now;
+use crate::state::view::View;
+
+/// How many moves to this host its status keeps; older ones are dropped.
+const MAX_RECORDED_MOVES: usize = 100;
+/// Minimum time between two scans for moves, and so the precision of their durations.
+const SCAN_INTERVAL: Duration = Duration::from_millis(100);
+/// The upper bound of the first bucket of move durations. Each further bucket doubles it.
+pub(crate) const FIRST_BUCKET_MICROS: u64 = 250_000;
+/// A disk counts as full below 1/N of its size, or below [`MIN_FREE_BYTES`]. The alert rules use the same values.
+const FULL_DISK_DIVISOR: u64 = 20;
+const MIN_FREE_BYTES: u64 = 256 << 20;
+
+/// A histogram of move durations.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct MoveDurations {
+    pub(crate) sum_micros: u64,
+    pub(crate) counts: [u64; 13],
+}
+
+impl MoveDurations {
+    fn add(&mut self, milliseconds: u64) {
+        let (micros, last) = (milliseconds * 1_000, self.counts.len() - 1);
+        self.sum_micros += micros;
+        self.counts[(0..last)
+            .find(|bucket| micros <= FIRST_BUCKET_MICROS << bucket)
+            .unwrap_or(last)] += 1;
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Monitor {
+    agent: Arc<AgentState>,
+    data_dir: PathBuf,
+    prefix: String,
+    metrics_address: Option<SocketAddr>,
+    /// The planned moves and the failovers that this process has seen, on any host.
+    pub(crate) durations: watch::Sender<[MoveDurations; 2]>,
+    /// The latest moves to this host.
+    moves: watch::Sender<Vec<CompletedMove>>,
+}
+
+/// A container's last settled generation, and the move in progress since then.
+struct TrackedContainer {
+    generation: u64,
+    host: String,
+    /// When the move began, and whether it is a failover.
+    moving: Option<(Instant, bool)>,
+}
+
+impl TrackedContainer {
+    fn new(container: &Container) -> Option<Self> {
+        let placement = &container.report.as_ref().filter(|report| report.is_created)?.placement;
+        Some(Self {
+            generation: placement.generation,
+            host: placement.host.clone(),
+            moving: None,
+        })
+    }
+
+    /// Returns the move that has ended since the last call.
+    fn update(&mut self, id: &str, view: &View) -> Option<CompletedMove> {
+        let container = view.containers.get(id)?;
+        let placement = container.placement.as_ref()?;
+        if placement.host == self.host || placement.generation <= self.generation {
+            // An aborted move and a restored backup are not moves.
+            if self.moving.is_some() || placement.generation != self.generation {
+                *self = Self::new(container)?;
+            }
+            return None;
+        }
+        let (started, is_failover) = *self.moving.get_or_insert_with(|| {
+            let is_lost = view.is_host_lost(&self.host);
+            let down_for = view.down_for(&self.host).filter(|_| is_lost);
+            (Instant::now() - down_for.unwrap_or_default(), is_lost)
+        });
+        if container.state() != ContainerState::Settled || container.is_moving() {
+            return None;
+        }
+        let before = std::mem::replace(self, Self::new(container)?);
+        Some(CompletedMove {
+            container: StoredStatus::short_id(id).to_owned(),
+            generation: self.generation,
+            from: view.host_name(&before.host).to_owned(),
+            is_failover,
+            time: now(),
+            milliseconds: u64::try_from(started.elapsed().as_millis()).ok()?,
+        })
+    }
+}
+
+impl Monitor {
+    pub(crate) fn new(
+        agent: Arc<AgentState>,
+        data_dir: PathBuf,
+        prefix: String,
+        metrics_address: Option<SocketAddr>,
+    ) -> Self {
+        Self {
+            agent,
+            data_dir,
+            prefix,
+            metrics_address,
+            durations: watch::Sender::default(),
+            moves: watch::Sender::default(),
+        }
+    }
+
+    /// Loads the moves from before a restart. Must run before the host's status is overwritten.
+    pub(super) async fn load_moves(&self) {
+        let stored = self.agent.store.wait_for_cached_state(Duration::MAX, |view| {
+            view.is_synced
+                .then(|| view.status.get(&self.agent.identity.id).cloned())
+        });
+        if let Some(status) = stored.await.flatten() {
+            self.moves.send_replace(status.monitoring.moves.clone());
+        }
+    }
+
+    /// Times the moves of all containers, until the host leaves the cluster.
+    pub(crate) async fn track_moves(self: Arc<Self>) {
+        let (mut views, mut tracked) = (
+            self.agent.store.view.clone(),
+            BTreeMap::<String, TrackedContainer>::new(),
+        );
+        loop {
+            let view = Arc::clone(&views.borrow_and_update());
+            tracked.retain(|id, _| view.containers.contains_key(id));
+            for (id, container) in &view.containers {
+                let Some(known) = tracked.get_mut(id) else {
+                    tracked.extend(TrackedContainer::new(container).map(|new| (id.clone(), new)));
+                    continue;
+                };
+                if let Some(completed) = known.update(id, &view) {
+                    self.record(completed, &known.host);
+                }
+            }
+            let version = view.version;
+            drop(view);
+            sleep(SCAN_INTERVAL).await;
+            if views.wait_for(|view| view.version != version).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn record(&self, completed: CompletedMove, to: &str) {
+        self.durations
+            .send_modify(|kinds| kinds[usize::from(completed.is_failover)].add(completed.milliseconds));
+        if to == self.agent.identity.id {
+            self.moves.send_modify(|moves| {
+                moves.push(completed);
+                moves.drain(..moves.len().saturating_sub(MAX_RECORDED_MOVES));
+            });
+            self.agent.events.for_status.notify_one();
+        }
+    }
+
+    pub(crate) fn disk(&self) -> Option<DiskSpace> {
+        disk_space(&self.data_dir)
+    }
+
+    /// The current data. Keeps the `reported` disk space if it has hardly changed, to avoid a write.
+    pub(super) fn collect(&self, containers: &[ContainerSummary], reported: Option<&HostMonitoring>) -> HostMonitoring {
+        let registered = self.agent.registered.borrow().clone().unwrap_or_default();
+        let services = containers.iter().filter_map(|container| {
+            let id = StoredStatus::short_id(&container.id);
+            let names = registered.get(id).or_else(|| reported?.services.get(id))?;
+            let should_run = matches!(container.state.as_str(), "running" | "restarting");
+            (should_run && !names.is_empty()).then(|| (id.to_owned(), names.clone()))
+        });
+        let disk = self.disk().map(|disk| {
+            let is_similar = |old: &DiskSpace| {
+                let threshold = (disk.total / 100).min(disk.free / 10);
+                old.total == disk.total && old.free.abs_diff(disk.free) <= threshold && is_full(*old) == is_full(disk)
+            };
+            reported
+                .and_then(|reported| reported.disk)
+                .filter(is_similar)
+                .unwrap_or(disk)
+        });
+        HostMonitoring {
+            disk,
+            certificate_expiry: self.certificate_expiry(HOST_PEM_FILE),
+            metrics_address: self.metrics_address,
+            services: services.collect(),
+            prefix: self.prefix.clone(),
+            moves: self.moves.borrow().clone(),
+        }
+    }
+
+    /// When the first certificate in a file of the cluster directory expires, in Unix seconds.
+    pub(crate) fn certificate_expiry(&self, file: &str) -> Option<u64> {
+        let certificate = CertificateDer::from_pem_file(self.agent.identity.dir.path(file)).ok()?;
+        Some(berth_tls::validity_period(&certificate)?.end)
+    }
+}
+
+pub(crate) fn is_full(disk: DiskSpace) -> bool {
+    disk.free < MIN_FREE_BYTES.max(disk.total / FULL_DISK_DIVISOR)
+}
+
+/// The fullest of the file systems of the data directory, the store and the engine.
+pub(crate) fn disk_space(data_dir: &Path) -> Option<DiskSpace> {
+    let disks = ["", "store", "engine"].into_iter().filter_map(|name| {
+        let usage = rustix::fs::statvfs(data_dir.join(name))
+            .ok()
+            .filter(|usage| usage.f_blocks > 0)?;
+        let has_inodes = usage.f_files == 0 || usage.f_favail > 0;
+        Some(DiskSpace {
+            free: if has_inodes { usage.f_bavail * usage.f_frsize } else { 0 },
+            total: usage.f_blocks * usage.f_frsize,
+        })
+    });
+    disks.min_by_key(|disk| (!is_full(*disk), disk.free / disk.total.div_ceil(1_000).max(1)))
+}

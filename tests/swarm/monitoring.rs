@@ -1,0 +1,145 @@
+//! A real Prometheus with the manual's configuration, the shipped rules and the dashboard's queries.
+
+use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
+
+use berth_harness::{Hosts, Process, Scratch, eventually, need_root, request};
+use serde_json::Value;
+
+use crate::{
+    TIMEOUT, berth, cluster_docker_cli, container_host_index, expect_voters, host_list, run_sleep_container,
+    schedule_only_on, store_request,
+};
+
+const RULES: &str = include_str!("../../docs/monitoring/alerts.yml");
+const ADDRESS: &str = "127.0.0.1:9090";
+
+fn start_prometheus(hosts: &Hosts, scratch: &Scratch) -> Process {
+    let manual = include_str!("../../docs/MONITORING.md").split("```").nth(1).unwrap();
+    let config = manual
+        .trim_start_matches("yaml")
+        .replace("15s", "1s")
+        .replace("/targets", "/targets\n        refresh_interval: 1s")
+        .replace("10.0.0.1", &hosts.lan.address(0).to_string())
+        .replace("10.0.0.2", &hosts.lan.address(1).to_string());
+    std::fs::write(scratch.join("prometheus.yml"), config).unwrap();
+    std::fs::write(scratch.join("alerts.yml"), RULES).unwrap();
+    let mut command = Command::new("prometheus");
+    command.current_dir(scratch.path()).args([
+        "--config.file=prometheus.yml",
+        "--storage.tsdb.path=data",
+        "--web.listen-address",
+        ADDRESS,
+    ]);
+    hosts
+        .lan
+        .on_host(0, || Process::start(&mut command, &scratch.join("prometheus.log")))
+}
+
+/// Waits until a query has a result.
+fn expect_series(hosts: &Hosts, query: &str) {
+    let encoded: Vec<String> = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
+    let target = format!("/api/v1/query?query={}", encoded.concat());
+    eventually(query, 2 * TIMEOUT, || {
+        let response = hosts
+            .lan
+            .on_host(0, || request(ADDRESS.parse().unwrap(), "GET", &target, &[], b""))
+            .ok()?;
+        (response.status == 200 && response.json()["data"]["result"][0].is_object()).then_some(())
+    });
+}
+
+#[test]
+fn prometheus_finds_all_hosts_and_alerts_on_a_lost_host_and_a_lost_majority() {
+    need_root();
+    let flags = ["--metrics-addr", "0.0.0.0:9323"];
+    let (mut hosts, scratch) = (Hosts::start_with(&berth(), &[&flags[..]; 4]), Scratch::new());
+    hosts.join_all();
+    let _prometheus = start_prometheus(&hosts, &scratch);
+    expect_voters(&hosts, 3);
+    let is_member = |index: &u8| host_list(&hosts, 0)[usize::from(*index)]["host"]["is_member"] == true;
+    let members: Vec<u8> = (1..4).filter(is_member).collect();
+    let (docker, lost) = (cluster_docker_cli(&hosts, 0), members[0]);
+    let id = schedule_only_on(&hosts, lost, || {
+        run_sleep_container(&docker, "pinned", "--restart always -v data:/data -e PASSWORD=hunter2").ok();
+        run_sleep_container(&docker, "web", "--restart always").ok().to_owned()
+    });
+    let address = SocketAddr::new(hosts.lan.address(0), 9323);
+    let _idle = hosts
+        .lan
+        .on_host(0, || [(); 40].map(|()| TcpStream::connect(address).unwrap()));
+    expect_series(
+        &hosts,
+        r#"sum(up{job="berth"}) == 4 and sum(up{job="berth-etcd"}) == 3 and absent(ALERTS)"#,
+    );
+    let dashboard: Value = serde_json::from_str(include_str!("../../docs/monitoring/dashboard.json")).unwrap();
+    for panel in dashboard["panels"].as_array().unwrap() {
+        expect_series(&hosts, panel["targets"][0]["expr"].as_str().unwrap());
+    }
+    let words = RULES.split(|char: char| !char.is_ascii_alphanumeric() && char != '_');
+    for name in words.filter(|word| word.starts_with("berth_") || word.starts_with("etcd_")) {
+        // These hosts have no TLS ports for clients.
+        if name != "berth_certificate_end_seconds" {
+            expect_series(&hosts, name);
+        }
+    }
+
+    hosts.power_off(lost);
+    expect_series(
+        &hosts,
+        &format!(r#"ALERTS{{alertname="BerthHostLost", alertstate="firing", host="host{lost}"}}"#),
+    );
+    expect_series(
+        &hosts,
+        r#"min(berth_cluster_move_duration_seconds_count{kind="failover"}) == 1"#,
+    );
+    expect_series(&hosts, r#"ALERTS{alertname="BerthContainersWaiting"}"#);
+    hosts
+        .run_berth(0, &["drain", &format!("host{}", container_host_index(&docker, "web"))])
+        .ok();
+    expect_series(
+        &hosts,
+        r#"min(berth_cluster_move_duration_seconds_count{kind="planned"}) == 1"#,
+    );
+    eventually("both moves", TIMEOUT, || {
+        let details = store_request(&hosts, 0, "GET", &format!("/berth/hosts/containers/{id}"), "")?;
+        (details["moves"][0]["kind"] == "planned" && details["moves"][1]["from"] == format!("host{lost}")).then_some(())
+    });
+    for path in ["summary", "containers"] {
+        let text = store_request(&hosts, 0, "GET", &format!("/berth/hosts/{path}"), "")
+            .unwrap()
+            .to_string();
+        assert!(
+            text.contains("pinned") && !text.contains("hunter2") && !text.contains("sleep"),
+            "{text}"
+        );
+    }
+
+    hosts.power_off(members[1]);
+    expect_series(
+        &hosts,
+        r#"ALERTS{alertname="BerthNoQuorum"} and on () absent(berth_cluster_hosts)"#,
+    );
+}
+
+#[test]
+fn other_hosts_report_a_full_disk() {
+    need_root();
+    let hosts = Hosts::start_with_disks(&berth(), 2);
+    hosts.join_all();
+    hosts.set_free_space(1, 50);
+    // Any change makes the host report at once.
+    hosts.docker(1)[0].ok(&["volume", "create"]);
+    eventually("the problem", 2 * TIMEOUT, || {
+        let summary = store_request(&hosts, 0, "GET", "/berth/hosts/summary", "")?;
+        let is_reported = summary["hosts"][1]["disk"]["free"].as_u64()? < 60_000_000;
+        (is_reported
+            && summary["problems"]
+                .to_string()
+                .contains("host1 has little or no disk space"))
+        .then_some(())
+    });
+    let table = hosts.run_berth(0, &["hosts"]).stdout;
+    let disk = &table.lines().nth(2).unwrap()[table.find("DISK FREE").unwrap()..];
+    assert!(disk.starts_with('5') && disk.contains("MB of"), "{table}");
+}
