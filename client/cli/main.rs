@@ -3,7 +3,6 @@
 
 mod applet;
 mod args;
-mod atomic_file;
 mod boot_time;
 mod cert;
 mod child;

@@ -61,7 +61,12 @@ fn prometheus_finds_all_hosts_and_alerts_on_a_lost_host_and_a_lost_majority() {
     let members: Vec<u8> = (1..4).filter(is_member).collect();
     let (docker, lost) = (cluster_docker_cli(&hosts, 0), members[0]);
     let id = schedule_only_on(&hosts, lost, || {
-        run_sleep_container(&docker, "pinned", "--restart always -v data:/data -e PASSWORD=hunter2").ok();
+        run_sleep_container(
+            &docker,
+            "pinned",
+            &format!("--restart always -v /etc/passwd:/data -e PASSWORD=hunter2 -e constraint:node==host{lost}"),
+        )
+        .ok();
         run_sleep_container(&docker, "web", "--restart always").ok().to_owned()
     });
     let address = SocketAddr::new(hosts.lan.address(0), 9323);
@@ -110,7 +115,7 @@ fn prometheus_finds_all_hosts_and_alerts_on_a_lost_host_and_a_lost_majority() {
             .unwrap()
             .to_string();
         assert!(
-            text.contains("pinned") && !text.contains("hunter2") && !text.contains("sleep"),
+            text.contains("pinned") && !text.contains("hunter2") && !text.contains("sleep") && !text.contains("passwd"),
             "{text}"
         );
     }
@@ -142,4 +147,33 @@ fn other_hosts_report_a_full_disk() {
     let table = hosts.run_berth(0, &["hosts"]).stdout;
     let disk = &table.lines().nth(2).unwrap()[table.find("DISK FREE").unwrap()..];
     assert!(disk.starts_with('5') && disk.contains("MB of"), "{table}");
+}
+
+#[test]
+fn crashes_are_reported_and_stops_are_not() {
+    let hosts = crate::start_cluster(1);
+    let docker = cluster_docker_cli(&hosts, 0);
+    let expect = |what: &str, names: &[&str], problems: usize| {
+        eventually(what, TIMEOUT, || {
+            let summary = store_request(&hosts, 0, "GET", "/berth/hosts/summary", "")?;
+            let mut services: Vec<_> = summary["services"]
+                .as_array()?
+                .iter()
+                .filter_map(|row| row["name"].as_str())
+                .collect();
+            services.sort_unstable();
+            (services == names && summary["problems"].to_string().matches("container_failing").count() == problems)
+                .then_some(())
+        });
+    };
+    for name in ["crashed", "stopped"] {
+        run_sleep_container(&docker, name, &format!("--init -p 80 -e SERVICE_NAME={name}")).ok();
+    }
+    expect("both services", &["crashed", "stopped"], 0);
+    docker.ok(&["kill", "-s", "USR1", "crashed"]);
+    docker.ok(&["wait", "crashed"]);
+    docker.ok(&["stop", "stopped"]);
+    docker.ok(&["run", "-d", "--restart", "always", "app", "false"]);
+    run_sleep_container(&docker, "sick", "--health-cmd false --health-interval 100ms").ok();
+    expect("the failures", &["crashed"], 2);
 }

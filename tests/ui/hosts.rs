@@ -76,7 +76,7 @@ fn open_row(browser: &Browser, view: &str, search: &str) {
 fn healthy_cluster_is_shown(browser: &Browser) {
     browser.open(&format!("http://{KEYS_PORT}/ui"));
     browser.wait_text(".group h2", "orders");
-    browser.wait_text("#banner.is-good", "3 hosts ready");
+    browser.wait_text("#banner.is-good", "3 hosts up");
     browser.press_keys("3");
     browser.wait("document.querySelectorAll('.hosts [role=meter]').length === 9");
     browser.wait_text("[data-title=Memory]", "GiB");

@@ -151,7 +151,10 @@ impl OtherKeyspace {
             self.has_v3_keys().await
         };
         match found {
-            Err(V3Error::Call(error)) if is_not_found(&error) => Ok(false),
+            // A member with `--enable-v2=false` may still have v2 keys.
+            Err(V3Error::Call(error)) if is_not_found(&error) && (!self.flags.v3 || error.store_code().is_some()) => {
+                Ok(false)
+            }
             Err(V3Error::Status { message, .. }) if message.ends_with("not capable") => Ok(false),
             found => found,
         }

@@ -49,6 +49,10 @@ pub(super) fn failure(error: V3Error) -> Failure {
         V3Error::Status { message, .. } if message.ends_with("user name is empty") => {
             Failure::new(STORE_ERROR, anyhow!("{message}: the store requires --username"))
         }
+        V3Error::Status { message, .. } if message.ends_with("permission denied") => Failure::new(
+            STORE_ERROR,
+            anyhow!("{message}: a user who may access only a prefix must name it in full, such as /app/"),
+        ),
         V3Error::Status { .. } => Failure::new(STORE_ERROR, error),
     }
 }
@@ -88,7 +92,10 @@ fn conditions(key: &Bytes, value: Option<String>, revision: Option<u64>) -> Vec<
         value: Some(value.into()),
         ..Compare::default()
     });
-    let revision = revision.map(|revision| compare_revision(key, CompareResult::Equal, revision));
+    // As in v2, 0 is no condition.
+    let revision = revision
+        .filter(|revision| *revision > 0)
+        .map(|revision| compare_revision(key, CompareResult::Equal, revision));
     value.into_iter().chain(revision).collect()
 }
 

@@ -1,5 +1,6 @@
 //! `berth template`: renders files from keys and services, replaces them atomically and runs reload commands.
 
+mod atomic_file;
 mod commands;
 mod fields;
 mod instrument;
@@ -25,11 +26,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
 use crate::args::TemplateArgs;
-use crate::atomic_file::{TempFile, is_up_to_date};
 use crate::exit::{self, Failure, Outcome};
 use crate::keys::kv::StoreSession;
 use crate::terminal::{StopSignals, print, print_diagnostic};
 use crate::{config_file, shell};
+use atomic_file::{TempFile, is_up_to_date};
 use berth_discovery::announce::services_directory;
 use berth_discovery::follow::{RELIST_INTERVAL, StoreBackoff, Watches};
 use jobs::{RenderJob, collect_render_jobs};

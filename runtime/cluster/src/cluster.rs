@@ -82,6 +82,9 @@ pub struct ClusterSettings {
     pub metrics_address: Option<SocketAddr>,
 }
 
+/// When the web UI last probed the hosts without a majority, the result, and the last known state.
+type ProbedHosts = (tokio::time::Instant, Vec<HostRow>, Arc<crate::state::view::View>);
+
 /// The components of a host that has joined a cluster. Each task gets only those that it uses.
 #[derive(Debug)]
 pub(crate) struct JoinedHost {
@@ -93,8 +96,8 @@ pub(crate) struct JoinedHost {
     pub(crate) engines: Arc<Engines>,
     pub(crate) heartbeat: Arc<Heartbeat>,
     pub(crate) monitor: Arc<Monitor>,
-    /// The last host list for metrics and the web UI, and when it was made.
-    pub(crate) cached_hosts: tokio::sync::Mutex<Option<(tokio::time::Instant, Vec<HostRow>)>>,
+
+    pub(crate) cached_hosts: tokio::sync::Mutex<Option<ProbedHosts>>,
     agent: Arc<AgentState>,
     router: Arc<Router>,
     rotation: Arc<Rotation>,

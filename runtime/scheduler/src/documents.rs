@@ -282,6 +282,8 @@ pub struct HostMonitoring {
     pub services: BTreeMap<String, BTreeSet<String>>,
     /// The directory of those services, such as `/services`.
     pub prefix: String,
+    /// The short IDs of the containers whose health check fails.
+    pub unhealthy: BTreeSet<String>,
     /// The latest moves to this host, oldest first.
     pub moves: Vec<CompletedMove>,
 }

@@ -55,6 +55,9 @@ pub(crate) struct AppState {
     pub(crate) costly_txns: Pool,
     /// Limits the v2 streams that replay history in one batch, so that writes do not queue behind thousands.
     pub(crate) replays: Pool,
+    /// Serializes `/metrics`, which needs no login, so that it occupies one thread at most.
+    pub(crate) scrapes: Pool,
+    pub(crate) data_dir: std::path::PathBuf,
     /// Serializes changes to users and roles.
     pub(crate) auth_changes: Pool,
     /// Certificate expiry of each TLS port.
@@ -91,6 +94,8 @@ impl AppState {
             long_listings: Arc::new(Semaphore::new(MAX_LONG_LISTINGS)),
             costly_txns: Pool::new(1),
             replays: Pool::new(MAX_CONCURRENT_REPLAYS),
+            scrapes: Pool::new(1),
+            data_dir: config.data_dir.clone(),
             auth_changes: Pool::new(1),
             certificates: [("clients", &config.tls.client), ("members", &config.tls.peer)]
                 .into_iter()

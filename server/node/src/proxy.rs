@@ -259,6 +259,7 @@ async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin>(
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_header_size(MAX_HEADER_BYTES)
+        .max_buf_size(crate::http::timeouts::MAX_BUFFER_BYTES)
         .serve_connection(TokioIo::new(socket), service);
     let mut connection = pin!(connection);
     let shutdown = async { drop(draining.wait_for(|draining| *draining).await) };

@@ -1,17 +1,20 @@
-//! Where an export is written. An earlier export is replaced only by a complete one.
+//! Where an export is written. An earlier export is overwritten only once the new one is complete. It is not
+//! replaced by a rename, which would lose its ACLs and links.
 
 use std::fs::File;
-use std::io::{self, BufWriter, ErrorKind, Write};
+use std::io::{self, BufWriter, Seek as _, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use rustix::fs::{Mode, OFlags};
+
 use super::file_error;
-use crate::atomic_file::{Ownership, TempFile};
 use crate::exit::Failure;
 
 pub(super) struct ExportOutput {
     pub(super) writer: BufWriter<Box<dyn Write>>,
-    replacement: Option<TempFile>,
+    /// The unnamed file that `writer` fills, and the earlier export.
+    replacement: Option<(File, File)>,
 }
 
 impl ExportOutput {
@@ -36,18 +39,20 @@ impl ExportOutput {
         let mut replacement = None;
         // Pipes and devices have no length.
         if file.metadata()?.len() > 0 {
-            match TempFile::write(path, "", Ownership::default()) {
-                Ok(temporary) => file = replacement.insert(temporary).file().try_clone()?,
-                // Only the file is writable, not its directory.
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem
-                    ) =>
-                {
-                    file.set_len(0)?
+            let directory = path.canonicalize().unwrap_or_default().with_file_name(".");
+            match rustix::fs::open(
+                directory,
+                OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC,
+                Mode::RUSR | Mode::WUSR,
+            ) {
+                Ok(unnamed) => {
+                    replacement = Some((
+                        unnamed.try_clone()?.into(),
+                        std::mem::replace(&mut file, unnamed.into()),
+                    ))
                 }
-                Err(error) => return Err(error),
+                // The directory is read-only, or its file system has no unnamed files.
+                Err(_) => file.set_len(0)?,
             }
         }
         Ok(Self {
@@ -58,9 +63,10 @@ impl ExportOutput {
 
     pub(super) fn finish(mut self) -> io::Result<()> {
         self.writer.flush()?;
-        self.replacement.map_or(Ok(()), |temporary| {
-            temporary.file().sync_all()?;
-            temporary.commit()
+        self.replacement.map_or(Ok(()), |(mut complete, mut target)| {
+            complete.rewind()?;
+            target.set_len(0)?;
+            io::copy(&mut complete, &mut target).map(drop)
         })
     }
 }

@@ -7,6 +7,7 @@ use std::io::{BufRead, Write};
 use berth_etcd3::kv::{CompareResult, KeyValue, RangeRequest, TxnRequest, TxnResponse};
 use berth_etcd3::lease::{LeaseGrantRequest, LeaseId, LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use berth_etcd3::{Bytes, Done};
+use berth_sdk::V3Error;
 use serde::Deserialize;
 
 use super::etcd3::{KeyChange, put_or_delete_op, split_into_batches};
@@ -117,6 +118,9 @@ impl ParsedExport {
                     .map_err(|reason| format!("line {number}: {reason}"))?;
             }
         }
+        if !export.has_header {
+            return Err("the file is empty or truncated".to_owned());
+        }
         if !export.has_trailer {
             return Err("the file is truncated: its last line, {\"count\":N}, is missing".to_owned());
         }
@@ -181,7 +185,7 @@ pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> O
         for batch in split_into_batches(keys.into_iter().map(|(key, kv)| (key, Some(kv)))) {
             let count = batch.len();
             grant_leases(&client, &batch, &ttls).await?;
-            let existing = write_batch(&client, batch, args.skip_existing).await?;
+            let existing = write_batch(&client, &batch, args.skip_existing).await?;
             written += count - existing;
             skipped += existing;
             bar.inc(count as u64);
@@ -191,6 +195,9 @@ pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> O
     let outcome = session.within_total_timeout(write_all).await;
     bar.finish_and_clear();
     print_diagnostic(&format!("{written} of {total} v3 keys written, {skipped} left alone"));
+    if outcome.is_err() && written > 0 {
+        print_diagnostic("the import can be repeated");
+    }
     outcome
 }
 
@@ -205,7 +212,7 @@ async fn grant_leases(client: &V3Client, batch: &[KeyChange], ttls: &BTreeMap<i6
 }
 
 /// Returns how many keys were skipped.
-async fn write_batch(client: &V3Client, batch: Vec<KeyChange>, skip_existing: bool) -> Result<usize, Failure> {
+async fn write_batch(client: &V3Client, batch: &[KeyChange], skip_existing: bool) -> Result<usize, Failure> {
     let operation = |(key, kv): KeyChange| {
         if !skip_existing {
             return put_or_delete_op(key, kv);
@@ -218,10 +225,23 @@ async fn write_batch(client: &V3Client, batch: Vec<KeyChange>, skip_existing: bo
         .into()
     };
     let request = TxnRequest {
-        success: batch.into_iter().map(operation).collect(),
+        success: batch.iter().cloned().map(operation).collect(),
         ..TxnRequest::default()
     };
-    let response: TxnResponse = client.call("kv/txn", &request).await.map_err(failure)?;
+    let response: TxnResponse = match client.call("kv/txn", &request).await {
+        // The store has a lower `--max-txn-ops` or `--max-request-bytes`.
+        Err(V3Error::Status { message, .. })
+            if batch.len() > 1
+                && ["too many operations", "too large"]
+                    .iter()
+                    .any(|text| message.contains(text)) =>
+        {
+            let (first, second) = batch.split_at(batch.len() / 2);
+            let skipped = Box::pin(write_batch(client, first, skip_existing)).await?;
+            return Ok(skipped + Box::pin(write_batch(client, second, skip_existing)).await?);
+        }
+        response => response.map_err(failure)?,
+    };
     let nested = response
         .responses
         .into_iter()

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use toml::de::Error;
 
+use super::atomic_file::Ownership;
 use super::commands::expand_placeholders;
 use super::scope::KeyScope;
 use crate::args::{Owner, TemplateAndTarget, TemplateArgs};
-use crate::atomic_file::Ownership;
 use crate::config_file;
 
 /// One file to render from a template.

@@ -34,6 +34,8 @@ pub(super) struct PendingChanges {
 #[derive(Debug, Default)]
 pub(crate) struct EngineEvents {
     changed: Mutex<PendingChanges>,
+    /// The containers that a client has stopped or killed since their start.
+    stopped: Mutex<BTreeSet<String>>,
     for_agent: Notify,
     pub(crate) for_status: Notify,
     /// Set when this host's status in the store may no longer be what this host last wrote.
@@ -63,7 +65,19 @@ impl EngineEvents {
         self.for_agent.notified().await;
     }
 
+    pub(crate) fn stopped_by_clients(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.stopped.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn handle(&self, event: &EventMessage) {
+        match (
+            event.action.as_str(),
+            event.actor.attributes.get("signal").map(String::as_str),
+        ) {
+            ("stop", _) | ("kill", Some("9" | "15")) => drop(self.stopped_by_clients().insert(event.actor.id.clone())),
+            ("start" | "destroy", _) => drop(self.stopped_by_clients().remove(&event.actor.id)),
+            _ => {}
+        }
         match event.kind.as_str() {
             "container" if IGNORED_ACTIONS.iter().any(|idle| event.action.starts_with(idle)) => {}
             "container" => self.mark_container_changed(&event.actor.id),

@@ -42,8 +42,28 @@ impl JoinedHost {
             .ok_or_else(|| ClusterError::NotFound(format!("node {reference} not found")))
     }
 
-    /// Whether this host renews its lease, and so has the current cluster state.
+    /// Whether hosts can report to the store, and this host sees their reports.
     pub(super) fn is_state_current(&self) -> bool {
+        self.renews_lease()
+            && self
+                .monitor
+                .rejected_since
+                .borrow()
+                .is_none_or(|since| since.elapsed() < STALE_AFTER)
+    }
+
+    /// The cached state, or after a restart without a majority that of one member.
+    pub(super) async fn last_known_view(&self) -> Option<Arc<View>> {
+        match self.store.snapshot() {
+            view if view.is_synced => Some(view),
+            _ => timeout(LOCAL_READ_TIMEOUT, View::read_stale(&self.store.client))
+                .await
+                .ok()?
+                .map(Arc::new),
+        }
+    }
+
+    fn renews_lease(&self) -> bool {
         let is_renewed = self.heartbeat.renewed.borrow().elapsed() < STALE_AFTER;
         is_renewed && self.store.snapshot().is_synced && !self.identity.is_cloned_host()
     }
@@ -59,6 +79,7 @@ impl JoinedHost {
                 .status
                 .get(&row.host.id)
                 .and_then(|status| status.monitoring.disk)
+                .filter(|_| self.is_state_current())
         };
         details.row = row;
         details
@@ -94,7 +115,7 @@ impl JoinedHost {
         self.store.wait_for_initial_sync().await;
         let (view, age) = (self.store.snapshot(), self.heartbeat.renewed.borrow().elapsed());
         let mut rows = view.host_table_rows(&self.identity.id);
-        if view.is_synced && self.is_state_current() {
+        if view.is_synced && self.renews_lease() {
             return rows;
         }
         if !view.is_synced {

@@ -232,8 +232,10 @@ async fn targets(State(cluster): State<Arc<Cluster>>, headers: HeaderMap) -> Res
     };
     if let Some(joined) = cluster.joined() {
         // After an error, Prometheus keeps its last list.
-        joined.store.require_synced()?;
-        let view = joined.store.snapshot();
+        let view = joined
+            .last_known_view()
+            .await
+            .ok_or_else(|| ClusterError::unavailable("no member of the store responds"))?;
         for host in view.hosts.values() {
             match view
                 .status

@@ -26,7 +26,7 @@ const MIN_CERTIFICATE_SECONDS: u64 = 7 * 86_400;
 pub(super) struct HostOverview {
     #[serde(flatten)]
     pub(super) details: HostDetails,
-    /// `ready`, `stopped` or `lost`. Without a majority, `reachable` or `lost`.
+    /// `ready`, `stopped` or `lost`. Without a majority, `reachable` instead of `ready`.
     pub(super) state: &'static str,
 }
 
@@ -50,6 +50,8 @@ pub(super) struct Overview {
     /// If false, `view` is the last known state.
     pub(super) is_current: bool,
     pub(super) hosts: Vec<HostOverview>,
+    /// Whether reasons may quote paths and error messages.
+    pub(super) shows_details: bool,
 }
 
 impl Overview {
@@ -66,33 +68,30 @@ impl Overview {
             return Some(current);
         }
         let mut cached = joined.cached_hosts.lock().await;
-        cached.take_if(|(time, _)| time.elapsed() > PROBE_INTERVAL);
+        cached.take_if(|(time, ..)| time.elapsed() > PROBE_INTERVAL);
         if cached.is_none() {
             let rows = joined.host_rows().await;
-            *cached = Some((Instant::now(), rows));
+            let view = joined.last_known_view().await.unwrap_or_default();
+            *cached = Some((Instant::now(), rows, view));
         }
-        Self::current(joined).or_else(|| {
-            Some(Self::new(
-                joined,
-                joined.store.snapshot(),
-                cached.as_ref()?.1.clone(),
-                false,
-            ))
-        })
+        let (_, rows, view) = cached.clone()?;
+        Self::current(joined).or_else(|| Some(Self::new(joined, view, rows, false)))
     }
 
     fn new(joined: &JoinedHost, view: Arc<View>, rows: Vec<HostRow>, is_current: bool) -> Self {
         let hosts = rows.into_iter().map(|row| HostOverview {
             state: match (is_current, row.silent) {
                 (true, None) => "ready",
-                (true, Some(_)) if !view.is_host_lost(&row.host.id) => "stopped",
+
                 (false, silent) if silent.is_none() || row.is_own => "reachable",
+                _ if !view.is_host_lost(&row.host.id) && !view.is_host_ready(&row.host.id) => "stopped",
                 _ => "lost",
             },
             details: joined.host_details(row),
         });
         Self {
             hosts: hosts.collect(),
+            shows_details: false,
             view,
             is_current,
         }
@@ -170,6 +169,30 @@ impl Overview {
         self.view
             .wait_reason(container)
             .filter(|_| container.run_state() != RunState::Ended)
+            .map(|reason| self.redact(&reason))
+    }
+
+    /// Cuts a reason where it starts to quote a path, a value or an error, unless the client may see those.
+    pub(super) fn redact(&self, reason: &str) -> String {
+        let starts = [" /", "\"", "(", "affinity "]
+            .into_iter()
+            .filter_map(|marker| reason.find(marker));
+        match starts.min().filter(|_| !self.shows_details) {
+            Some(start) => format!("{} … (berth why has the details)", reason[..start].trim_end()),
+            None => reason.to_owned(),
+        }
+    }
+
+    fn failing_containers(&self) -> impl Iterator<Item = Value> {
+        self.containers().into_iter().filter_map(|row| {
+            let unhealthy = &self.view.status.get(row.host)?.monitoring.unhealthy;
+            let text = match row.state {
+                "restarting" => "has exited and is restarting",
+                "running" if unhealthy.contains(StoredStatus::short_id(row.id)) => "fails its health check",
+                _ => return None,
+            };
+            Some(json!({ "kind": "container_failing", "text": format!("{} {text}.", row.name), "container": row.id }))
+        })
     }
 
     /// The services that should have an instance, once for each container that provides one.
@@ -236,6 +259,7 @@ impl Overview {
                     && expiry.is_some_and(|expiry| expiry < now().unsigned_abs() + MIN_CERTIFICATE_SECONDS)
             },
         );
+        problems.extend(self.failing_containers());
         problems.extend(self.view.containers.iter().filter_map(|(id, container)| {
             let reason = self.wait_reason(container)?;
             Some(json!({ "kind": "container_waiting", "text": format!("{} {reason}", container.name()), "container": id }))

@@ -38,6 +38,12 @@ impl Cluster {
     pub async fn web_ui_data(&self, path: &str, may_see_secrets: bool) -> Option<(&'static str, Vec<u8>)> {
         let joined = self.joined()?;
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
+        let overview = async || {
+            Some(Overview {
+                shows_details: may_see_secrets,
+                ..Overview::current_or_probed(&joined).await?
+            })
+        };
         match parts[..] {
             [] => {
                 let view = joined.store.snapshot();
@@ -66,14 +72,14 @@ impl Cluster {
                 Some((JSON_CONTENT_TYPE, json!({ "health": health }).to_string().into_bytes()))
             }
             ["summary"] => {
-                let overview = Overview::current_or_probed(&joined).await?;
+                let overview = overview().await?;
                 json_body(
                     &json!({ "is_current": overview.is_current, "logs": may_see_secrets, "hosts": overview.hosts,
                     "problems": overview.problems(), "services": overview.services() }),
                 )
             }
-            ["containers"] => json_body(&Overview::current_or_probed(&joined).await?.containers()),
-            ["containers", id] => json_body(&container_details(&Overview::current_or_probed(&joined).await?, id)?),
+            ["containers"] => json_body(&overview().await?.containers()),
+            ["containers", id] => json_body(&container_details(&overview().await?, id)?),
             _ => None,
         }
     }
@@ -88,7 +94,15 @@ fn container_details(overview: &Overview, id: &str) -> Option<Value> {
     let active = overview.view.containers.get(id).and_then(Container::active_host);
     let rows = overview.containers().into_iter().filter(|row| row.id == id);
     let mut details = json!(rows.max_by_key(|row| Some(row.host) == active)?);
-    details["placement"] = json!(explain_placement(&overview.view, id));
+    details["placement"] = json!(explain_placement(&overview.view, id).map(|mut row| {
+        for text in [&mut row.fail_over, &mut row.waits, &mut row.stays]
+            .into_iter()
+            .chain(&mut row.reasons)
+        {
+            *text = overview.redact(text);
+        }
+        row
+    }));
     details["moves"] = overview.moves(id).into();
     Some(details)
 }

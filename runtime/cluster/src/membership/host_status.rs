@@ -10,7 +10,6 @@ use berth_scheduler::keys::document_key as key;
 use berth_scheduler::{HostMonitoring, StoredStatus};
 use berth_sdk::{EtcdClient, SetOptions};
 use berth_wire::cluster::{HostStatus, Inventory};
-use berth_wire::docker::ContainerSummary;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::monitor::Monitor;
@@ -34,10 +33,9 @@ const MAX_STATUS_BYTES: usize = 1 << 20;
 
 /// Publishes the host's containers and inventory whenever they change.
 pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>, monitor: Arc<Monitor>) {
-    monitor.load_moves().await;
     let mut registered = agent.registered.subscribe();
     let key = key("status", &agent.identity.id);
-    let (mut reported, mut reported_monitoring, mut due) = (None, None, Instant::now());
+    let (mut reported, mut reported_monitoring, mut due) = (None, monitor.load().await, Instant::now());
     loop {
         if agent.events.status_may_be_stale.swap(false, Ordering::Relaxed) {
             due = Instant::now();
@@ -48,10 +46,12 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>, mon
             // created or removed meanwhile. The agent records an ID before creating the container and deletes
             // it after removing the container.
             let mut placed: BTreeSet<String> = agent.records.ids().into_iter().collect();
-            let containers = list_local_containers(&agent).await?;
+            let mut containers = agent.engines.local().containers().await?;
             placed.extend(agent.records.ids());
             registered.mark_unchanged();
             let monitoring = monitor.collect(&containers, reported_monitoring.as_ref());
+            // Drop the status text (`Up 5 minutes`), which would make the report change constantly.
+            containers.iter_mut().for_each(|container| container.status.clear());
             let status = HostStatus {
                 containers,
                 load: load_average(),
@@ -75,6 +75,10 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>, mon
                         &SetOptions::default(),
                     )
                     .await;
+                monitor
+                    .rejected_since
+                    .send_modify(|since| *since = written.is_err().then(|| since.unwrap_or_else(Instant::now)));
+                reported = None;
                 written.map_err(|error| ClusterError::unavailable(error.chain()))?;
                 (reported, reported_monitoring) = (Some(status), Some(monitoring));
             }
@@ -100,15 +104,6 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>, mon
 fn has_similar_load(reported: &HostStatus, now: &HostStatus, all_memory: u64) -> bool {
     (reported.load - now.load).abs() < LOAD_CHANGE_THRESHOLD * reported.load.max(1.0)
         && reported.memory_free.abs_diff(now.memory_free) < all_memory / MEMORY_THRESHOLD_DIVISOR
-}
-
-async fn list_local_containers(agent: &AgentState) -> Result<Vec<ContainerSummary>, ClusterError> {
-    let mut containers = agent.engines.local().containers().await?;
-    for container in &mut containers {
-        // Drop the status text (`Up 5 minutes`), which would make the host's report change constantly.
-        container.status.clear();
-    }
-    Ok(containers)
 }
 
 async fn collect_inventory(agent: &AgentState) -> Result<Inventory, ClusterError> {
@@ -186,6 +181,7 @@ fn serialize_status(status: &HostStatus, placed: &BTreeSet<String>, monitoring: 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use berth_wire::docker::ContainerSummary;
 
     #[test]
     fn large_status_is_trimmed_to_the_size_limit() {

@@ -54,6 +54,8 @@ pub(crate) struct Monitor {
     metrics_address: Option<SocketAddr>,
     /// The planned moves and the failovers that this process has seen, on any host.
     pub(crate) durations: watch::Sender<[MoveDurations; 2]>,
+    /// Since when the store rejects this host's status. With full disks it still renews leases.
+    pub(crate) rejected_since: watch::Sender<Option<Instant>>,
     /// The latest moves to this host.
     moves: watch::Sender<Vec<CompletedMove>>,
 }
@@ -121,18 +123,19 @@ impl Monitor {
             metrics_address,
             durations: watch::Sender::default(),
             moves: watch::Sender::default(),
+            rejected_since: watch::Sender::default(),
         }
     }
 
-    /// Loads the moves from before a restart. Must run before the host's status is overwritten.
-    pub(super) async fn load_moves(&self) {
+    /// Loads the data from before a restart. Must run before the host's status is overwritten.
+    pub(super) async fn load(&self) -> Option<HostMonitoring> {
         let stored = self.agent.store.wait_for_cached_state(Duration::MAX, |view| {
             view.is_synced
                 .then(|| view.status.get(&self.agent.identity.id).cloned())
         });
-        if let Some(status) = stored.await.flatten() {
-            self.moves.send_replace(status.monitoring.moves.clone());
-        }
+        let stored = stored.await??.monitoring.clone();
+        self.moves.send_replace(stored.moves.clone());
+        Some(stored)
     }
 
     /// Times the moves of all containers, until the host leaves the cluster.
@@ -141,6 +144,7 @@ impl Monitor {
             self.agent.store.view.clone(),
             BTreeMap::<String, TrackedContainer>::new(),
         );
+        let mut reloads = 0;
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             tracked.retain(|id, _| view.containers.contains_key(id));
@@ -149,11 +153,16 @@ impl Monitor {
                     tracked.extend(TrackedContainer::new(container).map(|new| (id.clone(), new)));
                     continue;
                 };
-                if let Some(completed) = known.update(id, &view) {
+                // After a gap in the watch, the duration of a move that is already over is unknown.
+                let is_timed = known.moving.is_some() || view.reloads == reloads;
+                if let Some(completed) = known.update(id, &view)
+                    && (is_timed || known.host == self.agent.identity.id)
+                {
                     self.record(completed, &known.host);
                 }
             }
             let version = view.version;
+            reloads = view.reloads;
             drop(view);
             sleep(SCAN_INTERVAL).await;
             if views.wait_for(|view| view.version != version).await.is_err() {
@@ -184,7 +193,10 @@ impl Monitor {
         let services = containers.iter().filter_map(|container| {
             let id = StoredStatus::short_id(&container.id);
             let names = registered.get(id).or_else(|| reported?.services.get(id))?;
-            let should_run = matches!(container.state.as_str(), "running" | "restarting");
+            let has_crashed = container.state == "exited"
+                && !container.status.starts_with("Exited (0)")
+                && !self.agent.events.stopped_by_clients().contains(&container.id);
+            let should_run = has_crashed || matches!(container.state.as_str(), "running" | "restarting");
             (should_run && !names.is_empty()).then(|| (id.to_owned(), names.clone()))
         });
         let disk = self.disk().map(|disk| {
@@ -202,6 +214,11 @@ impl Monitor {
             certificate_expiry: self.certificate_expiry(HOST_PEM_FILE),
             metrics_address: self.metrics_address,
             services: services.collect(),
+            unhealthy: containers
+                .iter()
+                .filter(|container| container.status.ends_with("(unhealthy)"))
+                .map(|container| StoredStatus::short_id(&container.id).to_owned())
+                .collect(),
             prefix: self.prefix.clone(),
             moves: self.moves.borrow().clone(),
         }

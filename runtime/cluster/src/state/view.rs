@@ -28,6 +28,8 @@ pub(crate) struct View {
     /// Whether this state was loaded by a quorum read. Only then does a host's absence mean that it is not in
     /// the cluster.
     pub(crate) is_synced: bool,
+    /// How often the whole state was loaded.
+    pub(crate) reloads: u64,
 }
 
 impl Deref for View {
@@ -44,6 +46,7 @@ impl View {
         let mut view = View {
             down_since: before.down_since.clone(),
             is_synced: true,
+            reloads: before.reloads + 1,
             ..View::default()
         };
         (view.state.index, view.state.version) = (index, before.version + 1);

@@ -50,6 +50,11 @@ struct UploadProgressTimer {
 }
 
 impl RequestBodyMemory {
+    /// Waits for the first bytes of a body, whose size is not known yet.
+    pub(crate) async fn receive_start<T>(read: impl Future<Output = T>) -> Result<T, UploadStalled> {
+        timeout(BODY_TIMEOUT, read).await.map_err(|_| UploadStalled)
+    }
+
     pub(crate) fn new(account: &Arc<ConnectionMemory>, expected: usize) -> RequestBodyMemory {
         RequestBodyMemory {
             expected,

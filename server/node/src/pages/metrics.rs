@@ -18,11 +18,9 @@ pub(crate) async fn serve_metrics(State(app): State<Arc<AppState>>) -> Response 
 }
 
 pub(crate) async fn collect(app: Arc<AppState>) -> String {
-    // If the task fails, the process metrics default to zero.
-    let process = tokio::task::spawn_blocking(ProcessStats::read)
-        .await
-        .unwrap_or_default();
-    render(&app, &process)
+    let slot = app.scrapes.take(1).await;
+    let text = tokio::task::spawn_blocking(move || (render(&app, &ProcessStats::read()), slot).0);
+    text.await.unwrap_or_default()
 }
 
 fn render(app: &AppState, process: &ProcessStats) -> String {
@@ -130,6 +128,18 @@ fn write_health_metrics(app: &AppState, page: &mut Page) {
             .iter()
             .map(|expiry| (expiry.port(), expiry.expiry_unix_seconds())),
     );
+    if let Ok(disk) = rustix::fs::statvfs(&app.data_dir) {
+        page.gauge(
+            "berth_store_disk_free_bytes",
+            "Free space for the data directory.",
+            disk.f_bavail * disk.f_frsize,
+        );
+        page.gauge(
+            "berth_store_disk_size_bytes",
+            "Size of its file system.",
+            disk.f_blocks * disk.f_frsize,
+        );
+    }
     let has_space = u64::from(app.handle.has_disk_space());
     page.gauge(
         "berth_disk_has_room",

@@ -10,6 +10,9 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
+/// The buffer of a relayed call, in each direction.
+const CALL_BUFFER_BYTES: usize = 16 << 10;
+
 /// Reads just enough to detect the HTTP/2 preface. `None` if the client disconnects first.
 pub(super) async fn detect_http2_preface<S: AsyncRead + Unpin>(mut socket: S) -> Option<(bool, PrefixedStream<S>)> {
     let mut first = BytesMut::with_capacity(HTTP2_PREFACE.len());
@@ -38,7 +41,11 @@ pub(super) async fn relay_call(
     members: &Members,
 ) -> Option<Response<EjectableBody<Incoming>>> {
     let (url, member) = connect(members).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(member)).await.ok()?;
+    let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
+        .max_buf_size(CALL_BUFFER_BYTES)
+        .handshake(TokioIo::new(member))
+        .await
+        .ok()?;
     tokio::spawn(connection);
     let mut ejected = Box::pin(members.until_ejected(&url));
     let response = tokio::select! {

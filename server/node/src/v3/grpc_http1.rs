@@ -29,8 +29,13 @@ pub(crate) fn respond(app: &Arc<AppState>, state: &Arc<ConnectionState>, request
     let frames = async move {
         state.set_processing();
         let result = run(&app, &state, request).await;
-        state.set_idle();
-        result.unwrap_or_else(|failure| stream::iter([trailers(Err(failure))]).boxed())
+        let frames = result.unwrap_or_else(|failure| stream::iter([trailers(Err(failure))]).boxed());
+        // While the connection is idle, late bytes of the request body would start the timeout for headers.
+        frames.inspect(move |frame| {
+            if frame.is_trailers() {
+                state.set_idle();
+            }
+        })
     };
     let body = StreamBody::new(frames.flatten_stream().map(Ok::<_, Infallible>));
     let mut response = ApiResponse::new(Body::Routed(axum::body::Body::new(body)));

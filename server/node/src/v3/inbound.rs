@@ -154,7 +154,8 @@ async fn buffer_first_message(
     limit: usize,
     is_txn: bool,
 ) -> Result<RequestBodyMemory, RpcFailure> {
-    let length = messages.next_length().await?.ok_or_else(missing_request_error)?;
+    let length = RequestBodyMemory::receive_start(messages.next_length()).await??;
+    let length = length.ok_or_else(missing_request_error)?;
     check_length(length, limit)?;
     Metrics::add(&call.shared().v3.counts.received_bytes, length as u64);
     if length > SMALL_REQUEST_BYTES {

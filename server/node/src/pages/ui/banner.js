@@ -20,6 +20,7 @@ const KINDS = {
   member_unhealthy: ['bad', 'members', () => 'Unhealthy member'],
   hosts_unknown: ['mild', 'hosts', () => 'State of the hosts unknown'],
   host_stopped: ['mild', 'hosts', (total) => `${pluralize(total, 'host')} stopped`],
+  container_failing: ['mild', 'containers', (total) => `${pluralize(total, 'container')} failing`],
   container_waiting: ['mild', 'containers', (total) => `${pluralize(total, 'container')} waiting`],
   certificate: ['mild', 'hosts', (total) => pluralize(total, 'certificate problem')],
   other: ['mild', 'hosts', (total) => pluralize(total, 'other problem')],
@@ -55,7 +56,7 @@ function allClear({ isChecking, isWatchLost, store, summary, catalog }) {
   }
   const hosts = summary.value?.hosts;
   const running = hosts?.reduce((sum, row) => sum + row.running, 0);
-  const parts = hosts ? [`${pluralize(hosts.length, 'host')} ready`, `${pluralize(running, 'container')} running`] : [];
+  const parts = hosts ? [`${pluralize(hosts.length, 'host')} up`, `${pluralize(running, 'container')} running`] : [];
   return ['good', 'No problems', [...parts, `${pluralize(store.value.members.length, 'member')} up`].join(' · ')];
 }
 

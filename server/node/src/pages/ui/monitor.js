@@ -39,15 +39,20 @@ export class Polled {
 /** @param {string} path Under `/berth/hosts/`. @returns {Promise<any>} */
 export const readCluster = async (path) => (await poll(`../berth/hosts/${path}`)).json();
 
+/** @returns {Promise<object>} Rejects with 404 only without a cluster: an older member has hosts but no summary. */
+const readSummary = () =>
+  readCluster('summary').catch(async (error) => {
+    if (error.status !== 404) throw error;
+    await poll('../berth/hosts');
+    throw new Error('The member that serves this page has an older version.');
+  });
+
 export class Monitor {
   /** @param {import('./catalog.js').Catalog} catalog @param {() => void} changed */
   constructor(catalog, changed) {
     Object.assign(this, { catalog, missingSince: new Map(), summaryTime: 0, isOutdated: false, isWatchLost: false });
     this.store = new Polled(readStoreStatus, changed);
-    this.summary = new Polled(
-      () => readCluster('summary'),
-      () => changed(this.trackMissing()),
-    );
+    this.summary = new Polled(readSummary, () => changed(this.trackMissing()));
   }
 
   /** Polls once. A hidden tab does not poll, so its data is outdated until the next responses. */

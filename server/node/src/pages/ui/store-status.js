@@ -9,6 +9,9 @@ import { call, poll } from './api.js';
  * @typedef {{members: Member[], problems: Problem[], metrics: Map<string, number>, isHealthy: boolean}} StoreStatus
  */
 
+/** A disk counts as full below this or 5 %, as in the alert rules. */
+const MIN_FREE_BYTES = 256 * 2 ** 20;
+
 /** The problem kind and text for each reason of `berth_health_failures_total`. */
 const FAILURES = {
   no_leader: ['no_majority', 'has no leader: nothing can be written until a majority of the members is available'],
@@ -66,6 +69,10 @@ export async function readStoreStatus() {
     const reason = Object.keys(FAILURES).find((name) => hasRisen(`berth_health_failures_total{reason="${name}"}`));
     const [kind, text] = FAILURES[reason] ?? ['member_unhealthy', 'is not healthy: its log says why'];
     problems.push({ kind, text: `Member ${own} ${text}.` });
+  }
+  const [free, size] = ['free', 'size'].map((name) => metrics.get(`berth_store_disk_${name}_bytes`));
+  if (size && free < Math.max(size / 20, MIN_FREE_BYTES) && !problems.some(({ kind }) => kind === 'disk_full')) {
+    problems.push({ kind: 'disk_full', text: `Member ${own} has little disk space left.` });
   }
   return { members, problems, metrics, isHealthy };
 }

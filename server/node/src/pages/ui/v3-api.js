@@ -8,7 +8,7 @@ import { escapeKey } from './bytes.js';
  * @typedef {{key: Bytes, value: Bytes, create_revision: string, mod_revision: string, version: string,
  *   lease?: string}} KeyValue
  * @typedef {[Bytes, Bytes]} Range From the first key up to, but excluding, the second.
- * @typedef {{kv: ?KeyValue, revision: string, succeeded?: boolean}} Outcome A key at a revision of the store.
+ * @typedef {{kv: ?KeyValue, revision: string, cluster_id: string, succeeded?: boolean}} Outcome A key at a revision.
  */
 
 /** Sorts after every key. */
@@ -121,7 +121,7 @@ export async function longerPrefixes(ranges, prefix, isWanted) {
 /** @param {Bytes} key @param {object} [options] Fields of a range request. @returns {Promise<Outcome>} */
 export async function get(key, options) {
   const { kvs, header } = await call('kv/range', { key: btoa(key), serializable: true, ...options });
-  return { kv: decode(kvs?.[0]), revision: header.revision };
+  return { kv: decode(kvs?.[0]), ...header };
 }
 
 /**
@@ -137,5 +137,5 @@ export async function changeIfUnchanged(name, revision, put) {
     : { request_delete_range: { key } };
   const compare = [{ key, target: 'MOD', result: 'EQUAL', mod_revision: revision }];
   const { succeeded, responses, header } = await call('kv/txn', { compare, success: [change, read], failure: [read] });
-  return { succeeded, kv: decode(responses.at(-1).response_range.kvs?.[0]), revision: header.revision };
+  return { succeeded, kv: decode(responses.at(-1).response_range.kvs?.[0]), ...header };
 }

@@ -80,7 +80,9 @@ export class V3Editor {
 
   /** @param {Outcome} outcome Ignored if a write has overtaken it. */
   receive(outcome) {
-    if (this.isSaving || BigInt(outcome.revision) < BigInt(this.latest?.revision ?? 0)) return;
+    // A restore lowers the revision, and changes the cluster id.
+    const known = outcome.cluster_id === this.latest?.cluster_id ? this.latest.revision : 0;
+    if (this.isSaving || BigInt(outcome.revision) < BigInt(known)) return;
     this.latest = outcome;
     if (!this.isChanged) this.show(outcome.kv, this.kv ? 'changed just now' : '');
     else if (outcome.kv?.mod_revision !== this.kv.mod_revision) this.conflict(outcome.kv);

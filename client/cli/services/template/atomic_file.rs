@@ -16,14 +16,14 @@ const MODE_BITS: u32 = 0o7777;
 
 /// Mode and owner for the new file. Unset values are copied from the old file.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Ownership {
-    pub(crate) mode: Option<u32>,
-    pub(crate) owner: Option<Owner>,
+pub(super) struct Ownership {
+    pub(super) mode: Option<u32>,
+    pub(super) owner: Option<Owner>,
 }
 
 /// A temporary file next to its target. Deleted on drop unless committed.
 #[derive(Debug)]
-pub(crate) struct TempFile {
+pub(super) struct TempFile {
     file: File,
     path: PathBuf,
     target: PathBuf,
@@ -39,7 +39,7 @@ impl Drop for TempFile {
 }
 
 /// Whether a file already has this content, and the requested mode and owner, if any.
-pub(crate) fn is_up_to_date(target: &Path, text: &str, ownership: Ownership) -> bool {
+pub(super) fn is_up_to_date(target: &Path, text: &str, ownership: Ownership) -> bool {
     let Ok(old) = fs::metadata(target) else {
         return false;
     };
@@ -53,7 +53,7 @@ pub(crate) fn is_up_to_date(target: &Path, text: &str, ownership: Ownership) -> 
 impl TempFile {
     /// Writes a temporary file next to `target`, by default with its mode and owner. A symlink is followed,
     /// not replaced.
-    pub(crate) fn write(target: &Path, text: &str, ownership: Ownership) -> io::Result<Self> {
+    pub(super) fn write(target: &Path, text: &str, ownership: Ownership) -> io::Result<Self> {
         let target = match fs::canonicalize(target) {
             Err(error) if error.kind() == ErrorKind::NotFound => target.to_owned(),
             found => found?,
@@ -94,13 +94,8 @@ impl TempFile {
         Ok(staged)
     }
 
-    /// The open file, to append to.
-    pub(crate) fn file(&self) -> &File {
-        &self.file
-    }
-
     /// The path of the temporary file.
-    pub(crate) fn path(&self) -> &Path {
+    pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
@@ -115,7 +110,7 @@ impl TempFile {
     }
 
     /// Renames the temporary file over the target.
-    pub(crate) fn commit(self) -> io::Result<()> {
+    pub(super) fn commit(self) -> io::Result<()> {
         if !self.owns_path() {
             return Err(io::Error::other("another process is also writing it"));
         }
