@@ -114,3 +114,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The store on {{ $labels.instance }} will soon reject writes.'
+
+      - alert: BerthStoreDiskFull
+        expr: >-
+          berth_store_disk_free_bytes < clamp_min(berth_store_disk_size_bytes / 20, 256 * 2^20)
+          unless on (instance) berth_disk_free_bytes
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The store on {{ $labels.instance }} has {{ $value | humanize }}B of disk space left.'

@@ -49,6 +49,20 @@ fn expect_series(hosts: &Hosts, query: &str) {
     });
 }
 
+fn expect_series_of_dashboard_and_rules(hosts: &Hosts) {
+    let dashboard: Value = serde_json::from_str(include_str!("../../docs/monitoring/dashboard.json")).unwrap();
+    for panel in dashboard["panels"].as_array().unwrap() {
+        expect_series(hosts, panel["targets"][0]["expr"].as_str().unwrap());
+    }
+    let words = RULES.split(|char: char| !char.is_ascii_alphanumeric() && char != '_');
+    for name in words.filter(|word| word.starts_with("berth_") || word.starts_with("etcd_")) {
+        // These hosts have no TLS ports for clients.
+        if name != "berth_certificate_end_seconds" {
+            expect_series(hosts, name);
+        }
+    }
+}
+
 #[test]
 fn prometheus_finds_all_hosts_and_alerts_on_a_lost_host_and_a_lost_majority() {
     need_root();
@@ -77,17 +91,7 @@ fn prometheus_finds_all_hosts_and_alerts_on_a_lost_host_and_a_lost_majority() {
         &hosts,
         r#"sum(up{job="berth"}) == 4 and sum(up{job="berth-etcd"}) == 3 and absent(ALERTS)"#,
     );
-    let dashboard: Value = serde_json::from_str(include_str!("../../docs/monitoring/dashboard.json")).unwrap();
-    for panel in dashboard["panels"].as_array().unwrap() {
-        expect_series(&hosts, panel["targets"][0]["expr"].as_str().unwrap());
-    }
-    let words = RULES.split(|char: char| !char.is_ascii_alphanumeric() && char != '_');
-    for name in words.filter(|word| word.starts_with("berth_") || word.starts_with("etcd_")) {
-        // These hosts have no TLS ports for clients.
-        if name != "berth_certificate_end_seconds" {
-            expect_series(&hosts, name);
-        }
-    }
+    expect_series_of_dashboard_and_rules(&hosts);
 
     hosts.power_off(lost);
     expect_series(

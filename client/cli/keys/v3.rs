@@ -85,18 +85,21 @@ pub(super) fn compare_revision(key: &Bytes, result: CompareResult, revision: u64
     }
 }
 
-fn conditions(key: &Bytes, value: Option<String>, revision: Option<u64>) -> Vec<Compare> {
+fn conditions(key: &Bytes, value: Option<String>, revision: Option<u64>) -> Result<Vec<Compare>, Failure> {
     let value = value.map(|value| Compare {
         key: key.clone(),
         target: CompareTarget::Value as i32,
         value: Some(value.into()),
         ..Compare::default()
     });
-    // As in v2, 0 is no condition.
-    let revision = revision
-        .filter(|revision| *revision > 0)
-        .map(|revision| compare_revision(key, CompareResult::Equal, revision));
-    value.into_iter().chain(revision).collect()
+    // It would mean no condition in v2, and a missing key in etcd 3.
+    if revision == Some(0) {
+        return Err(Failure::usage(
+            "a revision must be at least 1; `set --create` requires a new key".to_owned(),
+        ));
+    }
+    let revision = revision.map(|revision| compare_revision(key, CompareResult::Equal, revision));
+    Ok(value.into_iter().chain(revision).collect())
 }
 
 /// Runs `success` atomically if all conditions on `key` hold.
@@ -177,7 +180,7 @@ fn read_value() -> Result<Bytes, Failure> {
 
 async fn put(session: &StoreSession, args: SetArgs, value: Bytes) -> Outcome {
     let (client, key) = (V3Client::for_session(session), parse_key(&args.key, args.keyspace)?);
-    let mut compare = conditions(&key, args.swap_with_value, args.swap_with_index);
+    let mut compare = conditions(&key, args.swap_with_value, args.swap_with_index)?;
     compare.extend(args.create.then(|| compare_revision(&key, CompareResult::Equal, 0)));
     compare.extend(args.update.then(|| compare_revision(&key, CompareResult::Greater, 0)));
     let lease = match args.ttl {
@@ -225,7 +228,7 @@ pub(super) async fn remove(session: &StoreSession, name: &str, args: &RmArgs) ->
     if key.is_empty() {
         return Err(Failure::usage("the key is empty".to_owned()));
     }
-    let compare = conditions(&key, args.with_value.clone(), args.with_index);
+    let compare = conditions(&key, args.with_value.clone(), args.with_index)?;
     if args.recursive && !compare.is_empty() {
         return Err(Failure::usage(
             "--with-value and --with-index cannot be used with --v3 --recursive".to_owned(),

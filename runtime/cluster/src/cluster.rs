@@ -312,7 +312,7 @@ impl Cluster {
             Arc::clone(&joined.agent),
             Arc::clone(&joined.monitor),
         ));
-        agents.spawn(Arc::clone(&joined.monitor).track_moves());
+        agents.spawn(Arc::clone(&joined.monitor).track_moves(joined.heartbeat.renewed.subscribe()));
         agents.spawn(report_faults(Arc::clone(&joined.agent), joined.promotion.subscribe()));
         agents.spawn(agent::run(Arc::clone(&joined.agent)));
         agents.spawn(crate::schedule::run(

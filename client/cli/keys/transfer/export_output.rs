@@ -6,7 +6,8 @@ use std::io::{self, BufWriter, Seek as _, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate};
+use rustix::io::Errno;
 
 use super::file_error;
 use crate::exit::Failure;
@@ -52,7 +53,8 @@ impl ExportOutput {
                     ))
                 }
                 // The directory is read-only, or its file system has no unnamed files.
-                Err(_) => file.set_len(0)?,
+                Err(Errno::ACCESS | Errno::PERM | Errno::ROFS | Errno::OPNOTSUPP) => file.set_len(0)?,
+                Err(error) => return Err(error.into()),
             }
         }
         Ok(Self {
@@ -64,9 +66,16 @@ impl ExportOutput {
     pub(super) fn finish(mut self) -> io::Result<()> {
         self.writer.flush()?;
         self.replacement.map_or(Ok(()), |(mut complete, mut target)| {
+            // Reserve the space first, so that a full disk leaves the earlier export intact.
+            let length = complete.metadata()?.len();
+            match fallocate(&target, FallocateFlags::KEEP_SIZE, 0, length.max(1)) {
+                Ok(()) | Err(Errno::OPNOTSUPP) => {}
+                Err(error) => return Err(error.into()),
+            }
             complete.rewind()?;
-            target.set_len(0)?;
-            io::copy(&mut complete, &mut target).map(drop)
+            io::copy(&mut complete, &mut target)?;
+            target.set_len(length)?;
+            target.sync_all()
         })
     }
 }

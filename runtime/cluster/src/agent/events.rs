@@ -70,12 +70,15 @@ impl EngineEvents {
     }
 
     fn handle(&self, event: &EventMessage) {
-        match (
-            event.action.as_str(),
-            event.actor.attributes.get("signal").map(String::as_str),
-        ) {
-            ("stop", _) | ("kill", Some("9" | "15")) => drop(self.stopped_by_clients().insert(event.actor.id.clone())),
-            ("start" | "destroy", _) => drop(self.stopped_by_clients().remove(&event.actor.id)),
+        let number = |name: &str| event.actor.attributes.get(name)?.parse::<u8>().ok();
+        match (event.action.as_str(), number("signal"), number("exitCode")) {
+            ("stop", ..) | ("kill", Some(2 | 9 | 15), _) => {
+                self.stopped_by_clients().insert(event.actor.id.clone());
+            }
+            // A container that a signal has not ended has exited by itself, unless a `stop` event follows.
+            ("start" | "destroy", ..) | ("die", _, Some(..128)) => {
+                self.stopped_by_clients().remove(&event.actor.id);
+            }
             _ => {}
         }
         match event.kind.as_str() {

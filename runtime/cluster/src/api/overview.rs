@@ -243,7 +243,7 @@ impl Overview {
         add("host_lost", "is lost", &|host| host.state == "lost");
         add(
             "host_stopped",
-            "has stopped berth; its containers keep running",
+            "has stopped berth; the state of its containers is unknown",
             &|host| host.state == "stopped",
         );
         add("disk_full", "has little or no disk space left", &|host| {

@@ -23,6 +23,8 @@ use crate::state::view::View;
 const MAX_RECORDED_MOVES: usize = 100;
 /// Minimum time between two scans for moves, and so the precision of their durations.
 const SCAN_INTERVAL: Duration = Duration::from_millis(100);
+/// A host that has not renewed its lease for this long sees moves late, and may take as long to catch up.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The upper bound of the first bucket of move durations. Each further bucket doubles it.
 pub(crate) const FIRST_BUCKET_MICROS: u64 = 250_000;
 /// A disk counts as full below 1/N of its size, or below [`MIN_FREE_BYTES`]. The alert rules use the same values.
@@ -139,14 +141,15 @@ impl Monitor {
     }
 
     /// Times the moves of all containers, until the host leaves the cluster.
-    pub(crate) async fn track_moves(self: Arc<Self>) {
+    pub(crate) async fn track_moves(self: Arc<Self>, mut renewals: watch::Receiver<Instant>) {
         let (mut views, mut tracked) = (
             self.agent.store.view.clone(),
             BTreeMap::<String, TrackedContainer>::new(),
         );
-        let mut reloads = 0;
+        let (mut reloads, mut renewed, mut in_contact_from) = (0, Instant::now(), Instant::now());
         loop {
             let view = Arc::clone(&views.borrow_and_update());
+            let is_in_contact = renewed.elapsed() < CONTACT_TIMEOUT && in_contact_from <= Instant::now();
             tracked.retain(|id, _| view.containers.contains_key(id));
             for (id, container) in &view.containers {
                 let Some(known) = tracked.get_mut(id) else {
@@ -154,7 +157,7 @@ impl Monitor {
                     continue;
                 };
                 // After a gap in the watch, the duration of a move that is already over is unknown.
-                let is_timed = known.moving.is_some() || view.reloads == reloads;
+                let is_timed = is_in_contact && (known.moving.is_some() || view.reloads == reloads);
                 if let Some(completed) = known.update(id, &view)
                     && (is_timed || known.host == self.agent.identity.id)
                 {
@@ -165,8 +168,15 @@ impl Monitor {
             reloads = view.reloads;
             drop(view);
             sleep(SCAN_INTERVAL).await;
-            if views.wait_for(|view| view.version != version).await.is_err() {
-                return;
+            while views.borrow_and_update().version == version || renewals.has_changed().unwrap_or(false) {
+                tokio::select! {
+                    changed = views.changed() => if changed.is_err() { return },
+                    Ok(()) = renewals.changed() => {
+                        if std::mem::replace(&mut renewed, Instant::now()).elapsed() > CONTACT_TIMEOUT {
+                            in_contact_from = Instant::now() + CONTACT_TIMEOUT;
+                        }
+                    }
+                }
             }
         }
     }

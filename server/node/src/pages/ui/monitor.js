@@ -44,7 +44,8 @@ const readSummary = () =>
   readCluster('summary').catch(async (error) => {
     if (error.status !== 404) throw error;
     await poll('../berth/hosts');
-    throw new Error('The member that serves this page has an older version.');
+    // The cluster may have been created just now.
+    return readCluster('summary').catch(() => Promise.reject(new Error('This member has an older version.')));
   });
 
 export class Monitor {
@@ -64,6 +65,7 @@ export class Monitor {
 
   /** @returns {boolean} Whether the state is not known yet. */
   get isChecking() {
+    if (this.unregistered().length || (!this.catalog.ready && !this.catalog.error)) return true;
     return this.isOutdated || [this.store, this.summary].some(({ value, error }) => !value && !error);
   }
 
