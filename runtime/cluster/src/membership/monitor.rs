@@ -205,7 +205,7 @@ impl Monitor {
             let names = registered.get(id).or_else(|| reported?.services.get(id))?;
             let has_crashed = container.state == "exited"
                 && !container.status.starts_with("Exited (0)")
-                && !self.agent.events.stopped_by_clients().contains(&container.id);
+                && !self.agent.events.stopped_by_clients().contains_key(&container.id);
             let should_run = has_crashed || matches!(container.state.as_str(), "running" | "restarting");
             (should_run && !names.is_empty()).then(|| (id.to_owned(), names.clone()))
         });
