@@ -61,7 +61,8 @@ pub(crate) use groups::{
     VolumeArgs, VolumeCommand, VolumeCreateArgs,
 };
 pub(crate) use hosts::{
-    ClusterCommand, DrainArgs, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, RebalanceArgs, StrategyName,
+    ClusterCommand, DrainArgs, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, NetworkModeName, RebalanceArgs,
+    StrategyName,
 };
 pub(crate) use keys::{
     DirArgs, ElectArgs, ExecWatchArgs, ExportArgs, GetArgs, HealthArgs, ImportCommandArgs, KeyspaceFlags, LockArgs,

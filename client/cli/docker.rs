@@ -1,6 +1,7 @@
 //! Commands on containers and images.
 
 pub(crate) mod build;
+pub(crate) mod cluster_network;
 pub(crate) mod containers;
 pub(crate) mod docker_config;
 pub(crate) mod groups;

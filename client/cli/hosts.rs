@@ -5,17 +5,26 @@ mod machine;
 
 use std::io::Read as _;
 use std::path::Path;
+use std::time::Duration;
 
+use berth_sdk::EngineClient;
 use berth_wire::cluster::{Availability, HostDetails, HostRow, JoinRequest, SettingsChange, Strategy};
+use berth_wire::network::{Mode, NetworkSetting};
+use tokio::time::timeout;
 
-use crate::args::{ClusterCommand, GlobalFlags, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, Output, StrategyName};
+use crate::args::{
+    ClusterCommand, GlobalFlags, HostsArgs, HostsCommand, HostsUpArgs, JoinArgs, NetworkModeName, Output, StrategyName,
+};
 use crate::docker::containers::{engine_client, for_each_name};
-use crate::docker::output;
+use crate::docker::{cluster_network, output};
 use crate::exit::{Failure, Outcome};
 use crate::terminal::{eprint_line, print, print_line};
 
 /// Maximum size of a join token read from standard input.
 const MAX_TOKEN_BYTES: u64 = 8 << 10;
+
+/// How long `up` and `join` wait for the state of the network. They then succeed without its warnings.
+const NETWORK_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// If one of these files is present, `berth up` was probably meant to be `berth compose up`.
 const COMPOSE_FILES: [&str; 4] = [
@@ -76,6 +85,11 @@ async fn run_cluster_up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
         };
         engine.set_strategy(strategy).await?;
     }
+    configure_network(&engine, args).await.inspect_err(|_| {
+        if !is_in_cluster {
+            eprint_line("the cluster was created, but its network was not set. Run berth up again");
+        }
+    })?;
     if args.new_token {
         engine.withdraw_join_token().await?;
     }
@@ -90,6 +104,34 @@ async fn run_cluster_up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
         );
     }
     Ok(0)
+}
+
+/// Applies `--network` and `--range`, and names what other hosts do not reach.
+async fn configure_network(engine: &EngineClient, args: &HostsUpArgs) -> Result<(), Failure> {
+    let mode = match args.network {
+        Some(NetworkModeName::Encrypted) => Mode::Encrypted,
+        Some(NetworkModeName::Plain) => Mode::Plain,
+        Some(NetworkModeName::Off) => Mode::Off,
+        None if args.range.is_some() => engine.network_report(false).await?.mode,
+        None => {
+            if let Ok(Ok(report)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report(false)).await {
+                cluster_network::warn(&report);
+            }
+            return Ok(());
+        }
+    };
+    let report = engine
+        .set_network(&NetworkSetting {
+            mode,
+            range: args.range,
+        })
+        .await?;
+    eprint_line(&format!(
+        "the cluster network is {}",
+        cluster_network::format_setting(&report)
+    ));
+    cluster_network::warn(&report);
+    Ok(())
 }
 
 async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
@@ -115,6 +157,12 @@ async fn join(global: &GlobalFlags, args: JoinArgs) -> Outcome {
     eprint_line(&format!("{name} belongs to the cluster. berth hosts lists all hosts"));
     eprint_line("for docker, the containers of all hosts are at: export DOCKER_HOST=unix:///run/berth/cluster.sock");
     warn_if_two_hosts(&hosts);
+    if let Ok(Ok(mut report)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report(true)).await {
+        report
+            .hosts
+            .retain(|host| own.is_some_and(|own| own.host.id == host.id));
+        cluster_network::warn(&report);
+    }
     Ok(0)
 }
 

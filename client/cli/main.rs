@@ -45,6 +45,7 @@ fn main() {
     // single-threaded, without a Tokio runtime.
     match std::env::args_os().nth(1).as_deref().and_then(|arg| arg.to_str()) {
         Some("__keeper") => berth_exec::keeper::run(),
+        Some("__tunnel") => berth_exec::tunnel::run(),
         Some(berth_docker_api::FRONT_PROCESS_ARG) => {
             daemon::log::init_stderr();
             berth_docker_api::run_front()

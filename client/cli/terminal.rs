@@ -128,3 +128,13 @@ impl StopSignals {
         }
     }
 }
+
+/// Escapes control characters, so that user-supplied names and reasons cannot inject newlines or terminal escapes.
+pub(crate) fn escape_as_single_line(text: &str) -> String {
+    let shown = text.chars().flat_map(|letter| {
+        let escaped = letter.is_control().then(|| letter.escape_default());
+        let plain = escaped.is_none().then_some(letter);
+        escaped.into_iter().flatten().chain(plain)
+    });
+    shown.chain(['\n']).collect()
+}

@@ -200,7 +200,7 @@ fn a_reinstalled_member_joins_once_the_old_one_is_removed() {
 }
 
 /// Sends a request for an internal cluster key, using the first host's credentials.
-fn cluster_key_request(hosts: &Hosts, method: &str, key: &str, body: &str) -> Response {
+pub(crate) fn cluster_key_request(hosts: &Hosts, method: &str, key: &str, body: &str) -> Response {
     let host_config = std::fs::read(hosts.path(0, "data/cluster/host.json")).unwrap();
     let host_config: serde_json::Value = serde_json::from_slice(&host_config).unwrap();
     let headers = [

@@ -18,6 +18,7 @@ mod leave;
 mod machines;
 mod monitoring;
 mod names;
+mod network;
 mod nodes;
 mod outages;
 mod placement;

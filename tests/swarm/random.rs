@@ -4,6 +4,7 @@
 //! `BERTH_FAULT_SEED` repeats a run, as far as timing allows. `BERTH_RANDOM_BINARY` tests another build.
 
 mod faults;
+mod network;
 mod oracle;
 mod users;
 
@@ -61,6 +62,10 @@ struct RandomClusterTest {
     powered_off: BTreeSet<u8>,
     /// Hosts that have left, or whose `leave` or `join` had no clear outcome.
     departed: BTreeSet<u8>,
+    /// Hosts that have blocked a peer or changed their address since their last recovery.
+    disconnected: BTreeSet<u8>,
+    /// Whether the cluster network is on, as it is for odd seeds.
+    has_network: bool,
     /// The last byte of each host's address.
     addresses: Vec<u8>,
     containers: Vec<Container>,
@@ -76,6 +81,9 @@ impl RandomClusterTest {
         let count = CLUSTER_SIZES[random.usize(..CLUSTER_SIZES.len())];
         let binary = std::env::var_os("BERTH_RANDOM_BINARY").map_or_else(berth, Berth::new);
         let hosts = Hosts::start_with_disks(&binary, count);
+        let has_network = seed % 2 == 1;
+        let mode = if has_network { "encrypted" } else { "off" };
+        hosts.run_berth(0, &["up", "--network", mode]).ok();
         hosts.join_all();
         expect_voters(&hosts, if count < 3 { 1 } else { 3 });
         Self {
@@ -86,6 +94,8 @@ impl RandomClusterTest {
             started: Instant::now(),
             powered_off: BTreeSet::new(),
             departed: BTreeSet::new(),
+            disconnected: BTreeSet::new(),
+            has_network,
             addresses: (1..=count).collect(),
             containers: Vec::new(),
             volumes: Vec::new(),
@@ -136,9 +146,13 @@ impl RandomClusterTest {
 
     fn run_random_step(&mut self) {
         if self.random.u8(..100) < 25 {
+            let working = self.has_network.then(|| self.working_pairs());
             self.inject_fault();
             let end = Instant::now() + Duration::from_millis(self.random.u64(..3_000));
             until("the next step", TIMEOUT, || (Instant::now() >= end).then_some(()));
+            if let Some(working) = working {
+                self.assert_pairs_still_work(&working);
+            }
         } else {
             self.random_user_action();
         }
@@ -168,9 +182,15 @@ fn run_seed(seed: u64) {
     std::thread::scope(|scope| {
         scope.spawn(|| oracle::watch_singletons(&cgroups, &is_done));
         let _done = SetOnDrop(&is_done);
+        if world.has_network {
+            world.populate_networks();
+        }
         (0..STEPS_PER_SEED).for_each(|_| world.run_random_step());
         world.heal_and_rejoin_hosts();
         world.assert_final_state();
+        if world.has_network {
+            world.assert_full_reachability();
+        }
     });
 }
 

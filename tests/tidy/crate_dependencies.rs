@@ -62,7 +62,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("berth-plan", &["berth-wire"]),
-    ("berth-exec", &["berth-netlink", "berth-plan"]),
+    ("berth-exec", &["berth-netlink", "berth-plan", "berth-wire"]),
     ("berth-images", &["berth-wire"]),
     ("berth-registry", &["berth-tls", "berth-wire"]),
     (

@@ -6,8 +6,8 @@ use std::time::Duration;
 use berth_harness::{Hosts, Scratch, base64, need_root, request, until};
 
 use crate::access::{add_users, sign_in};
-use crate::berth;
 use crate::browser::Browser;
+use crate::{berth, network};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const KEYS_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 2379);
@@ -27,6 +27,7 @@ fn the_page_shows_containers_logs_and_what_is_wrong_in_a_cluster() {
         });
         let browser = Browser::start(&scratch);
         healthy_cluster_is_shown(&browser);
+        network::blocked_port_is_shown_until_it_opens(&browser, &hosts);
         only_root_may_read_logs(&browser, &worker);
         log_is_followed(&browser, &hosts);
         browser

@@ -6,6 +6,7 @@ mod browser;
 mod hosts;
 mod keys;
 mod members;
+mod network;
 mod rendering;
 mod v3;
 

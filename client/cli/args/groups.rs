@@ -220,6 +220,11 @@ pub(crate) struct NetworkArgs {
 /// Subcommands of `berth network`.
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum NetworkCommand {
+    /// Probe the cluster network between all hosts
+    ///
+    /// Prints the mode and one line per host. Exit code 1 means that a path is broken or a host is not
+    /// connected; the last lines name the cause.
+    Check,
     /// Connect a container to a network
     Connect(ConnectArgs),
     /// Create a network and print its ID
@@ -243,7 +248,7 @@ pub(crate) enum NetworkCommand {
 pub(crate) struct NetworkCreateArgs {
     /// Network name
     pub(crate) name: String,
-    /// Network driver
+    /// Network driver: bridge for one host, overlay for all hosts of a cluster
     #[arg(short, long, default_value = "bridge")]
     pub(crate) driver: String,
     /// Block external access from the network

@@ -1,5 +1,6 @@
 //! Flags of the cluster management commands.
 
+use berth_wire::network::Cidr;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::machine::MachineCommand;
@@ -30,7 +31,7 @@ pub(crate) enum ClusterCommand {
 /// Move the cluster's containers off a host, and place no new ones there
 ///
 /// Each running container is stopped and then started on another host, one at a time, together with the
-/// containers that it shares a network with. Containers with a named volume or a bind mount stay, as do those
+/// containers that it shares a bridge network with. Containers with a named volume or a bind mount stay, as do those
 /// created through the host's local socket. The command lists them, and exits with code 1 if any is running.
 /// Ctrl-C stops waiting but does not cancel the drain.
 ///
@@ -68,6 +69,17 @@ pub(crate) enum StrategyName {
     Binpack,
 }
 
+/// How container traffic crosses hosts.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum NetworkModeName {
+    /// Inside WireGuard
+    Encrypted,
+    /// Unencrypted, for trusted links without NAT
+    Plain,
+    /// Through published ports only
+    Off,
+}
+
 /// Create a cluster with this host as its first, and print the join token
 ///
 /// This host's containers and keys are kept. On a host that is already in a cluster, prints the token again.
@@ -90,6 +102,13 @@ pub(crate) struct HostsUpArgs {
     /// Set the placement strategy for choosing among eligible hosts; a new cluster uses spread
     #[arg(long, value_enum)]
     pub(crate) strategy: Option<StrategyName>,
+    /// Set the mode of the cluster network, in which containers reach each other across hosts over 2377/udp
+    #[arg(long, value_enum, value_name = "MODE")]
+    pub(crate) network: Option<NetworkModeName>,
+    /// Addresses of the cluster network, a /8 to /16; defaults to an unused /13 of 10.0.0.0/8. Can change only
+    /// while the network is off
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) range: Option<Cidr>,
 }
 
 /// Join this host to a cluster

@@ -286,6 +286,7 @@ pub(crate) fn build_engine_config(flags: &EngineFlags, data_dir: &Path) -> anyho
         services: None,
         names: None,
         gate: None,
+        cluster_network: None,
     })
 }
 

@@ -8,9 +8,10 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use berth_cluster::{Api, Cluster, ClusterRegistration, ClusterSettings, StoreControl, StoreRole};
 use berth_docker_api::{ApiConfig, ClusterBackend, ClusterResponse};
-use berth_engine::{ClusterStartControl, FetchedImage, ImageSource, StartDecision};
+use berth_engine::{ClusterStartControl, Engine, FetchedImage, ImageSource, StartDecision};
 use berth_node::{HostInfoFuture, HostInfoHandler};
 use berth_sdk::EtcdClient;
+use berth_wire::network::ClusterNetwork;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -115,6 +116,17 @@ impl HostStore {
     /// the engine was down.
     pub(crate) fn container_start_gate(&self) -> Arc<dyn ClusterStartControl> {
         Arc::new(ClusterStartGate(Arc::clone(&self.cluster)))
+    }
+
+    /// The engine's access to overlays and their addresses.
+    pub(crate) fn cluster_network(&self) -> Arc<dyn ClusterNetwork> {
+        Arc::clone(&self.cluster) as _
+    }
+
+    /// Lets the cluster configure the network of the started engine.
+    pub(crate) fn connect_network(&self, engine: &Engine) {
+        berth_discovery::network::set_default_subnet(engine.default_subnet());
+        self.cluster.set_engine_network(engine.cluster_network());
     }
 
     /// Notifies the cluster that the engine is about to shut down.

@@ -285,12 +285,16 @@ async fn start_engine(
     let cluster = host.and_then(HostStore::registration_settings);
     let config = EngineConfig {
         gate,
+        cluster_network: host.map(HostStore::cluster_network),
         names: dns.name_resolver(),
         services,
         ..config::build_engine_config(flags, data_dir)?
     };
     let (socket, data_dir) = (api.socket.clone(), config.data_dir.clone());
     let daemon = shutdown.defer_shutdown_during(Daemon::start(api, config)).await?;
+    if let Some(host) = host {
+        host.connect_network(daemon.engine());
+    }
     dns::allow_containers(dns, daemon.engine().handle());
     if let Some(service_cache) = service_cache {
         service_cache.set_local_containers(local_containers(daemon.engine()));

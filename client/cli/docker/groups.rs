@@ -12,6 +12,7 @@ use crate::args::{
     SystemCommand, VolumeArgs, VolumeCommand, VolumeCreateArgs,
 };
 use crate::docker::build;
+use crate::docker::cluster_network;
 use crate::docker::containers;
 use crate::docker::containers::{
     attach, column_width_mode, engine_client, files, for_each_name, operations, parse_filters, run,
@@ -132,6 +133,7 @@ async fn run_volume_command(global: &GlobalFlags, args: VolumeArgs) -> Outcome {
 async fn run_network_command(global: &GlobalFlags, args: NetworkArgs) -> Outcome {
     let client = engine_client(global)?;
     match args.command {
+        NetworkCommand::Check => cluster_network::check(global).await,
         NetworkCommand::Connect(args) => {
             let options = ConnectOptions {
                 aliases: args.alias,

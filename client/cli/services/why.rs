@@ -3,6 +3,7 @@
 
 mod engine;
 mod explain;
+mod network;
 mod placement;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +17,7 @@ use berth_wire::etcd::Node;
 use crate::args::{GlobalFlags, WhyArgs};
 use crate::exit::{self, FAILED, Failure, Outcome};
 use crate::keys::kv::StoreSession;
-use crate::terminal::{eprint_line, print, print_line};
+use crate::terminal::{eprint_line, escape_as_single_line, print, print_line};
 use berth_discovery::announce::{
     CHANGE_LOG_SUBDIR, ChangeLogEntry, INSTANCES_SUBDIR, InstanceDocument, key_segment_error, services_directory,
 };
@@ -28,11 +29,19 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs `berth why`. Exits with 0 if anything is discoverable under the name, otherwise 1.
 pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyArgs) -> Outcome {
+    if let Some(from) = &args.from {
+        return network::explain_path(global, &args.service, from).await;
+    }
     let placed = placement::fetch_placement(global, &args.service).await;
     if let Some(placed) = placed.as_ref().filter(|_| !session.is_json()) {
         print(&placement::format_placement(placed))?;
     }
-    let evidence = collect_evidence(global, session.client(), &args, placed.as_ref()).await?;
+    let (evidence, report) = tokio::join!(
+        collect_evidence(global, session.client(), &args, placed.as_ref()),
+        network::fetch_report(global)
+    );
+    let evidence = evidence?;
+    let local = network::local_notes(&report.unwrap_or_default(), &evidence);
     let explanation = explain(&evidence);
     if !has_quorum(session.client(), &evidence.prefix).await {
         eprint_line("the member that was asked reaches no majority of the store, so this may be out of date");
@@ -42,8 +51,14 @@ pub(crate) async fn why(global: &GlobalFlags, session: &StoreSession, args: WhyA
         if let Some(placed) = &placed {
             document["placement"] = serde_json::to_value(placed)?;
         }
+        if !local.is_empty() {
+            document["local"] = local.into();
+        }
         print_line(&document.to_string())?;
     } else {
+        for note in &local {
+            print(&escape_as_single_line(note))?;
+        }
         print(&explanation.render_text(&evidence.now))?;
     }
     Ok(if explanation.found { 0 } else { FAILED })

@@ -16,13 +16,14 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
-use berth_dns::{AddressTranslator, ServiceAnswer, ServiceNameResolver};
+use berth_dns::{AddressTranslator, QueryingContainer, ServiceAnswer, ServiceNameResolver};
 use berth_sdk::EtcdClient;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::announce::services_directory;
+use crate::network::{self, Client};
 use crate::services::{SharedServiceCache, sync_service_cache};
 use answer::{QueryContext, QueryOutcome, answer_query};
 use forwarder::Forwarder;
@@ -58,7 +59,14 @@ struct ContainerResolver {
 }
 
 impl ServiceNameResolver for ContainerResolver {
-    fn resolve(&self, question: &[u8], stream: bool, reach: &AddressTranslator<'_>) -> ServiceAnswer {
+    fn resolve(
+        &self,
+        question: &[u8],
+        stream: bool,
+        client: QueryingContainer<'_>,
+        reach: &AddressTranslator<'_>,
+    ) -> ServiceAnswer {
+        let network = network::current();
         let context = QueryContext {
             zone: &self.zone,
             is_tcp: stream,
@@ -67,6 +75,7 @@ impl ServiceNameResolver for ContainerResolver {
             is_local: true,
             local_containers: self.services.local_containers(),
             hosts: Some(&self.hosts),
+            network: network.as_deref().map(|network| (network, Client::Container(client))),
         };
         let reply = self
             .services

@@ -9,5 +9,6 @@ pub mod endpoints;
 pub mod error_codes;
 pub mod follow;
 pub mod layout;
+pub mod network;
 pub mod reachability;
 pub mod services;

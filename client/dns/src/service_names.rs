@@ -7,6 +7,15 @@ use std::pin::Pin;
 /// Translates an address to the one the querying container should use; `None` if unreachable from it.
 pub type AddressTranslator<'a> = dyn Fn(SocketAddr) -> Option<SocketAddr> + 'a;
 
+/// The container that sent a query.
+#[derive(Debug, Clone, Copy)]
+pub struct QueryingContainer<'a> {
+    /// The full container ID.
+    pub id: &'a str,
+    /// Whether it is connected to the default network.
+    pub is_on_default_network: bool,
+}
+
 /// The result of resolving a container's DNS query.
 pub enum ServiceAnswer {
     /// A complete encoded DNS response.
@@ -30,5 +39,11 @@ impl Debug for ServiceAnswer {
 /// Resolves container DNS queries that the engine cannot, before they are forwarded to the host's name servers.
 pub trait ServiceNameResolver: Debug + Send + Sync {
     /// Resolves an encoded DNS query. Must not block. `is_tcp` lifts the UDP size limit.
-    fn resolve(&self, question: &[u8], is_tcp: bool, reach: &AddressTranslator<'_>) -> ServiceAnswer;
+    fn resolve(
+        &self,
+        question: &[u8],
+        is_tcp: bool,
+        client: QueryingContainer<'_>,
+        reach: &AddressTranslator<'_>,
+    ) -> ServiceAnswer;
 }

@@ -48,6 +48,8 @@ pub enum Family {
     Route,
     /// `NETLINK_NETFILTER`: nftables and connection tracking.
     Netfilter,
+    /// `NETLINK_GENERIC`: families that are found by name, such as WireGuard.
+    Generic,
 }
 
 /// One message of a netlink response.
@@ -73,6 +75,7 @@ impl Socket {
         let protocol = match family {
             Family::Route => None,
             Family::Netfilter => Some(netlink::NETFILTER),
+            Family::Generic => Some(netlink::GENERIC),
         };
         let fd = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
         sockopt::set_socket_timeout(&fd, sockopt::Timeout::Recv, Some(RESPONSE_TIMEOUT))?;

@@ -1,6 +1,7 @@
 //! Docker Engine API client: container and daemon endpoints.
 
 mod build;
+mod cluster_network;
 mod exec;
 mod files;
 mod hosts;

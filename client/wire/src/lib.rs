@@ -7,6 +7,7 @@ pub mod docker;
 pub mod duration;
 pub mod etcd;
 pub mod failure;
+pub mod network;
 pub mod oci;
 pub mod ports;
 pub mod prometheus;

@@ -131,6 +131,7 @@ impl World {
         } else {
             self.randomize_requirements(&mut request, &mut expectation);
             self.randomize_colocation(&mut request, &mut expectation, state);
+            request.requirements.overlays = self.random_overlays(state);
         }
         self.count_and_trace_event(
             "requests",

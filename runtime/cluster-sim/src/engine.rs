@@ -198,6 +198,9 @@ impl World {
             staged: container.is_handing_over().then_some(placement.index),
             stopped_for: None,
         };
+        if !self.attach(host, id, &request.requirements.overlays) {
+            return false;
+        }
         self.record_if_violated(self.check_create(host, id, &request.name));
         self.hosts[host].local.instances.insert(id.to_owned(), instance);
         true
@@ -240,6 +243,7 @@ impl World {
     /// Kills the host's daemon and all its containers.
     pub(crate) fn power_off(&mut self, host: usize) {
         self.kill_process(host);
+        self.hosts[host].network.kernel = None;
         for id in std::mem::take(&mut self.hosts[host].running) {
             self.kill_container(host, id);
         }

@@ -10,6 +10,7 @@ use berth_wire::transaction::Transaction;
 
 use crate::keyspace::SERVICES_PREFIX;
 use crate::network::{RequestOrigin, StoreRequest};
+use crate::overlay::{FIRST_NETWORK_INVARIANT, NetworkBug};
 use crate::process::lease_value;
 use crate::world::{World, host_index};
 
@@ -19,7 +20,7 @@ const MAX_TXN_OPS: usize = 100;
 /// An invariant violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// The invariant's number, from 1 to 9.
+    /// The invariant's number, from 1 to 9, or from 11 to 17 for the cluster network.
     pub invariant: u8,
     /// The simulated time at which the invariant was violated, in milliseconds.
     pub time: u64,
@@ -82,6 +83,17 @@ pub(crate) fn colocation_group<'a>(state: &'a State, id: &'a str) -> Vec<(&'a st
 
 impl World {
     pub(crate) fn record_violation(&mut self, invariant: u8, description: String) {
+        // Runs with the network apply the writes of `berth restore`, after which containers wait for their hosts. The
+        // scheduler's invariants do not describe that.
+        let is_suspended = self.underlay.is_on && self.is_restored() && invariant < FIRST_NETWORK_INVARIANT;
+        if is_suspended
+            || self
+                .underlay
+                .bug
+                .is_some_and(|bug| !NetworkBug::ALL.contains(&(bug, invariant)))
+        {
+            return;
+        }
         self.trace_line(|| format!("invariant {invariant} violated: {description}"));
         let time = self.now;
         self.violation.get_or_insert(Violation {
@@ -113,7 +125,7 @@ impl World {
         }
         if self.is_quiet {
             self.record_violation(
-                5,
+                if *purpose == RequestOrigin::Network { 15 } else { 5 },
                 format!("{purpose:?} writes in a settled state: {:?}", transaction.writes),
             );
         }

@@ -159,6 +159,19 @@ impl Keyspace {
         state
     }
 
+    /// The values of all keys in the cluster's store directory.
+    pub(crate) fn read_values(&self) -> BTreeMap<String, String> {
+        let mut nodes = Vec::from_iter(self.store.view().get(&parse_key(DIRECTORY), true).ok());
+        let mut values = BTreeMap::new();
+        while let Some(mut node) = nodes.pop() {
+            if let Some(value) = &node.value {
+                values.insert(as_utf8(node.key.as_bytes()).to_owned(), as_utf8(value).to_owned());
+            }
+            nodes.append(&mut node.nodes);
+        }
+        values
+    }
+
     /// Restores the store from a backup, rolling back its indexes too. Only the cluster state's `version`
     /// keeps increasing, as it does when a real host reloads the state.
     pub(crate) fn restore(&mut self, backup: Self) {

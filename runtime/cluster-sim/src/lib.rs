@@ -16,10 +16,12 @@ mod keeper;
 mod keyspace;
 mod nemesis;
 mod network;
+mod overlay;
 mod process;
 mod run;
 mod world;
 
 pub use injected_bug::InjectedBug;
 pub use invariants::Violation;
+pub use overlay::NetworkBug;
 pub use run::{Options, Outcome, run};

@@ -262,6 +262,9 @@ impl World {
             expectation.may_be_gone |= !expectation.must_run;
         }
         self.keyspace.restore(backup);
+        if self.underlay.is_on {
+            self.correct_restored_store();
+        }
         (0..self.hosts.len()).for_each(|host| self.schedule_watch_read(host));
     }
 }

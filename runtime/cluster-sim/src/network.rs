@@ -25,6 +25,8 @@ pub(crate) enum RequestOrigin {
     AnnouncerRenewal,
     AnnouncerLease,
     Announcer,
+    /// A write of the cluster network, whose outcome the daemon learns from its view.
+    Network,
     /// The simulated request comes from any other component, which ignores the response.
     Other,
 }
@@ -104,6 +106,27 @@ impl World {
         self.schedule_event(delay, Event::Arrive(message, delay < TIMEOUT));
     }
 
+    /// Sends a network transaction within one engine step. The response may still be lost.
+    pub(crate) fn commit_now(&mut self, host: usize, transaction: Transaction) -> StoreResponse {
+        if self.now < self.quorum_at.max(self.hosts[host].partitioned_until) {
+            return StoreResponse::Unknown;
+        }
+        let message = StoreRequest {
+            host,
+            process: self.daemon_mut(host).number,
+            purpose: RequestOrigin::Network,
+            body: StoreRequestBody::Transaction(transaction),
+            view: Rc::clone(&self.daemon_mut(host).state),
+            epoch: self.keyspace.epoch,
+        };
+        let response = self.apply_request(&message);
+        if self.should_inject_fault(self.scenario.message_fault_percent) {
+            StoreResponse::Unknown
+        } else {
+            response
+        }
+    }
+
     pub(crate) fn handle_request(&mut self, message: &StoreRequest, sends_response: bool) {
         let is_accepted = self.now >= self.quorum_at && message.epoch == self.keyspace.epoch;
         let mut response = if is_accepted {
@@ -154,6 +177,7 @@ impl World {
         let response = StoreResponse::Applied(self.keyspace.index(), self.keyspace.epoch);
         self.notify_watchers(&before, &changed);
         self.expire_keys();
+        self.check_network_write(&before);
         self.check_applied_write(message, &before, &changed);
         response
     }

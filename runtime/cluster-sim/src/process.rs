@@ -11,6 +11,7 @@ use crate::announcer::Announcer;
 use crate::engine::ReconcileTask;
 use crate::keyspace::transaction_command;
 use crate::network::{RequestOrigin, StoreRequestBody, StoreResponse};
+use crate::overlay::NetworkLoop;
 use crate::world::{DaemonEvent, World};
 
 /// The normal TTL of a host's lease, followed by the TTL used while the host is away (its daemon has
@@ -45,6 +46,7 @@ pub(crate) struct DaemonProcess {
     /// The reconciliation step in progress for each container, by container ID.
     pub(crate) tasks: BTreeMap<String, ReconcileTask>,
     pub(crate) announcer: Announcer,
+    pub(crate) network: NetworkLoop,
 }
 
 pub(crate) fn lease_value(process: u64) -> String {
@@ -108,8 +110,10 @@ impl World {
             pause: None,
             tasks: BTreeMap::new(),
             announcer: Announcer::default(),
+            network: NetworkLoop::default(),
         });
         self.trace_line(|| format!("starts: h{host}"));
+        self.boot_network(host);
         self.start_pinned(host);
         self.schedule_watch_read(host);
         self.set_lease(host, false);
@@ -196,6 +200,7 @@ impl World {
             DaemonEvent::AdvanceWatch => self.advance_watch(host),
             DaemonEvent::Poll => self.run_control_loops(host),
             DaemonEvent::Publish => self.publish_host_status(host),
+            DaemonEvent::Network => self.run_network_loop(host),
             DaemonEvent::Done(id) => self.finish_task(host, &id),
             DaemonEvent::Response(purpose, response) => self.handle_store_response(host, purpose, response),
         }
@@ -213,7 +218,7 @@ impl World {
             RequestOrigin::AnnouncerRenewal | RequestOrigin::AnnouncerLease | RequestOrigin::Announcer => {
                 self.handle_registration_response(host, &purpose, response);
             }
-            RequestOrigin::Other => {}
+            RequestOrigin::Network | RequestOrigin::Other => {}
         }
     }
 
@@ -313,11 +318,15 @@ impl World {
         if process.pending > 0 || process.state.index < process.awaited_index || is_paused {
             return;
         }
-        let transactions = process.scheduler.decide(&process.state, now);
+        let view = Rc::clone(&process.state);
+        let input = self.distort_scheduler_view(&view);
+        let process = self.daemon_mut(host);
+        let transactions = process.scheduler.decide(&input, now);
         process.pending = transactions.len();
         if let Some(due) = process.scheduler.next_wakeup() {
             self.schedule_poll(host, due - now);
         }
+        self.check_placement_paths(&view, &transactions);
         for transaction in transactions {
             self.send_transaction(host, RequestOrigin::Scheduler, transaction);
         }

@@ -15,6 +15,7 @@ use crate::invariants::Violation;
 use crate::keyspace::Keyspace;
 use crate::nemesis::Scenario;
 use crate::network::{RequestOrigin, StoreRequest, StoreResponse};
+use crate::overlay::{HostNetworking, Underlay};
 use crate::process::DaemonProcess;
 use crate::run::Options;
 
@@ -49,6 +50,7 @@ pub(crate) struct Host {
     pub(crate) watch_stalled_until: u64,
     /// Until this time, the host's engine fails to fetch images and to create or start containers.
     pub(crate) broken_until: u64,
+    pub(crate) network: HostNetworking,
 }
 
 /// An event delivered to a host's daemon.
@@ -61,6 +63,7 @@ pub(crate) enum DaemonEvent {
     AdvanceWatch,
     Poll,
     Publish,
+    Network,
     Done(String),
     Response(RequestOrigin, StoreResponse),
 }
@@ -74,6 +77,7 @@ pub(crate) enum Event {
     /// Timer event on which the given host's container shim kills containers whose lease-based deadline has passed.
     Deadline(usize),
     Load,
+    NetworkLoad,
     Poll(String),
     Fault,
     /// Event that takes a backup of the simulated store, or restores the last one.
@@ -92,6 +96,7 @@ pub(crate) struct World {
     /// The store has no quorum before this time.
     pub(crate) quorum_at: u64,
     pub(crate) hosts: Vec<Host>,
+    pub(crate) underlay: Underlay,
     /// The state that clients expect each container to be in, by container ID.
     pub(crate) expectations: BTreeMap<String, ExpectedContainer>,
     /// Set once the cluster should have converged. From then on, any store write violates an invariant.
@@ -133,6 +138,7 @@ impl World {
         });
         Self {
             hosts: hosts.collect(),
+            underlay: Underlay::default(),
             now: 0,
             scenario: Scenario::new(&mut rng, options.is_large),
             rng,
@@ -213,6 +219,7 @@ impl World {
                 Event::Boot(host) => self.start_process(host),
                 Event::Deadline(host) => self.kill_overdue_containers(host),
                 Event::Load => self.generate_load(),
+                Event::NetworkLoad => self.generate_network_load(),
                 Event::Poll(id) => self.start_when_created(&id),
                 Event::Backup => self.back_up_or_restore(),
                 Event::Fault => self.inject_fault(),

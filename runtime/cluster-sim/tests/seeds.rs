@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use berth_cluster_sim::{InjectedBug, Options, run};
+use berth_cluster_sim::{InjectedBug, NetworkBug, Options, run};
 
 /// Each injected bug must be detected within this many seeds.
 const MAX_SEEDS_PER_FAULT: u64 = 3_000;
@@ -19,18 +19,13 @@ fn env_number(name: &str) -> Option<u64> {
 
 /// Runs the seeds on two threads, then prints and returns the total event counts.
 #[expect(clippy::print_stdout, reason = "the summary is for the person running the test")]
-fn run_seeds(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
+fn run_seeds(seeds: Range<u64>, options: Options) -> BTreeMap<&'static str, u64> {
     let next = AtomicU64::new(seeds.start);
     let work = || {
         let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        let outcomes = taken.take_while(|seed| *seed < seeds.end).map(|seed| {
-            let options = Options {
-                seed,
-                is_large,
-                ..Options::default()
-            };
-            (seed, run(options))
-        });
+        let outcomes = taken
+            .take_while(|seed| *seed < seeds.end)
+            .map(|seed| (seed, run(Options { seed, ..options })));
         outcomes.collect::<Vec<_>>()
     };
     let outcomes = std::thread::scope(|scope| {
@@ -45,7 +40,7 @@ fn run_seeds(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
         }
     }
     let description: Vec<String> = counts.iter().map(|(label, count)| format!("{count} {label}")).collect();
-    let hosts = if is_large { "1,000" } else { "3 to 12" };
+    let hosts = if options.is_large { "1,000" } else { "3 to 12" };
     let all = seeds.end - seeds.start;
     println!(
         "{all} seeds of {hosts} hosts, {} broken: {}",
@@ -60,7 +55,7 @@ fn run_seeds(seeds: Range<u64>, is_large: bool) -> BTreeMap<&'static str, u64> {
 fn small_clusters_keep_the_invariants() {
     let first = env_number("BERTH_SIM_FIRST").unwrap_or(0);
     let count = env_number("BERTH_SIM_COUNT").unwrap_or(if is_full_test_run() { 10_000 } else { 200 });
-    let counts = run_seeds(first..first + count, false);
+    let counts = run_seeds(first..first + count, Options::default());
     for label in [
         "fail-overs",
         "hand-overs",
@@ -82,13 +77,17 @@ fn small_clusters_keep_the_invariants() {
 #[test]
 fn rare_seeds_keep_the_invariants() {
     for seed in [5_162, 9_701, 2_107, 2_784, 4_107] {
-        run_seeds(seed..seed + 1, false);
+        run_seeds(seed..seed + 1, Options::default());
     }
 }
 
 #[test]
 fn large_clusters_keep_the_invariants() {
-    let counts = run_seeds(0..if is_full_test_run() { 20 } else { 1 }, true);
+    let options = Options {
+        is_large: true,
+        ..Options::default()
+    };
+    let counts = run_seeds(0..if is_full_test_run() { 20 } else { 1 }, options);
     assert!(counts["fail-overs"] > 0);
 }
 
@@ -129,6 +128,53 @@ fn each_injected_bug_is_detected() {
     assert_eq!(missed, []);
 }
 
+fn with_network(seed: u64, network_bug: Option<NetworkBug>) -> Options {
+    Options {
+        seed,
+        has_network: true,
+        network_bug,
+        ..Options::default()
+    }
+}
+
+#[test]
+fn simulated_network_keeps_the_invariants() {
+    let first = env_number("BERTH_SIM_FIRST").unwrap_or(0);
+    let count = env_number("BERTH_SIM_COUNT").unwrap_or(if is_full_test_run() { 2_000 } else { 60 });
+    let counts = run_seeds(first..first + count, with_network(0, None));
+    for label in [
+        "addresses moved",
+        "claims retried",
+        "crashes between saving and applying",
+        "fail-overs",
+        "overlays removed",
+        "overlays written back",
+        "partitions",
+        "renumberings",
+        "UDP ports closed",
+    ] {
+        assert!(counts.contains_key(label), "the seeds had no {label}");
+    }
+}
+
+/// Like [`KNOWN_SEEDS`], in the order of [`NetworkBug::ALL`].
+const KNOWN_NETWORK_SEEDS: [u64; 10] = [7, 40, 2, 0, 180, 0, 1, 5, 0, 3];
+
+#[test]
+fn simulated_network_detects_each_injected_bug() {
+    for ((bug, invariant), known) in NetworkBug::ALL.into_iter().zip(KNOWN_NETWORK_SEEDS) {
+        let found = [known].into_iter().chain(0..MAX_SEEDS_PER_FAULT).find_map(|seed| {
+            let violation = run(with_network(seed, Some(bug))).violation?;
+            run(with_network(seed, None))
+                .violation
+                .is_none()
+                .then_some((seed, violation))
+        });
+        let (seed, violation) = found.unwrap_or_else(|| panic!("invariant {invariant} misses {bug:?}"));
+        println!("injected {bug:?}: seed {seed}, {violation}");
+    }
+}
+
 /// If `BERTH_SIM_SEED` is set, runs that seed and prints its trace.
 #[test]
 fn a_seed_is_replayed_with_the_same_trace() {
@@ -140,6 +186,11 @@ fn a_seed_is_replayed_with_the_same_trace() {
             is_large: requested_seed.is_some() && env_number("BERTH_SIM_LARGE") == Some(1),
             injected_bug: InjectedBug::ALL
                 .into_iter()
+                .find(|bug| format!("{bug:?}") == injected_bug),
+            has_network: requested_seed.map_or(seed == 4, |_| env_number("BERTH_SIM_NETWORK") == Some(1)),
+            network_bug: NetworkBug::ALL
+                .into_iter()
+                .map(|(bug, _)| bug)
                 .find(|bug| format!("{bug:?}") == injected_bug),
             is_traced: true,
         };

@@ -3,6 +3,7 @@
 mod hosts;
 mod machines;
 mod metrics;
+mod network;
 mod node_filters;
 mod nodes;
 mod overview;
@@ -56,6 +57,9 @@ impl Api {
                 "/berth/authority",
                 get(swarm::get_ca_mismatch_advice).post(swarm::rotate_ca),
             )
+            .route("/berth/network", get(network::report).post(network::change_setting))
+            .route("/berth/network/local", get(network::local_report))
+            .route("/berth/network/path", get(network::path))
             .route("/berth/strategy", post(placement::set_strategy))
             .route("/berth/machines", get(machines::list).post(machines::add))
             .route("/berth/machines/{name}", delete(machines::remove));

@@ -38,6 +38,8 @@ use crate::membership::monitor::Monitor;
 use crate::membership::peer_server::PeerServer;
 use crate::membership::roles::{ClusterRegistration, FailedPromotion, StoreControl};
 use crate::membership::rotation::{Rotation, encode_secret_header};
+use crate::network::NetworkAgent;
+use crate::network::local::LocalNetwork;
 use crate::router::Router;
 use crate::state::ClusterStore;
 use crate::transport::engines::{Engines, keep_connections_warm};
@@ -52,6 +54,7 @@ mod leave;
 mod local_keys;
 mod maintenance;
 mod member;
+mod network;
 mod renewal;
 
 pub use duplicate::is_cloned_host;
@@ -96,10 +99,10 @@ pub(crate) struct JoinedHost {
     pub(crate) engines: Arc<Engines>,
     pub(crate) heartbeat: Arc<Heartbeat>,
     pub(crate) monitor: Arc<Monitor>,
-
+    pub(crate) network: Arc<NetworkAgent>,
     pub(crate) cached_hosts: tokio::sync::Mutex<Option<ProbedHosts>>,
     agent: Arc<AgentState>,
-    router: Arc<Router>,
+    pub(crate) router: Arc<Router>,
     rotation: Arc<Rotation>,
     upstreams: Arc<Upstreams>,
 }
@@ -144,6 +147,7 @@ pub struct Cluster {
     /// Whether the store keeps the number of Raft voters odd. See [`crate::MemberSettings::odd_voters`].
     odd_voters: Arc<AtomicBool>,
     deadlines: watch::Sender<KillDeadlines>,
+    local_network: Arc<LocalNetwork>,
     this: Weak<Cluster>,
 }
 
@@ -165,6 +169,7 @@ impl Cluster {
             running: Mutex::default(),
             odd_voters,
             deadlines: watch::Sender::default(),
+            local_network: Arc::default(),
             this: this.clone(),
         })
     }
@@ -324,6 +329,8 @@ impl Cluster {
             Arc::clone(&joined.store),
             Arc::clone(&joined.transport),
         ));
+        agents.spawn(Arc::clone(&joined.network).run());
+        agents.spawn(network::watch_removal(Arc::clone(joined)));
         agents.spawn(ca_rotation::watch_ca_mismatch(Arc::clone(joined)));
         agents.spawn(maintenance::run(self.this.clone(), Arc::clone(joined)));
         agents
@@ -433,6 +440,11 @@ impl Cluster {
                 self.settings.data_dir.clone(),
                 self.settings.services.clone(),
                 self.settings.metrics_address,
+            )),
+            network: Arc::new(NetworkAgent::new(
+                Arc::clone(&identity),
+                Arc::clone(&store),
+                Arc::clone(&self.local_network),
             )),
             cached_hosts: tokio::sync::Mutex::default(),
             router: Arc::new(Router::new(Arc::clone(&agent))),

@@ -1,6 +1,7 @@
 //! Cluster errors. Each has an HTTP status and a message that suggests a next step where possible.
 
 use berth_wire::failure::chain;
+use berth_wire::network::NetworkRejection;
 use http::StatusCode;
 
 /// Why a request failed.
@@ -30,6 +31,22 @@ pub enum ClusterError {
     /// The error response of an engine, the scheduler or another host.
     #[error("{1}")]
     Upstream(StatusCode, String),
+}
+
+impl From<NetworkRejection> for ClusterError {
+    fn from(rejection: NetworkRejection) -> Self {
+        let status = StatusCode::from_u16(rejection.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self::Upstream(status, rejection.message)
+    }
+}
+
+impl From<ClusterError> for NetworkRejection {
+    fn from(error: ClusterError) -> Self {
+        Self {
+            status: error.status().as_u16(),
+            message: error.to_string(),
+        }
+    }
 }
 
 impl ClusterError {

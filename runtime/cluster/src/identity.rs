@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
+use berth_scheduler::network::NETWORK_ATTRIBUTE;
 use berth_scheduler::{Agent, HANDOVER_ATTRIBUTE};
 use berth_wire::cluster::{HostDocument, SECRETS_FACT};
 
@@ -106,7 +107,9 @@ impl Identity {
                 .facts
                 .clone()
                 .into_iter()
-                .chain([HANDOVER_ATTRIBUTE, SECRETS_FACT].map(|fact| (fact.to_owned(), "1".to_owned())))
+                .chain(
+                    [HANDOVER_ATTRIBUTE, NETWORK_ATTRIBUTE, SECRETS_FACT].map(|fact| (fact.to_owned(), "1".to_owned())),
+                )
                 .collect(),
             takes_containers: true,
             ..machine::build_host_record(own.id, &own.name, &self.description.version, own.address, own.port)

@@ -16,13 +16,14 @@
 //! | `cluster` | `up`, `join` and `leave`; starts and stops the loops below |
 //! | `router` | the cluster socket |
 //! | `membership` | the heartbeat, admitting hosts, the peer server, the roles of stores |
+//! | `network` | this host's part in the cluster network |
 //! | `agent` | runs the containers that are placed on this host |
 //! | `transport` | TLS and HTTP between hosts, calls of engines, the gateway's relay |
 //! | `schedule` | runs this host's scheduler |
 //! | `identity` | this host's id, certificates and files |
 //! | `state` | the cluster's documents in the store |
 //!
-//! `schedule` and `agent` only carry out what [`berth_scheduler`] decides.
+//! `schedule`, `agent` and `network` only carry out what [`berth_scheduler`] decides.
 //!
 //! The router proxies a container request as raw bytes, on a dedicated connection. Re-encoding HTTP would
 //! require handling every way in which Docker clients hijack a connection.
@@ -34,6 +35,7 @@ mod cluster;
 mod error;
 mod identity;
 mod membership;
+mod network;
 mod router;
 mod schedule;
 mod state;

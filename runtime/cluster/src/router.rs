@@ -47,6 +47,7 @@ mod lists;
 mod merge;
 mod names;
 mod networks;
+mod overlays;
 mod pins;
 mod request;
 mod request_head;
@@ -196,6 +197,10 @@ impl Router {
             ("POST", ["volumes", "create"]) => {
                 let body = head.read_body(client).await?;
                 self.create_volume(&head, &body).await
+            }
+            ("POST", ["networks", "create"]) if self.can_use_overlays() => {
+                let body = head.read_body(client).await?;
+                self.create_network(&head, &body).await
             }
             ("POST", ["networks", network, "connect" | "disconnect"]) => {
                 let body = head.read_body(client).await?;

@@ -15,7 +15,7 @@ use crate::state::commit::CommitOutcome;
 /// Maximum transactions in flight. Concurrent writes share fsyncs.
 const MAX_CONCURRENT_WRITES: usize = 64;
 /// After a rejected write, how long to wait for the watch to deliver the conflicting change.
-const CONFLICT_TIMEOUT: Duration = Duration::from_millis(100);
+pub(crate) const CONFLICT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Runs the scheduling loop until the host leaves the cluster.
 pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>) {
@@ -45,7 +45,10 @@ pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>) {
     }
 }
 
-async fn commit_transactions(store: &Arc<ClusterStore>, transactions: Vec<Transaction>) -> Vec<CommitOutcome> {
+pub(crate) async fn commit_transactions(
+    store: &Arc<ClusterStore>,
+    transactions: Vec<Transaction>,
+) -> Vec<CommitOutcome> {
     let (mut sending, mut outcomes) = (JoinSet::new(), Vec::new());
     for transaction in transactions {
         if sending.len() >= MAX_CONCURRENT_WRITES {

@@ -122,6 +122,7 @@ impl TestEnv {
             services: None,
             names: None,
             gate: None,
+            cluster_network: None,
         }
     }
 

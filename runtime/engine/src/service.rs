@@ -2,6 +2,7 @@
 
 pub(crate) mod boot;
 mod bridge_subnet;
+mod cluster_network;
 pub(crate) mod engine;
 pub(crate) mod engine_handle;
 pub(crate) mod engine_id;

@@ -80,6 +80,12 @@ pub enum ExecError {
     /// A response from the keeper (container shim) could not be decoded.
     #[error("malformed response from the keeper")]
     Malformed,
+    /// Another engine runs the cluster network in this network namespace.
+    #[error("another engine on this host is in a cluster network, with the interface {device:?}")]
+    TunnelTaken {
+        /// The other engine's VXLAN device.
+        device: String,
+    },
     /// The container is not running.
     #[error("container {id:?} is not running")]
     NotRunning {

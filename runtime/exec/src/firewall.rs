@@ -47,32 +47,67 @@ const USER_CHAIN: &str = "DOCKER-USER";
 
 const MAX_CHAIN_NAME_LEN: usize = 28;
 
-/// Allows these networks' traffic through the host's firewall. Does nothing if there is no firewall.
-pub(crate) fn allow_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
-    add_to_trusted_zone(networks)?;
-    IPTABLES.allow_networks(table, &networks.iter().collect::<Vec<_>>())?;
-    let ipv6_networks: Vec<&NetworkConfig> = networks.iter().filter(|network| network.ipv6.is_some()).collect();
-    if ipv6_networks.is_empty() {
+/// Allows the traffic of these networks and of the cluster's tunnel device through the host's firewall. Does
+/// nothing if there is no firewall.
+pub(crate) fn allow_networks(
+    table: &str,
+    networks: &[NetworkConfig],
+    tunnel: Option<&str>,
+) -> Result<(), NetworkError> {
+    add_to_trusted_zone(networks, tunnel)?;
+    IPTABLES.allow_interfaces(
+        table,
+        &networks.iter().map(bridge_name).chain(tunnel).collect::<Vec<_>>(),
+    )?;
+    if let Some(device) = tunnel {
+        set_probe_rule(device, true)?;
+    }
+    let ipv6_networks = networks.iter().filter(|network| network.ipv6.is_some());
+    let ipv6_bridges: Vec<&str> = ipv6_networks.map(bridge_name).collect();
+    if ipv6_bridges.is_empty() {
         return Ok(());
     }
-    IP6TABLES.allow_networks(table, &ipv6_networks)
+    IP6TABLES.allow_interfaces(table, &ipv6_bridges)
 }
 
-/// Removes the rules added by [`allow_networks`]. firewalld needs no cleanup: a bridge leaves its zone when
+fn bridge_name(network: &NetworkConfig) -> &str {
+    &network.bridge.name
+}
+
+/// Removes the `INPUT` rule that [`allow_networks`] added for a tunnel device.
+pub(crate) fn remove_probe_rule(device: &str) -> Result<(), NetworkError> {
+    set_probe_rule(device, false)
+}
+
+/// Admits pings through the tunnel, since a host that drops them would count as unreachable.
+fn set_probe_rule(device: &str, is_wanted: bool) -> Result<(), NetworkError> {
+    if !IPTABLES.has_filter_table()? {
+        return Ok(());
+    }
+    let rule = ["INPUT", "-i", device, "-p", "icmp", "-j", "ACCEPT"];
+    let input = IPTABLES.run_iptables(&["-S", "INPUT"])?;
+    let action = match (is_wanted, input.contains(&rule.join(" "))) {
+        (true, false) if input.trim() != "-P INPUT ACCEPT" => "-I",
+        (false, true) => "-D",
+        _ => return Ok(()),
+    };
+    IPTABLES.run_iptables(&[&[action], &rule[..]].concat()).map(drop)
+}
+
+/// Removes the `FORWARD` rules added by [`allow_networks`]. firewalld needs no cleanup: a bridge leaves its zone when
 /// it is deleted.
 pub(crate) fn remove_rules(table: &str) -> Result<(), NetworkError> {
     IPTABLES.remove_rules(table)?;
     IP6TABLES.remove_rules(table)
 }
 
-/// Adds the bridges to the trusted zone if firewalld is running. A bridge that the administrator assigned to
+/// Adds the interfaces to the trusted zone if firewalld is running. One that the administrator assigned to
 /// another zone stays there.
-pub(crate) fn add_to_trusted_zone(networks: &[NetworkConfig]) -> Result<(), NetworkError> {
+pub(crate) fn add_to_trusted_zone(networks: &[NetworkConfig], tunnel: Option<&str>) -> Result<(), NetworkError> {
     let Some(rules) = nft::TableRules::read(FIREWALLD_TABLE)? else {
         return Ok(());
     };
-    for network in networks {
-        let name = &network.bridge.name;
+    for name in networks.iter().map(bridge_name).chain(tunnel) {
         if !rules.mentions(name) {
             let interface = format!("--change-interface={name}");
             run_command(FIREWALLD_COMMAND, &[&format!("--zone={FIREWALLD_ZONE}"), &interface])?;
@@ -82,7 +117,7 @@ pub(crate) fn add_to_trusted_zone(networks: &[NetworkConfig]) -> Result<(), Netw
 }
 
 impl IptablesFamily {
-    fn allow_networks(self, table: &str, networks: &[&NetworkConfig]) -> Result<(), NetworkError> {
+    fn allow_interfaces(self, table: &str, interfaces: &[&str]) -> Result<(), NetworkError> {
         if !self.has_filter_table()? {
             return Ok(());
         }
@@ -92,13 +127,8 @@ impl IptablesFamily {
             return Ok(());
         }
         let chain = chain_name(table);
-        let rule = |direction: &str, network: &NetworkConfig| {
-            format!("-A {chain} {direction} {} -j ACCEPT", network.bridge.name)
-        };
-        let wanted: Vec<String> = networks
-            .iter()
-            .flat_map(|network| [rule("-i", network), rule("-o", network)])
-            .collect();
+        let rules_for = |name| ["-i", "-o"].map(|direction| format!("-A {chain} {direction} {name} -j ACCEPT"));
+        let wanted: Vec<String> = interfaces.iter().flat_map(rules_for).collect();
         let existing = match self.run_iptables(&["-S", &chain]) {
             Ok(existing) => existing,
             Err(_) => match self.run_iptables(&["-N", &chain]) {

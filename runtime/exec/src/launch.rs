@@ -14,10 +14,11 @@
 //! outlives engine restarts; each new engine connects to it and adopts the running containers. A shim per
 //! container, as in other runtimes, would cost one process each.
 
-mod cgroups;
+pub(crate) mod cgroups;
+mod cluster_rules;
 mod connection;
 mod failures;
-mod keeper_process;
+pub(crate) mod keeper_process;
 mod network_repair;
 mod networks;
 
@@ -51,6 +52,7 @@ use crate::published_ports::PublishedPorts;
 use crate::root::RootfsMount;
 use crate::service_sockets::ServiceSocket;
 use crate::{nft, reexec, rollback};
+use cluster_rules::ClusterResources;
 use connection::Connection;
 use failures::launch_error;
 use keeper_process::KeeperProcess;
@@ -81,6 +83,10 @@ pub struct HostConfig {
     pub table: String,
     /// The engine's own directory in each cgroup hierarchy.
     pub cgroup_parent: String,
+    /// The other networks to restore. The first table includes them, so that a restart drops no packet.
+    pub networks: Vec<nft::NetworkConfig>,
+    /// The cluster network's rules to start with, for the same reason.
+    pub cluster: nft::ClusterRules,
 }
 
 /// A container event from the keeper (container shim).
@@ -168,6 +174,8 @@ pub struct Launcher {
     ports: Mutex<BTreeMap<String, Vec<Reservation>>>,
     /// All networks, the default network first.
     networks: Mutex<Vec<nft::NetworkConfig>>,
+    /// Locked after `networks`.
+    cluster: Mutex<ClusterResources>,
     bridges: Bridges,
     /// The containers' network endpoints.
     endpoints: EndpointRegistry,
@@ -197,15 +205,23 @@ impl Launcher {
     /// # Errors
     /// When the host lacks a required feature or a system call fails.
     pub fn open(
-        config: HostConfig,
+        mut config: HostConfig,
         lost: Option<RunningKeeper>,
         on_report: impl FnMut(KeeperEvent) + Send + 'static,
     ) -> Result<(Self, Vec<AdoptedContainer>), ExecError> {
-        let networks = vec![nft::NetworkConfig::new(config.bridge.clone())];
+        let mut networks = vec![nft::NetworkConfig::new(config.bridge.clone())];
         let bridges = Bridges::default();
         let is_first = bridges.ensure(&networks[0])?;
-        let was_intact = nft::is_intact(&config.table, &networks)?;
-        nft::ensure_networks(&config.table, &networks)?;
+        // Check only the default network, since the rest may have changed without a flush.
+        let was_intact = nft::has_rules_for(&config.table, &networks)?;
+        for network in std::mem::take(&mut config.networks) {
+            match bridges.ensure(&network) {
+                Ok(_) => networks.push(network),
+                Err(error) => tracing::error!(bridge = network.bridge.name, %error, "cannot restore network"),
+            }
+        }
+        let (rules, published) = (std::mem::take(&mut config.cluster), PublishedPorts::new(&config.table));
+        let cluster = ClusterResources::open(&config, rules, &networks, &published)?;
         if !was_intact {
             // Also restore the tables that restrict IP forwarding: the nftables ruleset may have been flushed
             // while no engine was running.
@@ -220,13 +236,18 @@ impl Launcher {
             .map_err(ExecError::io("starting a thread"))?;
         let mut keeper = KeeperProcess::new(lost);
         let (connection, containers) = keeper.connect(&config, &reports)?;
-        // Configure firewalld now, so that the first container has outbound access. Other firewall rules are
-        // reconciled in the background.
-        if let Err(error) = firewall::add_to_trusted_zone(&networks) {
+        // Configure firewalld now, so that the first container has outbound access. If there is only the default
+        // network, other firewall rules are reconciled in the background.
+        let admitted = match (networks.len(), cluster.state.rules.device()) {
+            (1, None) => firewall::add_to_trusted_zone(&networks, None),
+            (_, tunnel) => firewall::allow_networks(&config.table, &networks, tunnel),
+        };
+        if let Err(error) = admitted {
             tracing::warn!(%error, "the host's firewall may drop packets of containers");
         }
         let launcher = Self {
-            published: PublishedPorts::new(&config.table),
+            published,
+            cluster: Mutex::new(cluster),
             guards: Mutex::new(guards),
             config,
             reports,
@@ -612,8 +633,12 @@ impl Launcher {
         self.published.clear();
         let table = nft::remove_table(&self.config.table).map_err(ExecError::from);
         let firewall = firewall::remove_rules(&self.config.table).map_err(ExecError::from);
+        let cluster = lock(&self.cluster)
+            .release(&self.config.bridge)
+            .map_err(ExecError::from);
         ended
             .and(table)
+            .and(cluster)
             .and(firewall)
             .and(Self::remove_bridges(&networks))
             .and(self.remove_cgroups())

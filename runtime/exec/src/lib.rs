@@ -29,6 +29,7 @@ pub mod ports;
 mod published_ports;
 mod rollback;
 mod service_sockets;
+pub mod tunnel;
 
 // IPC between the daemon and the keeper (container shim).
 mod channel;
@@ -65,7 +66,7 @@ pub use launch::{
 };
 pub use log::{count_lines, count_newlines as line_ends, lines_in_earlier_files};
 pub use netlink::{BridgeConfig, NetworkError};
-pub use nft::NetworkConfig;
+pub use nft::{ClusterRules, NetworkConfig};
 pub use ports::RelaySocket;
 pub use propagation::check_propagation;
 pub use root::{AccountFiles, RootLayers, RootfsMount, clear_volatile_marker};

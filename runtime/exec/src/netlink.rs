@@ -1,13 +1,14 @@
 //! Sets up bridges and container network namespaces through netlink, without external programs.
 
+mod block_gateways;
 mod carrier;
 mod conntrack;
 mod container_netns;
 mod error;
-mod route;
+pub(crate) mod route;
 mod route6;
 mod subnets;
-mod sysctl;
+pub(crate) mod sysctl;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -22,8 +23,9 @@ use berth_netlink::{message, route_lookup, socket};
 use nix::sched::{CloneFlags, setns, unshare};
 
 pub use berth_plan::{Endpoint, Ipv6Endpoint};
+pub(crate) use block_gateways::{local_ipv4_addresses, set_block_gateways};
 pub use conntrack::flush_flows;
-pub(crate) use conntrack::flush_udp_flows;
+pub(crate) use conntrack::{delete_udp_flows, flush_udp_flows};
 pub(crate) use container_netns::in_namespace;
 pub use container_netns::{add_veth_to_namespace, open_process_netns, set_default_route};
 pub use error::NetworkError;
@@ -47,6 +49,15 @@ const ETHERNET_MTU: u32 = 1500;
 
 /// Shortest allowed prefix length of a bridge's subnet; a larger subnet is assumed to be a mistake.
 const MIN_PREFIX_LEN: u8 = 8;
+
+/// The routing protocol number that marks the tunnel's routes. No routing daemon is registered with it.
+pub(crate) const TUNNEL_ROUTE_PROTOCOL: u8 = 98;
+
+/// Whether this is the name of some engine's VXLAN device.
+pub(crate) fn is_tunnel_device(name: &str) -> bool {
+    name.strip_prefix("bx")
+        .is_some_and(|hash| hash.len() == 8 && hash.bytes().all(|digit| digit.is_ascii_hexdigit()))
+}
 
 /// The transport protocol of a published port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -240,11 +251,17 @@ fn check_addresses(
     found: Option<&Link>,
 ) -> Result<(), NetworkError> {
     let failed = || NetworkError::kernel("listing the addresses of the host");
-    for other in subnets.addresses().map_err(failed())? {
+    let addresses = subnets.addresses().map_err(failed())?;
+    // The right bridge may have further addresses: the gateways of its blocks in the cluster network.
+    let is_recognized = found.is_some_and(|link| {
+        let mut own = addresses.iter().filter(|other| other.index == link.index);
+        is_berth_bridge(link, bridge) || own.any(|other| other.address == bridge.address)
+    });
+    for other in addresses {
         let taken = || format!("{}/{}", other.address, other.prefix_len);
         let shorter = bridge.prefix_len.min(other.prefix_len);
         if found.is_some_and(|link| link.index == other.index) {
-            if (other.address, other.prefix_len) != (bridge.address, bridge.prefix_len) {
+            if !is_recognized || (other.address == bridge.address && other.prefix_len != bridge.prefix_len) {
                 return Err(NetworkError::BridgeAddress {
                     name: bridge.name.clone(),
                     found: taken(),
@@ -445,7 +462,7 @@ fn enter_namespace(namespace: &OwnedFd) -> Result<(), NetworkError> {
 }
 
 /// Disables IPv6 and brings up `lo` in the calling thread's new namespace.
-fn init_namespace() -> Result<(), NetworkError> {
+pub(crate) fn init_namespace() -> Result<(), NetworkError> {
     let failed = || NetworkError::kernel("bringing up the loopback interface");
     let mut inside = Socket::open(Family::Route).map_err(failed())?;
     let _guard = container_netns::lock_network_changes();

@@ -1,19 +1,25 @@
 //! The engine's nftables table, with its NAT and isolation rules. A new container only adds set or map
 //! elements, not rules, and usually so does a new network.
 
+mod cluster;
 mod expression;
 mod forwarding;
+mod layout;
 mod published;
 mod redirect;
 mod rules;
 mod sets;
 mod transaction;
+mod userdata;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
+pub use cluster::ClusterRules;
+pub(crate) use cluster::{ClusterState, flush_outdated_flows};
 pub(crate) use forwarding::ForwardingFilterTables;
+use layout::Layout;
 pub use published::PortForward;
 use published::{ADDRESS_MAP, ADDRESS_MAP6, PORT_MAPS, WILDCARD_MAP, WILDCARD_MAP6};
 pub(crate) use redirect::{redirect_dns, redirect_services};
@@ -74,6 +80,11 @@ impl NetworkConfig {
 /// # Errors
 /// When a table of that name was not created by Berth, or a netlink request fails.
 pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
+    write_table(table, networks, &ClusterState::default())
+}
+
+/// Like [`ensure_networks`], with the rules of the cluster network.
+pub(crate) fn write_table(table: &str, networks: &[NetworkConfig], cluster: &ClusterState) -> Result<(), NetworkError> {
     validate_name("nftables table", table, TABLE_NAME_LIMIT)?;
     for network in networks {
         check_interface(&network.bridge.name)?;
@@ -88,15 +99,9 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
         transaction.ensure_map(&WILDCARD_MAP6);
         transaction.ensure_map(&ADDRESS_MAP6);
     }
-    for (set, keys) in sets::elements_for_networks(networks) {
-        transaction.create_or_flush_set(set);
-        transaction.add_keys(set, keys);
-    }
-    for (name, hook, rules) in rules::build_chains(networks) {
-        transaction.replace_chain(name, hook, &rules);
-    }
-    transaction
-        .commit(&mut socket)
+    Layout::new(networks, cluster)
+        .replace(&mut socket, table, &mut transaction)
+        .and_then(|()| transaction.commit(&mut socket))
         .map_err(NetworkError::kernel(format!("creating the nftables table {table:?}")))?;
     forwarding::enable_ip_forwarding(&mut socket, &forwarding::IPV4_FORWARDING)?;
     if rules::has_ipv6(networks) {
@@ -105,12 +110,29 @@ pub fn ensure_networks(table: &str, networks: &[NetworkConfig]) -> Result<(), Ne
     Ok(())
 }
 
+/// Changes what differs between two states of the cluster network, in one transaction.
+///
+/// # Errors
+/// When a netlink request fails, as it may if the table does not hold `before`.
+pub(crate) fn update_cluster(
+    table: &str,
+    networks: &[NetworkConfig],
+    before: &ClusterState,
+    after: &ClusterState,
+) -> Result<(), NetworkError> {
+    let mut transaction = Transaction::new(table);
+    Layout::new(networks, after).update(&Layout::new(networks, before), &mut transaction);
+    transaction
+        .commit(&mut open_netfilter_socket()?)
+        .map_err(NetworkError::kernel(format!("updating the nftables table {table:?}")))
+}
+
 /// Adds a new network, the last element of `networks`, to the nftables table. The rules are rebuilt only if
 /// no other network has the same subnet prefix length.
 ///
 /// # Errors
 /// When a netlink request fails.
-pub(crate) fn add_network(table: &str, networks: &[NetworkConfig]) -> Result<(), NetworkError> {
+pub(crate) fn add_network(table: &str, networks: &[NetworkConfig], cluster: &ClusterState) -> Result<(), NetworkError> {
     let (before, new) = networks.split_at(networks.len().saturating_sub(1));
     let is_known = |prefix| {
         before
@@ -119,44 +141,37 @@ pub(crate) fn add_network(table: &str, networks: &[NetworkConfig]) -> Result<(),
             .any(|one| sets::distinct_prefix_lengths(one).contains(&prefix))
     };
     if !sets::distinct_prefix_lengths(new).into_iter().all(is_known) {
-        return ensure_networks(table, networks);
+        return write_table(table, networks, cluster);
     }
     for network in new {
         check_interface(&network.bridge.name)?;
     }
     let (mut socket, mut transaction) = (open_netfilter_socket()?, Transaction::new(table));
-    for (set, keys) in sets::elements_for_networks(new) {
-        transaction.add_keys(set, keys);
+    for (set, elements) in sets::elements_for_networks(new, &cluster.rules) {
+        transaction.add_elements(set, &elements);
     }
     if let Err(error) = transaction.commit(&mut socket) {
         tracing::debug!(%error, "rebuilding the nftables table");
-        return ensure_networks(table, networks);
+        return write_table(table, networks, cluster);
     }
     forwarding::enable_ip_forwarding(&mut socket, &forwarding::IPV4_FORWARDING)
 }
 
 /// Checks that the nftables table has not been flushed: it must have these networks' set elements and at
 /// least the expected number of rules. Extra rules are assumed to be the administrator's.
-pub(crate) fn is_intact(table: &str, networks: &[NetworkConfig]) -> Result<bool, NetworkError> {
+pub(crate) fn is_intact(table: &str, networks: &[NetworkConfig], cluster: &ClusterState) -> Result<bool, NetworkError> {
     let failed = || NetworkError::kernel(format!("reading the rules of nftables table {table:?}"));
-    let mut socket = open_netfilter_socket()?;
-    let wanted: usize = rules::build_chains(networks)
-        .iter()
-        .map(|(_, _, rules)| rules.len())
-        .sum();
-    if transaction::count_rules(&mut socket, table).map_err(failed())? < wanted {
-        return Ok(false);
-    }
-    for (set, keys) in sets::elements_for_networks(networks) {
-        let found = match list_elements(&mut socket, table, &set.name()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            found => found.map_err(failed())?,
-        };
-        if !keys.is_subset(&found.into_iter().map(|element| element.key).collect()) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+    let (mut socket, layout) = (open_netfilter_socket()?, Layout::new(networks, cluster));
+    let (old_chains, _) = layout.leftovers(&mut socket, table).map_err(failed())?;
+    Ok(old_chains.is_empty() && layout.is_in_kernel(&mut socket, table).map_err(failed())?)
+}
+
+/// Like [`is_intact`], but ignores the cluster network.
+pub(crate) fn has_rules_for(table: &str, networks: &[NetworkConfig]) -> Result<bool, NetworkError> {
+    let failed = NetworkError::kernel(format!("reading the rules of nftables table {table:?}"));
+    Layout::new(networks, &ClusterState::default())
+        .is_in_kernel(&mut open_netfilter_socket()?, table)
+        .map_err(failed)
 }
 
 /// Whether the iptables `filter` table exists.

@@ -3,6 +3,7 @@
 #![allow(unsafe_code)]
 
 mod fork;
+mod network;
 mod watchdog;
 
 use std::ffi::{CStr, CString, c_char, c_int, c_long, c_uint};
@@ -16,6 +17,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 
 pub(crate) use fork::{ChildStack, Fork};
+pub(crate) use network::{attach_tun, set_icmp_filter};
 pub(crate) use watchdog::Watchdog;
 
 /// The highest signal number of Linux.

@@ -43,7 +43,7 @@ pub use spec::{
     UserMount, VolumeMount,
 };
 pub use step::{
-    Command, Credentials, DeviceKind, DeviceNode, DeviceRule, DeviceRuleBackend, Endpoint, HostMount, HostStep,
-    Ipv6Endpoint, LogLimit, MountFlags, MountOption, Namespace, NewMount, PLAN_VERSION, Plan, Propagation, Protocol,
-    Rlimit, ServicePort, StageStep, StdinMode, TerminalSize,
+    ClusterRoute, Command, Credentials, DeviceKind, DeviceNode, DeviceRule, DeviceRuleBackend, Endpoint, HostMount,
+    HostStep, Ipv6Endpoint, LogLimit, MountFlags, MountOption, Namespace, NewMount, PLAN_VERSION, Plan, Propagation,
+    Protocol, Rlimit, ServicePort, StageStep, StdinMode, TerminalSize,
 };

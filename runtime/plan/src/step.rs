@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::remap::IdMap;
 
-pub use endpoint::{Endpoint, Ipv6Endpoint, ServicePort};
+pub use endpoint::{ClusterRoute, Endpoint, Ipv6Endpoint, ServicePort};
 
 /// The [`Plan`] format version shared by this crate and the executor.
 pub const PLAN_VERSION: u32 = 1;

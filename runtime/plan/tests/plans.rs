@@ -245,6 +245,7 @@ fn test_endpoint() -> Endpoint {
         isolated: false,
         ipv6: None,
         link_local: Vec::new(),
+        cluster_route: None,
     }
 }
 

@@ -87,6 +87,9 @@ pub struct Requirements {
     pub bound: Option<String>,
     /// Networks and containers that must be on the same host as this container.
     pub ties: BTreeSet<LocalResource>,
+    /// The IDs of the container's overlays, whose other members its host must reach.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub overlays: BTreeSet<String>,
 }
 
 /// A host-local resource that a container depends on.

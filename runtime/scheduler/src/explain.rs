@@ -116,6 +116,7 @@ fn describe_failover<'a>(ledger: &ResourceLedger<'a>, group: &ColocationGroup<'a
         return "it waits for that host: only running containers with a restart policy move".to_owned();
     }
     let mut demand = PlacementQuery::new(ledger, group.members.iter().map(|member| (member.id, member.container)));
+    demand.assumed_lost = Some(group.current_host());
     demand.filters = vec![
         HostCheck::NoneOf(String::new(), vec![group.current_host()]),
         HostCheck::can_fetch_images(state, group, 0),

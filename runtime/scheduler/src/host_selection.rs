@@ -8,6 +8,7 @@ use berth_wire::cluster::{Availability, Strategy};
 use crate::documents::Request;
 use crate::group::ColocationGroup;
 use crate::ledger::{HostUsage, ResourceLedger, accounted_hosts, reserved_resources};
+use crate::network::placement::PathChecks;
 use crate::rule::Rule;
 use crate::state::{Container, State};
 
@@ -21,6 +22,8 @@ pub(crate) enum HostCheck<'a> {
     OneOf(String, Vec<&'a str>),
     /// The candidate host must not be one of these hosts. The string describes the condition to users.
     NoneOf(String, Vec<&'a str>),
+    /// Like `OneOf`, for hosts that follow from probes, whose results may be on their way.
+    Network(String, Vec<&'a str>),
     Ready,
     Active,
     SupportedVersion,
@@ -48,6 +51,8 @@ pub(crate) struct PlacementQuery<'a> {
     pub(crate) preferences: Vec<HostCheck<'a>>,
     /// Whether the query selects a standby host for a future failover, which for now only prefetches the images.
     pub(crate) is_standby: bool,
+    /// The live host whose loss the query anticipates.
+    pub(crate) assumed_lost: Option<&'a str>,
 }
 
 /// The result of host selection.
@@ -87,7 +92,17 @@ impl<'a> PlacementQuery<'a> {
             filters: Vec::new(),
             preferences: Vec::new(),
             is_standby: false,
+            assumed_lost: None,
         }
+    }
+
+    pub(crate) fn containers(&self) -> impl Iterator<Item = (&'a str, &'a Container)> {
+        self.members.iter().map(|(id, container, _)| (*id, *container))
+    }
+
+    /// Whether `container` is being placed, or is replaced by one that is.
+    pub(crate) fn replaces(&self, container: &Container) -> bool {
+        self.replaced.iter().any(|other| std::ptr::eq(*other, container))
     }
 
     fn requests(&self) -> impl Iterator<Item = &'a Request> {
@@ -119,6 +134,13 @@ impl<'a> PlacementQuery<'a> {
 
     /// Whether a host passes all mandatory placement checks; preferences are ignored.
     pub(crate) fn fits(&self, ledger: &ResourceLedger<'a>, account: &HostUsage<'a>) -> bool {
+        let mut paths = PathChecks::new(self, ledger)
+            .into_iter()
+            .flat_map(|paths| paths.filters());
+        self.fits_without_network(ledger, account) && paths.all(|check| self.is_satisfied(&check, ledger, account))
+    }
+
+    pub(crate) fn fits_without_network(&self, ledger: &ResourceLedger<'a>, account: &HostUsage<'a>) -> bool {
         self.hard_filters()
             .iter()
             .all(|check| self.is_satisfied(check, ledger, account))
@@ -167,7 +189,7 @@ impl<'a> PlacementQuery<'a> {
         let id = account.host.id.as_str();
         let freed = || self.replaced_containers_on(account).filter_map(reserved_resources);
         match check {
-            HostCheck::OneOf(_, hosts) => hosts.contains(&id),
+            HostCheck::OneOf(_, hosts) | HostCheck::Network(_, hosts) => hosts.contains(&id),
             HostCheck::NoneOf(_, hosts) => !hosts.contains(&id),
             HostCheck::Ready => account.is_ready,
             HostCheck::Active => account.availability() == Availability::Active,
@@ -256,23 +278,33 @@ impl<'a> PlacementQuery<'a> {
     pub(crate) fn select_host(&self, ledger: &ResourceLedger<'a>) -> HostSelection<'a> {
         let mut candidates: Vec<&HostUsage<'a>> = ledger.accounts.iter().collect();
         let (mut reasons, mut may_change) = (Vec::new(), false);
-        let hard = self.hard_filters().into_iter().map(|check| (check, true));
-        let soft = self
-            .reachability_preferences(ledger.state)
-            .into_iter()
-            .chain(self.rule_checks(true))
-            .chain(self.preferences.iter().cloned())
-            .map(|check| (check, false));
-        for (check, is_hard) in hard.chain(soft) {
+        let mut narrow = |candidates: &mut Vec<&HostUsage<'a>>, check: HostCheck<'a>, is_hard: bool| {
             let (kept, excluded): (Vec<_>, Vec<_>) = candidates
                 .iter()
                 .partition(|account| self.is_satisfied(&check, ledger, account));
             if excluded.is_empty() || kept.is_empty() && !is_hard {
-                continue;
+                return;
             }
             may_change |= check.may_be_stale();
             reasons.push(format!("{}: not {}", check.description(), host_names(&excluded)));
-            candidates = kept;
+            *candidates = kept;
+        };
+        let paths = PathChecks::new(self, ledger);
+        for check in self
+            .hard_filters()
+            .into_iter()
+            .chain(paths.iter().flat_map(PathChecks::filters))
+        {
+            narrow(&mut candidates, check, true);
+        }
+        let soft = paths
+            .and_then(|paths| paths.preference(&candidates))
+            .into_iter()
+            .chain(self.reachability_preferences(ledger.state))
+            .chain(self.rule_checks(true))
+            .chain(self.preferences.iter().cloned());
+        for check in soft {
+            narrow(&mut candidates, check, false);
         }
         let strategy = ledger.state.strategy;
         let best = candidates.iter().min_by_key(|account| self.rank(strategy, account));
@@ -329,13 +361,15 @@ impl<'a> HostCheck<'a> {
     fn may_be_stale(&self) -> bool {
         matches!(
             self,
-            Self::Affinity(_) | Self::Memory(_) | Self::Cpus(_) | Self::Ports(_) | Self::Slots(_)
+            Self::Affinity(_) | Self::Memory(_) | Self::Cpus(_) | Self::Ports(_) | Self::Slots(_) | Self::Network(..)
         )
     }
 
     fn description(&self) -> String {
         match self {
-            Self::OneOf(description, _) | Self::NoneOf(description, _) => description.clone(),
+            Self::OneOf(description, _) | Self::NoneOf(description, _) | Self::Network(description, _) => {
+                description.clone()
+            }
             Self::Ready => "answers".to_owned(),
             Self::Active => "neither drained nor paused".to_owned(),
             Self::SupportedVersion => "a version of berth that takes containers".to_owned(),

@@ -21,6 +21,14 @@
 //! | `authority/next` | the new CA certificate during a rotation | the host that received the request |
 //! | `removed/HOST` | makes members reject the host's certificate | the host that removes it |
 //! | `names/NAME` | a container name reserved by a `rename` in progress | the host that received the request |
+//! | `network` | the cluster network's mode and range; a condition for writes that depend on all overlays or host numbers | any host |
+//! | `tunnels/N` | host number N: its host, key, addresses and probe results | that host |
+//! | `networks/ID` | an overlay | the host that received the request |
+//! | `addresses/IP` | the claim of an overlay address | the host of the container's active instance |
+//! | `network-claims/ID` | the overlay's newest claim; a condition for its removal | the host that claims |
+//! | `balancers/SERVICE` | a service's ingress ports and tasks | only tests so far |
+
+use std::net::Ipv4Addr;
 
 use berth_wire::cluster::DIRECTORY;
 
@@ -64,4 +72,30 @@ pub fn container(id: &str, document: &str) -> String {
 #[must_use]
 pub fn eviction(host: &str, id: &str) -> String {
     format!("{DIRECTORY}/evictions/{host}.{id}")
+}
+
+/// The key of the cluster network's mode and range.
+#[must_use]
+pub fn network() -> String {
+    format!("{DIRECTORY}/network")
+}
+
+pub(crate) fn tunnels() -> String {
+    format!("{DIRECTORY}/tunnels")
+}
+
+pub(crate) fn tunnel(number: u8) -> String {
+    format!("{}/{number}", tunnels())
+}
+
+pub(crate) fn overlay(id: &str) -> String {
+    document_key("networks", id)
+}
+
+pub(crate) fn claim(address: Ipv4Addr) -> String {
+    format!("{DIRECTORY}/addresses/{address}")
+}
+
+pub(crate) fn claim_guard(overlay: &str) -> String {
+    document_key("network-claims", overlay)
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, Reserved};
 
 use crate::documents::RunState;
+use crate::network::placement::Topology;
 use crate::state::{Container, State};
 
 /// Nano-CPUs per CPU.
@@ -129,6 +130,7 @@ pub(crate) struct ResourceLedger<'a> {
     pub(crate) accounts: Vec<HostUsage<'a>>,
     /// The cluster's containers, keyed by the Compose service replica that they run as.
     pub(crate) slots: BTreeMap<&'a str, Vec<&'a Container>>,
+    pub(crate) topology: Topology<'a>,
 }
 
 impl<'a> ResourceLedger<'a> {
@@ -137,10 +139,16 @@ impl<'a> ResourceLedger<'a> {
             state,
             accounts: state.hosts.values().map(|host| HostUsage::new(state, host)).collect(),
             slots: BTreeMap::new(),
+            topology: Topology::new(state),
         };
         for (id, container) in &state.containers {
             for host in accounted_hosts(container) {
-                ledger.add(host, id, container);
+                if let Some(account) = ledger.host_usage_mut(host) {
+                    account.add(id, container);
+                }
+            }
+            if let Some(host) = container.host() {
+                ledger.topology.assign(host, id, container);
             }
             if let Some(account) = container
                 .plan
@@ -171,7 +179,8 @@ impl<'a> ResourceLedger<'a> {
         self.accounts.get_mut(at)
     }
 
-    pub(crate) fn add(&mut self, host: &str, id: &'a str, container: &'a Container) {
+    pub(crate) fn add(&mut self, host: &'a str, id: &'a str, container: &'a Container) {
+        self.topology.assign(host, id, container);
         if let Some(account) = self.host_usage_mut(host) {
             account.add(id, container);
         }

@@ -22,6 +22,7 @@ mod host_selection;
 pub mod keys;
 mod lease_clock;
 mod ledger;
+pub mod network;
 mod networks;
 mod rebalance;
 mod reconcile;

@@ -8,6 +8,7 @@ use berth_wire::transaction::Write;
 
 use crate::documents::StoredHostSettings;
 use crate::keys;
+use crate::network::correct_restored_claims;
 use crate::state::State;
 use crate::writes::TransactionBuilder;
 
@@ -53,5 +54,6 @@ pub fn writes_after_restore(backup: &BTreeMap<String, String>) -> Vec<Write> {
             writes.revert_placement(id, container, &plan);
         }
     }
+    correct_restored_claims(&state, &mut writes);
     writes.build().writes
 }

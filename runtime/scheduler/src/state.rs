@@ -17,6 +17,7 @@ use crate::documents::{
     MoveOrder, Placement, PlacementFailure, Plan, Rejection, Request, Requirements, ReschedulePolicy, RunState,
     SchedulerIdentity, StoredHostSettings, StoredStatus, UploadedArchive,
 };
+use crate::network::NetworkState;
 
 /// A parsed value from the store, with the store index at which it was written.
 #[derive(Debug)]
@@ -289,15 +290,17 @@ pub struct State {
     /// Hosts whose container records in the store were restored from a backup, and that may not have
     /// corrected those records yet.
     pub restored: OrdMap<String, ()>,
+    /// The cluster network.
+    pub network: NetworkState,
 }
 
 /// Parses a document. One that cannot be parsed, such as a newer Berth version's format, is treated as missing.
-fn parse_document<T: DeserializeOwned>(value: Option<&str>, index: u64) -> Option<Stored<T>> {
+pub(crate) fn parse_document<T: DeserializeOwned>(value: Option<&str>, index: u64) -> Option<Stored<T>> {
     let value = Arc::new(serde_json::from_str(value?).ok()?);
     Some(Stored { index, value })
 }
 
-fn insert_or_remove<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: Option<V>) {
+pub(crate) fn insert_or_remove<K: Ord + Clone, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: Option<V>) {
     match value {
         Some(value) => drop(map.insert(key, value)),
         None => drop(map.remove(&key)),
@@ -351,6 +354,11 @@ impl State {
             "refusals" => insert_or_remove(&mut self.rejections, id, parse_document(value, index)),
             "names" => insert_or_remove(&mut self.claimed_names, id, value.map(drop)),
             "restored" => insert_or_remove(&mut self.restored, id, value.map(drop)),
+            "membership" => {
+                self.network.membership = value.map(|_| Arc::new(())).map(|value| Stored { index, value });
+                return;
+            }
+            _ if self.network.apply(kind, rest, value, index) => {}
             _ => return,
         }
         self.version += 1;

@@ -4,5 +4,6 @@ mod agents;
 mod cluster;
 mod handover;
 mod moves;
+mod overlay;
 mod placement;
 mod restore;

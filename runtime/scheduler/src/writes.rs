@@ -46,6 +46,14 @@ impl TransactionBuilder {
         })
     }
 
+    pub(crate) fn if_exists(&mut self, key: String) -> &mut Self {
+        self.require(Condition {
+            key,
+            prev_exist: Some(true),
+            ..Condition::default()
+        })
+    }
+
     pub(crate) fn if_missing(&mut self, key: String) -> &mut Self {
         self.if_key_unchanged::<()>(key, None)
     }
@@ -153,8 +161,12 @@ impl TransactionBuilder {
 
     /// Removes all documents of a container.
     pub(crate) fn delete_container(&mut self, id: &str) -> &mut Self {
+        self.delete_directory(keys::document_key("containers", id))
+    }
+
+    pub(crate) fn delete_directory(&mut self, key: String) -> &mut Self {
         self.0.writes.push(Write::Delete(DeleteWrite {
-            key: keys::document_key("containers", id),
+            key,
             recursive: true,
             ..DeleteWrite::default()
         }));

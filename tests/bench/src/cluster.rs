@@ -75,7 +75,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
 }
 
 /// A member's counts of Raft log entries written and of log fsyncs.
-fn fetch_wal_counters(address: SocketAddr) -> anyhow::Result<(f64, f64)> {
+pub(crate) fn fetch_wal_counters(address: SocketAddr) -> anyhow::Result<(f64, f64)> {
     let page = request(address, "GET", "/metrics", &[], b"")?.text();
     let metric = |name: &str| {
         page.lines()

@@ -39,7 +39,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn api_request(socket: &Path, method: &str, target: &str, body: &Value) -> anyhow::Result<Value> {
+pub(crate) fn api_request(socket: &Path, method: &str, target: &str, body: &Value) -> anyhow::Result<Value> {
     let body = if body.is_null() {
         String::new()
     } else {

@@ -27,9 +27,14 @@ const NXDOMAIN: u8 = 3;
 
 /// Encodes a DNS query for the A record of `NAME.berth`.
 pub(crate) fn encode_dns_query(name: &str) -> Vec<u8> {
+    encode_query_for(&format!("{name}.berth"))
+}
+
+/// Encodes an A query for a full name.
+pub(crate) fn encode_query_for(name: &str) -> Vec<u8> {
     // DNS header: query ID 7, the recursion desired flag, and a question count of 1.
     let mut bytes = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    for label in [name, "berth"] {
+    for label in name.split('.') {
         bytes.extend(u8::try_from(label.len()));
         bytes.extend_from_slice(label.as_bytes());
     }

@@ -20,6 +20,7 @@ mod images;
 mod images_pull;
 mod load;
 mod million;
+mod network;
 mod plot;
 mod registered;
 mod sizes;
@@ -35,7 +36,7 @@ use anyhow::Context;
 use containers::BenchSelection;
 use stats::configured_rounds;
 
-const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|kills|soak MINUTES|containers \
+const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|network|kills|soak MINUTES|containers \
  [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (default: store, including watches, and \
  containers)";
 
@@ -52,6 +53,7 @@ fn main() -> ExitCode {
         ["v3"] => v3::run(),
         ["cluster"] => cluster::run(),
         ["cluster-run"] => cluster_run::run(),
+        ["network"] => network::run(),
         ["kills"] => cluster::measure_leader_failover(configured_rounds(cluster::LEADER_KILL_COUNT)),
         ["discovery"] => discovery::run(),
         ["growth"] => sizes::run(&sizes::BENCHMARK_NAMES),

@@ -22,6 +22,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 struct Host {
     scratch: Scratch,
     process: Option<Process>,
+    /// The value of `--subnet`, which the engine that cleans up needs too.
+    subnet: Option<String>,
 }
 
 /// A set of simulated hosts; all their resources are removed on drop.
@@ -111,6 +113,7 @@ impl Hosts {
             hosts.hosts.push(Host {
                 scratch: Scratch::new(),
                 process: None,
+                subnet: None,
             });
             if has_disks {
                 let disk = hosts.path(index, "data");
@@ -180,6 +183,8 @@ impl Hosts {
         let log_offset = std::fs::read(&log).map_or(0, |log| log.len());
         let process = self.lan.on_host(index, || Process::start(&mut command, &log));
         self.hosts[usize::from(index)].process = Some(process);
+        let subnet = flags.iter().skip_while(|flag| **flag != "--subnet").nth(1);
+        self.hosts[usize::from(index)].subnet = subnet.map(ToString::to_string);
         until(&format!("the engine of {name}"), START_TIMEOUT, || {
             let text = self.log(index);
             let ready = text.get(log_offset..).is_some_and(|text| text.contains("engine ready"));
@@ -192,7 +197,7 @@ impl Hosts {
         self.berth = berth.clone();
     }
 
-    /// Simulates a power failure: isolates the host's network, then kills its process and containers.
+    /// Simulates a power failure: isolates the host's network, then kills its processes and containers.
     ///
     /// # Panics
     /// If the host is not running.
@@ -203,8 +208,29 @@ impl Hosts {
         let pids: Vec<i32> = ids.lines().map(inspect).filter(|pid| *pid > 0).collect();
         self.lan.isolate(index);
         self.process(index).kill();
+        self.kill_tunnel(index);
         for pid in pids {
             nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL).unwrap();
+        }
+    }
+
+    /// The PID of a host's tunnel process, whose last argument is the host's unique bridge name.
+    #[must_use]
+    pub fn tunnel_pid(&self, index: u8) -> Option<i32> {
+        let wanted = format!("berth-tunnel\0__tunnel\0{}\0", self.host(index).scratch.name());
+        let mut processes = std::fs::read_dir("/proc").ok()?.flatten();
+        let found = processes
+            .find(|entry| std::fs::read(entry.path().join("cmdline")).is_ok_and(|line| line == wanted.as_bytes()))?;
+        found.file_name().to_str()?.parse().ok()
+    }
+
+    /// Kills a host's tunnel process, if it has one, and waits for it to exit.
+    pub fn kill_tunnel(&self, index: u8) {
+        if let Some(pid) = self.tunnel_pid(index) {
+            let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
+            until("the tunnel process to exit", COMMAND_TIMEOUT, || {
+                (self.tunnel_pid(index) != Some(pid)).then_some(())
+            });
         }
     }
 
@@ -299,14 +325,18 @@ impl Drop for Hosts {
                 .arg("--run-dir")
                 .arg(scratch.join("run"))
                 .arg("--socket")
-                .arg(scratch.join("berth.sock"));
+                .arg(scratch.join("berth.sock"))
+                .args(self.host(index).subnet.iter().flat_map(|subnet| ["--subnet", subnet]));
             self.lan.on_host(index, || run(&mut command, COMMAND_TIMEOUT));
             // Ignore unmount errors: only some hosts keep their data directory on a tmpfs.
             let _ = umount2(&scratch.join("data"), MntFlags::MNT_DETACH);
         }
-        if !std::thread::panicking() {
-            let names: Vec<&str> = to_clean.iter().map(|(_, name)| name.as_str()).collect();
-            LeakedResources::find_by_names(&names).expect_none();
+        let names: Vec<&str> = to_clean.iter().map(|(_, name)| name.as_str()).collect();
+        let leaked = (!std::thread::panicking()).then(|| LeakedResources::find_by_names(&names));
+        // A tunnel process that the engine left behind counts as a leak, and would never exit by itself.
+        to_clean.iter().for_each(|(index, _)| self.kill_tunnel(*index));
+        if let Some(leaked) = leaked {
+            leaked.expect_none();
         }
     }
 }

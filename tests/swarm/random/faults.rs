@@ -35,6 +35,7 @@ impl RandomClusterTest {
                 let old = self.addresses[usize::from(host_index)];
                 let new = (old + 100) % 200;
                 self.addresses[usize::from(host_index)] = new;
+                self.disconnected.insert(host_index);
                 self.run_network_command(
                     host_index,
                     &format!("ip addr del 192.0.2.{old}/24 dev eth0; ip addr add 192.0.2.{new}/24 dev eth0"),
@@ -48,13 +49,19 @@ impl RandomClusterTest {
                 );
             }
             62..72 => {
+                self.disconnected.insert(host_index);
                 let from = self.addresses[self.random.usize(..self.addresses.len())];
                 self.run_network_command(
                     host_index,
                     &format!("iptables -A INPUT -i eth0 -s 192.0.2.{from} -j DROP"),
                 );
             }
-            _ => (0..self.count).for_each(|host_index| self.clear_host_faults(host_index)),
+            _ => {
+                (0..self.count).for_each(|host_index| self.clear_host_faults(host_index));
+                if self.has_network && self.departed.is_empty() {
+                    self.assert_full_reachability();
+                }
+            }
         }
     }
 
@@ -86,6 +93,7 @@ impl RandomClusterTest {
             "iptables -A INPUT -i eth0 -j DROP; iptables -A OUTPUT -o eth0 -j DROP",
         );
         self.hosts.process(host_index).kill();
+        self.hosts.kill_tunnel(host_index);
         for process in sleep_processes(&self.cgroups)
             .iter()
             .filter(|process| process.host == host_index)
@@ -101,6 +109,7 @@ impl RandomClusterTest {
 
     fn clear_host_faults(&mut self, host_index: u8) {
         self.log(&format!("host{host_index} recovers"));
+        self.disconnected.remove(&host_index);
         run_shell_on_host(&self.hosts, host_index, "iptables -F INPUT; iptables -F OUTPUT");
         self.hosts.set_free_space(host_index, 4_096);
         if self.powered_off.remove(&host_index) {

@@ -155,7 +155,7 @@ impl RandomClusterTest {
         }
     }
 
-    fn run_container(&mut self, host_index: u8) {
+    pub(super) fn run_container(&mut self, host_index: u8) {
         let (name, is_single) = (format!("c{}", self.serial), self.random.u8(..3) == 0);
         let marker = 2 * self.serial + u32::from(is_single);
         // Reuse a volume only while no host has left: the cluster forgets a departed host's volumes, so the
@@ -169,9 +169,10 @@ impl RandomClusterTest {
             self.volumes.len() - 1
         });
         let mount = volume.map(|volume| format!("-v v{volume}:/data")).unwrap_or_default();
+        let network = self.network_of(marker);
         let line = format!(
             "create --name {name} -l berth.single={is_single} {mount} --restart unless-stopped \
-             --stop-signal KILL -p 80 app sleep 10000 {marker}"
+             --network {network} --stop-signal KILL -p 80 app sleep 10000 {marker}"
         );
         let created =
             self.run_and_log_command(host_index, CLUSTER_SOCKET, &line.split_whitespace().collect::<Vec<_>>());

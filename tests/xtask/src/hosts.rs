@@ -13,7 +13,15 @@ use crate::{cargo, package, packages};
 const DEBIAN_RELEASES: [(&str, &[&str]); 2] = [
     (
         "bookworm",
-        &["dnsmasq-base", "libpam-systemd", "docker.io", "firewalld", "ufw"],
+        &[
+            "dnsmasq-base",
+            "libpam-systemd",
+            "docker.io",
+            "firewalld",
+            "ufw",
+            "iperf3",
+            "wireguard-tools",
+        ],
     ),
     (
         "trixie",
@@ -24,14 +32,17 @@ const DEBIAN_RELEASES: [(&str, &[&str]); 2] = [
             "docker.io",
             "firewalld",
             "ufw",
+            "iperf3",
+            "wireguard-tools",
         ],
     ),
 ];
 
 /// The scripts of each test case; the VM reboots between scripts.
-const VM_TEST_CASES: [(&str, &[&str]); 4] = [
+const VM_TEST_CASES: [(&str, &[&str]); 5] = [
     ("service", &["service.sh", "reboot.sh"]),
     ("beside", &["beside.sh"]),
+    ("network", &["network.sh", "network-reboot.sh"]),
     ("hardened", &["hardened.sh"]),
     ("archive", &["archive.sh"]),
 ];
@@ -96,6 +107,7 @@ pub(crate) fn run(selected: &[String]) -> anyhow::Result<()> {
                 &artifacts.archive,
                 &artifacts.image,
                 &scripts.join("cases/check.sh"),
+                &scripts.join("cases/cluster.sh"),
             ]);
             failed.extend(run_case(format!("{release}: {case}"), &mut boot)?);
         }

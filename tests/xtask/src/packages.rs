@@ -87,6 +87,7 @@ pub(crate) const TEST_PACKAGES: &[Package] = &[
         "golang-etcd-server-dev",
         "/usr/share/gocode/src/go.etcd.io/etcd/tests/e2e",
     ),
+    package("conntrack", "/usr/sbin/conntrack"),
     package("python3-etcd3", "/usr/lib/python3/dist-packages/etcd3"),
     package("openssh-client", "/usr/bin/ssh"),
     package("openssl", "/usr/bin/openssl"),
@@ -97,12 +98,15 @@ pub(crate) const TEST_PACKAGES: &[Package] = &[
 pub(crate) const BENCHMARK_PACKAGES: &[Package] = &[
     BUSYBOX,
     IPROUTE2,
+    NFT,
     DOCKER_REGISTRY,
     SKOPEO,
     UMOCI,
     package("dnsmasq-base", "/usr/sbin/dnsmasq"),
     package("nghttp2-client", "/usr/bin/h2load"),
     package("unbound", "/usr/sbin/unbound"),
+    package("wireguard-go", "/usr/bin/wireguard-go"),
+    package("wireguard-tools", "/usr/bin/wg"),
     package("wrk", "/usr/bin/wrk"),
 ];
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use super::engine::ContainerLookup;
+use crate::terminal::escape_as_single_line;
 use berth_discovery::announce::{
     ChangeLogEntry, InstanceDocument, STATE_HEALTHY, key_segment_error, parse_endpoint_key, why_unreachable,
 };
@@ -267,16 +268,6 @@ impl InstanceDiagnosis {
             format_time(&self.since, now)
         )
     }
-}
-
-/// Escapes control characters, so that user-supplied names and reasons cannot inject newlines or terminal escapes.
-pub(super) fn escape_as_single_line(text: &str) -> String {
-    let shown = text.chars().flat_map(|letter| {
-        let escaped = letter.is_control().then(|| letter.escape_default());
-        let plain = escaped.is_none().then_some(letter);
-        escaped.into_iter().flatten().chain(plain)
-    });
-    shown.chain(['\n']).collect()
 }
 
 /// Formats a time as `HH:MM`, with the date unless it is today.

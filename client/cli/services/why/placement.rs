@@ -4,9 +4,9 @@ use berth_wire::cluster::PlacementRow;
 use tokio::time::timeout;
 
 use super::engine::ENGINE_TIMEOUT;
-use super::explain::escape_as_single_line;
 use crate::args::GlobalFlags;
 use crate::docker::containers;
+use crate::terminal::escape_as_single_line;
 
 /// Fetches the cluster scheduler's record of where a container runs; `None` if no engine responds or the
 /// cluster has no such container.

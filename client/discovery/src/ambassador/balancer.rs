@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use crate::network::{self, Client, Network};
 use crate::services::{Endpoint, Host, SharedServiceCache};
 
 /// How long an instance is deprioritized after a failed connection attempt.
@@ -128,13 +129,20 @@ impl Balancer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn reaches(&self, endpoint: &Endpoint, network: Option<&Network>) -> bool {
+        let is_routed = network.and_then(|network| endpoint.is_routed(network, Client::Host));
+        is_routed.unwrap_or_else(|| endpoint.is_reachable(self.services.local_containers()))
+    }
+
     /// The registered instances that are reachable from this host.
     fn registered_backends(&self) -> BTreeSet<BackendAddress> {
-        let home = self.services.local_containers();
+        let network = network::current();
         self.services.with_cached_services(|services| {
             let service = services.and_then(|services| services.find(self.target.service.as_bytes()));
             service.map_or_else(BTreeSet::new, |service| {
-                let reached = service.endpoints().filter(|endpoint| endpoint.is_reachable(home));
+                let reached = service
+                    .endpoints()
+                    .filter(|endpoint| self.reaches(endpoint, network.as_deref()));
                 self.target.addresses(reached)
             })
         })
@@ -142,10 +150,12 @@ impl Balancer {
 
     /// If any registered instance is unreachable from this host, returns the reason.
     pub(super) fn unreachable_reason(&self) -> Option<String> {
-        let home = self.services.local_containers();
+        let network = network::current();
         self.services.with_cached_services(|services| {
             let service = services?.find(self.target.service.as_bytes())?;
-            let out_of_reach = service.endpoints().find(|endpoint| !endpoint.is_reachable(home));
+            let out_of_reach = service
+                .endpoints()
+                .find(|endpoint| !self.reaches(endpoint, network.as_deref()));
             out_of_reach?.unreachable_reason().map(|(why, _)| why)
         })
     }

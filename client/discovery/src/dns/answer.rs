@@ -9,6 +9,7 @@ use hickory_resolver::proto::rr::{Name, RData, Record};
 use super::hosts::HostnameCache;
 use super::records::{LookupResult, find_records};
 use super::zone::Zone;
+use crate::network::{Client, Network};
 use crate::services::{LocalContainers, Services};
 
 /// TTL in seconds for both positive and negative responses. Zero, so that clients see changes immediately.
@@ -45,6 +46,8 @@ pub(super) struct QueryContext<'a> {
     pub(super) local_containers: Option<&'a LocalContainers>,
     /// Resolves endpoints registered by hostname. If `None`, queries that need a hostname lookup are deferred.
     pub(super) hosts: Option<&'a HostnameCache>,
+    /// The cluster network while it is on, and who the client is in it.
+    pub(super) network: Option<(&'a Network, Client<'a>)>,
 }
 
 /// The outcome of handling a query.

@@ -39,6 +39,8 @@ struct ReachableEndpoint<'a> {
     endpoint: &'a Endpoint,
     host: Host,
     port: u16,
+    /// `host` is the container's own address in the cluster network.
+    is_own: bool,
 }
 
 pub(super) fn find_records(services: Option<&Services>, query: &Query, context: &QueryContext<'_>) -> LookupResult {
@@ -201,9 +203,9 @@ fn explain_unreachable<'a>(
     } = &mut found
         && answers.is_empty()
         && context.is_local
-        && endpoints
-            .clone()
-            .all(|endpoint| !endpoint.is_reachable(context.local_containers))
+        && endpoints.clone().all(|endpoint| {
+            !endpoint.is_reachable(context.local_containers) && through_cluster_network(endpoint, context).is_none()
+        })
         && let Some((why, is_first_report)) = endpoints.next().and_then(Endpoint::unreachable_reason)
     {
         if is_first_report {
@@ -227,8 +229,13 @@ fn reachable_endpoints<'a>(
     endpoints: impl Iterator<Item = &'a Endpoint>,
     context: &QueryContext<'_>,
 ) -> Vec<ReachableEndpoint<'a>> {
-    let endpoints = endpoints.filter(|endpoint| !context.is_local || endpoint.is_reachable(context.local_containers));
     let translate = |endpoint: &'a Endpoint| {
+        if let Some(routed) = through_cluster_network(endpoint, context) {
+            return Some(routed);
+        }
+        if context.is_local && !endpoint.is_reachable(context.local_containers) {
+            return None;
+        }
         let (host, port) = match (&endpoint.host, context.reach) {
             (Host::Address(address), Some(reach)) => {
                 let translated = reach(SocketAddr::new(*address, endpoint.host_port))?;
@@ -236,9 +243,39 @@ fn reachable_endpoints<'a>(
             }
             (host, _) => (host.clone(), endpoint.host_port),
         };
-        Some(ReachableEndpoint { endpoint, host, port })
+        let is_hidden = matches!(host, Host::Address(address) if is_out_of_reach(endpoint, address, context));
+        (!is_hidden).then_some(ReachableEndpoint {
+            endpoint,
+            host,
+            port,
+            is_own: false,
+        })
     };
     endpoints.filter_map(translate).collect()
+}
+
+/// The endpoint at an address of the cluster network, if the client reaches one.
+fn through_cluster_network<'a>(endpoint: &'a Endpoint, context: &QueryContext<'_>) -> Option<ReachableEndpoint<'a>> {
+    let (network, client) = context.network?;
+    let (host, port) = match &endpoint.target {
+        Some(target) => (Host::Address(network.own_address(client, target)?), endpoint.port),
+        None if endpoint.is_routed(network, client)? => (endpoint.host.clone(), endpoint.host_port),
+        None => return None,
+    };
+    Some(ReachableEndpoint {
+        endpoint,
+        host,
+        port,
+        is_own: endpoint.target.is_some(),
+    })
+}
+
+/// Whether an endpoint's address is in the cluster network, but not for this client.
+fn is_out_of_reach(endpoint: &Endpoint, address: IpAddr, context: &QueryContext<'_>) -> bool {
+    let target = endpoint.target.as_deref();
+    context
+        .network
+        .is_some_and(|(network, client)| network.reaches(client, address, target) == Some(false))
 }
 
 /// For A and AAAA records, uses each container's own IP instead of its host's if the client can reach it.
@@ -249,7 +286,11 @@ fn prefer_container_ips<'a>(
     context: &QueryContext<'_>,
 ) -> Vec<ReachableEndpoint<'a>> {
     let reached = |entry: &ReachableEndpoint<'_>| {
-        let own = entry.endpoint.direct.filter(|_| context.is_local)?;
+        if let (true, Host::Address(own)) = (entry.is_own, &entry.host) {
+            return Some(*own);
+        }
+        let own = entry.endpoint.direct;
+        let own = own.filter(|own| context.is_local && !is_out_of_reach(entry.endpoint, own.ip(), context))?;
         context
             .reach
             .is_none_or(|reach| reach(own) == Some(own))

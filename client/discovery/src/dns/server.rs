@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use berth_dns::{error_response, nxdomain_for_local_ptr_query};
+use berth_dns::{QueryingContainer, error_response, nxdomain_for_local_ptr_query};
 use berth_sdk::EtcdClient;
 use hickory_resolver::proto::op::ResponseCode;
 use tokio::runtime::Handle;
@@ -19,6 +19,7 @@ use super::answer::{QueryContext, QueryOutcome, answer_query};
 use super::forwarder::Forwarder;
 use super::hosts::HostnameCache;
 use super::zone::Zone;
+use crate::network::{self, Client, Network};
 use crate::services::{SharedServiceCache, load_services_once, sync_service_cache};
 
 /// Maximum query size in bytes. A larger datagram is truncated and fails to parse; a larger TCP query closes
@@ -80,6 +81,27 @@ impl LazyCacheSync {
     }
 }
 
+/// Who sent a query to a DNS port.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Sender {
+    Host,
+    Container { id: String, address: IpAddr },
+    OtherMachine,
+}
+
+impl Sender {
+    fn client_in(&self, network: &Network) -> Client<'_> {
+        match self {
+            Self::Host => Client::Host,
+            Self::Container { id, address } => Client::Container(QueryingContainer {
+                id,
+                is_on_default_network: network.is_in_default_network(*address),
+            }),
+            Self::OtherMachine => Client::OtherMachine,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Server {
     pub(super) cache_sync: LazyCacheSync,
@@ -98,30 +120,34 @@ impl Server {
         self.services.version()
     }
 
-    /// Whether a query sent to `local_ip` comes from this host or one of its containers.
-    pub(super) fn is_local_client(&self, from: IpAddr, local_ip: IpAddr) -> bool {
-        let from = from.to_canonical();
-        let is_local_container = || {
-            self.services
-                .local_containers()
-                .is_some_and(|home| home.has_address(from))
-        };
-        from.is_loopback() || from == local_ip.to_canonical() || is_local_container()
+    /// Identifies the sender of a query that was sent to `local_ip`.
+    pub(super) fn sender(&self, from: IpAddr, local_ip: IpAddr) -> Sender {
+        let address = from.to_canonical();
+        if address.is_loopback() || address == local_ip.to_canonical() {
+            return Sender::Host;
+        }
+        let id = self
+            .services
+            .local_containers()
+            .and_then(|local| (local.container_at)(address));
+        id.map_or(Sender::OtherMachine, |id| Sender::Container { id, address })
     }
 
     fn reply(
         &self,
         query: &[u8],
-        (is_tcp, is_local): (bool, bool),
+        (is_tcp, sender): (bool, &Sender),
         rotation: Option<usize>,
         hosts: Option<&HostnameCache>,
     ) -> QueryOutcome {
+        let network = network::current();
         let context = QueryContext {
             zone: &self.zone,
             is_tcp,
             rotation,
             reach: None,
-            is_local,
+            is_local: *sender != Sender::OtherMachine,
+            network: network.as_deref().map(|network| (network, sender.client_in(network))),
             local_containers: self.services.local_containers(),
             hosts,
         };
@@ -131,8 +157,13 @@ impl Server {
 
     /// Builds a UDP response from the cache alone. Returns `None` if a lookup or forwarding is needed, or the
     /// message is not a query.
-    pub(super) fn response_from_cache(&self, query: &[u8], is_local: bool, rotation: Option<usize>) -> Option<Vec<u8>> {
-        match self.reply(query, (false, is_local), rotation, None) {
+    pub(super) fn response_from_cache(
+        &self,
+        query: &[u8],
+        sender: &Sender,
+        rotation: Option<usize>,
+    ) -> Option<Vec<u8>> {
+        match self.reply(query, (false, sender), rotation, None) {
             QueryOutcome::Answer(answer) => Some(answer),
             QueryOutcome::Forward | QueryOutcome::ResolveHosts(_) | QueryOutcome::Ignore => None,
         }
@@ -154,7 +185,7 @@ impl Server {
     ) -> Option<Vec<u8>> {
         self.cache_sync.start(&self.services).await;
         match self
-            .resolve_hostnames_and_reply(query, (is_tcp, self.is_local_client(from, local_ip)))
+            .resolve_hostnames_and_reply(query, (is_tcp, &self.sender(from, local_ip)))
             .await
         {
             QueryOutcome::Answer(answer) => return Some(answer),
@@ -175,7 +206,7 @@ impl Server {
     }
 
     /// Like `reply`, but first resolves any hostnames that the response needs.
-    async fn resolve_hostnames_and_reply(&self, query: &[u8], context: (bool, bool)) -> QueryOutcome {
+    async fn resolve_hostnames_and_reply(&self, query: &[u8], context: (bool, &Sender)) -> QueryOutcome {
         let mut reply = self.reply(query, context, None, Some(&self.hosts));
         for _ in 0..MAX_LOOKUP_ROUNDS {
             let QueryOutcome::ResolveHosts(names) = reply else {

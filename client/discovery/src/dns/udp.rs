@@ -17,7 +17,8 @@ use nix::sys::socket::{ControlMessage, MsgFlags, MultiHeaders, SockaddrStorage, 
 use tokio::sync::Semaphore;
 
 use super::cache::ResponseCache;
-use super::server::{MAX_QUERY_BYTES, Server};
+use super::server::{MAX_QUERY_BYTES, Sender, Server};
+use crate::network;
 
 /// Maximum worker threads per socket. Below this, one thread per two CPUs is used, leaving CPU time for clients.
 const MAX_THREADS: usize = 4;
@@ -155,9 +156,10 @@ impl UdpServerState {
             let Some(response) = responses.get_mut(clients.len()) else {
                 break;
             };
-            let is_local = socket_address(from)
-                .is_some_and(|from| self.server.is_local_client(from.ip(), local_ip.unwrap_or(self.bind_ip)));
-            if self.answer(query, is_local, response) {
+            let sender = socket_address(from).map_or(Sender::OtherMachine, |from| {
+                self.server.sender(from.ip(), local_ip.unwrap_or(self.bind_ip))
+            });
+            if self.answer(query, &sender, response) {
                 clients.push(Some(*from));
                 local_ips.push(*local_ip);
             } else if let Some(from) = socket_address(from) {
@@ -172,11 +174,19 @@ impl UdpServerState {
         }
     }
 
-    fn answer(&self, query: &[u8], is_local: bool, answer: &mut Vec<u8>) -> bool {
+    fn answer(&self, query: &[u8], sender: &Sender, answer: &mut Vec<u8>) -> bool {
         let server = &self.server;
-        let build = |rotation| server.response_from_cache(query, is_local, rotation);
-        let cache = &self.caches[usize::from(is_local)];
-        server.is_ready() && cache.answer(server.service_cache_version(), query, answer, build)
+        if !server.is_ready() {
+            return false;
+        }
+        let version = server.service_cache_version();
+        let build = |rotation| server.response_from_cache(query, sender, rotation);
+        // In the cluster network each container may get another answer, so they cannot share a cache.
+        if matches!(sender, Sender::Container { .. }) && network::current().is_some() {
+            *answer = build(None).unwrap_or_default();
+            return !answer.is_empty();
+        }
+        self.caches[usize::from(*sender != Sender::OtherMachine)].answer(version, query, answer, build)
     }
 
     fn spawn_async_response(self: &Arc<Self>, query: &[u8], from: SocketAddr, local_ip: Option<IpAddr>) {

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use super::claims::{AddressClaim, LocalContainers, container_id_in_key};
 use super::instances::{Instance, Instances, ReachabilityMap, parse_healthy_instances};
 use crate::announce::{INSTANCES_SUBDIR, parse_endpoint_key};
+use crate::network::{self, Client, Network, Target};
 
 /// Shared handle to the service cache, which one task keeps up to date.
 #[derive(Debug, Clone)]
@@ -55,6 +56,8 @@ pub struct Endpoint {
     /// The container's own bridge address. Set only if the container runs on this host and is registered by a
     /// published port.
     pub(crate) direct: Option<SocketAddr>,
+    /// The container behind the endpoint, if a document names its own address.
+    pub(crate) target: Option<Arc<Target>>,
     /// The address is on a bridge network of the instance's host.
     pub(super) on_bridge: bool,
     /// Whether the endpoint's store key has a TTL. Keys written by a Berth engine always do.
@@ -119,6 +122,11 @@ impl SharedServiceCache {
         self.changed.subscribe()
     }
 
+    /// Wakes the receivers of [`Self::changes`].
+    pub(super) fn notify(&self) {
+        self.changed.send_replace(());
+    }
+
     /// The store directory that is cached.
     pub fn directory(&self) -> &str {
         &self.directory
@@ -133,7 +141,7 @@ impl SharedServiceCache {
 
     /// A version that increases on every change. Data derived from the cache is valid until it changes.
     pub fn version(&self) -> u64 {
-        self.changes.load(Ordering::Acquire)
+        self.changes.load(Ordering::Acquire) + network::version()
     }
 
     fn lock_for_update(&self) -> RwLockWriteGuard<'_, Services> {
@@ -302,6 +310,7 @@ impl Services {
         let name = String::from_utf8_lossy(name);
         let mut claims_by_address: BTreeMap<(&Host, u16), Vec<&AddressClaim>> = BTreeMap::new();
         let mut direct = BTreeMap::new();
+        let mut targets: BTreeMap<_, Vec<&Arc<Target>>> = BTreeMap::new();
         for endpoint in self
             .instances
             .matching_name(&name)
@@ -311,6 +320,8 @@ impl Services {
                 .entry((&endpoint.host, endpoint.host_port))
                 .or_default();
             claims.push(&endpoint.claim);
+            let address = (&endpoint.host, endpoint.host_port, &endpoint.protocol);
+            targets.entry(address).or_default().extend(&endpoint.target);
             direct.extend(
                 endpoint
                     .direct
@@ -321,6 +332,9 @@ impl Services {
             let claims = claims_by_address.get(&(&endpoint.host, endpoint.host_port));
             endpoint.direct = direct.get(&(&endpoint.host, endpoint.host_port)).copied();
             let id = key.rsplit('/').next().and_then(container_id_in_key);
+            let candidates = targets.get(&(&endpoint.host, endpoint.host_port, &endpoint.protocol));
+            let mut candidates = candidates.into_iter().flatten().copied();
+            endpoint.target = candidates.find(|target| id.is_none_or(|id| id == target.id)).cloned();
             let claims = claims.map_or(&[][..], Vec::as_slice);
             let claim = AddressClaim::merge(claims, id, endpoint.expires.then_some(&name));
             if !claim.has_same_owner_and_route(&endpoint.claim) {
@@ -344,6 +358,14 @@ impl Endpoint {
         match &self.host {
             Host::Address(address) => self.claim.reaches_owner(*address, local_containers),
             Host::Name(_) => true,
+        }
+    }
+
+    /// Whether the client reaches the registered address; `None` if it is not the cluster network's.
+    pub(crate) fn is_routed(&self, network: &Network, client: Client<'_>) -> Option<bool> {
+        match self.host {
+            Host::Address(address) => network.reaches(client, address, self.target.as_deref()),
+            Host::Name(_) => None,
         }
     }
 
@@ -389,6 +411,7 @@ pub(super) fn parse_endpoint(key_name: &str, value: Option<&str>) -> Option<Endp
         host,
         host_port,
         direct: None,
+        target: None,
         on_bridge: false,
         expires: false,
         claim: AddressClaim::default(),

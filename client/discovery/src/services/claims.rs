@@ -113,11 +113,6 @@ impl AddressClaim {
 }
 
 impl LocalContainers {
-    /// Whether a local container has this address.
-    pub fn has_address(&self, address: IpAddr) -> bool {
-        (self.container_at)(address).is_some()
-    }
-
     /// Whether no local container has `address`, or the one that has it is the `owner` registered in the store.
     fn is_unused_or_owned_by(&self, address: IpAddr, owner: &AddressOwner) -> bool {
         let container_id = (self.container_at)(address);

@@ -73,7 +73,8 @@ pub async fn sync_service_cache(store: EtcdClient, services: SharedServiceCache)
         follow_directory(WatchedDirectory::Services, &store, &services),
         follow_directory(WatchedDirectory::Instances, &store, &services),
         monitor_quorum(&store, &services),
-        poll_routes(&services)
+        poll_routes(&services),
+        follow_network(&services)
     );
 }
 
@@ -146,14 +147,33 @@ async fn poll_routes(services: &SharedServiceCache) {
     let mut previous = ReachabilityMap::new();
     loop {
         sleep(ROUTE_POLL_INTERVAL).await;
-        let bridge_addresses = services.bridge_addresses();
-        if let Ok(routes) = tokio::task::spawn_blocking(|| check_reachability(bridge_addresses)).await
+        if let Some(routes) = look_up_routes(services).await
             && routes != previous
         {
             services.update_reachability(&routes);
             previous = routes;
         }
     }
+}
+
+/// Passes on changes of the cluster network, and rechecks the routes at once when it is switched on or off.
+async fn follow_network(services: &SharedServiceCache) {
+    let mut network = crate::network::changes();
+    let mut was_on = network.borrow().is_some();
+    while network.changed().await.is_ok() {
+        let is_on = network.borrow_and_update().is_some();
+        if std::mem::replace(&mut was_on, is_on) != is_on
+            && let Some(routes) = look_up_routes(services).await
+        {
+            services.update_reachability(&routes);
+        }
+        services.notify();
+    }
+}
+
+async fn look_up_routes(services: &SharedServiceCache) -> Option<ReachabilityMap> {
+    let addresses = services.bridge_addresses();
+    tokio::task::spawn_blocking(|| check_reachability(addresses)).await.ok()
 }
 
 /// Checks that the store has quorum with a quorum read of a key, which need not exist.

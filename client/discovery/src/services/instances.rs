@@ -2,13 +2,15 @@
 //! documents are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
 
 use berth_wire::etcd::Node;
 
 use super::cache::{Endpoint, Host, parse_endpoint};
 use super::claims::{AddressClaim, AddressOwner};
 use crate::announce::{InstanceDocument, PortDocument, STATE_HEALTHY};
+use crate::network::Target;
 use crate::reachability::{Reachability, bridge_reachability, own_network_namespace_id};
 
 /// A healthy, discoverable instance of a service.
@@ -217,6 +219,14 @@ fn endpoint_for_port(document: &InstanceDocument, port: &PortDocument) -> Option
     };
     endpoint.claim = AddressClaim::new(owner, Reachability::Reachable, &document.host);
     endpoint.on_bridge = port.bridge;
+    let own = if port.bridge { &port.address } else { &port.direct };
+    endpoint.target = own.parse().ok().map(|own: SocketAddrV4| {
+        Arc::new(Target {
+            id: document.id.clone(),
+            address: *own.ip(),
+            is_on_this_host: document.network == own_network_namespace_id(),
+        })
+    });
     endpoint.direct = port
         .direct
         .parse()

@@ -10,6 +10,12 @@ pub(crate) const MAX_INVENTORY_ITEMS: usize = 1_000;
 /// The label that Compose puts on the containers, networks and volumes of a project.
 pub(crate) const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
 
+/// The driver of networks that span all hosts.
+pub(crate) const OVERLAY_DRIVER: &str = "overlay";
+
+/// Paths that serve the same purpose on every host.
+const SYSTEM_FILES: [&str; 3] = ["/etc/localtime", "/usr/share/zoneinfo", "/etc/ssl/certs"];
+
 /// Networks that every host has.
 const BUILTIN_NETWORKS: [&str; 6] = ["", "default", "bridge", "host", "none", "nat"];
 
@@ -19,6 +25,17 @@ const DEFAULT_CPU_PERIOD_MICROS: i64 = 100_000;
 /// Whether this is the name of a user-defined network.
 pub(crate) fn is_user_network(name: &str) -> bool {
     !BUILTIN_NETWORKS.contains(&name) && !name.starts_with("container:")
+}
+
+/// Whether a network's inspect output or create request is that of an overlay.
+pub(crate) fn is_overlay(network: &Value) -> bool {
+    network["Driver"] == OVERLAY_DRIVER
+}
+
+/// Whether a read-only bind of this path works on any host.
+pub(crate) fn is_system_file(path: &str) -> bool {
+    SYSTEM_FILES.contains(&path.trim_end_matches('/'))
+        || path.starts_with("/usr/share/zoneinfo/") && !path.contains("..")
 }
 
 /// Names and ids of a container's user-defined networks.

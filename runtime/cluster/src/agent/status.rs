@@ -7,7 +7,10 @@ use berth_wire::cluster::Reserved;
 use berth_wire::docker::ContainerInspect;
 use serde_json::{Value, json};
 
-use super::documents::{fixed_host_ports, is_anonymous_volume, pick_fields, reserved_resources, user_defined_networks};
+use super::documents::{
+    fixed_host_ports, is_anonymous_volume, is_overlay, is_system_file, pick_fields, reserved_resources,
+    user_defined_networks,
+};
 use super::recreate::{ContainerChanges, link_alias};
 
 /// `HostConfig` fields that `docker update` can change.
@@ -41,7 +44,11 @@ pub(super) fn build_container_status(
         .iter()
         .filter(|tie| matches!(tie, LocalResource::Container(_)))
         .cloned();
+    let (overlays, bridges): (Vec<_>, Vec<_>) = user_defined_networks(inspected)
+        .map(|(_, id)| id.to_owned())
+        .partition(|id| networks.get(id).is_some_and(is_overlay));
     let requirements = Requirements {
+        overlays: overlays.into_iter().collect(),
         reserved: Reserved {
             ports: named.clone(),
             ..reserved_resources(&inspected.host_config)
@@ -52,10 +59,12 @@ pub(super) fn build_container_status(
             .clone()
             .or_else(|| first_persistent_mount(inspected)),
         ties: containers
-            .chain(user_defined_networks(inspected).map(|(_, id)| LocalResource::Network(id.to_owned())))
+            .chain(bridges.iter().cloned().map(LocalResource::Network))
             .collect(),
     };
-    let known = user_defined_networks(inspected).filter_map(|(_, id)| Some((id.to_owned(), networks.get(id)?.clone())));
+    let known = bridges
+        .iter()
+        .filter_map(|id| Some((id.clone(), networks.get(id)?.clone())));
     let changes = ContainerChanges {
         host_config: pick_fields(&json!(inspected.host_config), &UPDATABLE_FIELDS),
         blkio_weight: Some(inspected.host_config.blkio_weight.into()),
@@ -136,7 +145,7 @@ pub(crate) fn are_changes_reported(inspected: &ContainerInspect, observed: &Cont
 fn first_persistent_mount(inspected: &ContainerInspect) -> Option<String> {
     inspected.mounts.iter().find_map(|mount| match mount.kind.as_str() {
         "volume" if !is_anonymous_volume(&mount.name) => Some(format!("volume {}", mount.name)),
-        "bind" => Some(format!("path {}", mount.source)),
+        "bind" if mount.rw || !is_system_file(&mount.source) => Some(format!("path {}", mount.source)),
         _ => None,
     })
 }

@@ -1,6 +1,7 @@
 //! Container engine operations that the host's cluster agent performs: fetch an image, and create, start,
 //! stop or remove a container.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -8,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use berth_scheduler::{Container, Request, State, must_keep_subnet};
 use serde_json::Value;
 
-use super::documents::{COMPOSE_PROJECT_LABEL, user_defined_networks};
+use super::documents::{COMPOSE_PROJECT_LABEL, is_overlay, user_defined_networks};
 use super::recreate::ContainerChanges;
 use super::references::{self, ReferenceReplacements};
 use super::{AgentState, images};
@@ -45,15 +46,14 @@ pub(super) async fn create_container(
         .as_object_mut()
         .and_then(|body| body.remove("Berth"))
         .unwrap_or_default();
+    let mut requested = require_overlays(agent, container).await?;
+    requested.extend(request.networks.clone());
     let (mut networks, mut is_disconnected) = (request.networks.clone(), false);
     if let Some(observed) = container.reported_status() {
         let changes: ContainerChanges = from_value(&observed.changes)
             .map_err(|error| ClusterError::internal("reading the container's changes", &error))?;
-        changes.apply(
-            &mut body,
-            &request.networks,
-            container.plan.as_ref().is_some_and(|plan| plan.keeps_ports),
-        );
+        let keeps_ports = container.plan.as_ref().is_some_and(|plan| plan.keeps_ports);
+        changes.apply(&mut body, &requested, keeps_ports);
         is_disconnected = changes.is_disconnected(&body);
         networks = changes.networks;
         let replacements = outdated_references(agent, request).await?;
@@ -97,6 +97,32 @@ pub(super) async fn create_container(
         undo_create(agent, id, &new_networks, &new_volumes).await?;
     }
     created
+}
+
+/// Inspects a container's overlays. Fails, so that another host is tried, if one is missing here or a local
+/// network has its name: the container would join the wrong network.
+async fn require_overlays(agent: &AgentState, container: &Container) -> Result<BTreeMap<String, Value>, ClusterError> {
+    let (view, mut overlays) = (agent.store.snapshot(), BTreeMap::new());
+    for id in container
+        .requirements()
+        .into_iter()
+        .flat_map(|requirements| &requirements.overlays)
+    {
+        let name = view.network.overlays.get(id).map_or(id, |overlay| &overlay.name);
+        let problem = match agent.engines.local().network(name).await? {
+            Some(network) if network["Id"] == *id => {
+                overlays.insert(id.clone(), network);
+                continue;
+            }
+            Some(_) => "has another network with the name of",
+            None => "does not have",
+        };
+        return Err(ClusterError::unavailable(format!(
+            "{} {problem} the overlay network {name}",
+            agent.identity.name()
+        )));
+    }
+    Ok(overlays)
 }
 
 async fn undo_create(
@@ -260,10 +286,11 @@ fn shares_volumes(state: &State, id: &str) -> bool {
     })
 }
 
-/// Removes a network that moved to another host, unless a local container refers to it.
+/// Removes a bridge network that moved to another host, unless a local container refers to it.
 pub(crate) async fn remove_network_if_unused(agent: &AgentState, network: &str) {
     let (_lock, engine) = (agent.network_lock.lock().await, agent.engines.local());
-    if engine.is_unused("network", network).await == Ok(true) {
+    let is_bridge = matches!(engine.network(network).await, Ok(Some(network)) if !is_overlay(&network));
+    if is_bridge && engine.is_unused("network", network).await == Ok(true) {
         // Ignore errors: removal fails harmlessly if a container has joined the network since the check.
         drop(engine.remove_network(network).await);
     }

@@ -98,6 +98,7 @@ async fn host_metrics(State(cluster): State<Arc<Cluster>>) -> Response {
     }
     if let Some(joined) = cluster.joined() {
         write_cluster_metrics(&joined, &mut page);
+        joined.network.write_metrics(&mut page);
     }
     let text = [page.into_text().as_bytes(), &engine.unwrap_or_default()].concat();
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()

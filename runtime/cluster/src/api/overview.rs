@@ -8,6 +8,7 @@ use std::time::Duration;
 use berth_scheduler::{Container, ContainerState, RunState, StoredStatus};
 use berth_wire::cluster::{HostDetails, HostRow};
 use berth_wire::docker::ContainerSummary;
+use berth_wire::network::{Mode, NetworkReport};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -15,6 +16,7 @@ use tokio::time::Instant;
 use crate::cluster::JoinedHost;
 use crate::identity::machine::now;
 use crate::membership::monitor::is_full;
+use crate::network::report::{HOST_LOST, LocalReports, build_report};
 use crate::state::view::View;
 
 /// Without a majority, hosts are probed at most this often, however many clients ask.
@@ -219,6 +221,18 @@ impl Overview {
             }
         }
         rows
+    }
+
+    /// The cluster network as the hosts have published it; `None` while it is off.
+    pub(super) fn network(&self) -> Option<NetworkReport> {
+        let mut report = build_report(&self.view, &LocalReports::new());
+        let of_hosts = report.hosts.iter_mut().filter_map(|host| host.problem.as_mut());
+        for text in report.problems.iter_mut().chain(of_hosts) {
+            *text = self.redact(text).replace("berth why", "berth network check");
+        }
+        // Lost hosts are reported on their own.
+        report.problems.retain(|text| !text.ends_with(HOST_LOST));
+        (report.mode != Mode::Off).then_some(report)
     }
 
     /// What is wrong, the most severe first.

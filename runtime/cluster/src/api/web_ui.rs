@@ -31,7 +31,7 @@ impl Cluster {
     /// | path | response |
     /// |---|---|
     /// | empty | hosts with their containers |
-    /// | `summary` | problems, hosts and expected services |
+    /// | `summary` | problems, hosts, expected services and the network |
     /// | `containers`, `containers/ID` | all containers; one, with its placement and moves |
     /// | `HOST/logs/ID`, `HOST/logs/ID/SINCE` | the end of a container's log |
     /// | `NAME/health` | that member's `/health` result, or `unknown` |
@@ -73,10 +73,12 @@ impl Cluster {
             }
             ["summary"] => {
                 let overview = overview().await?;
-                json_body(
-                    &json!({ "is_current": overview.is_current, "logs": may_see_secrets, "hosts": overview.hosts,
-                    "problems": overview.problems(), "services": overview.services() }),
-                )
+                let mut summary = json!({ "is_current": overview.is_current, "logs": may_see_secrets,
+                    "hosts": overview.hosts, "problems": overview.problems(), "services": overview.services() });
+                if let Some(network) = overview.network() {
+                    summary["network"] = json!(network);
+                }
+                json_body(&summary)
             }
             ["containers"] => json_body(&overview().await?.containers()),
             ["containers", id] => json_body(&container_details(&overview().await?, id)?),

@@ -140,6 +140,7 @@ impl Cluster {
         if self.host_id().as_ref() != Some(&own.id) {
             return;
         }
+        self.leave_network().await;
         self.stop_relay().await;
         *self.lock_tasks() = None;
         let restarted = async {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
+use berth_scheduler::network::NETWORK_ATTRIBUTE;
 use berth_sdk::{DeleteOptions, GetOptions, SetOptions};
 use berth_wire::cluster::{DIRECTORY, HOSTS_KEY, JoinRequest};
 use http::{HeaderName, Method};
@@ -134,6 +135,7 @@ impl Cluster {
         self.start(own.clone(), Some(listener)).await?;
         self.announce_host().await?;
         self.wait_until_ready(own).await;
+        self.create_network().await;
         self.store_control
             .set_registration_mode(self.registration_settings())
             .await
@@ -199,6 +201,7 @@ impl Cluster {
 
     /// Reverts to a standalone host from any partial state. Tries every step, logs all failures and returns the first.
     pub(super) async fn revert_to_standalone(&self, role: StoreRole) -> Result<(), ClusterError> {
+        self.leave_network().await;
         self.stop_relay().await;
         *self.lock_tasks() = None;
         self.deadlines.send_modify(BTreeMap::clear);
@@ -263,13 +266,14 @@ impl Cluster {
         .await?;
         let (secret, public_key) = generate_key_pair()?;
         let id = random_id()?;
-        let host = build_host_record(
+        let mut host = build_host_record(
             id,
             &self.settings.host_name,
             &self.settings.version,
             addresses.address,
             addresses.port,
         );
+        host.facts.insert(NETWORK_ATTRIBUTE.to_owned(), "1".to_owned());
         let mut own = LocalHostConfig {
             format: HOST_CONFIG_VERSION,
             listen: addresses.listen,
@@ -367,6 +371,9 @@ impl Cluster {
                 reason = %error,
                 "this host stays a gateway for now"
             );
+        }
+        if let Some(joined) = self.joined() {
+            joined.network.wait_until_connected().await;
         }
         Ok(copied)
     }

@@ -65,6 +65,14 @@ impl Cluster {
         retry(|| delete_host(&joined.store.client, &host.id, |_| false))
             .await
             .map_err(|error| write_error(&error))?;
+        if self.local_network.current().is_some() {
+            // Respond only once this host has closed its tunnel to the removed one.
+            joined
+                .store
+                .wait_for_cached_state(STORE_TIMEOUT, |view| (!view.hosts.contains_key(&host.id)).then_some(()))
+                .await;
+            joined.network.flush().await;
+        }
         tracing::info!(host = host.name, "a host was removed from the cluster");
         Ok(())
     }
@@ -313,6 +321,11 @@ async fn delete_host(store: &EtcdClient, host: &str, keeps: impl Fn(&str) -> boo
     });
     let mut writes: Vec<Write> = kept.map(|(id, _)| delete_tree(key("containers", id))).collect();
     writes.push(Write::set(key("removed", host), "true"));
+    let tunnel = state
+        .network
+        .number_of(host)
+        .map(|number| key("tunnels", &number.to_string()));
+    writes.extend(tunnel.map(Write::delete));
     // Delete the host record last: once it is gone, the scheduler moves the host's containers.
     for (kind, exists) in [
         ("leases", state.leases.contains_key(host)),

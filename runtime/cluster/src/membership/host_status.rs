@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::monitor::Monitor;
 use crate::agent::AgentState;
-use crate::agent::documents::{MAX_INVENTORY_ITEMS, is_anonymous_volume, is_user_network};
+use crate::agent::documents::{MAX_INVENTORY_ITEMS, OVERLAY_DRIVER, is_anonymous_volume, is_user_network};
 use crate::error::ClusterError;
 use crate::identity::machine::{load_average, meminfo_bytes, now};
 
@@ -120,7 +120,9 @@ async fn collect_inventory(agent: &AgentState) -> Result<Inventory, ClusterError
             .filter(|image| !listed.contains(&image.id)),
     );
     let volumes = engine.volume_names().await?.into_iter();
-    let networks = networks.into_iter().filter(|network| is_user_network(&network.name));
+    let networks = networks
+        .into_iter()
+        .filter(|network| is_user_network(&network.name) && network.driver != OVERLAY_DRIVER);
     Ok(Inventory {
         images: images
             .into_iter()

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_scheduler::network::NETWORK_ATTRIBUTE;
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::cluster::{FORMAT, HostDocument};
 use berth_wire::transaction::{Condition, Transaction, Write};
@@ -30,6 +31,7 @@ pub(crate) const RENEW_PATH: &str = "/renew";
 pub(crate) const CLONE_CHECK_PATH: &str = "/duplicate";
 pub(crate) const ROTATE_PATH: &str = "/rotate";
 pub(crate) const ANNOUNCE_MEMBER_PATH: &str = "/member";
+pub(crate) const MEMBERSHIP_PATH: &str = "/membership";
 pub(crate) const CA_KEY_PATH: &str = "/authority";
 
 /// Default cluster port.
@@ -218,6 +220,7 @@ async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<Ho
                 Write::set(membership(), &document.id),
             ],
         };
+        transaction.conditions.extend(check_network_support(&state, joining)?);
         transaction.writes.extend(stale.into_iter().flat_map(|stale| {
             [
                 Write::set(key("removed", &stale.id), "true"),
@@ -235,6 +238,26 @@ async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<Ho
             Err(error) => return Err(failed(error)),
         }
     }
+}
+
+/// Rejects a host with an old version once an overlay exists. The condition fails if one is created meanwhile.
+fn check_network_support(state: &QuorumView, joining: &HostDocument) -> Result<Option<Condition>, ClusterError> {
+    if joining.facts.contains_key(NETWORK_ATTRIBUTE) {
+        return Ok(None);
+    }
+    if let Some(overlay) = state.network.overlays.values().next() {
+        return Err(ClusterError::bad_request(format!(
+            "this host has berth {}, which cannot use the overlay network {}: install the cluster's version",
+            joining.version, overlay.name
+        )));
+    }
+    let index = state.network.setting.as_ref().map(|setting| setting.index);
+    Ok(Some(Condition {
+        key: berth_scheduler::keys::network(),
+        prev_exist: index.is_none().then_some(false),
+        prev_index: index,
+        prev_value: None,
+    }))
 }
 
 fn check_cluster_accepts_join(

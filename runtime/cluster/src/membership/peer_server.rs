@@ -31,7 +31,8 @@ use crate::identity::Identity;
 use crate::identity::ca::CaKeyPair;
 use crate::identity::local_host::CA_KEY_FILE as AUTHORITY_KEY_FILE;
 use crate::membership::join::{
-    self, ANNOUNCE_MEMBER_PATH, CA_KEY_PATH, CLONE_CHECK_PATH, JOIN_PATH, PemResponse, RENEW_PATH, ROTATE_PATH,
+    self, ANNOUNCE_MEMBER_PATH, CA_KEY_PATH, CLONE_CHECK_PATH, JOIN_PATH, MEMBERSHIP_PATH, PemResponse, RENEW_PATH,
+    ROTATE_PATH,
 };
 use crate::membership::rotation::Rotation;
 use crate::state::ClusterStore;
@@ -330,6 +331,7 @@ impl PeerServer {
                 let applied = tokio::spawn(async move { rotation.apply(&step).await }).await;
                 encode_json(&applied.map_err(|error| ClusterError::internal("rotating the CA", &error))??)
             }
+            (MEMBERSHIP_PATH, Some((host, _))) => encode_json(&self.store.has_host(host).await?),
             (CA_KEY_PATH, Some((host, true))) if self.store.has_host(host).await? => {
                 let text = self.identity.dir.read(AUTHORITY_KEY_FILE)?;
                 encode_json(&PemResponse { text })

@@ -107,7 +107,7 @@ impl Router {
     }
 
     /// Resolves a container name or ID to its host ID and full container ID.
-    pub(super) async fn find_container(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
+    pub(crate) async fn find_container(self: &Arc<Self>, reference: &str) -> Result<(String, String), ClusterError> {
         let found = self.find_by_name_or_long_id(reference).await;
         if is_short_id(reference)
             && found.as_ref().is_err_and(|error| error.status() == 404)

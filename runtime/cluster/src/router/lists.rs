@@ -14,6 +14,7 @@ use super::find::{is_reported_stale_copy, is_stale_copy};
 use super::merge::{self, HostContainers};
 use super::request_head::RequestHead;
 use super::{HostResponses, Route, Router};
+use crate::agent::documents::is_overlay;
 use crate::error::ClusterError;
 use crate::state::view::View;
 use crate::transport::http::BufferedResponse;
@@ -306,7 +307,17 @@ impl Router {
     /// Lists networks. Every host has `bridge`, `host` and `none`, so only the local ones are shown.
     pub(super) async fn list_networks(self: &Arc<Self>, head: &RequestHead) -> Result<Route, ClusterError> {
         match self.list_on_all_hosts(head, parse_list_entries).await {
-            Ok(networks) => {
+            Ok(mut networks) => {
+                // Another host may still list an overlay that was just removed.
+                let view = self.store.snapshot();
+                let exists = |network: &Value| {
+                    view.network
+                        .overlays
+                        .contains_key(network["Id"].as_str().unwrap_or_default())
+                };
+                for others in networks.iter_mut().skip(1) {
+                    others.retain(|network| !is_overlay(network) || exists(network));
+                }
                 let mut networks = merge::dedup_by_field(networks, "Id");
                 let mut seen_names = Vec::new();
                 networks.retain(|network| {

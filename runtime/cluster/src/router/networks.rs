@@ -1,4 +1,4 @@
-//! Network routing. A container can only join networks on its own host, so an unused network is moved there.
+//! Network routing. A bridge network is on one host, so an unused one is moved to the container that joins it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::request_head::RequestHead;
 use super::{RESPONSE_TIMEOUT, Route, Router};
-use crate::agent::documents::{COMPOSE_PROJECT_LABEL, is_user_network, network_create_body};
+use crate::agent::documents::{COMPOSE_PROJECT_LABEL, is_overlay, is_user_network, network_create_body};
 use crate::agent::steps::{ensure_network, remove_network_if_unused};
 use crate::error::ClusterError;
 use crate::transport::http::url_encode;
@@ -51,6 +51,7 @@ impl Router {
             && is_user_network(network)
             && engine.network(network).await?.is_none()
             && let Some(here) = self.engines.local().network(network).await?
+            && !is_overlay(&here)
         {
             let network_id = here["Id"].as_str().unwrap_or_default();
             if !self.engines.local().is_unused("network", network_id).await? {
@@ -88,11 +89,17 @@ impl Router {
         if !is_user_network(network) || self.engines.for_host(host).network(network).await?.is_some() {
             return Ok(());
         }
+        let view = self.store.snapshot();
+        if view.network.find_overlay(network).is_some() {
+            return Err(ClusterError::unavailable(format!(
+                "{container} is on {}, which is not in the cluster network: berth network check shows why",
+                view.host_name(host)
+            )));
+        }
         let holder = self.find_network(network).await;
         if holder == self.identity.id {
             return Ok(());
         }
-        let view = self.store.snapshot();
         Err(ClusterError::bad_request(format!(
             "network {network} is on {}, and {container} is on {}: a bridge network is on one host",
             view.host_name(&holder),

@@ -6,12 +6,15 @@ use std::sync::Arc;
 use berth_scheduler::{Image, LocalResource, Request, ResourceLocation, meets_constraints};
 use berth_wire::cluster::Inventory;
 use berth_wire::docker::{CreateRequest, HostConfig};
+use berth_wire::network::Mode;
 use serde_json::Value;
 
 use super::networks::network_id_in;
 use super::request::{describe_first_host_path, first_specific_host_ip, named_volumes};
 use super::{RESPONSE_TIMEOUT, Router};
-use crate::agent::documents::{COMPOSE_PROJECT_LABEL, is_user_network, network_create_body, referenced_containers};
+use crate::agent::documents::{
+    COMPOSE_PROJECT_LABEL, is_overlay, is_user_network, network_create_body, referenced_containers,
+};
 use crate::agent::references::CONTAINER_DEPENDENCY_PREFIX;
 use crate::error::ClusterError;
 use crate::state::view::View;
@@ -148,7 +151,7 @@ impl Router {
                 false,
             );
         }
-        if let Some(description) = describe_first_host_path(config) {
+        if let Some(description) = self.pinning_host_path(config) {
             // If the container has a hard placement constraint, its host path (such as a bind mount) refers
             // to the host that the constraint selects, not to this one.
             let is_chosen = request.constraints.iter().any(|rule| !rule.is_soft());
@@ -178,11 +181,15 @@ impl Router {
             }
         }
         Ok(
-            describe_first_host_path(config).is_some() && meets_constraints(&self.store.snapshot(), own, request)
+            self.pinning_host_path(config).is_some() && meets_constraints(&self.store.snapshot(), own, request)
                 || first_specific_host_ip(config)
                     .is_some_and(|address| self.host_with_address(&address.to_string()) == *own)
                 || request.pins.iter().any(|pin| pin.hosts.contains(own)),
         )
+    }
+
+    fn pinning_host_path(&self, config: &HostConfig) -> Option<String> {
+        describe_first_host_path(config, self.store.snapshot().network.mode() != Mode::Off)
     }
 
     /// The ID of the host that advertises this address, or of the local host if none does.
@@ -216,6 +223,13 @@ impl Router {
             );
             return Ok(None);
         };
+        if is_overlay(&network) {
+            request
+                .requirements
+                .overlays
+                .extend(network["Id"].as_str().map(str::to_owned));
+            return Ok(None);
+        }
         let (is_own, mut empty_duplicate) = (host == self.identity.id, None);
         if network["Name"] == name
             && !(is_own && is_bound_here)

@@ -8,7 +8,7 @@ use berth_wire::cluster::Reserved;
 use berth_wire::docker::{CreateRequest, HostConfig};
 use serde_json::{Value, json};
 
-use crate::agent::documents::{fixed_host_ports, reserved_resources};
+use crate::agent::documents::{fixed_host_ports, is_system_file, reserved_resources};
 use crate::error::ClusterError;
 
 /// For each kind of Swarm expression, its environment variable prefix and the label that lists them.
@@ -127,27 +127,34 @@ fn compose_service_and_replica(labels: &BTreeMap<String, String>) -> (Option<Str
     (service, slot)
 }
 
-/// The sources of a request's mounts: volume names and host paths.
-fn mount_sources(host: &HostConfig) -> impl Iterator<Item = &str> {
-    let binds = host
-        .binds
+/// The sources of a request's mounts: volume names and host paths, each with whether it is read-only.
+fn mount_sources(host: &HostConfig) -> impl Iterator<Item = (&str, bool)> {
+    let binds = host.binds.iter().flatten().filter_map(|bind| {
+        let (source, rest) = bind.split_once(':')?;
+        let options = rest.split_once(':').unwrap_or_default().1;
+        Some((source, options.split(',').any(|option| option == "ro")))
+    });
+    let mounts = host
+        .mounts
         .iter()
         .flatten()
-        .filter_map(|bind| Some(bind.split_once(':')?.0));
-    let mounts = host.mounts.iter().flatten().map(|mount| mount.source.as_str());
-    binds.chain(mounts).filter(|source| !source.is_empty())
+        .map(|mount| (mount.source.as_str(), mount.read_only));
+    binds.chain(mounts).filter(|(source, _)| !source.is_empty())
 }
 
 /// The volumes that a request names.
 pub(super) fn named_volumes(host: &HostConfig) -> impl Iterator<Item = &str> {
-    mount_sources(host).filter(|source| !source.starts_with('/'))
+    mount_sources(host)
+        .map(|(source, _)| source)
+        .filter(|source| !source.starts_with('/'))
 }
 
 /// Describes the first host path or device that a request uses.
-pub(super) fn describe_first_host_path(host: &HostConfig) -> Option<String> {
+pub(super) fn describe_first_host_path(host: &HostConfig, skips_system_files: bool) -> Option<String> {
     let path = mount_sources(host)
-        .find(|source| source.starts_with('/'))
-        .map(|path| format!("path {path}"));
+        .filter(|(source, is_read_only)| !(skips_system_files && *is_read_only && is_system_file(source)))
+        .find(|(source, _)| source.starts_with('/'))
+        .map(|(path, _)| format!("path {path}"));
     let mut devices = host.devices.iter().flatten().map(|device| device.path_on_host.as_str());
     path.or_else(|| {
         devices
@@ -175,6 +182,24 @@ mod tests {
             &serde_json::from_value(body.clone()).expect("a request"),
             "web",
         )
+    }
+
+    #[test]
+    fn only_read_only_system_files_pin_nothing() {
+        for (bind, is_on, pins) in [
+            ("/etc/localtime:/etc/localtime:z,ro", true, false),
+            ("/usr/share/zoneinfo/UTC:/etc/localtime:ro", true, false),
+            ("/etc/localtime:/etc/localtime:ro", false, true),
+            ("/etc/localtime:/etc/localtime", true, true),
+            ("/etc/ssl/certs/own.pem:/own.pem:ro", true, true),
+            ("/usr/share/zoneinfo/../data:/data:ro", true, true),
+        ] {
+            let host = HostConfig {
+                binds: Some(vec![bind.to_owned()]),
+                ..HostConfig::default()
+            };
+            assert_eq!(describe_first_host_path(&host, is_on).is_some(), pins, "{bind}");
+        }
     }
 
     #[test]

@@ -173,17 +173,22 @@ fn network_resource(view: &NetworkWithContainers) -> NetworkResource {
             .map(|(name, address)| (name.clone(), address.to_string()))
             .collect(),
     });
+    let blocks = network.blocks.iter().map(|block| IpamConfig {
+        subnet: block.to_string(),
+        gateway: block.nth(1).to_string(),
+        ..IpamConfig::default()
+    });
     NetworkResource {
         name: network.name.clone(),
         id: network.id.clone(),
         created: clock::render(network.created),
-        scope: "local".to_owned(),
-        driver: "bridge".to_owned(),
+        scope: if network.is_overlay() { "swarm" } else { "local" }.to_owned(),
+        driver: network.driver().to_owned(),
         enable_ipv6: network.ipv6.is_some(),
         ipam: NetworkIpam {
             driver: "default".to_owned(),
             options: (!network.is_default_bridge()).then(BTreeMap::new),
-            config: std::iter::once(subnet).chain(subnet6).collect(),
+            config: std::iter::once(subnet).chain(blocks).chain(subnet6).collect(),
         },
         internal: network.internal,
         attachable: network.attachable,
@@ -229,6 +234,9 @@ fn pseudo_network_resource(name: &str, id: &str) -> NetworkResource {
 /// Maps a network error to its HTTP status.
 pub(super) fn network_error_status(failure: &NetworkFailure) -> StatusCode {
     match failure {
+        NetworkFailure::Cluster(rejection) => {
+            StatusCode::from_u16(rejection.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+        }
         NetworkFailure::NotFound(_) | NetworkFailure::NoEndpoint(_) | NetworkFailure::NoDriver(_) => {
             StatusCode::NOT_FOUND
         }

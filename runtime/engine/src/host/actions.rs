@@ -1,6 +1,7 @@
 //! Slow or host-modifying operations. Each runs outside the event loop and reports back to it.
 
 mod cleanup;
+pub(crate) mod cluster_network;
 mod deadlines;
 mod disk;
 mod drain;
@@ -14,6 +15,7 @@ mod layers;
 mod mounts;
 mod network_probe;
 mod networks;
+mod overlays;
 mod ports;
 mod probe;
 mod registration_wait;
@@ -51,7 +53,9 @@ use crate::model::lifecycle::Outcome;
 use crate::model::merge;
 use crate::model::start_gate::ClusterStartControl;
 
+use cluster_network::ClusterHost;
 pub(crate) use mounts::InitProgram;
+pub(crate) use networks::host_network_config;
 pub(crate) use ports::PortAllocator;
 pub(crate) use probe::DueProbe;
 
@@ -75,6 +79,7 @@ pub(crate) struct Actions {
 #[derive(Debug)]
 pub(crate) struct SharedHostState {
     pub(crate) launcher: Launcher,
+    pub(crate) cluster: ClusterHost,
     pub(crate) gate: Option<Arc<dyn ClusterStartControl>>,
     /// IDs of containers started with a fencing deadline, at which they are killed unless the host renews its
     /// cluster lease.

@@ -27,6 +27,7 @@ fn reconcile_loop(shared: &Weak<SharedHostState>, claims: &Weak<EngineDirectoryL
     let mut last_error = String::new();
     while let Some(shared) = shared.upgrade() {
         shared.launcher.reconcile_networks(&mut last);
+        shared.cluster.repair(&shared);
         drop(shared);
         if let Some(claims) = claims.upgrade() {
             recreate_deleted_dirs(&claims, &mut last_error);

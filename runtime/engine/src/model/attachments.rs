@@ -36,6 +36,9 @@ pub struct Attachment {
     /// Driver options; stored but ignored.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub options: BTreeMap<String, String>,
+    /// The address that the cluster has assigned in an overlay, kept until the container leaves it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) claimed: Option<Ipv4Addr>,
 }
 
 /// A link: one container's alias for another. On a user-defined network the target may be created later.
@@ -70,6 +73,7 @@ impl Attachment {
             links: Vec::new(),
             link_local: Vec::new(),
             options: BTreeMap::new(),
+            claimed: None,
         }
     }
 

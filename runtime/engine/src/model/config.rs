@@ -6,6 +6,7 @@ use std::sync::Arc;
 use berth_dns::ServiceNameResolver;
 use berth_plan::IdMap;
 use berth_registry::RegistryOptions;
+use berth_wire::network::ClusterNetwork;
 
 use crate::model::address_pool::AddressPool;
 use crate::model::error::EngineError;
@@ -46,6 +47,8 @@ pub struct EngineConfig {
     pub names: Option<Arc<dyn ServiceNameResolver>>,
     /// Decides when containers may start after an engine restart.
     pub gate: Option<Arc<dyn ClusterStartControl>>,
+    /// Manages overlays and their addresses. Without it, the cluster network is off.
+    pub cluster_network: Option<Arc<dyn ClusterNetwork>>,
 }
 
 impl EngineConfig {

@@ -4,6 +4,7 @@ use berth_plan::{Endpoint, HostStep, Protocol, PublishedPort, port_publishing_st
 
 use crate::model::attachments::Attachment;
 use crate::model::container::{Address, Container, NetworkState, PortMapping};
+use crate::model::names::SHORT_ID_LEN;
 use crate::model::network_failure::NetworkFailure;
 use crate::model::networks::Networks;
 
@@ -50,6 +51,18 @@ impl Container {
     /// The container's settings for a network it is attached to.
     pub(crate) fn attachment(&self, network: &str) -> Option<&Attachment> {
         self.attachments.iter().find(|attachment| attachment.network == network)
+    }
+
+    /// The container's DNS names on a user-defined network where it has these aliases, its own name first.
+    pub(crate) fn dns_names(&self, aliases: &[String]) -> Vec<String> {
+        let short: String = self.id.chars().take(SHORT_ID_LEN).collect();
+        let mut names = Vec::new();
+        for name in [&self.name, &short, &self.spec.hostname].into_iter().chain(aliases) {
+            if !names.contains(name) {
+                names.push(name.clone());
+            }
+        }
+        names
     }
 
     pub(crate) fn interfaces(&self) -> impl Iterator<Item = &str> {

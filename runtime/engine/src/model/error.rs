@@ -9,8 +9,10 @@ use berth_images::ImageError;
 use berth_plan::PlanError;
 use berth_registry::{RegistryError, RegistryErrorKind, RegistryOptionsError};
 use berth_wire::failure::chain;
+use berth_wire::network::NetworkRejection;
 
 use crate::model::host_resources::{OtherEngine, SECOND_ENGINE_HINT};
+use crate::model::network_failure::NetworkFailure;
 use crate::model::subnet::SubnetError;
 
 /// An error while starting or stopping the engine.
@@ -176,7 +178,7 @@ pub enum Failure {
     #[error("No such container: {0}")]
     NoSuchReferencedContainer(String),
     #[error(transparent)]
-    Network(#[from] crate::model::network_failure::NetworkFailure),
+    Network(#[from] NetworkFailure),
     #[error("get {0}: no such volume")]
     NoSuchVolume(String),
     #[error("remove {name}: volume is in use - [{}]", users.join(", "))]
@@ -303,5 +305,11 @@ impl From<RegistryError> for Failure {
             message: error.to_string(),
             kind: error.kind(),
         }
+    }
+}
+
+impl From<NetworkRejection> for Failure {
+    fn from(rejection: NetworkRejection) -> Self {
+        NetworkFailure::Cluster(rejection).into()
     }
 }

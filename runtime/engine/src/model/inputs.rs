@@ -16,8 +16,8 @@ use crate::model::health::ProbeResult;
 use crate::model::lifecycle::{Outcome, StopGracePeriod, Ticket};
 use crate::model::networks::Network;
 
+pub(crate) use networks::{AfterClaim, NetworkCommand, NetworkInput};
 pub use networks::{ConnectedContainer, NetworkWithContainers};
-pub(crate) use networks::{NetworkCommand, NetworkInput};
 
 /// The reply channel of a command.
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, Failure>>;

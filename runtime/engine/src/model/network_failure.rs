@@ -1,5 +1,7 @@
 //! Errors of network operations.
 
+use berth_wire::network::NetworkRejection;
+
 /// Limit on user-defined networks, since each needs an interface and firewall rules.
 pub(crate) const MAX_NETWORKS: usize = 512;
 
@@ -61,4 +63,6 @@ pub enum NetworkFailure {
     Exhausted { name: String, id: String },
     #[error("could not get container for {reference}: No such container: {reference}")]
     NoSuchLinkTarget { reference: String },
+    #[error("{}", .0.message)]
+    Cluster(NetworkRejection),
 }

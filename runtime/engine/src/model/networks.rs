@@ -1,13 +1,17 @@
 //! The table of networks (the default bridge and user-defined ones) and their IPAM. No I/O.
 
 mod attachment;
+pub(crate) mod cluster;
 mod spec;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 use berth_plan::ipam::{Pool, overlap};
 use berth_plan::{Endpoint, Ipv6Endpoint};
+use berth_wire::network::{Cidr, HostNetwork};
 use serde::{Deserialize, Serialize};
 
 use crate::model::address_pool::{AddressPool, TakenSubnets};
@@ -18,6 +22,7 @@ use crate::model::network_failure::{MAX_NETWORKS, NetworkFailure};
 use crate::model::subnet::Subnet;
 
 pub(crate) use attachment::{normalize_pseudo_networks, requested_attachments};
+use cluster::NetworkKind;
 pub(crate) use spec::{NetworkSpec, resolve_network};
 
 /// Names and IDs of the predefined `host` and `none` networks.
@@ -66,7 +71,7 @@ const MAX_PREFIX_LEN_FOR_DNS: u8 = 24;
 /// shows which engine owns the bridge.
 const INTERFACE_PREFIX_LEN: usize = 12;
 
-/// The configuration of a Docker bridge network.
+/// The configuration of a bridge network, or of an overlay and its bridge on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
     /// The network ID, 64 hexadecimal digits.
@@ -101,6 +106,11 @@ pub struct Network {
     pub(crate) chosen: bool,
     /// The IPv6 configuration.
     pub ipv6: Option<Ipv6NetworkConfig>,
+    #[serde(default, skip_serializing_if = "NetworkKind::is_bridge")]
+    pub(crate) kind: NetworkKind,
+    /// The default network's further subnets: this host's block of the cluster network, and former ones in use.
+    #[serde(skip)]
+    pub blocks: Vec<Cidr>,
 }
 
 impl Network {
@@ -150,6 +160,8 @@ pub(crate) enum NetworkPhase {
 struct NetworkEntry {
     network: Network,
     pool: Pool,
+    /// The block that the default network allocates from instead of `pool`.
+    block: Option<(Cidr, Pool)>,
     /// The container and endpoint that hold each allocated address.
     owners: BTreeMap<IpAddr, AddressOwner>,
     phase: NetworkPhase,
@@ -167,9 +179,35 @@ pub(crate) struct Networks {
     by_id: BTreeMap<String, NetworkEntry>,
     pools: Vec<AddressPool>,
     changes: u64,
+    cluster: Option<Arc<HostNetwork>>,
 }
 
 impl NetworkEntry {
+    fn allocate_ipv4(&mut self, attachment: &Attachment, container: &str) -> Result<Ipv4Addr, NetworkFailure> {
+        let fixed = if self.network.is_overlay() {
+            // The address is missing only if the network was replaced while it was being claimed.
+            Some(attachment.claimed.ok_or(NetworkFailure::Busy)?)
+        } else {
+            // In a former overlay the old address is preferred, so that hosts that rejoin do not collide.
+            let is_usable = |old: &Ipv4Addr| self.pool.contains(*old) && self.is_free((*old).into(), container);
+            let former = attachment.claimed.filter(|_| !self.network.kind.is_bridge());
+            attachment.ipv4.or(former.filter(is_usable))
+        };
+        match fixed {
+            Some(address) if !self.pool.contains(address) => Err(NetworkFailure::NotInSubnet(address.to_string())),
+            // The container may reuse an address that its own previous run still holds while being torn down.
+            Some(address) if self.pool.reserve(address) || self.is_held_by(address.into(), container) => Ok(address),
+            Some(_) => Err(NetworkFailure::AddressTaken),
+            None => {
+                let pool = self.block.as_mut().map_or(&mut self.pool, |(_, pool)| pool);
+                pool.allocate().ok_or_else(|| NetworkFailure::Exhausted {
+                    name: self.network.name.clone(),
+                    id: self.network.id.clone(),
+                })
+            }
+        }
+    }
+
     /// Whether this container holds the address, possibly from a previous run still being torn down.
     fn is_held_by(&self, address: IpAddr, container: &str) -> bool {
         let owner = self.owners.get(&address);
@@ -237,6 +275,8 @@ impl Network {
             kept: BTreeMap::new(),
             chosen: false,
             ipv6: None,
+            kind: NetworkKind::Bridge,
+            blocks: Vec::new(),
         }
     }
 
@@ -252,7 +292,9 @@ impl Network {
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
         match address {
-            IpAddr::V4(address) => overlap(self.subnet, (address, 32)),
+            IpAddr::V4(address) => {
+                self.cidr().contains(address) || self.blocks.iter().any(|block| block.contains(address))
+            }
             IpAddr::V6(address) => {
                 let subnet = self.ipv6.as_ref().map(|ipv6| ipv6.subnet);
                 subnet.is_some_and(|(first, prefix_len)| ipv6_network_address(address, prefix_len) == first)
@@ -274,6 +316,7 @@ impl Networks {
             by_id: BTreeMap::new(),
             pools: DEFAULT_POOLS.to_vec(),
             changes: 0,
+            cluster: None,
         };
         for network in std::iter::once(default_bridge).chain(recorded) {
             networks.insert(network, NetworkPhase::Ready);
@@ -293,6 +336,7 @@ impl Networks {
     pub(crate) fn insert(&mut self, network: Network, phase: NetworkPhase) {
         let entry = NetworkEntry {
             pool: network.new_address_pool(),
+            block: None,
             owners: BTreeMap::new(),
             phase,
             network,
@@ -328,11 +372,11 @@ impl Networks {
         self.by_id.get(id).map(|entry| &entry.network)
     }
 
-    /// All usable networks, sorted by name.
+    /// All usable networks, sorted by name. Among equal names a bridge network is first, then the newest overlay.
     pub(crate) fn ready_networks(&self) -> Vec<&Network> {
         let ready = self.by_id.values().filter(|entry| entry.phase == NetworkPhase::Ready);
         let mut all: Vec<&Network> = ready.map(|entry| &entry.network).collect();
-        all.sort_by(|one, other| one.name.cmp(&other.name));
+        all.sort_by_key(|&network| (&network.name, network.is_overlay(), Reverse(network.created)));
         all
     }
 
@@ -366,16 +410,23 @@ impl Networks {
         if self.by_id.values().any(|entry| entry.network.name == name) {
             return Err(NetworkFailure::NameTaken(name.to_owned()));
         }
-        if self.by_id.len() > MAX_NETWORKS {
+        if self.all().filter(|network| !network.is_overlay()).count() > MAX_NETWORKS {
             return Err(NetworkFailure::TooMany);
         }
         Ok(())
     }
 
-    /// Whether a subnet overlaps with that of a network.
+    /// The subnets of all networks, and the cluster's range.
+    fn subnets(&self) -> impl Iterator<Item = (Ipv4Addr, u8)> {
+        let range = self
+            .cluster()
+            .map(|cluster| (cluster.range.address, cluster.range.prefix_len));
+        self.all().map(|network| network.subnet).chain(range)
+    }
+
+    /// Whether a subnet overlaps with that of a network, or with the cluster's range.
     pub(crate) fn overlaps(&self, subnet: (Ipv4Addr, u8)) -> bool {
-        let mut all = self.by_id.values();
-        all.any(|entry| overlap(entry.network.subnet, subnet))
+        self.subnets().any(|own| overlap(own, subnet))
     }
 
     /// Whether an IPv6 subnet overlaps with that of a network.
@@ -389,8 +440,7 @@ impl Networks {
 
     /// A subnet that neither a network nor the host uses.
     pub(crate) fn find_free_subnet(&self, used: &[(Ipv4Addr, u8)]) -> Option<(Ipv4Addr, u8)> {
-        let own = self.by_id.values().map(|entry| entry.network.subnet);
-        let taken = TakenSubnets::new(own.chain(used.iter().copied()));
+        let taken = TakenSubnets::new(self.subnets().chain(used.iter().copied()));
         let mut subnets = self.pools.iter().flat_map(|pool| pool.subnets(0));
         subnets.find(|subnet| !taken.overlaps(*subnet))
     }
@@ -417,20 +467,9 @@ impl Networks {
             .get_mut(&attachment.network)
             .filter(|entry| entry.phase == NetworkPhase::Ready)
             .ok_or_else(|| NetworkFailure::NotFound(attachment.name.clone()))?;
+        let address = entry.allocate_ipv4(attachment, container)?;
+        let (subnet, gateway) = entry.allocation_subnet();
         let network = &entry.network;
-        let address = match attachment.ipv4 {
-            Some(address) if !entry.pool.contains(address) => {
-                return Err(NetworkFailure::NotInSubnet(address.to_string()));
-            }
-            Some(address) if entry.pool.reserve(address) => address,
-            // The container may reuse an address that its own previous run still holds while being torn down.
-            Some(address) if entry.is_held_by(address.into(), container) => address,
-            Some(_) => return Err(NetworkFailure::AddressTaken),
-            None => entry.pool.allocate().ok_or_else(|| NetworkFailure::Exhausted {
-                name: network.name.clone(),
-                id: network.id.clone(),
-            })?,
-        };
         let is_free = |candidate: Ipv6Addr| entry.is_free(candidate.into(), container);
         let ipv6 = match network.ipv6.as_ref().map(|ipv6| {
             let candidate = match attachment.ipv6 {
@@ -463,22 +502,23 @@ impl Networks {
         }
         Ok(Address {
             address,
-            prefix_len: network.subnet.1,
-            gateway: network.gateway,
+            prefix_len: subnet.prefix_len,
+            gateway,
             mac: mac.map(|byte| format!("{byte:02x}")).join(":"),
             network: network.id.clone(),
             endpoint: Some(Endpoint {
                 bridge: network.bridge.clone(),
                 host_interface: veth_name(container, &endpoint_id),
                 address,
-                prefix_len: network.subnet.1,
-                gateway: network.gateway,
+                prefix_len: subnet.prefix_len,
+                gateway,
                 mac,
                 interface,
                 routed: false,
                 isolated: !network.connected,
                 ipv6,
                 link_local: attachment.link_local.clone(),
+                cluster_route: entry.cluster_route(self.cluster.as_deref()),
             }),
             host_ip: network.host_binding(),
             endpoint_id,
@@ -495,7 +535,7 @@ impl Networks {
             for taken in address.ip_addresses() {
                 entry.owners.insert(taken, owner.clone());
             }
-            entry.pool.reserve(address.address);
+            entry.pool_of(address.address).reserve(address.address);
         }
     }
 
@@ -509,7 +549,7 @@ impl Networks {
                 }
                 entry.owners.remove(&ip);
                 if let IpAddr::V4(ip) = ip {
-                    entry.pool.release(ip);
+                    entry.pool_of(ip).release(ip);
                 }
             }
         }

@@ -8,8 +8,10 @@ use berth_exec::{AdoptedContainer, BridgeConfig, HostConfig, KeeperEvent, Launch
 use berth_images::{ImageError, ImageStore, UnpackThrottle};
 use berth_plan::{HostFeatures, IdMap};
 use berth_registry::Registries;
+use berth_wire::network::{Cidr, EngineNetwork};
 use tokio::sync::{mpsc, watch};
 
+use crate::host::actions::cluster_network::ClusterHost;
 use crate::host::actions::{self, Actions, InitProgram, PortAllocator, SharedHostState};
 use crate::host::claims::EngineDirectoryLocks;
 use crate::host::directories::Directories;
@@ -30,9 +32,10 @@ use crate::model::networks::{Network, Networks};
 use crate::model::registration::{LastRegistrationWrite, RegistrationAckChannel, Registrations};
 use crate::model::subnet::Subnet;
 use crate::service::boot;
+use crate::service::cluster_network::NetworkHandle;
 use crate::service::engine_handle::EngineHandle;
 use crate::service::engine_id::load_or_create_id;
-use crate::service::event_loop::{DnsState, EventLoop, PendingReplies, RegistrationTracker};
+use crate::service::event_loop::{DnsState, EventLoop, OverlayState, PendingReplies, RegistrationTracker};
 use crate::service::events::Events;
 use crate::service::handle::{Handle, INPUT_QUEUE_CAPACITY};
 use crate::service::records::Records;
@@ -61,6 +64,7 @@ pub struct Engine {
     event_loop: JoinHandle<()>,
     /// Running containers that have no record.
     orphans: Vec<String>,
+    subnet: Subnet,
     _claims: Arc<EngineDirectoryLocks>,
 }
 
@@ -77,6 +81,7 @@ struct PreparedEngine {
     orphans: Vec<String>,
     claims: Arc<EngineDirectoryLocks>,
     id: String,
+    subnet: Subnet,
 }
 
 impl Engine {
@@ -93,6 +98,7 @@ impl Engine {
         let settings = config.clone();
         let prepared = tokio::task::spawn_blocking(move || {
             let mut prepared = prepare_engine(&settings, runtime, weak)?;
+            prepared.event_loop.sync_cluster_network();
             // Publish the registrations before anything subscribes: an initially empty list would remove the
             // already running containers from service discovery.
             prepared.event_loop.publish_registrations();
@@ -124,6 +130,7 @@ impl Engine {
             confirmed: prepared.confirmed,
             event_loop,
             orphans: prepared.orphans,
+            subnet: prepared.subnet,
             _claims: prepared.claims,
         })
     }
@@ -146,6 +153,18 @@ impl Engine {
         self.handle.actions.shared.resolvers.container_addresses()
     }
 
+    /// The handle through which the cluster applies its network. Its calls fail once the engine has stopped.
+    #[must_use]
+    pub fn cluster_network(&self) -> Arc<dyn EngineNetwork> {
+        Arc::new(NetworkHandle(Arc::downgrade(&self.handle.actions.shared)))
+    }
+
+    /// The default bridge's own subnet, as opposed to its block of the cluster network.
+    #[must_use]
+    pub fn default_subnet(&self) -> Cidr {
+        Cidr::new(self.subnet.network, self.subnet.prefix_len)
+    }
+
     /// The channel that notifies the engine when its service registrations have been written to the store.
     #[must_use]
     pub fn registration_ack_channel(&self) -> RegistrationAckChannel {
@@ -159,7 +178,10 @@ impl Engine {
         if mode == ShutdownMode::StopAndTeardown {
             stop_containers(&self.handle.handle, &busy).await;
         }
-        let in_use = !busy.is_empty() || self.has_running_orphans().await;
+        // A host without containers still forwards the clients of ingress ports.
+        let network = self.handle.actions.shared.cluster.current().network;
+        let has_ingress = network.is_some_and(|network| !network.mesh.is_empty());
+        let in_use = !busy.is_empty() || has_ingress || self.has_running_orphans().await;
         ClosedEngine {
             teardown: mode == ShutdownMode::StopAndTeardown || !in_use,
             engine: self,
@@ -172,7 +194,7 @@ impl Engine {
         self.handle.actions.run_blocking(runs).await.unwrap_or_default()
     }
 
-    /// Stops the engine. Without a running container everything is torn down in either mode.
+    /// Stops the engine. Without a running container or an ingress port, everything is torn down in either mode.
     ///
     /// # Errors
     /// If host resources cannot be removed.
@@ -267,10 +289,13 @@ fn prepare_engine(
     let mut records = Records::open(&config.data_dir)?;
     let images = open_images(config, &starts).map_err(EngineError::Images)?;
     let volumes = Volumes::open(&config.data_dir.join("volumes"))?.with_owner(config.users.map(IdMap::root_host_ids));
-    let (launcher, adopted, claims) = open_launcher(config, claimed, inputs.clone())?;
+    let recorded = records.load_networks()?;
+    let cluster = ClusterHost::open(config, &claimed.keeper_dir, &recorded);
+    let (launcher, adopted, claims) = open_launcher(config, claimed, &cluster, &recorded, inputs.clone())?;
     let actions = Actions {
         shared: Arc::new(SharedHostState {
             launcher,
+            cluster,
             gate: config.gate.clone(),
             with_deadline: std::sync::Mutex::default(),
             images,
@@ -280,7 +305,7 @@ fn prepare_engine(
             roots: RootfsMounts::default(),
             starts,
             init: InitProgram::new(config.executable.clone(), config.data_dir.join("init")),
-            facts: Arc::clone(&host_info),
+            facts: host_info,
             resolvers: Resolvers::new(runtime.clone(), config.names.clone()),
             relays: PortProxies::new(runtime.clone()),
             service_links: ServiceLinks::new(runtime.clone(), config.services.clone()),
@@ -294,8 +319,23 @@ fn prepare_engine(
             mtu: config.mtu,
         }),
     };
-    let (networks, recovered) = recover_previous_state(config, subnet, &mut records, adopted, &actions)?;
+    let (networks, recovered) = recover_previous_state(config, subnet, &mut records, &recorded, adopted, &actions)?;
     reconcile::spawn(&actions.shared, &claims).map_err(EngineError::Thread)?;
+    Ok(assemble_engine(
+        config, subnet, actions, records, networks, recovered, claims,
+    ))
+}
+
+/// Builds the event loop and its channels from the recovered state.
+fn assemble_engine(
+    config: &EngineConfig,
+    subnet: Subnet,
+    actions: Actions,
+    records: Records,
+    networks: Networks,
+    recovered: RecoveredEngineState,
+    claims: Arc<EngineDirectoryLocks>,
+) -> PreparedEngine {
     let events = Arc::new(Events::default());
     let (registrations, published) = watch::channel(Arc::default());
     let confirmed = Arc::new(watch::Sender::new(None));
@@ -314,13 +354,14 @@ fn prepare_engine(
         last_ticket: 0,
         closed: false,
         dns_state: DnsState::default(),
+        overlays: OverlayState::default(),
         announced: RegistrationTracker::default(),
         records_due: false,
     };
-    Ok(PreparedEngine {
+    PreparedEngine {
         event_loop,
+        host_info: Arc::clone(&actions.shared.facts),
         actions,
-        host_info,
         events,
         registrations: published,
         confirmed,
@@ -329,22 +370,26 @@ fn prepare_engine(
         orphans: recovered.orphans,
         claims,
         id: load_or_create_id(&config.data_dir),
-    })
+        subnet,
+    }
 }
 
-/// Restores networks and adopts running containers from the previous engine.
+/// Restores networks and adopts running containers from the previous engine. The launcher has already
+/// restored the networks in `restored`.
 fn recover_previous_state(
     config: &EngineConfig,
     subnet: Subnet,
     records: &mut Records,
+    restored: &[Network],
     adopted: Vec<AdoptedContainer>,
     actions: &Actions,
 ) -> Result<(Networks, RecoveredEngineState), EngineError> {
     restore_lost_records(records, &actions.shared.directories, &adopted);
     let recorded = records.load_networks()?;
-    for network in &recorded {
+    for network in recorded.iter().filter(|network| !restored.contains(network)) {
         actions.restore_network(network);
     }
+    actions.shared.cluster.restore(&actions.shared, &recorded);
     let default_bridge = Network::default_bridge(subnet, &config.bridge);
     actions.start_bridge_resolver(&default_bridge);
     let mut networks = Networks::new(default_bridge, recorded).with_pools(&config.address_pools);
@@ -354,9 +399,12 @@ fn recover_previous_state(
     Ok((networks, recovered))
 }
 
+/// Opens the launcher with all networks at once: a table without some of them would drop their traffic.
 fn open_launcher(
     config: &EngineConfig,
     claimed: ReservedHostResources,
+    cluster: &ClusterHost,
+    recorded: &[Network],
     inputs: mpsc::WeakSender<Input>,
 ) -> Result<(Launcher, Vec<AdoptedContainer>, Arc<EngineDirectoryLocks>), EngineError> {
     let ReservedHostResources {
@@ -377,6 +425,11 @@ fn open_launcher(
             mtu: config.mtu,
         },
         table: config.table.clone(),
+        cluster: cluster.initial_rules(),
+        networks: recorded
+            .iter()
+            .map(|network| actions::host_network_config(network, config.mtu))
+            .collect(),
         cgroup_parent: config.cgroup_parent.clone(),
     };
     let on_report = move |report: KeeperEvent| {

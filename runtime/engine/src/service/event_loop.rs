@@ -21,6 +21,7 @@ mod exec;
 mod health;
 mod links;
 mod networks;
+mod overlays;
 mod registrations;
 mod replies;
 mod runs;
@@ -36,6 +37,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::host::actions::Actions;
 use crate::host::proc;
+use crate::host::random::random_bytes;
 use crate::model::container::{Container, NetworkState, RunState, Status};
 use crate::model::damping::FlapDamping;
 use crate::model::error::{Failure, LaunchFailureKind, RecordError};
@@ -50,6 +52,7 @@ use crate::service::events::Events;
 use crate::service::records::Records;
 pub(crate) use dns::DnsState;
 pub(crate) use entries::ContainerTable;
+pub(crate) use overlays::OverlayState;
 pub(crate) use registrations::RegistrationTracker;
 pub(crate) use replies::PendingReplies;
 
@@ -76,6 +79,7 @@ pub(crate) struct EventLoop {
     pub(crate) closed: bool,
     /// The state last published to the DNS resolvers.
     pub(crate) dns_state: DnsState,
+    pub(crate) overlays: OverlayState,
     /// Bookkeeping for publishing the containers' service discovery registrations.
     pub(crate) announced: RegistrationTracker,
     /// Whether the timer for a delayed flush of the records (`RecordsDue`) is running.
@@ -259,15 +263,13 @@ impl EventLoop {
             Input::DampingOver { id } => self.on_damping_expired(&id),
             Input::Halt => {}
         }
+        self.sync_attachments();
     }
 
     fn handle_command(&mut self, command: Command) {
         // Send errors are ignored: the client may have disconnected.
         match command {
-            Command::Create { spec, reply } => {
-                let created = self.create(*spec);
-                self.reply_when_durable(reply, created);
-            }
+            Command::Create { spec, reply } => self.create(spec, random_bytes(), None, reply),
             Command::Change {
                 reference,
                 change,

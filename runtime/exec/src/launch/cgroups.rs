@@ -117,7 +117,7 @@ impl Launcher {
 
 /// The cgroup directories to move the keeper (container shim) into. On cgroup v1, covers only the
 /// controller-less hierarchies, which service managers use to track processes.
-pub(super) fn keeper_cgroups(parent: &str) -> Result<Vec<PathBuf>, ExecError> {
+pub(crate) fn keeper_cgroups(parent: &str) -> Result<Vec<PathBuf>, ExecError> {
     let group = Path::new(parent.trim_start_matches('/')).join(keeper_discovery::KEEPER_CGROUP);
     Ok(match cgroup_layout()? {
         CgroupLayout::V1 { hierarchies } => hierarchies

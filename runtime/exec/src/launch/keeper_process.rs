@@ -45,9 +45,10 @@ pub(super) struct KeeperProcess {
     lost: Option<RunningKeeper>,
 }
 
-/// The directory containing the socket of the keeper (container shim), held open after its owner and
+/// The directory containing the socket of the keeper or the tunnel process, held open after its owner and
 /// permissions have been checked.
-struct SocketDirectory {
+pub(crate) struct SocketDirectory {
+    name: &'static str,
     directory: File,
     path: PathBuf,
 }
@@ -63,7 +64,7 @@ impl KeeperProcess {
         config: &HostConfig,
         reports: &SyncSender<KeeperEvent>,
     ) -> Result<(Arc<Connection>, Vec<ContainerRecord>), ExecError> {
-        let socket_dir = SocketDirectory::open(&config.run_dir)?;
+        let socket_dir = SocketDirectory::open(&config.run_dir, SOCKET_NAME)?;
         let mut outcome = Err(ExecError::KeeperGone);
         for _ in 0..MAX_CONNECT_ATTEMPTS {
             let found = match (socket_dir.connect()?, self.lost.take()) {
@@ -163,7 +164,7 @@ fn parent_pid(pid: i32) -> Option<u32> {
 }
 
 impl SocketDirectory {
-    fn open(run_dir: &Path) -> Result<Self, ExecError> {
+    pub(crate) fn open(run_dir: &Path, name: &'static str) -> Result<Self, ExecError> {
         let failed = || ExecError::path("opening", run_dir);
         let flags = (OFlags::DIRECTORY | OFlags::NOFOLLOW).bits().cast_signed();
         let directory = File::options()
@@ -178,18 +179,19 @@ impl SocketDirectory {
             });
         }
         Ok(Self {
+            name,
             directory,
-            path: run_dir.join(SOCKET_NAME),
+            path: run_dir.join(name),
         })
     }
 
     /// Addresses the socket through the directory's descriptor, because socket paths are limited to 107 bytes.
     fn address(&self) -> Result<SocketAddrUnix, Errno> {
-        SocketAddrUnix::new(format!("/proc/self/fd/{}/{SOCKET_NAME}", self.directory.as_raw_fd()))
+        SocketAddrUnix::new(format!("/proc/self/fd/{}/{}", self.directory.as_raw_fd(), self.name))
     }
 
-    /// Connects to the socket of the keeper (container shim). Returns `None` if nothing is listening.
-    fn connect(&self) -> Result<Option<OwnedFd>, ExecError> {
+    /// Connects to the socket. Returns `None` if nothing is listening.
+    pub(crate) fn connect(&self) -> Result<Option<OwnedFd>, ExecError> {
         self.connect_to(self.address())
     }
 
@@ -210,9 +212,9 @@ impl SocketDirectory {
         Ok(Some(socket))
     }
 
-    fn listen(&self) -> Result<OwnedFd, ExecError> {
+    pub(crate) fn listen(&self) -> Result<OwnedFd, ExecError> {
         let failed = || ExecError::path("listening on", &self.path);
-        match rustix::fs::unlinkat(self.directory.as_fd(), SOCKET_NAME, rustix::fs::AtFlags::empty()) {
+        match rustix::fs::unlinkat(self.directory.as_fd(), self.name, rustix::fs::AtFlags::empty()) {
             Err(Errno::NOENT) => {}
             result => result.map_err(failed())?,
         }
@@ -239,7 +241,7 @@ fn open_shared_test_executable(executable: &File) -> Option<File> {
 
 /// Copies the executable into a sealed memfd for the keeper (container shim) to run from, so that a container
 /// cannot overwrite the binary.
-fn copy_to_sealed_memfd(executable: &Path) -> io::Result<OwnedFd> {
+pub(crate) fn copy_to_sealed_memfd(executable: &Path) -> io::Result<OwnedFd> {
     let mut source = File::open(executable)?;
     if let Some(shared) = open_shared_test_executable(&source) {
         return Ok(shared.into());

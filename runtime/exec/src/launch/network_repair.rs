@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use std::os::fd::AsFd;
 use std::sync::Mutex;
 
+use super::cluster_rules::flush_outdated_flows;
 use super::{Launcher, lock};
 use crate::endpoint_registry::NetnsOwner;
 use crate::error::ExecError;
 use crate::firewall;
 use crate::netlink::{self, HostSubnets, InterfaceMonitor, LinkSnapshot, NetworkError, PortState};
-use crate::nft::{self, ForwardingFilterTables, NetworkConfig};
+use crate::nft::{self, ClusterState, ForwardingFilterTables, NetworkConfig};
 
 /// What the last network repair check saw on the host, used to detect changes. The first check treats
 /// everything as changed.
@@ -96,10 +97,13 @@ impl Launcher {
             let connected = self.repair_bridges_and_veths(&networks);
             last.warn_once("containers are cut off from their networks", connected);
         }
+        last.warn_once("cannot open an ingress port", self.retry_ingress_ports(&networks));
         if nft::read_ruleset_generation().ok() != last.ruleset_generation {
             let restored = self.restore_rules(&networks).map_err(ExecError::from);
             last.warn_once("cannot restore forwarding of published ports", restored);
-            let admitted = firewall::allow_networks(&self.config.table, &networks).map_err(ExecError::from);
+            let rules = lock(&self.cluster).state.rules.clone();
+            let admitted =
+                firewall::allow_networks(&self.config.table, &networks, rules.device()).map_err(ExecError::from);
             last.warn_once("the host's firewall may drop packets of containers", admitted);
             // Read the nftables generation ID again, so that our own repairs are not mistaken for an external change.
             last.ruleset_generation = nft::read_ruleset_generation().ok();
@@ -148,6 +152,10 @@ impl Launcher {
                 }
                 Err(error) => outcome = outcome.and(Err(error.into())),
             }
+        }
+        match lock(&self.cluster).repair_gateways(&self.config.bridge) {
+            Ok(was_missing) => repaired |= was_missing,
+            Err(error) => outcome = outcome.and(Err(error.into())),
         }
         if repaired {
             wiring = LinkSnapshot::read(&names)?;
@@ -200,9 +208,12 @@ impl Launcher {
     /// Restores the nftables table if rules or published ports are missing.
     fn restore_rules(&self, networks: &[NetworkConfig]) -> Result<bool, NetworkError> {
         let table = &self.config.table;
-        let is_intact = nft::is_intact(table, networks)?;
+        let cluster = lock(&self.cluster).state.clone();
+        let is_intact = nft::is_intact(table, networks, &cluster)?;
         if !is_intact {
-            nft::ensure_networks(table, networks)?;
+            nft::write_table(table, networks, &cluster)?;
+            // Flows that began without the rules would keep bypassing DNAT.
+            flush_outdated_flows(&ClusterState::default(), &cluster);
             lock(&self.guards).restore()?;
         }
         let found = ForwardingFilterTables::find()?;

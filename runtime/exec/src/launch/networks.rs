@@ -33,10 +33,11 @@ impl Launcher {
         let existing = networks.iter().position(|other| other.bridge.name == *name);
         let replaced = existing.map(|index| (index, networks.remove(index)));
         networks.push(network.clone());
+        let cluster = lock(&self.cluster).state.clone();
         let applied = if replaced.is_some() {
-            nft::ensure_networks(table, &networks)
+            nft::write_table(table, &networks, &cluster)
         } else {
-            nft::add_network(table, &networks)
+            nft::add_network(table, &networks, &cluster)
         };
         if let Err(error) = applied {
             networks.pop();
@@ -49,7 +50,7 @@ impl Launcher {
             }
             return Err(error.into());
         }
-        if let Err(error) = firewall::allow_networks(table, &networks) {
+        if let Err(error) = firewall::allow_networks(table, &networks, cluster.rules.device()) {
             tracing::warn!(%error, network = name, "the host's firewall may drop packets of the network");
         }
         Ok(())
@@ -72,7 +73,7 @@ impl Launcher {
         let is_gone = |network: &mut NetworkConfig| network.bridge.name == bridge;
         let mut rest = networks.clone();
         let gone: Vec<NetworkConfig> = rest.extract_if(.., is_gone).collect();
-        nft::ensure_networks(&self.config.table, &rest)?;
+        nft::write_table(&self.config.table, &rest, &lock(&self.cluster).state)?;
         for network in gone {
             netlink::remove_bridge(&network.bridge, network.ipv6)?;
         }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddrV4};
 
 use super::error::NetworkError;
 use super::message::{Message, find_attribute};
@@ -14,22 +14,29 @@ const IPCTNL_MSG_CT_DELETE: u16 = (1 << 8) | 2;
 
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_ID: u16 = 12;
+const CTA_ZONE: u16 = 18;
 const CTA_FILTER: u16 = 25;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_IP_V4_SRC: u16 = 1;
+const CTA_IP_V4_DST: u16 = 2;
 const CTA_IP_V6_SRC: u16 = 3;
 const CTA_FILTER_ORIG_FLAGS: u16 = 1;
 const CTA_FILTER_REPLY_FLAGS: u16 = 2;
 
 const CTA_TUPLE_PROTO: u16 = 2;
 const CTA_PROTO_NUM: u16 = 1;
+const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
 
 /// Filter flag that matches only the tuple's source address.
 const FILTER_SOURCE_ADDRESS: u32 = 1;
 
+/// Filter flag that matches only the protocol.
+const FILTER_PROTOCOL: u32 = 1 << 3;
+
 /// Filter flags that match the protocol and destination port.
-const FILTER_DESTINATION_PORT: u32 = (1 << 3) | (1 << 5);
+const FILTER_DESTINATION_PORT: u32 = FILTER_PROTOCOL | (1 << 5);
 
 const IPPROTO_UDP: u8 = 17;
 
@@ -125,4 +132,67 @@ fn flush_udp_port(port: u16, ipv6: bool) -> Result<(), NetworkError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result.map_err(NetworkError::kernel(&doing)),
     }
+}
+
+/// A conntrack entry for UDP over IPv4.
+#[derive(Debug)]
+pub(crate) struct UdpFlow {
+    pub(crate) source: SocketAddrV4,
+    /// The destination before DNAT.
+    pub(crate) destination: SocketAddrV4,
+    /// The destination after DNAT.
+    pub(crate) responder: SocketAddrV4,
+}
+
+impl UdpFlow {
+    fn parse(entry: &[u8]) -> Option<Self> {
+        let find = |path: [u16; 3]| path.into_iter().try_fold(entry, find_attribute);
+        let end = |tuple, address, port| {
+            let address: [u8; 4] = find([tuple, CTA_TUPLE_IP, address])?.try_into().ok()?;
+            let port = find([tuple, CTA_TUPLE_PROTO, port])?.try_into().ok()?;
+            Some(SocketAddrV4::new(address.into(), u16::from_be_bytes(port)))
+        };
+        (find([CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM])? == [IPPROTO_UDP]).then_some(Self {
+            source: end(CTA_TUPLE_ORIG, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT)?,
+            destination: end(CTA_TUPLE_ORIG, CTA_IP_V4_DST, CTA_PROTO_DST_PORT)?,
+            responder: end(CTA_TUPLE_REPLY, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT)?,
+        })
+    }
+}
+
+/// Deletes the selected flows, in all zones, with one scan of the table.
+///
+/// # Errors
+/// When the kernel lacks conntrack or a request fails.
+pub(crate) fn delete_udp_flows(is_selected: impl Fn(&UdpFlow) -> bool) -> Result<(), NetworkError> {
+    let failed = || NetworkError::kernel("deleting UDP conntrack entries");
+    let message = |kind| Message::new(kind, 0).fixed_header(&[AF_INET, 0, 0, 0]);
+    let mut socket = Socket::open(Family::Netfilter).map_err(failed())?;
+    let replies = socket.dump(|| {
+        message(IPCTNL_MSG_CT_GET)
+            .nested(CTA_TUPLE_ORIG, |tuple| {
+                tuple.nested(CTA_TUPLE_PROTO, |protocol| {
+                    protocol.attribute(CTA_PROTO_NUM, &[IPPROTO_UDP])
+                })
+            })
+            .nested(CTA_FILTER, |filter| {
+                filter.attribute(CTA_FILTER_ORIG_FLAGS, &FILTER_PROTOCOL.to_ne_bytes())
+            })
+    });
+    let replies = replies.map_err(failed())?;
+    let entries = replies.iter().filter_map(|reply| reply.payload.get(4..));
+    for entry in entries.filter(|entry| UdpFlow::parse(entry).is_some_and(|flow| is_selected(&flow))) {
+        let original = find_attribute(entry, CTA_TUPLE_ORIG).unwrap_or_default();
+        let mut request = message(IPCTNL_MSG_CT_DELETE).nested(CTA_TUPLE_ORIG, |tuple| tuple.fixed_header(original));
+        for kind in [CTA_ID, CTA_ZONE] {
+            if let Some(value) = find_attribute(entry, kind) {
+                request = request.attribute(kind, value);
+            }
+        }
+        match socket.request(request) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            result => result.map_err(failed())?,
+        }
+    }
+    Ok(())
 }

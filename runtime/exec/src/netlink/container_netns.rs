@@ -130,7 +130,9 @@ impl<'a> VethSetup<'a> {
         let routes = endpoint.routed.then(|| default_route_requests(endpoint, interface));
         send_request_batch(
             inside,
-            interface_setup_requests(endpoint, interface).chain(routes.into_iter().flatten()),
+            interface_setup_requests(endpoint, interface)
+                .chain(cluster_route_requests(endpoint, interface, self.bridge.mtu))
+                .chain(routes.into_iter().flatten()),
         )?;
         drop(guard);
         // Wait for carrier, so that the container's first packet is not lost.
@@ -163,7 +165,10 @@ type LabeledNetlinkRequest = (&'static str, Message);
 
 /// The messages that assign the interface's addresses and bring it up.
 fn interface_setup_requests(endpoint: &Endpoint, interface: u32) -> impl Iterator<Item = LabeledNetlinkRequest> {
-    let address = route::add_address_message(interface, endpoint.address, endpoint.prefix_len);
+    let mut address = route::add_address_message(interface, endpoint.address, endpoint.prefix_len);
+    if endpoint.routes_own_subnet() {
+        address = route::without_prefix_route(address);
+    }
     let ipv6 = endpoint.ipv6.as_ref().map(|ipv6| {
         let address = route6::add_address_message(interface, ipv6.address, ipv6.prefix_len);
         ("giving the container its IPv6 address", address)
@@ -196,6 +201,30 @@ fn interface_setup_requests(endpoint: &Endpoint, interface: u32) -> impl Iterato
         ),
     ];
     announced.into_iter().chain(steps).chain(ipv6).chain(local)
+}
+
+/// The messages that route the cluster network through the gateway. They must precede the default route,
+/// which needs a route to the gateway.
+fn cluster_route_requests(
+    endpoint: &Endpoint,
+    interface: u32,
+    link_mtu: u32,
+) -> impl Iterator<Item = LabeledNetlinkRequest> {
+    let gateway = endpoint
+        .routes_own_subnet()
+        .then(|| route::neighbour_route_message(endpoint.gateway, interface));
+    let cluster = endpoint.cluster_route.map(|cluster| {
+        route::gateway_route_message(
+            cluster.destination,
+            endpoint.gateway,
+            cluster.mtu.min(link_mtu),
+            interface,
+        )
+    });
+    gateway
+        .into_iter()
+        .chain(cluster)
+        .map(|message| ("giving the container its route to other hosts", message))
 }
 
 fn default_route_requests(endpoint: &Endpoint, interface: u32) -> impl Iterator<Item = LabeledNetlinkRequest> {

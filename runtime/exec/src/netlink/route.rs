@@ -4,7 +4,10 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
+use berth_wire::network::Cidr;
+
 use super::message::{Message, find_attribute, read_string, read_u32};
+use super::route_lookup::RTA_DST;
 pub(super) use super::route_lookup::RTM_NEWROUTE;
 use super::socket::{Reply, Socket};
 
@@ -50,9 +53,15 @@ const NTF_MASTER: u8 = 4;
 
 const IFA_ADDRESS: u16 = 1;
 const IFA_LOCAL: u16 = 2;
+const IFA_LABEL: u16 = 3;
 const IFA_BROADCAST: u16 = 4;
+pub(super) const IFA_RT_PRIORITY: u16 = 9;
+const IFA_FLAGS: u16 = 8;
+const IFA_F_NOPREFIXROUTE: u32 = 0x200;
 pub(super) const RTA_OIF: u16 = 4;
 const RTA_GATEWAY: u16 = 5;
+const RTA_METRICS: u16 = 8;
+const RTAX_MTU: u16 = 2;
 
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
@@ -62,6 +71,8 @@ const IF_OPER_UP: u8 = 6;
 const RT_TABLE_MAIN: u8 = 254;
 const RTPROT_BOOT: u8 = 3;
 const RTN_UNICAST: u8 = 1;
+const RT_SCOPE_UNIVERSE: u8 = 0;
+const RT_SCOPE_LINK: u8 = 253;
 
 /// The index of `lo` in every network namespace.
 pub(crate) const LOOPBACK_IFINDEX: u32 = 1;
@@ -87,9 +98,11 @@ pub(crate) struct LinkAddress {
     pub(crate) index: u32,
     pub(crate) address: Ipv4Addr,
     pub(crate) prefix_len: u8,
+    /// The metric of the route to the address's subnet.
+    pub(crate) metric: Option<u32>,
 }
 
-fn ifinfomsg_header(family: u8, index: u32, flags: u32) -> [u8; 16] {
+pub(crate) fn ifinfomsg_header(family: u8, index: u32, flags: u32) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[0] = family;
     bytes[4..8].copy_from_slice(&index.to_ne_bytes());
@@ -270,7 +283,7 @@ pub(crate) fn list_links(socket: &mut Socket) -> io::Result<Vec<Link>> {
     Ok(replies.iter().filter_map(read_link).collect())
 }
 
-fn read_link(reply: &Reply) -> Option<Link> {
+pub(crate) fn read_link(reply: &Reply) -> Option<Link> {
     if reply.kind != RTM_NEWLINK {
         return None;
     }
@@ -325,7 +338,7 @@ pub(crate) fn remove_address(socket: &mut Socket, index: u32, address: IpAddr, p
     }
 }
 
-/// The IPv4 addresses of all interfaces.
+/// The IPv4 addresses of all interfaces except the tunnel's device.
 pub(crate) fn list_ipv4_addresses(socket: &mut Socket) -> io::Result<Vec<LinkAddress>> {
     let replies = socket.dump(|| Message::new(RTM_GETADDR, 0).fixed_header(&[AF_INET, 0, 0, 0, 0, 0, 0, 0]))?;
     Ok(replies.iter().filter_map(read_address).collect())
@@ -336,6 +349,9 @@ pub(super) fn read_address(reply: &Reply) -> Option<LinkAddress> {
         return None;
     }
     let parts = reply.payload.get(8..)?;
+    if find_attribute(parts, IFA_LABEL).is_some_and(|label| super::is_tunnel_device(&read_string(label))) {
+        return None;
+    }
     let octets: [u8; 4] = find_attribute(parts, IFA_LOCAL)
         .or_else(|| find_attribute(parts, IFA_ADDRESS))?
         .try_into()
@@ -343,6 +359,7 @@ pub(super) fn read_address(reply: &Reply) -> Option<LinkAddress> {
     Some(LinkAddress {
         index: read_u32(&reply.payload, 4)?,
         address: Ipv4Addr::from(octets),
+        metric: find_attribute(parts, IFA_RT_PRIORITY).and_then(|metric| read_u32(metric, 0)),
         prefix_len: *reply.payload.get(1)?,
     })
 }
@@ -353,5 +370,32 @@ pub(crate) fn default_route_message(gateway: Ipv4Addr, index: u32) -> Message {
     Message::new(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE)
         .fixed_header(&fixed)
         .attribute(RTA_GATEWAY, &gateway.octets())
+        .attribute(RTA_OIF, &index.to_ne_bytes())
+}
+
+/// Extends an address message, so that the kernel adds no route to the address's subnet.
+pub(super) fn without_prefix_route(address: Message) -> Message {
+    address.attribute(IFA_FLAGS, &IFA_F_NOPREFIXROUTE.to_ne_bytes())
+}
+
+/// Builds the message that sets a direct route to one neighbour.
+pub(super) fn neighbour_route_message(neighbour: Ipv4Addr, index: u32) -> Message {
+    route_message(Cidr::new(neighbour, 32), RT_SCOPE_LINK, index)
+}
+
+/// Builds the message that sets a route via `gateway`, with its own MTU.
+pub(super) fn gateway_route_message(destination: Cidr, gateway: Ipv4Addr, mtu: u32, index: u32) -> Message {
+    route_message(destination, RT_SCOPE_UNIVERSE, index)
+        .attribute(RTA_GATEWAY, &gateway.octets())
+        .nested(RTA_METRICS, |metrics| metrics.attribute(RTAX_MTU, &mtu.to_ne_bytes()))
+}
+
+fn route_message(destination: Cidr, scope: u8, index: u32) -> Message {
+    let mut fixed = [0; 12];
+    fixed[..2].copy_from_slice(&[AF_INET, destination.prefix_len]);
+    fixed[4..8].copy_from_slice(&[RT_TABLE_MAIN, RTPROT_BOOT, scope, RTN_UNICAST]);
+    Message::new(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE)
+        .fixed_header(&fixed)
+        .attribute(RTA_DST, &destination.address.octets())
         .attribute(RTA_OIF, &index.to_ne_bytes())
 }

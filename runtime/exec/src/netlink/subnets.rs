@@ -8,7 +8,7 @@ use super::message::{Message, find_attribute, read_u32};
 use super::route::{self, IFF_UP, LinkAddress, RTA_OIF, RTM_DELLINK, RTM_NEWLINK, RTM_NEWROUTE};
 use super::route_lookup::{RTA_DST, RTM_GETROUTE};
 use super::socket::{Family, InterfaceMonitor, Reply, Socket};
-use super::{bridge_mac, network_address};
+use super::{TUNNEL_ROUTE_PROTOCOL, bridge_mac, network_address};
 
 const RTA_TABLE: u16 = 15;
 const AF_INET: u8 = 2;
@@ -23,7 +23,7 @@ pub struct UsedSubnet {
     pub prefix_len: u8,
 }
 
-/// The subnets of the host's interfaces and routes, except the default route.
+/// The subnets of the host's interfaces and routes, except the default route and those of the tunnel.
 ///
 /// # Errors
 /// When a netlink request fails.
@@ -103,7 +103,7 @@ impl SubnetCache {
                 if is_down && self.routes.iter().any(|route| route.link.is_none_or(|its| its == link)) {
                     return None;
                 }
-            } else if change.kind != RTM_NEWROUTE {
+            } else if change.kind != RTM_NEWROUTE && !is_tunnel_route(&change) {
                 return None;
             }
         }
@@ -137,8 +137,12 @@ pub fn subnet_of_bridge(name: &str) -> Result<Option<UsedSubnet>, NetworkError> 
     }))
 }
 
+fn is_tunnel_route(reply: &Reply) -> bool {
+    matches!(reply.kind, RTM_NEWROUTE | libc::RTM_DELROUTE) && reply.payload.get(5) == Some(&TUNNEL_ROUTE_PROTOCOL)
+}
+
 fn read_route(reply: &Reply) -> Option<Route> {
-    if reply.kind != RTM_NEWROUTE {
+    if reply.kind != RTM_NEWROUTE || is_tunnel_route(reply) {
         return None;
     }
     let parts = reply.payload.get(12..)?;

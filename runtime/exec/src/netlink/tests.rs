@@ -1,6 +1,7 @@
 //! Networking tests against the real kernel, with real connections. Each test uses its own network namespace
 //! as the host, leaving the real host untouched. Requires root.
 
+mod cluster_rules;
 mod firewall;
 mod ipv6;
 mod namespace_setup;
@@ -52,6 +53,7 @@ fn test_endpoint(bridge: &BridgeConfig, last: u8) -> Endpoint {
         isolated: false,
         ipv6: None,
         link_local: Vec::new(),
+        cluster_route: None,
     }
 }
 
@@ -426,9 +428,9 @@ fn default_gateway_is_reachable_except_from_internal_networks() {
         // The same networks can reach the gateway when they are added one at a time.
         nft::remove_table(TABLE).unwrap();
         for count in 1..=networks.len() {
-            nft::add_network(TABLE, &networks[..count]).unwrap();
+            nft::add_network(TABLE, &networks[..count], &nft::ClusterState::default()).unwrap();
         }
-        assert!(nft::is_intact(TABLE, &networks).unwrap());
+        assert!(nft::is_intact(TABLE, &networks, &nft::ClusterState::default()).unwrap());
         assert_eq!([&own, &open, &closed].map(reaches), [true, true, false]);
     });
 }

@@ -1,5 +1,7 @@
 //! Encodes rule expressions for the nftables virtual machine: register loads, comparisons and actions.
 
+pub(super) mod routing;
+
 use std::net::{IpAddr, Ipv6Addr};
 
 use super::sets::Set;
@@ -21,7 +23,7 @@ const NFTA_LIST_ELEM: u16 = 1;
 const NFTA_EXPR_NAME: u16 = 1;
 const NFTA_EXPR_DATA: u16 = 2;
 const NFTA_DATA_VALUE: u16 = 1;
-const NFTA_DATA_VERDICT: u16 = 2;
+pub(super) const NFTA_DATA_VERDICT: u16 = 2;
 const NFTA_VERDICT_CODE: u16 = 1;
 
 /// Interface names and link types are compared as zero-padded 16-byte values.
@@ -32,8 +34,10 @@ const INTERFACE_NAME_BYTES: usize = 16;
 /// could not reload a saved ruleset containing it.
 const NONEXISTENT_LINK_KIND: &str = "none";
 
+const NFT_PAYLOAD_LL_HEADER: u32 = 0;
 const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
 const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
+const SOURCE_MAC_OFFSET: u32 = 6;
 const SOURCE_OFFSET: u32 = 12;
 const DESTINATION_OFFSET: u32 = 16;
 const SOURCE_OFFSET6: u32 = 8;
@@ -65,7 +69,7 @@ const NFT_CMP_EQ: u32 = 0;
 const NFT_CMP_NEQ: u32 = 1;
 
 /// A match or action in a rule; it may encode to several nftables expressions.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Expression {
     /// The packet is IPv4.
     Ipv4,
@@ -107,6 +111,8 @@ pub(super) enum Expression {
     Accept,
     /// Drops the packet.
     Drop,
+    /// A match or action of the cluster network.
+    Routing(routing::Routing),
 }
 
 /// A subnet's IP family and prefix length.
@@ -149,22 +155,44 @@ pub(super) enum Field {
     Source(Prefix),
     /// The destination address, masked to a prefix.
     Destination(Prefix),
+    /// The connection's IPv4 destination before DNAT, masked to a prefix.
+    OriginalDestination(Prefix),
+    /// The IP protocol.
+    Protocol,
+    /// The destination port.
+    Port,
+    /// The source of the Ethernet frame.
+    SourceMac,
+    /// A random number below this one.
+    Random(u32),
 }
 
 impl Field {
+    /// The whole IPv4 source address.
+    pub(super) const SOURCE: Self = Self::Source(Prefix::V4(32));
+    /// The whole IPv4 destination address.
+    pub(super) const DESTINATION: Self = Self::Destination(Prefix::V4(32));
+
     /// The field's `nft` data type ID.
     pub(super) fn nft_type_id(self) -> u32 {
         match self {
-            Self::Source(Prefix::V4(_)) | Self::Destination(Prefix::V4(_)) => 7,
+            Self::Source(Prefix::V4(_)) | Self::Destination(Prefix::V4(_)) | Self::OriginalDestination(_) => 7,
             Self::Source(Prefix::V6(_)) | Self::Destination(Prefix::V6(_)) => 8,
             Self::In | Self::Out => 41,
+            Self::Protocol => 12,
+            Self::Port => 13,
+            Self::SourceMac => 9,
+            Self::Random(_) => 4,
         }
     }
 
+    /// The size in a key. Protocols and ports occur only in concatenations, which pad them.
     pub(super) fn size_bytes(self) -> u32 {
         match self {
             Self::Source(Prefix::V4(_)) | Self::Destination(Prefix::V4(_)) => 4,
             Self::Source(Prefix::V6(_)) | Self::Destination(Prefix::V6(_)) | Self::In | Self::Out => 16,
+            Self::OriginalDestination(_) | Self::Protocol | Self::Port | Self::Random(_) => 4,
+            Self::SourceMac => 6,
         }
     }
 
@@ -172,13 +200,26 @@ impl Field {
         let (offset, prefix) = match self {
             Self::In => return load_meta(list, META_IIFNAME, register),
             Self::Out => return load_meta(list, META_OIFNAME, register),
+            Self::Protocol => return load_meta(list, META_L4PROTO, register),
+            Self::Port => {
+                return load_payload(list, NFT_PAYLOAD_TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, register);
+            }
+            Self::SourceMac => return load_payload(list, NFT_PAYLOAD_LL_HEADER, SOURCE_MAC_OFFSET, 6, register),
+            Self::Random(modulus) => return routing::load_random(list, modulus, register),
+            Self::OriginalDestination(prefix) => {
+                return bitwise_and(
+                    routing::load_original_destination(list, register),
+                    register,
+                    &prefix.mask(),
+                );
+            }
             Self::Source(prefix @ Prefix::V4(_)) => (SOURCE_OFFSET, prefix),
             Self::Source(prefix @ Prefix::V6(_)) => (SOURCE_OFFSET6, prefix),
             Self::Destination(prefix @ Prefix::V4(_)) => (DESTINATION_OFFSET, prefix),
             Self::Destination(prefix @ Prefix::V6(_)) => (DESTINATION_OFFSET6, prefix),
         };
         let list = load_payload(list, NFT_PAYLOAD_NETWORK_HEADER, offset, self.size_bytes(), register);
-        if prefix == Prefix::SINGLE_IPV6_ADDRESS {
+        if matches!(prefix, Prefix::V4(32) | Prefix::SINGLE_IPV6_ADDRESS) {
             return list;
         }
         bitwise_and(list, register, &prefix.mask())
@@ -264,6 +305,7 @@ impl Expression {
             Self::Masquerade => append_expression(list, "masq", |masquerade| masquerade),
             Self::Accept => append_verdict(list, 1),
             Self::Drop => append_verdict(list, 0),
+            Self::Routing(routing) => routing.encode(list),
         }
     }
 }
@@ -330,13 +372,18 @@ fn match_subnet(list: Message, offset: u32, network: [u8; 4], mask: u32) -> Mess
     append_comparison(bitwise_and(list, NFT_REG_1, &mask.to_be_bytes()), NFT_CMP_EQ, &network)
 }
 
-fn set_lookup(mut list: Message, fields: &[Field], set: Set, test: Comparison) -> Message {
+/// Loads the concatenation of the fields, starting at register 1.
+fn load_fields(mut list: Message, fields: &[Field]) -> Message {
     let mut register = REG32_00;
     for field in fields {
         list = field.load(list, register);
-        register += field.size_bytes() / 4;
+        register += field.size_bytes().div_ceil(4);
     }
-    append_expression(list, "lookup", |lookup| {
+    list
+}
+
+fn set_lookup(list: Message, fields: &[Field], set: Set, test: Comparison) -> Message {
+    append_expression(load_fields(list, fields), "lookup", |lookup| {
         let lookup = append_u32(lookup.string_attribute(1, &set.name()), 2, NFT_REG_1);
         append_u32(lookup, 5, u32::from(test == Comparison::IsNot))
     })

@@ -151,7 +151,7 @@ fn protocol_number(protocol: Protocol) -> u8 {
     }
 }
 
-fn padded_port(port: u16) -> [u8; FIELD_ALIGN] {
+pub(super) fn padded_port(port: u16) -> [u8; FIELD_ALIGN] {
     let [high, low] = port.to_be_bytes();
     [high, low, 0, 0]
 }

@@ -20,17 +20,33 @@ use super::transaction::Hook;
 use super::{FORWARD_HOOK, OUTPUT_HOOK, POSTROUTING_HOOK, PREROUTING_HOOK, RAW_PREROUTING_HOOK};
 use crate::netlink::ipv4_netmask;
 
-const LOOPBACK: &str = "lo";
+pub(super) const LOOPBACK: &str = "lo";
 const LOOPBACK_NETWORK: [u8; 4] = [127, 0, 0, 0];
 const LOOPBACK_PREFIX_LEN: u8 = 8;
 
 const LINK_LOCAL_NETWORK: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
 const LINK_LOCAL_PREFIX_LEN: u8 = 10;
 
-type Rules = Vec<Vec<Expression>>;
+pub(super) type Rules = Vec<Vec<Expression>>;
 
-/// Builds all chains of the engine's nftables table. `networks[0]` must be the default network.
-pub(super) fn build_chains(networks: &[NetworkConfig]) -> [(&'static str, Hook, Rules); 5] {
+/// A chain and its rules.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Chain {
+    pub(super) name: String,
+    /// `None` if packets get here only from other chains.
+    pub(super) hook: Option<Hook>,
+    pub(super) rules: Rules,
+}
+
+impl Chain {
+    pub(super) fn new(name: &str, hook: Option<Hook>, rules: Rules) -> Self {
+        let name = name.to_owned();
+        Self { name, hook, rules }
+    }
+}
+
+/// Builds the chains that every engine has. `networks[0]` must be the default network.
+pub(super) fn build_chains(networks: &[NetworkConfig]) -> Vec<Chain> {
     let prefixes = sets::distinct_prefix_lengths(networks);
     let translation = dnat_rules(has_ipv6(networks));
     let mut chains = [
@@ -46,6 +62,8 @@ pub(super) fn build_chains(networks: &[NetworkConfig]) -> [(&'static str, Hook, 
         *forward = isolation_rules();
     }
     chains
+        .map(|(name, hook, rules)| Chain::new(name, Some(hook), rules))
+        .into()
 }
 
 pub(super) fn has_ipv6(networks: &[NetworkConfig]) -> bool {

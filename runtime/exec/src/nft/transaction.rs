@@ -2,8 +2,10 @@
 
 use std::io;
 
-use super::expression::{Expression, Field};
-use super::sets::Set;
+use super::expression::routing::{NFTA_VERDICT_CHAIN, append_goto};
+use super::expression::{Expression, NFTA_DATA_VERDICT};
+use super::sets::{Set, concatenated_type};
+use super::userdata;
 use crate::netlink::{Family, Message, NetworkError, Socket, find_attribute, read_string};
 
 const NFT_MESSAGE_TYPE_BASE: u16 = 10 << 8;
@@ -14,10 +16,14 @@ const NEW_TABLE: u16 = NFT_MESSAGE_TYPE_BASE;
 const GET_TABLE: u16 = NFT_MESSAGE_TYPE_BASE | 1;
 const DELETE_TABLE: u16 = NFT_MESSAGE_TYPE_BASE | 2;
 const NEW_CHAIN: u16 = NFT_MESSAGE_TYPE_BASE | 3;
+const GET_CHAINS: u16 = NFT_MESSAGE_TYPE_BASE | 4;
+const DELETE_CHAIN: u16 = NFT_MESSAGE_TYPE_BASE | 5;
 const NEW_RULE: u16 = NFT_MESSAGE_TYPE_BASE | 6;
 const GET_RULES: u16 = NFT_MESSAGE_TYPE_BASE | 7;
 const DELETE_RULE: u16 = NFT_MESSAGE_TYPE_BASE | 8;
 const NEW_SET: u16 = NFT_MESSAGE_TYPE_BASE | 9;
+const GET_SETS: u16 = NFT_MESSAGE_TYPE_BASE | 10;
+const DELETE_SET: u16 = NFT_MESSAGE_TYPE_BASE | 11;
 const NEW_ELEMENTS: u16 = NFT_MESSAGE_TYPE_BASE | 12;
 const GET_ELEMENTS: u16 = NFT_MESSAGE_TYPE_BASE | 13;
 const DELETE_ELEMENTS: u16 = NFT_MESSAGE_TYPE_BASE | 14;
@@ -32,6 +38,8 @@ const INET: u8 = 1;
 const TABLE_NAME: u16 = 1;
 const TABLE_USERDATA: u16 = 6;
 
+const NFT_SET_MAP_FLAG: u32 = 8;
+
 const NFTA_LIST_ELEM: u16 = 1;
 const NFTA_SET_ELEM_KEY: u16 = 1;
 const NFTA_SET_ELEM_DATA: u16 = 2;
@@ -42,7 +50,7 @@ const NFTA_DATA_VALUE: u16 = 1;
 const OWNER_MARKER: &[u8] = b"\x00\x06berth\x00";
 
 /// A base chain's type, netfilter hook and priority.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Hook {
     /// `filter` or `nat`.
     pub(super) kind: &'static str,
@@ -64,7 +72,7 @@ pub(super) struct Map {
     pub(super) data_bytes: u32,
 }
 
-/// An element of an nftables map or set. In a set, `data` is empty.
+/// An element of an nftables map or set. In a set, `data` is empty; in a verdict map, it names a chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Element {
     pub(super) key: Vec<u8>,
@@ -111,8 +119,6 @@ impl Transaction {
 
     /// Creates the map if it does not exist.
     pub(super) fn ensure_map(&mut self, map: &Map) {
-        /// The `NFT_SET_MAP` flag.
-        const NFT_SET_MAP_FLAG: u32 = 8;
         let numbers = [
             (3, NFT_SET_MAP_FLAG),
             (4, map.key_type),
@@ -130,58 +136,101 @@ impl Transaction {
 
     /// Creates the set, or flushes it if it exists.
     pub(super) fn create_or_flush_set(&mut self, set: Set) {
-        /// The set's user data, as a TLV of type 0. It makes the `nft` tool display the keys in host byte order.
-        const HOST_BYTE_ORDER_USERDATA: [&[u8]; 2] = [&[0, 4], &1_u32.to_ne_bytes()];
         /// The lowest transaction-local ID for nftables sets, chosen not to collide with the maps' IDs.
         const FIRST_SET_ID: u32 = 100;
-        let (name, key) = (set.name(), set.key_fields());
-        let numbers = [
-            (4, key.iter().fold(0, |kinds, field| kinds << 6 | field.nft_type_id())),
-            (5, key.iter().map(|field| field.size_bytes()).sum()),
-            (
-                10,
-                FIRST_SET_ID + u32::try_from(self.messages.len()).unwrap_or_default(),
-            ),
-        ];
+        let (name, (key_type, key_bytes)) = (set.name(), concatenated_type(&set.key_fields()));
+        let id = FIRST_SET_ID + u32::try_from(self.messages.len()).unwrap_or_default();
+        let mut numbers = vec![(4, key_type), (5, key_bytes), (10, id)];
+        if let Some((data_type, data_bytes)) = set.data_type() {
+            numbers.extend([(3, NFT_SET_MAP_FLAG), (6, data_type), (7, data_bytes)]);
+        }
         let mut message = self.message(NEW_SET, NLM_F_CREATE).string_attribute(2, &name);
         for (kind, value) in numbers {
             message = message.attribute(kind, &value.to_be_bytes());
         }
-        if key == [Field::In] {
-            message = message.attribute(13, &HOST_BYTE_ORDER_USERDATA.concat());
+        let userdata = userdata::for_set(set);
+        if !userdata.is_empty() {
+            message = message.attribute(13, &userdata);
         }
         self.messages.push(message);
         self.messages
             .push(self.message(DELETE_ELEMENTS, 0).string_attribute(2, &name));
     }
 
-    /// Adds keys to a set, ignoring those already present.
-    pub(super) fn add_keys(&mut self, set: Set, keys: impl IntoIterator<Item = Vec<u8>>) {
-        let keys: Vec<Vec<u8>> = keys.into_iter().collect();
-        self.push_element_messages(NEW_ELEMENTS, NLM_F_CREATE, &set.name(), &keys, |one, key| {
+    /// Adds elements, ignoring those already present.
+    pub(super) fn add_elements<'a>(
+        &mut self,
+        set: Set,
+        elements: impl IntoIterator<Item = (&'a Vec<u8>, &'a Vec<u8>)>,
+    ) {
+        let (elements, is_verdict_map) = (Vec::from_iter(elements), set.is_verdict_map());
+        self.push_element_messages(
+            NEW_ELEMENTS,
+            NLM_F_CREATE,
+            &set.name(),
+            &elements,
+            |one, (key, data)| {
+                let one = one.nested(NFTA_SET_ELEM_KEY, |part| part.attribute(NFTA_DATA_VALUE, key));
+                if data.is_empty() {
+                    one
+                } else if is_verdict_map {
+                    one.nested(NFTA_SET_ELEM_DATA, |part| {
+                        append_goto(part, &String::from_utf8_lossy(data))
+                    })
+                } else {
+                    one.nested(NFTA_SET_ELEM_DATA, |part| part.attribute(NFTA_DATA_VALUE, data))
+                }
+            },
+        );
+    }
+
+    /// Removes elements, which must exist.
+    pub(super) fn remove_keys<'a>(&mut self, set: Set, keys: impl IntoIterator<Item = &'a Vec<u8>>) {
+        self.push_element_messages(DELETE_ELEMENTS, 0, &set.name(), &Vec::from_iter(keys), |one, key| {
             one.nested(NFTA_SET_ELEM_KEY, |part| part.attribute(NFTA_DATA_VALUE, key))
         });
     }
 
-    /// Creates the chain if needed and replaces its rules.
+    /// Deletes chains and sets, which must exist. They are flushed first, since they may refer to each other.
+    pub(super) fn delete_chains_and_sets(&mut self, chains: &[String], sets: &[String]) {
+        for (kind, attribute, names) in [
+            (DELETE_RULE, 2, chains),
+            (DELETE_ELEMENTS, 2, sets),
+            (DELETE_SET, 2, sets),
+            (DELETE_CHAIN, 3, chains),
+        ] {
+            for name in names {
+                self.messages
+                    .push(self.message(kind, 0).string_attribute(attribute, name));
+            }
+        }
+    }
+
+    /// Creates the base chain if needed and replaces its rules.
     pub(super) fn replace_chain(&mut self, name: &str, hook: Hook, rules: &[Vec<Expression>]) {
-        let chain = self
-            .message(NEW_CHAIN, NLM_F_CREATE)
-            .string_attribute(3, name)
-            .string_attribute(7, hook.kind)
-            .attribute(5, &1_u32.to_be_bytes())
-            .nested(4, |attributes| {
-                attributes
-                    .attribute(1, &hook.number.to_be_bytes())
-                    .attribute(2, &hook.priority.to_be_bytes())
-            });
-        self.messages.push(chain);
-        self.messages
-            .push(self.message(DELETE_RULE, 0).string_attribute(2, name));
+        self.create_or_flush_chain(name, Some(hook));
         rules.iter().for_each(|rule| self.append_rule(name, rule));
     }
 
-    fn append_rule(&mut self, chain: &str, rule: &[Expression]) {
+    /// Creates the chain, or flushes it if it exists.
+    pub(super) fn create_or_flush_chain(&mut self, name: &str, hook: Option<Hook>) {
+        let mut chain = self.message(NEW_CHAIN, NLM_F_CREATE).string_attribute(3, name);
+        if let Some(hook) = hook {
+            chain = chain
+                .string_attribute(7, hook.kind)
+                .attribute(5, &1_u32.to_be_bytes())
+                .nested(4, |attributes| {
+                    attributes
+                        .attribute(1, &hook.number.to_be_bytes())
+                        .attribute(2, &hook.priority.to_be_bytes())
+                });
+        }
+        self.messages.push(chain);
+        self.messages
+            .push(self.message(DELETE_RULE, 0).string_attribute(2, name));
+    }
+
+    pub(super) fn append_rule(&mut self, chain: &str, rule: &[Expression]) {
         let message = self
             .message(NEW_RULE, NLM_F_CREATE | NLM_F_APPEND)
             .string_attribute(2, chain)
@@ -351,10 +400,36 @@ pub(super) fn list_elements(socket: &mut Socket, table: &str, set: &str) -> io::
             if let (NFTA_LIST_ELEM, Some(key)) = (kind, part(NFTA_SET_ELEM_KEY)) {
                 found.push(Element {
                     key: key.to_vec(),
-                    data: part(NFTA_SET_ELEM_DATA).unwrap_or_default().to_vec(),
+                    data: part(NFTA_SET_ELEM_DATA)
+                        .or_else(|| target_chain(element))
+                        .unwrap_or_default()
+                        .to_vec(),
                 });
             }
         }
     }
     Ok(found)
+}
+
+/// The chain that an element of a verdict map leads to.
+fn target_chain(element: &[u8]) -> Option<&[u8]> {
+    let path = [NFTA_SET_ELEM_DATA, NFTA_DATA_VERDICT, NFTA_VERDICT_CHAIN];
+    path.into_iter().try_fold(element, find_attribute)?.strip_suffix(b"\0")
+}
+
+/// The names of a table's chains and of its sets; none if it does not exist.
+pub(super) fn list_chains_and_sets(socket: &mut Socket, table: &str) -> io::Result<(Vec<String>, Vec<String>)> {
+    let mut list = |kind, attribute| -> io::Result<Vec<String>> {
+        let replies = match socket.dump(|| new_table_message(kind, 0, table)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            replies => replies?,
+        };
+        // The kernel lists the chains of all tables.
+        let names = replies.iter().filter_map(|reply| {
+            let text = |kind| find_attribute(reply.payload.get(4..)?, kind).map(read_string);
+            text(attribute).filter(|_| text(TABLE_NAME).as_deref() == Some(table))
+        });
+        Ok(names.collect())
+    };
+    Ok((list(GET_CHAINS, 3)?, list(GET_SETS, 2)?))
 }

@@ -19,7 +19,7 @@ use crate::start_scaling;
 
 type Case = fn(&LaunchFixture);
 
-pub(crate) const TEST_CASES: [(&str, Case); 32] = [
+pub(crate) const TEST_CASES: [(&str, Case); 33] = [
     ("output_reaches_the_log", output_reaches_the_log),
     (
         "exit_codes_and_signals_are_reported",
@@ -72,6 +72,10 @@ pub(crate) const TEST_CASES: [(&str, Case); 32] = [
     (
         "reconnects_after_keeper_socket_is_deleted",
         recovery::reconnects_after_keeper_socket_is_deleted,
+    ),
+    (
+        "cluster_rules_are_repaired_and_removed",
+        crate::cluster_rules::are_repaired_and_removed,
     ),
     ("deleted_network_is_restored", recovery::deleted_network_is_restored),
     (

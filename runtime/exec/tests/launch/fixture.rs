@@ -131,6 +131,8 @@ impl LaunchFixture {
             },
             table: self.tag.clone(),
             cgroup_parent: self.tag.clone(),
+            networks: Vec::new(),
+            cluster: berth_exec::ClusterRules::default(),
         }
     }
 
@@ -396,6 +398,7 @@ impl LaunchFixture {
                 isolated: false,
                 ipv6: None,
                 link_local: Vec::new(),
+                cluster_route: None,
             },
         });
         if let Some((host_port, port)) = publish {

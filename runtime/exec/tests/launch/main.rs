@@ -11,6 +11,7 @@
 )]
 
 mod cases;
+mod cluster_rules;
 mod exec_processes;
 mod fixture;
 mod recovery;

@@ -91,6 +91,7 @@ fn time_network(plan: &Plan) -> Duration {
         isolated: false,
         ipv6: None,
         link_local: Vec::new(),
+        cluster_route: None,
     };
     let start_time = Instant::now();
     let namespace = netlink::create_bridged_namespace(&endpoint).unwrap();

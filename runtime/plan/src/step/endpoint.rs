@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use berth_wire::network::Cidr;
 use serde::{Deserialize, Serialize};
 
 use super::Protocol;
@@ -39,9 +40,29 @@ pub struct Endpoint {
     /// Additional link-local addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link_local: Vec<IpAddr>,
+    /// The route to containers on other hosts. The engine adds it, so an older keeper may ignore this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_route: Option<ClusterRoute>,
+}
+
+/// A container's route into the cluster network, through its gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterRoute {
+    /// The blocks of all hosts, or an overlay's subnet.
+    pub destination: Cidr,
+    /// The tunnel's MTU, in bytes.
+    pub mtu: u32,
 }
 
 impl Endpoint {
+    /// Whether even the endpoint's own subnet is reached through the gateway. An overlay address can thus
+    /// move to another host without ARP.
+    #[must_use]
+    pub fn routes_own_subnet(&self) -> bool {
+        self.cluster_route
+            .is_some_and(|route| route.destination == Cidr::new(self.address, self.prefix_len))
+    }
+
     /// The container's addresses of both families.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         let ipv6 = self.ipv6.as_ref().map(|ipv6| IpAddr::V6(ipv6.address));

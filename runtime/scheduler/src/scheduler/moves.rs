@@ -318,6 +318,7 @@ impl<'a> SchedulingRound<'a, '_> {
         query.filters.push(HostCheck::can_fetch_images(self.state, group, 0));
         query.filters.push(HostCheck::has_no_id_conflict(self.state, group));
         query.is_standby = true;
+        query.assumed_lost = Some(group.current_host());
         let Some(host) = query.select_host(self.ledger()).host else {
             self.timers.record_failed_standby_search(placement);
             return None;

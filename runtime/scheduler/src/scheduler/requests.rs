@@ -225,6 +225,16 @@ impl<'a> SchedulingRound<'a, '_> {
                 query.filters.push(original_hosts());
             }
         }
+        // A project that spreads should still publish its fixed ports where the user expects them.
+        let Request {
+            requirements, asked, ..
+        } = &*pending.request.value;
+        if !requirements.overlays.is_empty() && !requirements.reserved.ports.is_empty() {
+            query.preferences.push(HostCheck::OneOf(
+                "received the request for its port".to_owned(),
+                vec![asked],
+            ));
+        }
         Some(query)
     }
 

@@ -10,6 +10,7 @@ use crate::documents::{HANDOVER_ATTRIBUTE, Plan};
 use crate::group::colocation_groups;
 use crate::keys;
 use crate::ledger::ResourceLedger;
+use crate::network::delete_orphans;
 use crate::state::{Container, ContainerState, State};
 use crate::writes::TransactionBuilder;
 
@@ -86,6 +87,8 @@ impl<'a, 't> SchedulingRound<'a, 't> {
             }
         }
         self.schedule_requests();
+        let orphans = delete_orphans(self.state, || self.new_transaction());
+        self.transactions.extend(orphans);
         self.transactions.truncate(MAX_TRANSACTIONS);
         self.transactions
     }

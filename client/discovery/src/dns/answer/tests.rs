@@ -1,5 +1,7 @@
 //! Tests DNS responses against a service cache with sample services.
 
+mod network;
+
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use berth_wire::etcd::Node;
@@ -94,6 +96,7 @@ fn query_as_client(
         reach,
         is_local,
         local_containers: None,
+        network: None,
         hosts: Some(&hosts),
     };
     cache.with_cached_services(|services| answer_query(services, question, &context))
@@ -246,6 +249,7 @@ fn hostnames_are_resolved_before_responding() {
             reach: None,
             is_local: true,
             local_containers: None,
+            network: None,
             hosts: Some(hosts),
         };
         cache.with_cached_services(|services| answer_query(services, &build_query(name, kind, None), &context))

@@ -136,7 +136,10 @@ impl Actions {
             .filter(|container| !teardown && container.run.status == Status::Running);
         running.for_each(|container| self.switch_nameservers(container, false));
         self.stop_bridge_resolver();
+        let closed = self.shared.cluster.close(&self.shared, teardown);
         self.shared.launcher.shutdown(!teardown)?;
+        // A tunnel that could not be removed keeps the rules that guard it.
+        closed?;
         if teardown {
             self.shared.launcher.teardown()
         } else {

@@ -67,17 +67,24 @@ impl Actions {
     pub(crate) fn drop_network(&self, network: &Network, reply: Reply<()>) {
         let (id, bridge) = (network.id.clone(), network.bridge.clone());
         self.spawn(move |actions| {
-            let result = actions.shared.launcher.remove_network(&bridge);
+            let result = actions.shared.cluster.bridges.remove(&actions.shared.launcher, &bridge);
             Input::Network(NetworkInput::Removed { id, result, reply })
         });
     }
 
     /// Connects a running container to a network, using the address already saved for it, then notifies the
-    /// event loop (`Joined`).
-    pub(crate) fn join_network(&self, container: &Arc<Container>, address: Address, reply: Reply<()>) {
+    /// event loop (`Joined`). Missing bridges of `overlays` are created first.
+    pub(crate) fn join_network(
+        &self,
+        container: &Arc<Container>,
+        address: Address,
+        overlays: Vec<Network>,
+        reply: Reply<()>,
+    ) {
         let container = Arc::clone(container);
         self.spawn(move |actions| {
-            let result = actions.join_network_blocking(&container, &address);
+            let bridges = actions.ensure_overlay_bridges(&overlays).map_err(Failure::from);
+            let result = bridges.and_then(|()| actions.join_network_blocking(&container, &address));
             Input::Network(NetworkInput::Joined {
                 id: container.id.clone(),
                 address: Box::new(address),
@@ -360,10 +367,12 @@ fn resolver_endpoint(default_network: &Network, address: Ipv4Addr) -> Endpoint {
         gateway: default_network.gateway,
         mac: mac_from_ipv4(address),
         interface: "eth0".to_owned(),
-        routed: false,
+        // Clients in a block of the cluster network are outside this subnet.
+        routed: true,
         isolated: false,
         ipv6: None,
         link_local: Vec::new(),
+        cluster_route: None,
     }
 }
 

@@ -14,6 +14,9 @@ use super::table::NameTable;
 /// Record TTL in seconds, the same as Docker's.
 const TTL: u32 = 600;
 
+/// Record TTL in seconds for members of an overlay, whose names follow starts and stops on all hosts.
+const OVERLAY_TTL: u32 = 1;
+
 /// The result of resolving a query locally.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LocalResolution {
@@ -52,11 +55,19 @@ pub(super) fn resolve_local(
     }
     match table.find(container, &query.name.to_utf8()) {
         Some(addresses) => {
-            let mut records = address_records(query, &addresses);
+            let mut records = address_records(query, &addresses, ttl_for(table, container));
             round_robin.rotate(query, &mut records);
             build_response(&request, ResponseCode::NoError, records, is_tcp)
         }
         None => LocalResolution::Ask,
+    }
+}
+
+fn ttl_for(table: &NameTable, container: &str) -> u32 {
+    if table.is_in_overlay(container) {
+        OVERLAY_TTL
+    } else {
+        TTL
     }
 }
 
@@ -71,7 +82,7 @@ fn reverse_lookup(
     let name = reverse_lookup_address(query).and_then(|address| table.reverse_lookup(container, address));
     match name.and_then(|name| Name::from_ascii(name).ok()) {
         Some(name) => {
-            let record = Record::from_rdata(query.name.clone(), TTL, RData::PTR(PTR(name)));
+            let record = Record::from_rdata(query.name.clone(), ttl_for(table, container), RData::PTR(PTR(name)));
             build_response(request, ResponseCode::NoError, vec![record], is_tcp)
         }
         None => LocalResolution::Ask,
@@ -79,14 +90,14 @@ fn reverse_lookup(
 }
 
 /// The records of the requested type. An empty result means NODATA, not NXDOMAIN.
-fn address_records(query: &Query, addresses: &BTreeSet<IpAddr>) -> Vec<Record> {
+fn address_records(query: &Query, addresses: &BTreeSet<IpAddr>, ttl: u32) -> Vec<Record> {
     let record = |address: &IpAddr| {
         let data = match (address, query.query_type) {
             (IpAddr::V4(address), RecordType::A) => RData::A(A(*address)),
             (IpAddr::V6(address), RecordType::AAAA) => RData::AAAA(AAAA(*address)),
             _ => return None,
         };
-        Some(Record::from_rdata(query.name.clone(), TTL, data))
+        Some(Record::from_rdata(query.name.clone(), ttl, data))
     };
     addresses.iter().filter_map(record).collect()
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_dns::{
-    HostNameServers, ServiceAnswer, ServiceNameResolver, error_response, nxdomain_for_local_ptr_query, read_message,
-    truncate_forwarded, write_message,
+    HostNameServers, QueryingContainer, ServiceAnswer, ServiceNameResolver, error_response,
+    nxdomain_for_local_ptr_query, read_message, truncate_forwarded, write_message,
 };
 use berth_exec::DnsSockets;
 use hickory_resolver::proto::op::ResponseCode;
@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use super::resolve::{LocalResolution, resolve_local};
 use super::round_robin::RoundRobin;
 use super::table::NameTable;
+use crate::model::attachments::BRIDGE_NETWORK_NAME;
 
 /// In-flight UDP queries per container. Excess queries are dropped; the client retries.
 const MAX_CONCURRENT_QUERIES: usize = 1024;
@@ -161,8 +162,18 @@ impl Resolver {
 
     async fn resolve_service(&self, container: &str, query: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
         let names = self.names.as_ref()?;
+        let is_on_default_network = self
+            .table
+            .borrow()
+            .views
+            .get(container)
+            .is_some_and(|view| view.networks.iter().any(|(_, name)| name == BRIDGE_NETWORK_NAME));
+        let client = QueryingContainer {
+            id: container,
+            is_on_default_network,
+        };
         for _ in 0..MAX_LOOKUP_ATTEMPTS {
-            let result = names.resolve(query, is_tcp, &|address| {
+            let result = names.resolve(query, is_tcp, client, &|address| {
                 self.table.borrow().reachable_address(container, address)
             });
             match result {

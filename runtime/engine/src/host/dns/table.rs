@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use berth_plan::ipam::overlap;
+use berth_wire::network::HostNetwork;
 
+use crate::model::attachments::BRIDGE_NETWORK_ID;
 use crate::model::networks::ipv6_network_address;
 
 /// DNS names of all networks, and their visibility to each container.
@@ -24,6 +26,8 @@ pub(crate) struct NameTable {
     /// Subnets of all networks, as network address and prefix length.
     pub(crate) subnets: Vec<(Ipv4Addr, u8)>,
     pub(crate) subnets6: Vec<(Ipv6Addr, u8)>,
+    /// The cluster network, with the names of services and of containers on other hosts.
+    pub(crate) cluster: Option<Arc<HostNetwork>>,
 }
 
 /// A container's addresses and published ports.
@@ -44,6 +48,8 @@ pub(crate) struct DnsView {
     pub(crate) networks: Vec<(String, String)>,
     /// Aliases visible only to this container.
     pub(crate) aliases: BTreeMap<String, BTreeSet<IpAddr>>,
+    /// The overlay ID and target name of each link alias whose target does not run on this host.
+    pub(crate) remote_links: BTreeMap<String, (String, String)>,
     /// Upstream DNS servers. Empty means the host's servers; `None` means no forwarding (internal network).
     pub(crate) servers: Option<Vec<IpAddr>>,
 }
@@ -131,26 +137,70 @@ impl NameTable {
     pub(crate) fn find(&self, container: &str, name: &str) -> Option<BTreeSet<IpAddr>> {
         let view = self.views.get(container)?;
         let name = name.trim_end_matches('.').to_lowercase();
+        let link = view.remote_links.get(&name).into_iter();
+        let linked: BTreeSet<IpAddr> = link
+            .flat_map(|(id, target)| self.remote_addresses(id, target))
+            .collect();
+        if !linked.is_empty() {
+            return Some(linked);
+        }
         if let Some(own) = view.aliases.get(&name) {
             return Some(own.clone());
         }
         let mut found = BTreeSet::new();
         for (id, network) in &view.networks {
-            let Some(names) = self.names.get(id) else { continue };
+            let names = self.names.get(id);
             let suffix = format!(".{}", network.to_lowercase());
             let short = name.strip_suffix(&suffix);
             for spelling in std::iter::once(name.as_str()).chain(short) {
-                found.extend(names.get(spelling).into_iter().flatten());
+                found.extend(names.and_then(|names| names.get(spelling)).into_iter().flatten());
+                found.extend(self.remote_addresses(id, spelling));
             }
         }
         Some(found).filter(|found| !found.is_empty())
+    }
+
+    fn remote_addresses(&self, network: &str, name: &str) -> impl Iterator<Item = IpAddr> {
+        let found = self
+            .cluster
+            .as_ref()
+            .and_then(|cluster| cluster.names.get(network)?.get(name));
+        found.into_iter().flatten().copied().map(IpAddr::V4)
+    }
+
+    fn remote_name(&self, network: &str, address: IpAddr) -> Option<&String> {
+        let IpAddr::V4(ipv4) = address else { return None };
+        let name = self.cluster.as_ref()?.reverse_names.get(&ipv4);
+        name.filter(|_| self.cluster_network_at(address) == Some(network))
+    }
+
+    /// The ID of the overlay that contains an address, or that of the default network for any host's block.
+    fn cluster_network_at(&self, address: IpAddr) -> Option<&str> {
+        let (Some(cluster), IpAddr::V4(address)) = (&self.cluster, address) else {
+            return None;
+        };
+        if cluster.range.blocks().contains(address) {
+            return Some(BRIDGE_NETWORK_ID);
+        }
+        let overlay = cluster
+            .overlays
+            .values()
+            .find(|overlay| overlay.subnet.contains(address))?;
+        Some(&overlay.id)
+    }
+
+    /// Whether a container is connected to an overlay.
+    pub(crate) fn is_in_overlay(&self, container: &str) -> bool {
+        let known = self.cluster.as_ref().zip(self.views.get(container));
+        known.is_some_and(|(cluster, view)| view.networks.iter().any(|(id, _)| cluster.overlays.contains_key(id)))
     }
 
     /// Reverse lookup: returns `name.network`.
     pub(crate) fn reverse_lookup(&self, container: &str, address: IpAddr) -> Option<String> {
         let view = self.views.get(container)?;
         view.networks.iter().find_map(|(id, network)| {
-            let name = self.addresses.get(id)?.get(&address)?;
+            let local = self.addresses.get(id).and_then(|names| names.get(&address));
+            let name = local.or_else(|| self.remote_name(id, address))?;
             Some(format!("{name}.{network}"))
         })
     }
@@ -163,6 +213,7 @@ impl NameTable {
     /// Whether an address is in a container subnet.
     pub(crate) fn is_in_container_subnet(&self, address: IpAddr) -> bool {
         match address {
+            IpAddr::V4(_) if self.cluster_network_at(address).is_some() => true,
             IpAddr::V4(address) => self.subnets.iter().any(|subnet| overlap(*subnet, (address, 32))),
             IpAddr::V6(address) => {
                 let mut subnets = self.subnets6.iter();
@@ -189,7 +240,11 @@ impl NameTable {
             return on_host(target.port());
         }
         let Some(other) = self.by_address.get(&target.ip()) else {
-            return Some(target).filter(|_| has_egress);
+            let is_member = |network| view.networks.iter().any(|(id, _)| id == network);
+            return self
+                .cluster_network_at(target.ip())
+                .map_or(has_egress, is_member)
+                .then_some(target);
         };
         let shared = other.addresses.iter().filter(|(network, address)| {
             address.is_ipv4() == target.is_ipv4() && view.networks.iter().any(|(id, _)| id == network)
@@ -221,6 +276,43 @@ impl NameTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::networks::cluster::tests::sample_cluster;
+
+    #[test]
+    fn other_hosts_are_visible_only_in_a_shared_network() {
+        let (local, remote) = (IpAddr::from([10, 58, 0, 2]), IpAddr::from([10, 58, 0, 9]));
+        let mut table = NameTable {
+            cluster: Some(sample_cluster()),
+            ..NameTable::default()
+        };
+        let member = DnsView {
+            networks: vec![("r".to_owned(), "red".to_owned())],
+            remote_links: [("data".to_owned(), ("r".to_owned(), "db".to_owned()))].into(),
+            ..DnsView::default()
+        };
+        let other = DnsView {
+            networks: vec![(BRIDGE_NETWORK_ID.to_owned(), "bridge".to_owned())],
+            servers: Some(Vec::new()),
+            ..DnsView::default()
+        };
+        table.views = [("member".to_owned(), member), ("other".to_owned(), other)].into();
+        for name in ["DB.", "db.red", "data"] {
+            assert_eq!(table.find("member", name), Some([remote].into()));
+            assert_eq!(table.find("other", name), None);
+        }
+        table.add("r", "db", local);
+        assert_eq!(table.find("member", "db"), Some([local, remote].into()));
+        let clients = ["member", "other"];
+        assert_eq!(
+            clients.map(|client| table.reverse_lookup(client, remote)),
+            [Some("db.red".to_owned()), None]
+        );
+        assert_eq!(clients.map(|client| table.is_in_overlay(client)), [true, false]);
+        let reach =
+            |address| clients.map(|client| table.reachable_address(client, SocketAddr::new(address, 80)).is_some());
+        assert_eq!(reach(remote), [true, false]);
+        assert_eq!(reach(IpAddr::from([10, 56, 8, 2])), [false, true]);
+    }
 
     #[test]
     fn reachable_address_depends_on_client_network() {
@@ -280,7 +372,7 @@ mod tests {
         let view = DnsView {
             networks: vec![("n1".to_owned(), "Front".to_owned())],
             aliases: BTreeMap::from([("data".to_owned(), BTreeSet::from([address(3)]))]),
-            servers: None,
+            ..DnsView::default()
         };
         table.views.insert("c".to_owned(), view);
         let find = |name| table.find("c", name).map(|found| found.len());

@@ -5,9 +5,10 @@ use std::sync::mpsc::SyncSender;
 use berth_exec::ExecError;
 use berth_wire::docker::EndpointSettings;
 
-use super::Reply;
+use super::{CreateSpec, CreatedContainer, Reply};
 use crate::model::container::{Address, PortMapping};
 use crate::model::error::Failure;
+use crate::model::networks::cluster::ClaimedAddresses;
 use crate::model::networks::{Network, NetworkSpec};
 
 /// A client request about networks.
@@ -20,6 +21,10 @@ pub(crate) enum NetworkCommand {
     },
     /// List all networks, sorted by name.
     List { reply: Reply<Vec<NetworkWithContainers>> },
+    /// List the networks that are not overlays, in any phase.
+    ListBridges { reply: Reply<Vec<Network>> },
+    /// Follow the cluster network that the host has applied.
+    SyncCluster { reply: Reply<()> },
     /// Look up a network.
     Find {
         reference: String,
@@ -49,6 +54,23 @@ pub(crate) enum NetworkCommand {
     },
 }
 
+/// A request that continues once its container has overlay addresses.
+#[derive(Debug)]
+pub(crate) enum AfterClaim {
+    Create {
+        spec: Box<CreateSpec>,
+        /// The source of a generated ID and name.
+        random: [u8; 32],
+        reply: Reply<CreatedContainer>,
+    },
+    Connect {
+        reference: String,
+        settings: Box<EndpointSettings>,
+        reply: Reply<()>,
+    },
+    Start,
+}
+
 /// The result of a network operation on the host.
 #[derive(Debug)]
 pub(crate) enum NetworkInput {
@@ -66,6 +88,14 @@ pub(crate) enum NetworkInput {
         id: String,
         result: Result<(), ExecError>,
         reply: Reply<()>,
+    },
+    /// The bridge of a removed overlay is gone.
+    OverlayRemoved { id: String },
+    /// The result of claiming a container's overlay addresses.
+    Claimed {
+        id: String,
+        result: Result<ClaimedAddresses, Failure>,
+        then: AfterClaim,
     },
     /// Asks the event loop to persist a running container's port mappings before they are published.
     Ports {

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use berth_wire::docker::{IpamConfig, NetworkCreate};
 
+use super::cluster::NetworkKind;
 use super::{Ipv6NetworkConfig, Network, Networks, ipv6_network_address};
 use crate::model::error::Failure;
 use crate::model::network_failure::NetworkFailure;
@@ -71,6 +72,8 @@ pub(crate) fn resolve_network(
         kept: BTreeMap::new(),
         chosen: v4_config.is_some_and(|config| !config.subnet.is_empty()),
         ipv6,
+        kind: NetworkKind::Bridge,
+        blocks: Vec::new(),
     };
     configure_ipv4(networks, spec, v4_config, &mut network)?;
     Ok(network)

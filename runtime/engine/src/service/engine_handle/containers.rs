@@ -79,6 +79,7 @@ impl Containers<'_> {
         request: CreateRequest,
     ) -> Result<CreatedContainer, Failure> {
         check_bind_sources(&request).await?;
+        self.0.networks().refresh_for(&request).await;
         // A link may name a service on another host, so wait for the service list to load.
         if has_links(&request) {
             self.0.actions.shared.service_links.wait_until_loaded().await;
@@ -135,7 +136,14 @@ impl Containers<'_> {
     /// # Errors
     /// If the container's state does not allow the operation.
     pub async fn apply_lifecycle_operation(self, reference: &str, change: LifecycleOperation) -> Result<bool, Failure> {
-        Ok(self.0.handle.apply_lifecycle_operation(reference, change).await? != Outcome::NotModified)
+        let member = if matches!(change, LifecycleOperation::Remove { .. }) {
+            self.0.networks().overlay_member(reference).await
+        } else {
+            None
+        };
+        let outcome = self.0.handle.apply_lifecycle_operation(reference, change).await?;
+        self.0.networks().settle(member).await;
+        Ok(outcome != Outcome::NotModified)
     }
 
     /// Sends a signal. For `SIGKILL`, also waits for the exit.

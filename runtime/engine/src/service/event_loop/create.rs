@@ -2,33 +2,51 @@
 
 use std::sync::Arc;
 
+use super::overlays::Attempt;
 use super::sharing::name_anonymous_volumes;
 use super::{ContainerEntry, EventLoop};
-use crate::host::random::random_bytes;
 use crate::model::checks::LabelChecks;
 use crate::model::container::{Container, ContainerRun};
 use crate::model::error::Failure;
-use crate::model::inputs::{ContainerSnapshot, CreateSpec, CreatedContainer};
+use crate::model::inputs::{AfterClaim, ContainerSnapshot, CreateSpec, CreatedContainer, Reply};
 use crate::model::names::{LookupError, id_from_random_bytes, is_valid_container_name};
+use crate::model::networks::cluster::ClaimedAddresses;
 use crate::model::networks::normalize_pseudo_networks;
 use crate::model::{clock, drain};
 
 impl EventLoop {
-    pub(super) fn create(&mut self, mut spec: CreateSpec) -> Result<CreatedContainer, Failure> {
+    /// Creates a container. `claimed` is `None` until its overlay addresses have been claimed.
+    pub(super) fn create(
+        &mut self,
+        mut spec: Box<CreateSpec>,
+        random: [u8; 32],
+        claimed: Option<&ClaimedAddresses>,
+        reply: Reply<CreatedContainer>,
+    ) {
+        match self.try_create(&mut spec, random, claimed) {
+            Ok(Attempt::Done(created)) => self.reply_when_durable(reply, Ok(created)),
+            Ok(Attempt::NeedsClaims(id, requests)) => {
+                self.actions
+                    .claim_addresses(id, requests, AfterClaim::Create { spec, random, reply })
+            }
+            Err(failure) => drop(reply.send(Err(failure))),
+        }
+    }
+
+    /// Validates a create request, and returns the container's record and the warnings for the client.
+    fn resolve_container(&self, spec: &mut CreateSpec, random: [u8; 32]) -> Result<(Container, Vec<String>), Failure> {
         if self.closed {
             return Err(Failure::Stopping);
         }
-        let random = random_bytes();
-        let may_be_reused = spec.id.is_some();
-        let id = spec.id.take().unwrap_or_else(|| id_from_random_bytes(&random));
+        let id = spec.id.clone().unwrap_or_else(|| id_from_random_bytes(&random));
         if let Some(entry) = self.containers.get(&id) {
             return Err(Failure::NameTaken {
                 name: entry.container.name.clone(),
                 holder: id,
             });
         }
-        let name = match spec.name {
-            Some(name) => self.validate_name(&name)?,
+        let name = match &spec.name {
+            Some(name) => self.validate_name(name)?,
             None => self
                 .names
                 .generate(u64::from_le_bytes(random[..8].try_into().unwrap_or_default())),
@@ -45,11 +63,11 @@ impl EventLoop {
         resolved.host_config.links = self.link_targets().inspect_links(&name, &links);
         name_anonymous_volumes(&mut resolved.spec)?;
         let container = Container {
-            id: id.clone(),
-            name: name.clone(),
+            id,
+            name,
             created: clock::now(),
             image: spec.request.config.image.clone(),
-            image_id: spec.image_id,
+            image_id: spec.image_id.clone(),
             config: resolved.config,
             host_config: resolved.host_config,
             spec: resolved.spec,
@@ -57,13 +75,30 @@ impl EventLoop {
             attachments,
             links,
         };
+        Ok((container, resolved.warnings))
+    }
+
+    fn try_create(
+        &mut self,
+        spec: &mut CreateSpec,
+        random: [u8; 32],
+        claimed: Option<&ClaimedAddresses>,
+    ) -> Result<Attempt<CreatedContainer>, Failure> {
+        let (mut container, warnings) = self.resolve_container(spec, random)?;
+        let (id, name) = (container.id.clone(), container.name.clone());
+        let requests = self.networks.missing_claims(&container);
+        if let Some(claimed) = claimed {
+            self.assign_claims(&mut container.attachments, claimed)?;
+        } else if !requests.is_empty() {
+            return Ok(Attempt::NeedsClaims(id, requests));
+        }
         for invalid in container.service_checks().1 {
             tracing::warn!(container = name, error = %invalid, "ignoring an invalid service check");
         }
-        for warning in &resolved.warnings {
+        for warning in &warnings {
             tracing::warn!(container = name, "{warning}");
         }
-        if may_be_reused {
+        if spec.id.is_some() {
             self.clear_stale_directory(&id)?;
         }
         self.records.try_save(&container)?;
@@ -79,10 +114,7 @@ impl EventLoop {
         self.emit(&container, "create", []);
         self.containers.insert(id.clone(), self.new_entry(container));
         self.start_log_forwarding(&id);
-        Ok(CreatedContainer {
-            id,
-            warnings: resolved.warnings,
-        })
+        Ok(Attempt::Done(CreatedContainer { id, warnings }))
     }
 
     /// Clears a leftover directory of an earlier container with the same ID, as when a container moves to

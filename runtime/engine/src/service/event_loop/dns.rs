@@ -8,7 +8,7 @@ use super::{ContainerTable, EventLoop};
 use crate::host::dns::{ContainerDnsEntry, ContainerEndpoints, DnsView, NameTable};
 use crate::model::container::{Address, Container, NetworkState, PortMapping, Status};
 use crate::model::lifecycle::Phase;
-use crate::model::names::{Names, SHORT_ID_LEN};
+use crate::model::names::Names;
 use crate::model::networks::{Network, Networks};
 
 /// The container names last published to the embedded DNS resolvers. Updates are incremental: with a thousand
@@ -173,6 +173,12 @@ impl DnsSources<'_> {
                 .filter(|address| address.network == network)
                 .flat_map(Address::ip_addresses)
                 .collect();
+            if target_ips.is_empty() && self.networks.get(network).is_some_and(Network::is_overlay) {
+                // Use the name as the client wrote it: `link.target` may be the ID of a container that has moved.
+                let name = link.word.split(':').next().unwrap_or_default().trim_start_matches('/');
+                view.remote_links
+                    .insert(link.alias.to_lowercase(), (network.to_owned(), name.to_lowercase()));
+            }
             // Resolve the link to the remote service only if there is no local container of that name; one
             // may have been created after the link.
             if target_ips.is_empty() {
@@ -190,6 +196,9 @@ fn set_subnets<'a>(table: &mut NameTable, networks: impl Iterator<Item = &'a Net
     (table.subnets, table.subnets6) = (Vec::new(), Vec::new());
     for network in networks {
         table.subnets.push(network.subnet);
+        table
+            .subnets
+            .extend(network.blocks.iter().map(|block| (block.address, block.prefix_len)));
         let subnet6 = network.ipv6.as_ref().map(|ipv6| ipv6.subnet);
         table.subnets6.extend(subnet6);
     }
@@ -203,7 +212,7 @@ fn has_links(container: &Container) -> bool {
 }
 
 /// Whether a container should be resolvable.
-fn should_have_dns_entry(entry: &super::ContainerEntry) -> bool {
+pub(super) fn should_have_dns_entry(entry: &super::ContainerEntry) -> bool {
     match entry.lifecycle.phase() {
         Phase::Starting => true,
         Phase::Running => entry.container.run.status == Status::Running,
@@ -213,11 +222,10 @@ fn should_have_dns_entry(entry: &super::ContainerEntry) -> bool {
 
 /// A container's DNS names on a user-defined network.
 fn names_on_network(container: &Container, network: &str) -> BTreeSet<String> {
-    let short = container.id.chars().take(SHORT_ID_LEN).collect();
-    let own = [container.name.clone(), short, container.spec.hostname.clone()];
-    let aliases = container.attachment(network).into_iter();
-    let aliases = aliases.flat_map(|attachment| attachment.aliases.iter().cloned());
-    own.into_iter().chain(aliases).collect()
+    let aliases = container
+        .attachment(network)
+        .map(|attachment| attachment.aliases.as_slice());
+    container.dns_names(aliases.unwrap_or_default()).into_iter().collect()
 }
 
 fn container_endpoints(container: &Container, state: &NetworkState) -> ContainerEndpoints {

@@ -13,16 +13,17 @@ pub(crate) struct ContainerTable {
     dirty: DirtyIds,
 }
 
-/// IDs of the containers that may have changed, tracked separately for DNS and for service discovery.
+/// IDs of the containers that may have changed, tracked separately for DNS, service discovery and overlays.
 #[derive(Debug, Default)]
 struct DirtyIds {
     names: BTreeSet<String>,
     registrations: BTreeSet<String>,
+    overlays: BTreeSet<String>,
 }
 
 impl DirtyIds {
     fn mark(&mut self, id: &str) {
-        for ids in [&mut self.names, &mut self.registrations] {
+        for ids in [&mut self.names, &mut self.registrations, &mut self.overlays] {
             if !ids.contains(id) {
                 ids.insert(id.to_owned());
             }
@@ -36,6 +37,7 @@ impl From<BTreeMap<String, ContainerEntry>> for ContainerTable {
         let dirty = DirtyIds {
             names: ids(),
             registrations: ids(),
+            overlays: ids(),
         };
         Self { all, dirty }
     }
@@ -81,5 +83,10 @@ impl ContainerTable {
     /// Returns and clears the IDs of containers that may have changed since service registrations were last updated.
     pub(super) fn take_dirty_for_registrations(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.dirty.registrations)
+    }
+
+    /// Returns and clears the IDs of containers that may have changed since attachments were last reported.
+    pub(super) fn take_dirty_for_overlays(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.dirty.overlays)
     }
 }

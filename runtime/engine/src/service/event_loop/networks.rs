@@ -6,14 +6,18 @@ use std::sync::Arc;
 use berth_wire::docker::{CreateRequest, EndpointSettings};
 
 use super::EventLoop;
+use super::overlays::Attempt;
 use crate::host::random::new_id;
 use crate::model::attachments::{Attachment, ContainerLink};
 use crate::model::clock;
 use crate::model::container::{Address, Container, NetworkState};
 use crate::model::error::Failure;
-use crate::model::inputs::{ConnectedContainer, NetworkCommand, NetworkInput, NetworkWithContainers, Reply};
+use crate::model::inputs::{
+    AfterClaim, ConnectedContainer, NetworkCommand, NetworkInput, NetworkWithContainers, Reply,
+};
 use crate::model::lifecycle::Phase;
 use crate::model::network_failure::NetworkFailure;
+use crate::model::networks::cluster::ClaimedAddresses;
 use crate::model::networks::{
     Network, NetworkPhase, NetworkSpec, find_pseudo_network, requested_attachments, resolve_network,
 };
@@ -33,6 +37,14 @@ impl EventLoop {
                 let all = all.into_iter().map(|network| self.network_with_containers(network));
                 drop(reply.send(Ok(all.collect())));
             }
+            NetworkCommand::ListBridges { reply } => {
+                let bridges = self.networks.all().filter(|network| !network.is_overlay());
+                drop(reply.send(Ok(bridges.cloned().collect())));
+            }
+            NetworkCommand::SyncCluster { reply } => {
+                self.sync_cluster_network();
+                drop(reply.send(Ok(())));
+            }
             NetworkCommand::Find { reference, reply } => {
                 let found = self.networks.find(&reference);
                 let found = found.map(|network| self.network_with_containers(network));
@@ -44,7 +56,7 @@ impl EventLoop {
                 container,
                 settings,
                 reply,
-            } => self.connect(&reference, &container, &settings, reply),
+            } => self.connect(reference, &container, settings, None, reply),
             NetworkCommand::Disconnect {
                 reference,
                 container,
@@ -74,6 +86,8 @@ impl EventLoop {
                 }
                 self.reply_when_durable(reply, result.map_err(Failure::from));
             }
+            NetworkInput::OverlayRemoved { id } => self.on_overlay_removed(&id),
+            NetworkInput::Claimed { id, result, then } => self.on_claimed(&id, result, then),
             NetworkInput::Ports {
                 id,
                 endpoint_id,
@@ -169,10 +183,13 @@ impl EventLoop {
         }
         let network = match self.networks.find(reference) {
             Ok(network) if network.is_default_bridge() => Err(NetworkFailure::Predefined(network.name.clone())),
-            Ok(network) if !self.connected_containers(&network.id).is_empty() => Err(NetworkFailure::InUse {
-                name: network.name.clone(),
-                id: network.id.clone(),
-            }),
+            // The cluster removes overlays; one arrives here only while local containers use it.
+            Ok(network) if network.is_overlay() || !self.connected_containers(&network.id).is_empty() => {
+                Err(NetworkFailure::InUse {
+                    name: network.name.clone(),
+                    id: network.id.clone(),
+                })
+            }
             result => result.cloned(),
         };
         match network {
@@ -194,11 +211,11 @@ impl EventLoop {
         self.networks.remove(id);
     }
 
-    fn emit_network_event(&self, id: &str, action: &str) {
+    pub(super) fn emit_network_event(&self, id: &str, action: &str) {
         if let Some(network) = self.networks.get(id) {
             let attributes = [
                 ("name".to_owned(), network.name.clone()),
-                ("type".to_owned(), "bridge".to_owned()),
+                ("type".to_owned(), network.driver().to_owned()),
             ];
             self.events.publish("network", action, id, attributes.into());
         }
@@ -212,7 +229,7 @@ impl EventLoop {
     }
 
     /// The containers with an endpoint on a network.
-    fn connected_containers(&self, id: &str) -> Vec<ConnectedContainer> {
+    pub(super) fn connected_containers(&self, id: &str) -> Vec<ConnectedContainer> {
         let containers = self.containers.values().map(|entry| &entry.container);
         let rows = containers.filter_map(|container| {
             let mut addresses = container.run.place.iter().flat_map(NetworkState::addresses);
@@ -272,13 +289,31 @@ impl EventLoop {
         Ok(())
     }
 
-    fn connect(&mut self, reference: &str, container_ref: &str, settings: &EndpointSettings, reply: Reply<()>) {
-        match self.begin_connect(reference, container_ref, settings) {
-            Ok(Some((id, address))) => {
-                let container = Arc::clone(&self.containers[&id].container);
-                self.actions.join_network(&container, address, reply);
+    /// Connects a container. `claimed` is `None` until its address in an overlay has been claimed.
+    pub(super) fn connect(
+        &mut self,
+        reference: String,
+        container_ref: &str,
+        settings: Box<EndpointSettings>,
+        claimed: Option<&ClaimedAddresses>,
+        reply: Reply<()>,
+    ) {
+        match self.begin_connect(&reference, container_ref, &settings, claimed) {
+            Ok(Attempt::NeedsClaims(id, requests)) => {
+                let then = AfterClaim::Connect {
+                    reference,
+                    settings,
+                    reply,
+                };
+                self.actions.claim_addresses(id, requests, then);
             }
-            Ok(None) => self.reply_when_durable(reply, Ok(())),
+            Ok(Attempt::Done(Some((id, address)))) => {
+                let container = Arc::clone(&self.containers[&id].container);
+                self.sync_attachments();
+                self.actions
+                    .join_network(&container, address, self.overlays_of(&container), reply);
+            }
+            Ok(Attempt::Done(None)) => self.reply_when_durable(reply, Ok(())),
             Err(failure) => drop(reply.send(Err(failure))),
         }
     }
@@ -290,7 +325,8 @@ impl EventLoop {
         reference: &str,
         container_ref: &str,
         settings: &EndpointSettings,
-    ) -> Result<Option<(String, Address)>, Failure> {
+        claimed: Option<&ClaimedAddresses>,
+    ) -> Result<Attempt<Option<(String, Address)>>, Failure> {
         let id = self.resolve_container_id(container_ref)?;
         if find_pseudo_network(reference).is_some() {
             return Err(NetworkFailure::HostNetwork.into());
@@ -311,9 +347,14 @@ impl EventLoop {
         if container.attachments.len() >= MAX_NETWORKS_PER_CONTAINER {
             return Err(NetworkFailure::Refused("too many networks of one container: the limit is 64").into());
         }
-        let attachment = Attachment::from_settings(&network, settings, &|container_ref| {
+        let mut attachment = Attachment::from_settings(&network, settings, &|container_ref| {
             self.resolve_container_id(container_ref).ok()
         })?;
+        if let Some(claimed) = claimed {
+            self.assign_claims(std::slice::from_mut(&mut attachment), claimed)?;
+        } else if let Some(request) = self.networks.missing_claim(&container, &attachment) {
+            return Ok(Attempt::NeedsClaims(id, vec![request]));
+        }
         let address = match self.containers[&id].lifecycle.phase() {
             Phase::Idle | Phase::Waiting => None,
             Phase::Running => {
@@ -341,7 +382,7 @@ impl EventLoop {
         }
         saved?;
         self.publish_registrations();
-        Ok(address.map(|address| (id, address)))
+        Ok(Attempt::Done(address.map(|address| (id, address))))
     }
 
     fn disconnect(&mut self, reference: &str, container_ref: &str, force: bool, reply: Reply<()>) {
@@ -428,11 +469,9 @@ impl EventLoop {
 
     /// Emits a network `connect` or `disconnect` event.
     pub(super) fn emit_endpoint_event(&self, container: &Container, address: &Address, action: &str) {
-        let name = self
-            .networks
-            .get(&address.network)
-            .map_or("", |network| network.name.as_str());
-        let attributes = [("container", container.id.as_str()), ("name", name), ("type", "bridge")];
+        let network = self.networks.get(&address.network);
+        let (name, driver) = network.map_or(("", "bridge"), |network| (network.name.as_str(), network.driver()));
+        let attributes = [("container", container.id.as_str()), ("name", name), ("type", driver)];
         let attributes = attributes.map(|(key, value)| (key.to_owned(), value.to_owned()));
         self.events
             .publish("network", action, &address.network, attributes.into());

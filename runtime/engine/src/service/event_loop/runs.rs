@@ -8,11 +8,22 @@ use berth_plan::Plan;
 use super::EventLoop;
 use crate::model::container::{Container, NetworkState, PortMapping, Status};
 use crate::model::error::{LaunchFailure, RecordError};
-use crate::model::inputs::{LaunchedContainer, PersistedLaunch, ProcessExit};
+use crate::model::inputs::{AfterClaim, LaunchedContainer, PersistedLaunch, ProcessExit};
 use crate::model::lifecycle::{self, Phase};
 
 impl EventLoop {
     pub(super) fn launch(&mut self, container: &Arc<Container>) {
+        let requests = self.networks.missing_claims(container);
+        if requests.is_empty() {
+            self.launch_with_addresses(container);
+        } else {
+            self.actions
+                .claim_addresses(container.id.clone(), requests, AfterClaim::Start);
+        }
+    }
+
+    /// Launches a container that has all its overlay addresses.
+    pub(super) fn launch_with_addresses(&mut self, container: &Container) {
         let network_state = self.check_namespace_owners_running(container);
         let network_state = match network_state.and_then(|()| self.prepare_network_state(container)) {
             Ok(network_state) => network_state,
@@ -24,7 +35,13 @@ impl EventLoop {
             entry.early_exit = None;
         }
         let container = Arc::clone(&self.containers[&container.id].container);
-        self.actions.launch(&container);
+        let overlays = self.overlays_of(&container);
+        if overlays.is_empty() {
+            self.actions.launch(&container);
+        } else {
+            self.sync_attachments();
+            self.actions.launch_in_overlays(container, overlays);
+        }
     }
 
     /// Starts forwarding a container's log, if its log driver requires it.

@@ -5,7 +5,7 @@ use berth_wire::docker::EndpointSettings;
 use super::Handle;
 use crate::model::error::Failure;
 use crate::model::inputs::{Command, NetworkCommand, NetworkWithContainers};
-use crate::model::networks::NetworkSpec;
+use crate::model::networks::{Network, NetworkSpec};
 
 impl Handle {
     pub(crate) async fn create_network(&self, spec: NetworkSpec) -> Result<String, Failure> {
@@ -16,6 +16,16 @@ impl Handle {
 
     pub(crate) async fn networks(&self) -> Result<Vec<NetworkWithContainers>, Failure> {
         self.call(|reply| Command::Network(NetworkCommand::List { reply }))
+            .await
+    }
+
+    pub(crate) async fn bridge_networks(&self) -> Result<Vec<Network>, Failure> {
+        self.call(|reply| Command::Network(NetworkCommand::ListBridges { reply }))
+            .await
+    }
+
+    pub(crate) async fn sync_cluster_network(&self) -> Result<(), Failure> {
+        self.call(|reply| Command::Network(NetworkCommand::SyncCluster { reply }))
             .await
     }
 

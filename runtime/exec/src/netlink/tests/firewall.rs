@@ -33,7 +33,7 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
         let networks = [NetworkConfig::new(own.clone())];
         ensure_bridge(&own).unwrap();
         nft::ensure_table(TABLE, &own).unwrap();
-        allow_networks(TABLE, &networks).unwrap();
+        allow_networks(TABLE, &networks, None).unwrap();
         assert!(
             !nft::has_iptables_filter_table(2).unwrap(),
             "no iptables filter table is created"
@@ -60,7 +60,7 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
         let before = iptables("-S");
         assert!(run_in_netns(&namespace, || is_unreachable(neighbour.address, 80)));
         for _ in 0..2 {
-            allow_networks(TABLE, &networks).unwrap();
+            allow_networks(TABLE, &networks, None).unwrap();
         }
         run_in_netns(&namespace, || source_ip_seen_by_server(neighbour.address, 80)).unwrap();
         run_in_netns(&outside, || source_ip_seen_by_server(uplink.address, 8000)).unwrap();
@@ -74,7 +74,7 @@ fn container_traffic_is_allowed_after_docker_user_rules() {
         // Simulate Docker adding its jump again after a restart; it must still precede ours.
         iptables("-D FORWARD -j DOCKER-USER");
         iptables("-A FORWARD -j DOCKER-USER");
-        allow_networks(TABLE, &networks).unwrap();
+        allow_networks(TABLE, &networks, None).unwrap();
         let forward = iptables("-S FORWARD");
         assert!(forward.find("-j DOCKER-USER") < forward.find("-j BERTH"), "{forward}");
         remove_rules(TABLE).unwrap();
@@ -98,10 +98,10 @@ fn rules_are_restored_after_flush_ruleset() {
         let guards = nft::ForwardingFilterTables::find().unwrap();
         let dir = tempfile::tempdir().unwrap();
         guards.save(dir.path());
-        assert!(nft::is_intact(TABLE, &networks).unwrap());
+        assert!(nft::is_intact(TABLE, &networks, &nft::ClusterState::default()).unwrap());
         assert_eq!(ports.restore().unwrap(), 0);
         run_command("nft", "flush ruleset");
-        assert!(!nft::is_intact(TABLE, &networks).unwrap());
+        assert!(!nft::is_intact(TABLE, &networks, &nft::ClusterState::default()).unwrap());
         ports.unpublish(&[PublishedRange::from(port(8001))]).unwrap();
         nft::ensure_networks(TABLE, &networks).unwrap();
         // Restore the nftables tables that restrict IP forwarding, as a restarted engine would.
@@ -116,9 +116,9 @@ fn rules_are_restored_after_flush_ruleset() {
         assert!(tables.contains("table inet berth_forwarding\n"), "{tables}");
         // `is_intact` tolerates extra nftables rules but detects missing ones.
         run_command("nft", &format!("add rule inet {TABLE} forward counter"));
-        assert!(nft::is_intact(TABLE, &networks).unwrap());
+        assert!(nft::is_intact(TABLE, &networks, &nft::ClusterState::default()).unwrap());
         run_command("nft", &format!("flush chain inet {TABLE} raw"));
-        assert!(!nft::is_intact(TABLE, &networks).unwrap());
+        assert!(!nft::is_intact(TABLE, &networks, &nft::ClusterState::default()).unwrap());
     });
 }
 
@@ -132,9 +132,9 @@ fn ipv6_traffic_is_allowed() {
         };
         run_command("ip6tables", "-P FORWARD DROP");
         let before = run_command("ip6tables", "-S");
-        allow_networks(TABLE, &[plain]).unwrap();
+        allow_networks(TABLE, &[plain], None).unwrap();
         assert_eq!(run_command("ip6tables", "-S"), before, "no network has IPv6");
-        allow_networks(TABLE, &[six]).unwrap();
+        allow_networks(TABLE, &[six], None).unwrap();
         let rules = run_command("ip6tables", "-S");
         for direction in ["-i", "-o"] {
             assert!(

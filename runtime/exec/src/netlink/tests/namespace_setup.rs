@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::thread;
 
-use berth_plan::HostStep;
+use berth_plan::{ClusterRoute, HostStep};
 
 use super::super::{
     Endpoint, Family, Socket, add_veth_to_namespace, create_or_replace_veth, interface_index, route, set_default_route,
@@ -225,5 +225,44 @@ fn reused_address_reaches_new_container() {
         let next = create_bridged_namespace(&second).unwrap();
         super::spawn_peer_address_server(&next, 81);
         run_in_netns(&neighbour, || super::source_ip_seen_by_server(second.address, 81)).unwrap();
+    });
+}
+
+#[test]
+fn cluster_routes_pass_the_gateway_with_the_smaller_mtu() {
+    in_host_netns(|| {
+        let mut bridge = test_bridge_config();
+        bridge.mtu = Some(1400);
+        super::ensure_bridge(&bridge).unwrap();
+        let routes = |last, destination: &str, mtu| {
+            let destination = destination.parse().unwrap();
+            let endpoint = Endpoint {
+                cluster_route: Some(ClusterRoute { destination, mtu }),
+                ..test_endpoint(&bridge, last)
+            };
+            let namespace = create_bridged_namespace(&endpoint).unwrap();
+            let output = run_in_netns(&namespace, || {
+                std::process::Command::new("ip").arg("route").output().unwrap()
+            });
+            let text = String::from_utf8(output.stdout).unwrap();
+            text.lines().map(|line| line.trim().to_owned()).collect::<Vec<_>>()
+        };
+        let default = "default via 172.29.0.1 dev eth0";
+        assert_eq!(
+            routes(2, "172.29.0.0/16", 1390),
+            [
+                default,
+                "172.29.0.0/16 via 172.29.0.1 dev eth0 mtu 1390",
+                "172.29.0.1 dev eth0 scope link"
+            ]
+        );
+        assert_eq!(
+            routes(3, "172.28.0.0/14", 1450),
+            [
+                default,
+                "172.28.0.0/14 via 172.29.0.1 dev eth0 mtu 1400",
+                "172.29.0.0/16 dev eth0 proto kernel scope link src 172.29.0.3"
+            ]
+        );
     });
 }

@@ -27,7 +27,7 @@ fn nth_test_network(number: u16) -> NetworkConfig {
 }
 
 /// The tokens of `nft list table`, sorted so that the order of sets and elements does not matter.
-fn sorted_table_tokens() -> Vec<String> {
+pub(super) fn sorted_table_tokens() -> Vec<String> {
     let table = run_command("nft", &format!("list table inet {TABLE}"));
     let tokens = table.split([',', ' ', '\t', '\n']).filter(|token| !token.is_empty());
     let mut tokens: Vec<String> = tokens.map(str::to_owned).collect();
@@ -40,11 +40,12 @@ fn a_thousand_networks_need_no_more_rules_than_ten() {
     in_host_netns(|| {
         let networks: Vec<_> = (0..1000).map(nth_test_network).collect();
         let rules = || run_command("nft", &format!("--terse list table inet {TABLE}"));
-        (1..=10).for_each(|count| nft::add_network(TABLE, &networks[..count]).unwrap());
+        (1..=10).for_each(|count| nft::add_network(TABLE, &networks[..count], &nft::ClusterState::default()).unwrap());
         let few = rules();
-        (11..=1000).for_each(|count| nft::add_network(TABLE, &networks[..count]).unwrap());
+        (11..=1000)
+            .for_each(|count| nft::add_network(TABLE, &networks[..count], &nft::ClusterState::default()).unwrap());
         assert_eq!(rules(), few);
-        assert!(nft::is_intact(TABLE, &networks).unwrap());
+        assert!(nft::is_intact(TABLE, &networks, &nft::ClusterState::default()).unwrap());
         let one_by_one = sorted_table_tokens();
         nft::remove_table(TABLE).unwrap();
         nft::ensure_networks(TABLE, &networks).unwrap();
@@ -56,7 +57,7 @@ fn a_thousand_networks_need_no_more_rules_than_ten() {
         assert!(
             !sorted_table_tokens().contains(&"\"br-999\"".to_owned()) && one_by_one.contains(&"\"br-999\"".to_owned())
         );
-        assert!(!nft::is_intact(TABLE, &networks).unwrap());
+        assert!(!nft::is_intact(TABLE, &networks, &nft::ClusterState::default()).unwrap());
     });
 }
 
@@ -69,10 +70,10 @@ fn table_survives_nft_save_and_load() {
         std::fs::write(&file, run_command("nft", "list ruleset")).unwrap();
         run_command("nft", "flush ruleset");
         run_command("nft", &format!("-f {}", file.path().display()));
-        assert!(nft::is_intact(TABLE, &networks).unwrap());
+        assert!(nft::is_intact(TABLE, &networks, &nft::ClusterState::default()).unwrap());
         assert_eq!(sorted_table_tokens(), before);
         run_command("nft", &format!("flush set inet {TABLE} hidden_27"));
-        assert!(!nft::is_intact(TABLE, &networks).unwrap());
+        assert!(!nft::is_intact(TABLE, &networks, &nft::ClusterState::default()).unwrap());
         nft::ensure_networks(TABLE, &networks).unwrap();
         assert_eq!(sorted_table_tokens(), before);
     });

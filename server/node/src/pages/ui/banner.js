@@ -13,6 +13,7 @@ const KINDS = {
   no_majority: ['bad', 'members', () => 'No majority'],
   store_full: ['bad', 'members', () => 'The store is full'],
   host_lost: ['bad', 'hosts', (total) => `${pluralize(total, 'host')} lost`],
+  network: ['bad', 'network', (total) => pluralize(total, 'network problem')],
   service_missing: ['bad', 'services', (total) => `${pluralize(total, 'service')} without instances`],
   service_unhealthy: ['bad', 'services', (total) => `${pluralize(total, 'service')} unhealthy`],
   disk_full: ['bad', 'members', (total) => `${pluralize(total, 'disk')} full`],

@@ -74,7 +74,7 @@ export function clusterTabs(parent, view, rows, tones, isStale) {
     el(
       'header',
       { class: 'title' },
-      tabs(view, { hosts: 'Hosts', containers: 'Containers' }),
+      tabs(view, { hosts: 'Hosts', containers: 'Containers', network: 'Network' }),
       counts.map(label),
       isStale && el('span', { class: 'count mild' }, 'last known state'),
     ),

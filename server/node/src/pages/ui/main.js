@@ -15,6 +15,7 @@ import { help } from './help.js';
 import { Keys } from './keys.js';
 import { Members } from './members.js';
 import { Monitor } from './monitor.js';
+import { Network } from './network.js';
 import { VIEWS, goTo, linkTo, route } from './route.js';
 import { Tree, minIndex } from './tree.js';
 import { V3Keys } from './v3-keys.js';
@@ -22,7 +23,7 @@ import { V3Keys } from './v3-keys.js';
 /** Poll interval for the banner and for the views that have no watch. */
 const POLL_INTERVAL_MS = 3_000;
 /** The entry of the top bar for the views that have none of their own. */
-const PARENT_VIEWS = { v3: 'keys', containers: 'hosts' };
+const PARENT_VIEWS = { v3: 'keys', containers: 'hosts', network: 'hosts' };
 /** Refresh interval for relative times such as "5 min". */
 const CLOCK_MS = 20_000;
 /** Render throttling: wait this multiple of the last render's duration, up to the maximum. */
@@ -62,6 +63,7 @@ const views = {
   ),
   members: new Members(monitor, draw),
   containers: new Containers(monitor, draw),
+  network: new Network(monitor),
   v3: new V3Keys(draw),
 };
 const { panel } = views.keys;

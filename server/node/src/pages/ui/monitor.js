@@ -111,7 +111,8 @@ export class Monitor {
     const ofHosts = summary.value?.problems ?? [];
     // A host's full disk is also its member's.
     const ofStore = (store.value?.problems ?? []).filter(({ kind }) => !ofHosts.some((other) => other.kind === kind));
-    const problems = [...ofHosts, ...ofStore];
+    const ofNetwork = (summary.value?.network?.problems ?? []).map((text) => ({ kind: 'network', text }));
+    const problems = [...ofHosts, ...ofNetwork, ...ofStore];
     if (summary.error && !summary.error.isUnauthorized && summary.error.status !== 404) {
       problems.push({ kind: 'hosts_unknown', text: summary.error.message });
     }

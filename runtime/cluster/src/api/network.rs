@@ -1,0 +1,160 @@
+//! Routes under `/berth/network`: the mode, `berth network check` and `berth why --from`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Bytes;
+use axum::extract::Query;
+use berth_scheduler::network::NETWORK_ATTRIBUTE;
+use berth_wire::network::{Cidr, Mode, NetworkReport, NetworkSetting};
+use serde::Deserialize;
+use tokio::task::JoinSet;
+
+use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse};
+use crate::cluster::JoinedHost;
+use crate::error::ClusterError;
+use crate::network::path::{PathEnd, explain_path};
+use crate::network::report::{LocalReport, LocalReports, build_report};
+use crate::state::WRITE_TIMEOUT;
+use crate::transport::engine_api::RESPONSE_TIMEOUT;
+
+/// How long a change of mode waits for the other hosts. The report then names those that are not done.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(7);
+/// How long a host may take to finish building its tunnel and ping its peers. It is then reported as not checked.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Deserialize)]
+pub(super) struct ReportQuery {
+    #[serde(default)]
+    probe: BoolQueryParam,
+    /// Between hosts: the store index of a change of mode to wait for.
+    index: Option<u64>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct PathQuery {
+    to: String,
+    from: String,
+}
+
+/// Unlike in [`NetworkSetting`], the mode is required, so that a misspelled field does not switch the network off.
+#[derive(Debug, Deserialize)]
+struct SettingRequest {
+    mode: Mode,
+    range: Option<Cidr>,
+}
+
+pub(super) async fn report(InCluster(joined): InCluster, Query(query): Query<ReportQuery>) -> ApiResult {
+    json_response(&collect_report(&joined, query.probe.0, |_| true).await?)
+}
+
+pub(super) async fn local_report(InCluster(joined): InCluster, Query(query): Query<ReportQuery>) -> ApiResult {
+    if let Some(index) = query.index {
+        joined
+            .store
+            .wait_for_cached_state(WRITE_TIMEOUT, |view| (view.index >= index).then_some(()))
+            .await;
+        joined.network.wait_until_connected().await;
+        return json_response(&LocalReport::default());
+    }
+    json_response(&joined.network.local_report(query.probe.0).await?)
+}
+
+pub(super) async fn change_setting(InCluster(joined): InCluster, body: Bytes) -> ApiResult {
+    let SettingRequest { mode, range } = parse(&body)?;
+    joined.store.wait_for_initial_sync().await;
+    let mut routes = BTreeSet::new();
+    if mode != Mode::Off || range.is_some() {
+        let reports = query_hosts(&joined, "", RESPONSE_TIMEOUT, |_| true).await;
+        routes.extend(reports.into_values().flatten().flat_map(|report| report.status.routes));
+    }
+    joined
+        .network
+        .change_setting(&NetworkSetting { mode, range }, &routes)
+        .await?;
+    let index = joined
+        .store
+        .snapshot()
+        .network
+        .setting
+        .as_ref()
+        .map_or(0, |setting| setting.index);
+    query_hosts(&joined, &format!("index={index}"), SWITCH_TIMEOUT, |_| true).await;
+    json_response(&collect_report(&joined, true, |_| true).await?)
+}
+
+pub(super) async fn path(InCluster(joined): InCluster, Query(query): Query<PathQuery>) -> ApiResult {
+    let (to, from) = (
+        inspect_end(&joined, &query.to).await?,
+        inspect_end(&joined, &query.from).await?,
+    );
+    let is_involved = |host: &str| from.host != to.host && (host == from.host || host == to.host);
+    let report = collect_report(&joined, true, is_involved).await?;
+    json_response(&explain_path(&joined.store.snapshot(), &report, &from, &to))
+}
+
+async fn inspect_end(joined: &JoinedHost, reference: &str) -> Result<PathEnd, ClusterError> {
+    let (host, id) = joined.router.find_container(reference).await?;
+    let mut end = PathEnd {
+        name: reference.to_owned(),
+        host: host.clone(),
+        ..PathEnd::default()
+    };
+    if joined.store.snapshot().is_host_lost(&host) {
+        return Ok(end);
+    }
+    let engine = joined.engines.for_host(&host);
+    let missing = || ClusterError::NotFound(format!("No such container: {reference}"));
+    let mut inspected = engine.container(&id).await?.ok_or_else(missing)?;
+    end.state.clone_from(&inspected.state.status);
+    if let Some(owner) = inspected.host_config.network_mode.strip_prefix("container:") {
+        inspected = engine.container(owner).await?.unwrap_or_default();
+    }
+    end.networks = inspected.network_settings.networks;
+    Ok(end)
+}
+
+async fn collect_report(
+    joined: &JoinedHost,
+    probe: bool,
+    is_selected: impl Fn(&str) -> bool,
+) -> Result<NetworkReport, ClusterError> {
+    joined.store.wait_for_initial_sync().await;
+    joined.store.require_synced()?;
+    let view = joined.store.snapshot();
+    let mut responses = LocalReports::new();
+    if view.network.mode() != Mode::Off {
+        let limit = if probe { PROBE_TIMEOUT } else { RESPONSE_TIMEOUT };
+        responses = query_hosts(joined, &format!("probe={probe}"), limit, is_selected).await;
+    }
+    Ok(build_report(&view, &responses))
+}
+
+/// Requests the reports of the selected live hosts concurrently.
+async fn query_hosts(
+    joined: &JoinedHost,
+    query: &str,
+    limit: Duration,
+    is_selected: impl Fn(&str) -> bool,
+) -> LocalReports {
+    let (view, mut requests) = (joined.store.snapshot(), JoinSet::new());
+    for host in view.hosts.values() {
+        if !is_selected(&host.id) || view.is_host_lost(&host.id) || !host.facts.contains_key(NETWORK_ATTRIBUTE) {
+            continue;
+        }
+        let (engines, id, target) = (
+            Arc::clone(&joined.engines),
+            host.id.clone(),
+            format!("/berth/network/local?{query}"),
+        );
+        requests.spawn(async move {
+            let report = engines.get(&id, &target, limit).await.and_then(|response| {
+                let report = response.error_for_status()?.json::<LocalReport>();
+                report.map_err(|error| ClusterError::internal("reading a network report", &error))
+            });
+            (id, report)
+        });
+    }
+    requests.join_all().await.into_iter().collect()
+}

@@ -1,0 +1,129 @@
+//! Connects the engine to the cluster network, and starts and ends that network with the host's membership.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
+use berth_wire::docker::NetworkCreate;
+use berth_wire::network::{
+    ClaimRequest, ClusterNetwork, EngineNetwork, LocalAttachment, Mode, NEW_CLUSTER_MODE, NetworkFuture, NetworkSetting,
+};
+use tokio::time::timeout;
+
+use super::init_join::not_joined_error;
+use super::{Cluster, JoinedHost};
+use crate::error::ClusterError;
+use crate::membership::join::MEMBERSHIP_PATH;
+use crate::network::NetworkAgent;
+use crate::state::QUORUM_TIMEOUT;
+use crate::transport::http::post_json;
+use crate::transport::tls::PeerService;
+
+/// A host that has not renewed its lease for this long asks whether it was removed.
+const RENEWAL_TIMEOUT: Duration = LEASE_HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(1));
+
+impl Cluster {
+    /// Lets the network's loops start. The engine must have reported all its attachments.
+    pub fn set_engine_network(&self, engine: Arc<dyn EngineNetwork>) {
+        self.local_network.engine.send_replace(Some(engine));
+    }
+
+    fn network_agent(&self) -> Result<Arc<NetworkAgent>, ClusterError> {
+        let joined = self.joined().ok_or_else(not_joined_error)?;
+        joined.identity.require_not_cloned()?;
+        Ok(Arc::clone(&joined.network))
+    }
+
+    /// Gives a new cluster its network. The cluster also works without one, so a failure is only logged.
+    pub(super) async fn create_network(&self) {
+        if NEW_CLUSTER_MODE == Mode::Off {
+            return;
+        }
+        let created = async {
+            let agent = self.network_agent()?;
+            let routes = agent.local_report(false).await?.status.routes;
+            agent
+                .change_setting(
+                    &NetworkSetting {
+                        mode: NEW_CLUSTER_MODE,
+                        range: None,
+                    },
+                    &routes,
+                )
+                .await?;
+            agent.wait_until_connected().await;
+            Ok::<_, ClusterError>(())
+        };
+        if let Err(error) = created.await {
+            tracing::warn!(reason = %error, "the cluster network stays off: berth up --network switches it on");
+        }
+    }
+
+    /// Stops the loops, which would restore the network, and removes it from this host.
+    pub(super) async fn leave_network(&self) {
+        self.stop_agents().await;
+        if let Err(error) = self.local_network.switch_off().await {
+            tracing::error!(%error, "cannot remove the cluster network from this host: restart berth");
+        }
+    }
+}
+
+/// Removes the tunnel of a host that `berth hosts rm` has removed. Its peers have dropped it already, but it
+/// may have lost access to the store before it saw the change.
+pub(super) async fn watch_removal(joined: Arc<JoinedHost>) {
+    let mut renewals = joined.heartbeat.renewed.subscribe();
+    loop {
+        joined.network.wait_until_active().await;
+        if timeout(RENEWAL_TIMEOUT, renewals.changed()).await.is_err() && is_removed(&joined).await {
+            tracing::warn!("this host was removed from its cluster, and leaves the cluster network");
+            joined.network.on_removed().await;
+        }
+    }
+}
+
+/// Whether a member confirms, by a quorum read, that this host is not in the cluster.
+async fn is_removed(joined: &JoinedHost) -> bool {
+    for member in joined.identity.local_config().peers {
+        if let Ok(stream) = joined.transport.dial(&member, PeerService::Joining).await
+            && let Ok(is_host) = post_json::<bool>(stream, MEMBERSHIP_PATH, &(), QUORUM_TIMEOUT).await
+        {
+            return !is_host;
+        }
+    }
+    false
+}
+
+impl ClusterNetwork for Cluster {
+    /// False on a cloned host, whose key would divert its original's traffic.
+    fn is_joined(&self) -> bool {
+        self.network_agent().is_ok()
+    }
+
+    fn create_overlay(&self, request: NetworkCreate) -> NetworkFuture<'_, String> {
+        Box::pin(async move { Ok(self.network_agent()?.create_overlay(&request).await?) })
+    }
+
+    fn remove_overlay(&self, id: String) -> NetworkFuture<'_, ()> {
+        Box::pin(async move { Ok(self.network_agent()?.remove_overlay(&id).await?) })
+    }
+
+    fn refresh(&self) -> NetworkFuture<'_, ()> {
+        Box::pin(async move {
+            self.network_agent()?.refresh().await;
+            Ok(())
+        })
+    }
+
+    fn claim(&self, request: ClaimRequest) -> NetworkFuture<'_, Ipv4Addr> {
+        Box::pin(async move { Ok(self.network_agent()?.claim(&request).await?) })
+    }
+
+    fn set_attachments(&self, container: &str, attachments: Vec<LocalAttachment>) {
+        self.local_network.set_attachments(container, attachments);
+    }
+
+    fn settle(&self, container: String) -> NetworkFuture<'_, ()> {
+        Box::pin(async move { Ok(self.network_agent()?.settle(&container).await?) })
+    }
+}

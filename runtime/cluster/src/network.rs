@@ -1,0 +1,183 @@
+//! This host's part in the cluster network. [`berth_scheduler::network`] decides, and the engine changes the kernel.
+//!
+//! ```text
+//!   engine ── status, attachments ──► publish ──► store ── view ──► apply ──► engine, discovery
+//!                                        ▲                            ▲
+//!                                        └────────── probes ──────────┘
+//! ```
+//!
+//! The loops run concurrently, so a store without a majority does not delay the reaction to a dead peer.
+//! While the network is off they only wait for the view to change.
+
+mod apply;
+mod commands;
+pub(crate) mod local;
+pub(crate) mod path;
+mod probes;
+mod publish;
+pub(crate) mod report;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::State;
+use berth_scheduler::network::{NETWORK_ATTRIBUTE, TunnelDocument};
+use berth_wire::network::{HostNetwork, Mode};
+use berth_wire::prometheus::Page;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::identity::Identity;
+use crate::state::ClusterStore;
+use local::LocalNetwork;
+use probes::PeerHealth;
+
+/// Delay before a failed step is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a command waits for the engine to apply a change. After that it responds, and the loop continues.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a command waits for the first probe results to reach the scheduler. A closed port takes all of it.
+const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The outcome of the last pass of the apply loop.
+#[derive(Debug, Default)]
+struct Applied {
+    /// The value of [`NetworkAgent::requests`] before the pass read its inputs.
+    request: u64,
+    network: Option<Arc<HostNetwork>>,
+}
+
+/// Runs the network of a joined host.
+#[derive(Debug)]
+pub(crate) struct NetworkAgent {
+    identity: Arc<Identity>,
+    store: Arc<ClusterStore>,
+    local: Arc<LocalNetwork>,
+    /// Counts the requests for a pass of the apply loop.
+    requests: watch::Sender<u64>,
+    applied: watch::Sender<Applied>,
+    /// `None` while no probes are sent.
+    health: watch::Sender<Option<PeerHealth>>,
+    /// Why this host stays out of the network.
+    problem: watch::Sender<Option<String>>,
+    /// The view's `reloads` when a member reported this host as removed. A later quorum read overrides that.
+    removed_at: watch::Sender<Option<u64>>,
+}
+
+/// The tunnel document of a host that has a number.
+fn tunnel_of<'a>(state: &'a State, host: &str) -> Option<&'a TunnelDocument> {
+    Some(&state.network.tunnels.get(&state.network.number_of(host)?)?.value)
+}
+
+/// Whether `from` has published that it reaches `to`.
+fn lists_as_reachable(state: &State, from: &str, to: &str) -> bool {
+    let pair = tunnel_of(state, from).zip(state.network.number_of(to));
+    pair.is_some_and(|(tunnel, number)| tunnel.reachable.contains(&number))
+}
+
+impl NetworkAgent {
+    pub(crate) fn new(identity: Arc<Identity>, store: Arc<ClusterStore>, local: Arc<LocalNetwork>) -> Self {
+        Self {
+            identity,
+            store,
+            local,
+            requests: watch::Sender::default(),
+            applied: watch::Sender::default(),
+            health: watch::Sender::default(),
+            problem: watch::Sender::default(),
+            removed_at: watch::Sender::default(),
+        }
+    }
+
+    /// Runs the loops until the task is aborted. Waits for the engine first: until it has reported all
+    /// attachments, their claims would look orphaned.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let Ok(engine) = self.local.wait_for_engine(Duration::MAX).await else {
+            return;
+        };
+        tokio::join!(
+            self.apply_changes(),
+            self.publish_tunnel(&*engine),
+            self.publish_claims(),
+            self.probe_peers(),
+        );
+    }
+
+    /// Waits until the engine has been given the current view, attachments and probe results.
+    pub(crate) async fn flush(&self) {
+        let mut request = 0;
+        self.requests.send_modify(|count| {
+            *count += 1;
+            request = *count;
+        });
+        let mut applied = self.applied.subscribe();
+        drop(timeout(APPLY_TIMEOUT, applied.wait_for(|applied| applied.request >= request)).await);
+    }
+
+    /// Waits, without a timer, until the engine has a network.
+    pub(crate) async fn wait_until_active(&self) {
+        drop(
+            self.applied
+                .subscribe()
+                .wait_for(|applied| applied.network.is_some())
+                .await,
+        );
+    }
+
+    /// Waits until this host has applied the cluster's mode and the scheduler knows which hosts it reaches.
+    pub(crate) async fn wait_until_connected(&self) {
+        let mode = self.store.snapshot().network.mode();
+        let (mut applied, mut problem) = (self.applied.subscribe(), self.problem.subscribe());
+        let has_mode = |applied: &Applied| applied.network.as_ref().map_or(Mode::Off, |network| network.mode) == mode;
+        let is_applied = tokio::select! {
+            applied = timeout(APPLY_TIMEOUT, applied.wait_for(has_mode)) => applied.is_ok(),
+            _ = problem.wait_for(Option::is_some), if mode != Mode::Off => false,
+        };
+        if !is_applied || mode == Mode::Off {
+            return;
+        }
+        let own = &self.identity.id;
+        let connected = self.store.wait_for_cached_state(FIRST_PROBE_TIMEOUT, |view| {
+            let peers = view
+                .hosts
+                .values()
+                .filter(|host| host.facts.contains_key(NETWORK_ATTRIBUTE));
+            peers
+                .filter(|host| host.id != *own && view.is_host_ready(&host.id))
+                .all(|host| lists_as_reachable(view, own, &host.id) && lists_as_reachable(view, &host.id, own))
+                .then_some(())
+        });
+        connected.await;
+        self.flush().await;
+    }
+
+    /// Switches the network off, because a member has confirmed that this host was removed.
+    pub(crate) async fn on_removed(&self) {
+        self.removed_at.send_replace(Some(self.store.snapshot().reloads));
+        self.flush().await;
+    }
+
+    /// Writes nothing unless this host is in the network.
+    pub(crate) fn write_metrics(&self, page: &mut Page) {
+        let Some(network) = self.local.current() else { return };
+        page.gauge(
+            "berth_network_peers",
+            "Other hosts in the cluster network.",
+            network.peers.len(),
+        );
+        let addresses = network.routes.len() + network.local_addresses.len();
+        page.gauge(
+            "berth_network_addresses",
+            "Overlay addresses of containers on all hosts.",
+            addresses,
+        );
+        if let Some(health) = &*self.health.borrow() {
+            page.gauge(
+                "berth_network_unreachable_peers",
+                "Peers that do not respond to probes.",
+                health.down.len(),
+            );
+            page.gauge("berth_network_mtu_bytes", "The probed MTU of the tunnel.", health.mtu);
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The loop that gives the engine and discovery the desired network.
+
+use std::sync::Arc;
+
+use berth_discovery::network::set_reach;
+use berth_scheduler::network::{desired, keep_used_overlays, reach};
+use berth_wire::network::{Mode, Reach};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::{Applied, NetworkAgent, RETRY_INTERVAL};
+use crate::error::ClusterError;
+use crate::state::view::{QuorumView, View};
+
+/// What one pass leaves for the next.
+#[derive(Default)]
+struct LastPass {
+    reach: Option<Arc<Reach>>,
+    error: Option<ClusterError>,
+}
+
+impl NetworkAgent {
+    pub(super) async fn apply_changes(&self) {
+        let (mut views, mut claims) = (self.store.view.clone(), self.local.claims.subscribe());
+        let (mut health, mut requests) = (self.health.subscribe(), self.requests.subscribe());
+        let mut last = LastPass::default();
+        loop {
+            let request = *requests.borrow_and_update();
+            let view = Arc::clone(&views.borrow_and_update());
+            claims.mark_unchanged();
+            health.mark_unchanged();
+            let error = self.apply_view(view, &mut last).await.err();
+            if let Some(reason) = error.as_ref().filter(|_| error != last.error) {
+                tracing::warn!(%reason, "cannot apply the cluster network; will retry");
+            }
+            last.error = error;
+            let network = self.local.current();
+            self.applied.send_replace(Applied { request, network });
+            tokio::select! {
+                changed = views.changed() => if changed.is_err() { return },
+                _ = claims.changed() => {}
+                _ = health.changed() => {}
+                _ = requests.changed() => {}
+                () = sleep(RETRY_INTERVAL), if last.error.is_some() => {}
+            }
+        }
+    }
+
+    async fn apply_view(&self, view: Arc<View>, last: &mut LastPass) -> Result<(), ClusterError> {
+        let is_removed = *self.removed_at.borrow() == Some(view.reloads)
+            || view.is_synced && !view.hosts.contains_key(&self.identity.id);
+        if !is_removed && view.network.mode() != Mode::Off {
+            return self.apply_desired(view, last).await;
+        }
+        if self.local.current().is_none() && last.error.is_none() {
+            return Ok(());
+        }
+        // A removed host can no longer read the store.
+        if !is_removed {
+            if !view.is_synced {
+                return Ok(());
+            }
+            let confirmed = QuorumView::read(&self.store.writer).await;
+            if confirmed
+                .map_err(|error| ClusterError::unavailable(error.chain()))?
+                .network
+                .mode()
+                != Mode::Off
+            {
+                return Ok(());
+            }
+        }
+        last.reach = None;
+        self.local.switch_off().await
+    }
+
+    async fn apply_desired(&self, view: Arc<View>, last: &mut LastPass) -> Result<(), ClusterError> {
+        let (own, health) = (self.identity.local_config(), self.peer_health(&view));
+        let (attachments, current) = (
+            Arc::clone(&self.local.claims.borrow().attachments),
+            self.local.current(),
+        );
+        // With thousands of addresses this takes long enough to delay the store's requests.
+        let computed = spawn_blocking(move || {
+            let mut network = desired(&view, &own.id, &attachments, &health.down, health.device_mtu)?;
+            // A NAT may forward the advertised port to another one.
+            network.endpoint.set_port(own.listen.port());
+            if let Some(current) = &current {
+                keep_used_overlays(&mut network, current, &attachments);
+            }
+            let is_changed = current.as_deref() != Some(&network);
+            Some((network, is_changed, reach(&view, &own.id, &health.reachable)))
+        });
+        let computed = computed
+            .await
+            .map_err(|error| ClusterError::internal("computing the network", &error))?;
+        let Some((network, is_changed, reach)) = computed else {
+            return Ok(());
+        };
+        let mut result = Ok(());
+        if is_changed || last.error.is_some() {
+            result = self.local.apply(Some(Arc::new(network))).await;
+        }
+        let reach = reach.filter(|_| self.local.current().is_some());
+        if reach.as_ref() != last.reach.as_deref() {
+            last.reach = reach.map(Arc::new);
+            set_reach(last.reach.clone());
+        }
+        result
+    }
+}

@@ -1,0 +1,151 @@
+//! Changes of the network that a client waits for: the mode, overlays and new addresses.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use berth_scheduler::{State, network};
+use berth_sdk::KeysCall;
+use berth_wire::cluster::DIRECTORY;
+use berth_wire::docker::NetworkCreate;
+use berth_wire::network::{Cidr, ClaimRequest, NetworkRejection, NetworkSetting};
+use berth_wire::transaction::Transaction;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::NetworkAgent;
+use crate::error::ClusterError;
+use crate::identity::random_id;
+use crate::state::QUORUM_TIMEOUT;
+use crate::state::commit::{CommitOutcome, unconfirmed_write_error};
+use crate::state::view::QuorumView;
+
+/// How long a start or removal waits for the store. After that it proceeds, and the claim follows later.
+const SETTLE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the lookup of an unknown network waits for the store. After that the cached state decides.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Delay after a conflict or a store error.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A command's result, and the write that it depends on.
+type Decision<T> = Result<(T, Option<Transaction>), NetworkRejection>;
+
+impl NetworkAgent {
+    /// Commits a decision, and repeats it after a conflict. `decide` must recognize its own earlier write,
+    /// whose response may have been lost.
+    async fn commit<T>(&self, decide: impl Fn(&State) -> Decision<T>) -> Result<T, ClusterError> {
+        let mut may_be_written = false;
+        let attempts = async {
+            // Only a write is checked by the store. Any other outcome needs a quorum read.
+            let mut decision = decide(&self.store.snapshot()).ok().filter(|(_, write)| write.is_some());
+            loop {
+                if let Some((result, write)) = decision.take() {
+                    let Some(write) = write else { return Ok(result) };
+                    may_be_written = true;
+                    if self.store.write(&write).await == CommitOutcome::Applied {
+                        return Ok(result);
+                    }
+                    sleep(RETRY_INTERVAL).await;
+                }
+                match QuorumView::read(&self.store.writer).await {
+                    Ok(state) => decision = Some(decide(&state)?),
+                    Err(_) => sleep(RETRY_INTERVAL).await,
+                }
+            }
+        };
+        let outcome = timeout(QUORUM_TIMEOUT, attempts).await;
+        match outcome {
+            Ok(result) => result,
+            Err(_) if may_be_written => Err(unconfirmed_write_error()),
+            Err(_) => Err(ClusterError::unavailable(
+                "this host does not reach a majority of the cluster's store: berth hosts shows which hosts are silent",
+            )),
+        }
+    }
+
+    /// Sets the mode and range. `routes` are the subnets that the hosts use.
+    pub(crate) async fn change_setting(
+        &self,
+        wanted: &NetworkSetting,
+        routes: &BTreeSet<Cidr>,
+    ) -> Result<(), ClusterError> {
+        self.commit(|state| Ok(((), network::change_setting(state, wanted, routes)?)))
+            .await
+    }
+
+    pub(crate) async fn create_overlay(&self, request: &NetworkCreate) -> Result<String, ClusterError> {
+        let id = random_id()? + &random_id()?;
+        let created = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let created = i64::try_from(created.as_nanos()).unwrap_or(i64::MAX);
+        let decide = |state: &State| {
+            let is_missing = !state.network.overlays.contains_key(&id);
+            Ok((
+                (),
+                is_missing
+                    .then(|| network::create_overlay(state, &id, created, request))
+                    .transpose()?,
+            ))
+        };
+        self.commit(decide).await?;
+        self.flush().await;
+        Ok(id)
+    }
+
+    pub(crate) async fn remove_overlay(&self, id: &str) -> Result<(), ClusterError> {
+        let decide = |state: &State| {
+            let exists = state.network.overlays.contains_key(id);
+            Ok(((), exists.then(|| network::remove_overlay(state, id)).transpose()?))
+        };
+        self.commit(decide).await?;
+        self.flush().await;
+        Ok(())
+    }
+
+    /// Gives the engine the overlays that other hosts have just created.
+    pub(crate) async fn refresh(&self) {
+        let catch_up = async {
+            let call = KeysCall::get(&format!("{DIRECTORY}/networks"), false, false, true);
+            let overlays = self.store.writer.send(&call).await.ok()?.event.node.nodes;
+            let index = overlays.iter().map(|node| node.modified_index).max()?;
+            self.store
+                .wait_for_cached_state(REFRESH_TIMEOUT, |view| (view.index >= index).then_some(()))
+                .await
+        };
+        drop(timeout(REFRESH_TIMEOUT, catch_up).await);
+        self.flush().await;
+    }
+
+    pub(crate) async fn claim(&self, request: &ClaimRequest) -> Result<Ipv4Addr, ClusterError> {
+        let claims = &self.local.claims;
+        claims.send_modify(|claims| claims.set_pending(request, None, Instant::now()));
+        let decide = |state: &State| network::claim(state, &self.identity.id, request);
+        // A moving container has its address already. A quorum read for each would slow a fail-over down.
+        let cached = decide(&self.store.snapshot());
+        let result = match cached {
+            Ok((address, None)) => Ok(address),
+            _ => self.commit(decide).await,
+        };
+        claims.send_modify(|claims| match &result {
+            Ok(address) => claims.set_pending(request, Some(*address), Instant::now()),
+            Err(_) => claims.cancel_pending(request),
+        });
+        result
+    }
+
+    /// Waits until a container's attachments are stored, and the engine has all changes before that.
+    pub(crate) async fn settle(&self, container: &str) -> Result<(), ClusterError> {
+        if self.local.current().is_none() {
+            return Ok(());
+        }
+        let attachments = self.local.claims.borrow().attachments_of(container).to_vec();
+        let settled = async {
+            let stored = self.store.wait_for_cached_state(Duration::MAX, |view| {
+                network::is_settled(view, &self.identity.id, container, &attachments).then_some(())
+            });
+            stored.await;
+            self.flush().await;
+        };
+        timeout(SETTLE_TIMEOUT, settled)
+            .await
+            .map_err(|_| unconfirmed_write_error())
+    }
+}

@@ -1,0 +1,158 @@
+//! Explains whether one container reaches another, for `berth why --from`. No I/O.
+
+use std::collections::BTreeMap;
+
+use berth_scheduler::State;
+use berth_wire::docker::EndpointSettings;
+use berth_wire::network::{Mode, NetworkReport, PathReport};
+
+/// A container at one end of a path.
+#[derive(Debug, Default)]
+pub(crate) struct PathEnd {
+    pub(crate) name: String,
+    /// The host's ID.
+    pub(crate) host: String,
+    /// Docker's state.
+    pub(crate) state: String,
+    /// The networks of its network namespace, by name.
+    pub(crate) networks: BTreeMap<String, EndpointSettings>,
+}
+
+pub(crate) fn explain_path(state: &State, report: &NetworkReport, from: &PathEnd, to: &PathEnd) -> PathReport {
+    let route = find_route(state, report, from, to);
+    PathReport {
+        reachable: route.is_ok(),
+        message: match route {
+            Ok(route) => format!("{} reaches {} {route}", from.name, to.name),
+            Err(obstacle) => format!("{} does not reach {}: {obstacle}", from.name, to.name),
+        },
+    }
+}
+
+/// Describes the route, or the first obstacle.
+fn find_route(state: &State, report: &NetworkReport, from: &PathEnd, to: &PathEnd) -> Result<String, String> {
+    if let Some(end) = [to, from].into_iter().find(|end| state.is_host_lost(&end.host)) {
+        return Err(format!(
+            "{} is on host {}, which is lost",
+            end.name,
+            state.host_name(&end.host)
+        ));
+    }
+    let (is_local, is_from_host) = (from.host == to.host, from.networks.contains_key("host"));
+    let shared = to.networks.iter().filter(|(name, endpoint)| match name.as_str() {
+        "none" => false,
+        "host" => from.networks.keys().any(|name| name != "none"),
+        "bridge" => is_from_host || from.networks.contains_key("bridge"),
+        _ => {
+            let is_member = from.networks.values().any(|own| own.network_id == endpoint.network_id);
+            (is_member || is_from_host) && (is_local || state.network.overlays.contains_key(&endpoint.network_id))
+        }
+    });
+    let (network, endpoint) = shared
+        .min_by_key(|(name, _)| *name == "bridge")
+        .ok_or("they share no network")?;
+    for end in [to, from] {
+        match end.state.as_str() {
+            "running" => {}
+            "paused" | "restarting" => return Err(format!("{} is {}", end.name, end.state)),
+            _ => return Err(format!("{} is stopped", end.name)),
+        }
+    }
+    if network == "host" {
+        return Ok(format!(
+            "as far as it reaches host {}, whose network it uses",
+            state.host_name(&to.host)
+        ));
+    }
+    if !is_local {
+        check_tunnel(report, from, to, (network == "bridge").then_some(endpoint))?;
+    }
+    Ok(match network.as_str() {
+        "bridge" => format!("at {} on the default network (bridge)", endpoint.ip_address),
+        name => format!("at {} on the network {name}", endpoint.ip_address),
+    })
+}
+
+/// Checks the path between two hosts. `default_endpoint` is the target's, if the path uses the default network.
+fn check_tunnel(
+    report: &NetworkReport,
+    from: &PathEnd,
+    to: &PathEnd,
+    default_endpoint: Option<&EndpointSettings>,
+) -> Result<(), String> {
+    if report.mode == Mode::Off {
+        return Err(
+            "they are on different hosts, and the cluster network is off (berth up --network encrypted)".to_owned(),
+        );
+    }
+    let [source, target] = [from, to].map(|end| {
+        let host = report.hosts.iter().find(|host| host.id == end.host);
+        let host = host.ok_or_else(|| format!("the host of {} has left the cluster", end.name))?;
+        host.problem
+            .as_ref()
+            .map_or(Ok(host), |problem| Err(format!("host {}: {problem}", host.name)))
+    });
+    let (source, target) = (source?, target?);
+    if let Some(endpoint) = default_endpoint
+        && !target
+            .block
+            .zip(endpoint.ip_address.parse().ok())
+            .is_some_and(|(block, address)| block.contains(address))
+    {
+        let reason = if target.has_explicit_subnet {
+            "because of --subnet"
+        } else {
+            "until its next start"
+        };
+        return Err(format!("{} is local {reason}", to.name));
+    }
+    if source.unreachable.contains(&target.name) {
+        return Err(format!(
+            "{} gets no response from {} at {}/udp",
+            source.name, target.name, target.port
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::network::report::{LocalReports, build_report, tests::split_cluster};
+
+    #[test]
+    fn path_names_the_network_or_the_first_obstacle() {
+        let state = split_cluster();
+        let report = build_report(&state, &LocalReports::new());
+        let end = |[host, state, network, address]: [&str; 4]| {
+            let endpoint = EndpointSettings {
+                network_id: network.to_owned(),
+                ip_address: address.to_owned(),
+                ..EndpointSettings::default()
+            };
+            PathEnd {
+                name: "db".to_owned(),
+                host: host.to_owned(),
+                state: state.to_owned(),
+                networks: [(network.to_owned(), endpoint)].into(),
+            }
+        };
+        let from = end(["a", "running", "bridge", "172.17.0.2"]);
+        for (to, reachable, text) in [
+            (["b", "running", "bridge", "10.56.8.2"], true, "at 10.56.8.2"),
+            (["a", "running", "bridge", "172.17.0.3"], true, "default network"),
+            (
+                ["b", "running", "bridge", "172.17.0.3"],
+                false,
+                "local until its next start",
+            ),
+            (["a", "running", "back", "172.18.0.2"], false, "they share no network"),
+            (["b", "exited", "bridge", ""], false, "db is stopped"),
+            (["c", "running", "bridge", "10.56.12.2"], false, "from c at 2377/udp"),
+            (["d", "", "", ""], false, "lost"),
+        ] {
+            let path = explain_path(&state, &report, &from, &end(to));
+            assert!(path.reachable == reachable && path.message.contains(text), "{path:?}");
+        }
+    }
+}

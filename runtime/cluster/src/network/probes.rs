@@ -1,0 +1,145 @@
+//! Pings peers through the tunnel: continuously as [`Prober`] decides, and on demand for `berth network check`.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use berth_exec::tunnel::ProbeSocket;
+use berth_scheduler::network::{Prober, max_mtu};
+use berth_wire::network::{Cidr, Mode, Probe};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::time::{Instant, interval, sleep, sleep_until};
+
+use super::{NetworkAgent, RETRY_INTERVAL, tunnel_of};
+use crate::state::view::View;
+
+/// How long a check pings a peer before it reports no response.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The size of a check's packets, which fits every path.
+const CHECK_PACKET_BYTES: u32 = 64;
+
+/// The results of [`Prober`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct PeerHealth {
+    pub(super) down: BTreeSet<u8>,
+    pub(super) reachable: BTreeSet<u8>,
+    pub(super) mtu: u32,
+    pub(super) device_mtu: u32,
+}
+
+impl NetworkAgent {
+    /// The range of the engine's tunnel, once the view names the peers.
+    fn probed_range(&self, view: &View) -> Option<Cidr> {
+        let network = self.local.current()?;
+        (view.network.mode() != Mode::Off).then_some(network.range)
+    }
+
+    /// The probe results. Until there are any, those from before the restart, so that it changes nothing.
+    pub(super) fn peer_health(&self, view: &View) -> PeerHealth {
+        if let Some(health) = &*self.health.borrow() {
+            return health.clone();
+        }
+        let current = self.local.current();
+        let published = tunnel_of(view, &self.identity.id).filter(|_| current.is_some());
+        let mtu = current.map_or(u32::MAX, |network| network.mtu).min(max_mtu(view));
+        PeerHealth {
+            down: BTreeSet::new(),
+            reachable: published.map(|own| own.reachable.clone()).unwrap_or_default(),
+            mtu,
+            device_mtu: mtu,
+        }
+    }
+
+    pub(super) async fn probe_peers(&self) {
+        let (mut applied, mut has_warned) = (self.applied.subscribe(), false);
+        loop {
+            self.health.send_if_modified(|health| health.take().is_some());
+            let Some(range) = self.probed_range(&self.store.snapshot()) else {
+                drop(applied.changed().await);
+                continue;
+            };
+            if let Err(error) = self.probe_until_changed(range).await {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(%error, "cannot probe the cluster network; will retry");
+                }
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn probe_until_changed(&self, range: Cidr) -> io::Result<()> {
+        let (socket, started) = (open_socket(range)?, Instant::now());
+        let seed = self.peer_health(&self.store.snapshot());
+        let mut prober = Prober::new(max_mtu(&self.store.snapshot()), seed.mtu, seed.reachable);
+        prober.set_peers(&self.store.snapshot(), &self.identity.id, Duration::ZERO);
+        let mut applied = self.applied.subscribe();
+        loop {
+            // Replies that arrived while this task did not run are not misses.
+            for reply in socket.get_ref().receive()? {
+                prober.on_reply(reply, started.elapsed());
+            }
+            let probes = prober.tick(started.elapsed());
+            if self.report_health(&prober) {
+                self.flush().await;
+            }
+            socket.get_ref().send(&probes);
+            let due = prober.next_tick().map(|due| started + due);
+            tokio::select! {
+                ready = socket.readable() => ready?.clear_ready(),
+                () = sleep_until(due.unwrap_or(started)), if due.is_some() => {}
+                _ = applied.changed() => {
+                    let view = self.store.snapshot();
+                    if self.probed_range(&view) != Some(range) {
+                        return Ok(());
+                    }
+                    prober.set_peers(&view, &self.identity.id, started.elapsed());
+                }
+            }
+        }
+    }
+
+    /// Passes the results to the other loops. Returns whether the device's MTU must grow before the next probe.
+    fn report_health(&self, prober: &Prober) -> bool {
+        let health = Some(PeerHealth {
+            down: prober.down(),
+            reachable: prober.reachable(),
+            mtu: prober.mtu(),
+            device_mtu: prober.device_mtu(),
+        });
+        let is_changed = *self.health.borrow() != health;
+        is_changed
+            && self
+                .health
+                .send_replace(health)
+                .is_some_and(|old| old.device_mtu < prober.device_mtu())
+    }
+}
+
+#[allow(
+    deprecated,
+    reason = "the safe constructor is unsound only for types that change their descriptor; a ProbeSocket does not"
+)]
+fn open_socket(range: Cidr) -> io::Result<AsyncFd<ProbeSocket>> {
+    AsyncFd::with_interest(ProbeSocket::open(range)?, Interest::READABLE)
+}
+
+/// Pings peers now, and returns those that respond.
+pub(super) async fn ping(range: Cidr, peers: &BTreeSet<u8>) -> io::Result<BTreeSet<u8>> {
+    let (socket, deadline) = (open_socket(range)?, Instant::now() + CHECK_TIMEOUT);
+    let (mut ticks, mut reached) = (interval(CHECK_INTERVAL), BTreeSet::new());
+    let probe = |peer: &u8| Probe {
+        peer: *peer,
+        sequence: 0,
+        size: CHECK_PACKET_BYTES,
+    };
+    while !peers.is_subset(&reached) && Instant::now() < deadline {
+        tokio::select! {
+            ready = socket.readable() => ready?.clear_ready(),
+            _ = ticks.tick() => socket.get_ref().send(&Vec::from_iter(peers.difference(&reached).map(probe))),
+        }
+        reached.extend(socket.get_ref().receive()?.iter().map(|reply| reply.peer));
+    }
+    Ok(reached)
+}

@@ -1,0 +1,166 @@
+//! The loops that write this host's tunnel document and address claims to the store.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::network::{TunnelDocument, publish_tunnel, reconcile_claims};
+use berth_wire::network::{EngineNetwork, Mode};
+use berth_wire::transaction::Transaction;
+use tokio::net::lookup_host;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::{NetworkAgent, RETRY_INTERVAL, tunnel_of};
+use crate::error::ClusterError;
+use crate::schedule::{CONFLICT_TIMEOUT, commit_transactions};
+use crate::state::commit::CommitOutcome;
+use crate::state::view::View;
+
+/// How often the host's addresses and routes are read, and pending claims are checked for expiry.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout for resolving an advertised host name. After that the published address is kept.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl NetworkAgent {
+    fn takes_part(&self, view: &View) -> bool {
+        view.network.mode() != Mode::Off
+            && view.hosts.contains_key(&self.identity.id)
+            && *self.removed_at.borrow() != Some(view.reloads)
+    }
+
+    pub(super) async fn publish_tunnel(&self, engine: &dyn EngineNetwork) {
+        // The apply loop makes a pass after each change of the view or the probe results.
+        let mut applied = self.applied.subscribe();
+        let mut cached = None;
+        loop {
+            let mode = applied.borrow_and_update().network.as_ref().map(|network| network.mode);
+            if !self.takes_part(&self.store.snapshot()) {
+                cached = None;
+                self.set_problem(None);
+                drop(applied.changed().await);
+                continue;
+            }
+            // A change of mode or of bridge networks changes the status, and must not wait for the next poll.
+            let status = self.store.snapshot().status.get(&self.identity.id).cloned();
+            let inputs = (mode, status.map(|status| status.inventory.networks.clone()));
+            let (expiry, document) = match cached.take() {
+                Some((old, expiry, document)) if old == inputs && Instant::now() < expiry => (expiry, document),
+                _ => (Instant::now() + POLL_INTERVAL, self.describe_host(engine).await),
+            };
+            cached = Some((inputs, expiry, document.clone()));
+            let decision = document.and_then(|document| self.tunnel_update(document));
+            self.set_problem(decision.as_ref().err().map(ToString::to_string));
+            if let Ok(Some(transaction)) = decision {
+                self.commit_all(vec![transaction]).await;
+                continue;
+            }
+            tokio::select! {
+                _ = applied.changed() => {}
+                () = sleep_until(expiry) => {}
+            }
+        }
+    }
+
+    fn set_problem(&self, problem: Option<String>) {
+        if *self.problem.borrow() != problem {
+            if let Some(reason) = &problem {
+                tracing::warn!(reason, "this host stays out of the cluster network");
+            }
+            self.problem.send_replace(problem);
+        }
+    }
+
+    fn tunnel_update(&self, mut document: TunnelDocument) -> Result<Option<Transaction>, ClusterError> {
+        let view = self.store.snapshot();
+        let health = self.peer_health(&view);
+        (document.mtu, document.reachable) = (health.mtu, health.reachable);
+        Ok(publish_tunnel(
+            &view,
+            &document,
+            self.local.current().map(|network| network.number),
+        )?)
+    }
+
+    /// This host's tunnel document, without probe results.
+    async fn describe_host(&self, engine: &dyn EngineNetwork) -> Result<TunnelDocument, ClusterError> {
+        let status = engine.status().await?;
+        Ok(TunnelDocument {
+            host: self.identity.id.clone(),
+            endpoint: Some(self.resolve_endpoint().await?),
+            public_key: status.public_key,
+            backend: status.backend,
+            addresses: status.addresses,
+            routes: status.routes,
+            problem: status.problem,
+            ..TunnelDocument::default()
+        })
+    }
+
+    async fn resolve_endpoint(&self) -> Result<SocketAddr, ClusterError> {
+        let own = self.identity.local_config();
+        if let Ok(address) = own.address.parse() {
+            return Ok(SocketAddr::new(address, own.port));
+        }
+        let published = tunnel_of(&self.store.snapshot(), &own.id).and_then(|tunnel| tunnel.endpoint);
+        let found = timeout(LOOKUP_TIMEOUT, lookup_host((own.address.as_str(), own.port))).await;
+        // Many distributions map the host's own name to a loopback address.
+        let found = found
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|address| !address.ip().is_loopback());
+        let chosen = found.min_by_key(|address| (Some(*address) != published, *address));
+        chosen.or(published).ok_or_else(|| {
+            ClusterError::unavailable(format!(
+                "its advertised name {} does not resolve there to an address that other hosts can reach",
+                own.address
+            ))
+        })
+    }
+
+    pub(super) async fn publish_claims(&self) {
+        let (mut views, mut claims) = (self.store.view.clone(), self.local.claims.subscribe());
+        drop(views.wait_for(|view| self.takes_part(view)).await);
+        self.store.sync_entire_cache().await;
+        // The view is read first. A claim is pending before it is written, so none in the view is taken for an orphan.
+        while let Ok(view) = views
+            .wait_for(|view| self.takes_part(view))
+            .await
+            .map(|view| Arc::clone(&view))
+        {
+            let (attachments, pending) = {
+                let claims = claims.borrow_and_update();
+                (
+                    Arc::clone(&claims.attachments),
+                    claims.pending_containers(Instant::now()),
+                )
+            };
+            let (own, last, has_pending) = (self.identity.id.clone(), self.local.current(), !pending.is_empty());
+            let decided =
+                spawn_blocking(move || reconcile_claims(&view, &own, &attachments, &pending, last.as_deref()));
+            let transactions = decided.await.unwrap_or_default();
+            if !transactions.is_empty() {
+                self.commit_all(transactions).await;
+                continue;
+            }
+            tokio::select! {
+                changed = views.changed() => if changed.is_err() { return },
+                _ = claims.changed() => {}
+                () = sleep(POLL_INTERVAL), if has_pending => {}
+            }
+        }
+    }
+
+    /// Commits transactions. If none is applied, waits until another attempt may succeed.
+    async fn commit_all(&self, transactions: Vec<Transaction>) {
+        let mut views = self.store.view.clone();
+        views.mark_unchanged();
+        let outcomes = commit_transactions(&self.store, transactions).await;
+        if outcomes.contains(&CommitOutcome::Unknown) {
+            drop(timeout(RETRY_INTERVAL, views.changed()).await);
+        } else if !outcomes.contains(&CommitOutcome::Applied) {
+            drop(timeout(CONFLICT_TIMEOUT, views.changed()).await);
+        }
+    }
+}

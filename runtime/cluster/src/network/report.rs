@@ -1,0 +1,188 @@
+//! The network's state for `berth network check` and the web UI, with a message for each fault.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_scheduler::State;
+use berth_scheduler::network::NETWORK_ATTRIBUTE;
+use berth_wire::cluster::HostDocument;
+use berth_wire::network::{HostReport, LocalStatus, Mode, NetworkReport};
+use serde::{Deserialize, Serialize};
+
+use super::{APPLY_TIMEOUT, NetworkAgent, probes, tunnel_of};
+use crate::error::ClusterError;
+
+/// The problem of a host without a lease.
+pub(crate) const HOST_LOST: &str = "the host is lost";
+
+/// What one host reports about its network.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct LocalReport {
+    pub(crate) status: LocalStatus,
+    mtu: u32,
+    /// The numbers of the peers that respond.
+    reachable: BTreeSet<u8>,
+}
+
+/// The responses of the hosts that were queried, by host ID.
+pub(crate) type LocalReports = BTreeMap<String, Result<LocalReport, ClusterError>>;
+
+impl NetworkAgent {
+    /// With `probes_now`, pings the live peers instead of using the last results.
+    pub(crate) async fn local_report(&self, probes_now: bool) -> Result<LocalReport, ClusterError> {
+        let mut status = self.local.wait_for_engine(APPLY_TIMEOUT).await?.status().await?;
+        status.problem = status.problem.or_else(|| self.problem.borrow().clone());
+        let view = self.store.snapshot();
+        let health = self.peer_health(&view);
+        let mut reachable = &health.reachable - &health.down;
+        if let Some(network) = self.local.current().filter(|_| probes_now) {
+            let peers = view
+                .hosts
+                .keys()
+                .filter(|id| **id != self.identity.id && !view.is_host_lost(id));
+            let mut peers: BTreeSet<u8> = peers.filter_map(|id| view.network.number_of(id)).collect();
+            if !view.is_synced {
+                peers.extend(network.peers.keys());
+            }
+            let reached = probes::ping(network.range, &peers).await;
+            reachable = reached.map_err(|error| ClusterError::internal("probing the network", &error))?;
+        }
+        Ok(LocalReport {
+            status,
+            mtu: health.mtu,
+            reachable,
+        })
+    }
+}
+
+/// A host's response, or else what it has published, with the reason if it is not in the network.
+fn observe_host(state: &State, host: &HostDocument, responses: &LocalReports) -> LocalReport {
+    let (tunnel, response) = (tunnel_of(state, &host.id), responses.get(&host.id));
+    let published = tunnel.map(|tunnel| LocalReport {
+        status: LocalStatus {
+            backend: tunnel.backend,
+            problem: tunnel.problem.clone(),
+            ..LocalStatus::default()
+        },
+        mtu: tunnel.mtu,
+        reachable: tunnel.reachable.clone(),
+    });
+    let mut report = response.cloned().and_then(Result::ok).or(published).unwrap_or_default();
+    let problem = &mut report.status.problem;
+    if state.is_host_lost(&host.id) {
+        *problem = Some(HOST_LOST.to_owned());
+    } else if !host.facts.contains_key(NETWORK_ATTRIBUTE) {
+        *problem = Some(format!(
+            "its version of berth, {}, is too old for the cluster network: upgrade it",
+            host.version
+        ));
+    } else if tunnel.is_none() && problem.is_none() {
+        *problem = Some("it has not entered the network".to_owned());
+    }
+    report
+}
+
+/// Builds the report. Hosts without a response are described by their documents in the store.
+pub(crate) fn build_report(state: &State, responses: &LocalReports) -> NetworkReport {
+    let mut report = NetworkReport {
+        mode: state.network.mode(),
+        range: state.network.setting.as_ref().and_then(|setting| setting.range),
+        ..NetworkReport::default()
+    };
+    let hosts = state.hosts.values().filter(|_| report.mode != Mode::Off);
+    let hosts = hosts.map(|host| {
+        (
+            host,
+            state.network.number_of(&host.id),
+            observe_host(state, host, responses),
+        )
+    });
+    let mut hosts: Vec<_> = hosts.collect();
+    hosts.sort_by(|one, other| one.0.name.cmp(&other.0.name));
+    for (host, number, local) in &hosts {
+        // A host that is out of the network is one fault, not one for each of its peers.
+        let silent = hosts.iter().filter(|(peer, number, remote)| {
+            let is_expected = peer.id != host.id && local.status.problem.is_none() && remote.status.problem.is_none();
+            is_expected && number.is_some_and(|number| !local.reachable.contains(&number))
+        });
+        let mut by_port = BTreeMap::<u16, Vec<String>>::new();
+        for (peer, ..) in silent {
+            by_port.entry(peer.port).or_default().push(peer.name.clone());
+        }
+        let error = responses.get(&host.id).and_then(|response| response.as_ref().err());
+        let problem = local
+            .status
+            .problem
+            .clone()
+            .or(error.map(|error| format!("not checked: {error}")));
+        let paths = by_port
+            .iter()
+            .map(|(port, names)| format!("no response from {} at {port}/udp", names.join(", ")));
+        report.problems.extend(
+            problem
+                .into_iter()
+                .chain(paths)
+                .map(|text| format!("{}: {text}", host.name)),
+        );
+        report.hosts.push(HostReport {
+            id: host.id.clone(),
+            name: host.name.clone(),
+            block: report.range.zip(*number).map(|(range, number)| range.block(number)),
+            port: host.port,
+            mtu: local.mtu,
+            backend: local.status.backend,
+            unreachable: by_port.into_values().flatten().collect(),
+            has_explicit_subnet: local.status.has_explicit_subnet,
+            local_containers: local.status.local_containers.clone(),
+            problem: local.status.problem.clone(),
+        });
+    }
+    report
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use berth_scheduler::keys::document_key as key;
+    use berth_wire::cluster::DIRECTORY;
+    use serde_json::json;
+
+    use super::*;
+
+    /// Three hosts, of which c reaches no other.
+    pub(in crate::network) fn split_cluster() -> State {
+        let mut state = State::default();
+        state.apply(
+            &format!("{DIRECTORY}/network"),
+            Some(r#"{"mode":"plain","range":"10.56.0.0/13"}"#),
+            1,
+        );
+        for (name, number, reachable) in [("a", "1", vec![2]), ("b", "2", vec![1]), ("c", "3", vec![])] {
+            let host = HostDocument {
+                id: name.to_owned(),
+                name: name.to_owned(),
+                port: 2377,
+                facts: [(NETWORK_ATTRIBUTE.to_owned(), "1".to_owned())].into(),
+                ..HostDocument::default()
+            };
+            let tunnel = json!({ "host": name, "reachable": reachable, "endpoint": format!("192.0.2.{number}:2377") });
+            state.apply(&key("hosts", name), Some(&json!(host).to_string()), 1);
+            state.apply(&key("leases", name), Some("lease"), 1);
+            state.apply(&key("tunnels", number), Some(&tunnel.to_string()), 1);
+        }
+        state
+    }
+
+    #[test]
+    fn closed_port_names_the_hosts_and_a_lost_host_is_one_fault() {
+        let mut state = split_cluster();
+        let problems = build_report(&state, &LocalReports::new()).problems;
+        assert_eq!(problems.len(), 3);
+        assert_eq!(problems[2], "c: no response from a, b at 2377/udp");
+        state.apply(&key("leases", "c"), None, 2);
+        let responses = [("b".to_owned(), Err(ClusterError::unavailable("timeout")))].into();
+        assert_eq!(
+            build_report(&state, &responses).problems,
+            ["b: not checked: timeout", "c: the host is lost"]
+        );
+    }
+}

@@ -1,0 +1,104 @@
+//! Creates the networks of Compose projects as overlays, so that a project can spread over the hosts.
+
+use std::sync::Arc;
+
+use berth_scheduler::network::check_overlays_allowed;
+use berth_wire::docker::NetworkCreate;
+use http::{Method, StatusCode};
+use serde_json::json;
+
+use super::networks::network_id_in;
+use super::request_head::RequestHead;
+use super::{LOCAL_TIMEOUT, Route, Router};
+use crate::agent::documents::{COMPOSE_PROJECT_LABEL, OVERLAY_DRIVER, is_overlay};
+use crate::error::ClusterError;
+use crate::transport::http::url_encode;
+
+/// Whether Compose asks for a network and leaves its kind open.
+fn may_be_overlay(request: &NetworkCreate) -> bool {
+    request.labels.contains_key(COMPOSE_PROJECT_LABEL)
+        && request.driver.is_empty()
+        // Compose creates a replacement while the old container still has its `ipv4_address`, which an overlay rejects.
+        && request.ipam.as_ref().is_none_or(|ipam| ipam.config.is_empty())
+        && request.enable_ipv6 != Some(true)
+        && !request
+            .options
+            .keys()
+            .any(|name| name.starts_with("com.docker.network.bridge."))
+}
+
+impl Router {
+    /// Whether the cluster allows overlays, and this host could use one.
+    pub(super) fn can_use_overlays(&self) -> bool {
+        let view = self.store.snapshot();
+        let own = view
+            .network
+            .number_of(&self.identity.id)
+            .and_then(|number| view.network.tunnels.get(&number));
+        own.is_some_and(|tunnel| tunnel.problem.is_none()) && check_overlays_allowed(&view).is_ok()
+    }
+
+    pub(super) async fn create_network(
+        self: &Arc<Self>,
+        head: &RequestHead,
+        body: &[u8],
+    ) -> Result<Route, ClusterError> {
+        let unchanged = Ok(Route::Forward(self.identity.id.clone(), head.target.clone()));
+        let Some(mut request) = serde_json::from_slice(body).ok().filter(may_be_overlay) else {
+            return unchanged;
+        };
+        let target = format!("/networks/{}", url_encode(&request.name));
+        let holders = self
+            .locate_object(&target, |host| network_id_in(host, &request.name).is_some())
+            .await?;
+        if holders.iter().any(|(_, network)| !is_overlay(network)) {
+            return unchanged;
+        }
+        OVERLAY_DRIVER.clone_into(&mut request.driver);
+        let response = self
+            .engines
+            .send(
+                &self.identity.id,
+                (Method::POST, &head.target),
+                &json!(request),
+                LOCAL_TIMEOUT,
+            )
+            .await?;
+        let document: serde_json::Value = response.json().unwrap_or_default();
+        // The file did not ask for an overlay, so it must still work if only a bridge can have its subnet or options.
+        if matches!(
+            response.status,
+            StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN | StatusCode::NOT_IMPLEMENTED
+        ) {
+            let reason = document["message"].as_str();
+            tracing::warn!(network = request.name, reason, "a Compose network stays on one host");
+            return unchanged;
+        }
+        Ok(Route::Respond(response.status, document))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_compose_networks_without_bridge_settings_become_overlays() {
+        for (field, value, wanted) in [
+            ("Internal", json!(true), true),
+            ("Labels", json!({}), false),
+            ("Driver", json!("bridge"), false),
+            ("EnableIPv6", json!(true), false),
+            ("IPAM", json!({ "Config": [{ "Subnet": "172.30.0.0/24" }] }), false),
+            ("Options", json!({ "com.docker.network.bridge.name": "br0" }), false),
+        ] {
+            let mut body = json!({ "Name": "shop_default", "Labels": { COMPOSE_PROJECT_LABEL: "shop" } });
+            body[field] = value;
+            assert_eq!(
+                may_be_overlay(&serde_json::from_value(body).expect("a request")),
+                wanted,
+                "{field}"
+            );
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Applies the cluster network to what the engine owns on the host: its table, the default bridge's gateways,
+//! ingress ports and the firewall.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use berth_wire::network::{Cidr, IngressPort, Transport};
+
+use super::{HostConfig, Launcher, lock};
+use crate::error::ExecError;
+use crate::firewall;
+use crate::netlink::{self, BridgeConfig, NetworkError, Protocol};
+use crate::nft::{self, ClusterRules, ClusterState, NetworkConfig};
+use crate::ports::{self, RelaySocket, Reservation};
+use crate::published_ports::PublishedPorts;
+
+/// What the cluster network holds on this host.
+#[derive(Debug, Default)]
+pub(super) struct ClusterResources {
+    /// What the table was last given.
+    pub(super) state: ClusterState,
+    /// The blocks whose gateways the default bridge was last given.
+    gateways: BTreeSet<Cidr>,
+    /// The IPv4 reservations of ingress ports.
+    reservations: BTreeMap<(Protocol, u16), Reservation>,
+    /// The ingress ports whose IPv6 sockets the engine has taken.
+    relayed: BTreeSet<IngressPort>,
+}
+
+impl ClusterResources {
+    /// Writes an engine's first table. If the kernel rejects the cluster's rules, the engine starts without them.
+    pub(super) fn open(
+        config: &HostConfig,
+        rules: ClusterRules,
+        networks: &[NetworkConfig],
+        published: &PublishedPorts,
+    ) -> Result<Self, NetworkError> {
+        let mut cluster = Self::default();
+        cluster.state = cluster.reserve_ports(rules, published);
+        if let Err(error) = nft::write_table(&config.table, networks, &cluster.state) {
+            if cluster.state.rules.active.take().is_none() {
+                return Err(error);
+            }
+            tracing::error!(%error, "cannot restore the rules of the cluster network");
+            cluster.release_unused_ports();
+            nft::write_table(&config.table, networks, &cluster.state)?;
+        }
+        cluster.set_gateways(&config.bridge)?;
+        flush_outdated_flows(&ClusterState::default(), &cluster.state);
+        Ok(cluster)
+    }
+
+    /// Reserves the ingress ports that are free, and returns the state that follows.
+    fn reserve_ports(&mut self, rules: ClusterRules, published: &PublishedPorts) -> ClusterState {
+        let (address, mut taken_ports) = (Ipv4Addr::UNSPECIFIED.into(), BTreeSet::new());
+        for mesh in rules.mesh() {
+            let (protocol, port) = host_port(&mesh.port);
+            let Entry::Vacant(entry) = self.reservations.entry((protocol, port)) else {
+                continue;
+            };
+            let reserved = if published.is_in_published_range(&protocol.to_string(), address, port) {
+                Err(NetworkError::PortTaken { address, port })
+            } else {
+                ports::reserve(protocol, address, port)
+            };
+            if let Err(error) = reserved.map(|reservation| entry.insert(reservation)) {
+                if !self.state.taken_ports.contains(&mesh.port) {
+                    tracing::warn!(%error, %protocol, port, "an ingress port is closed on this host until it is free");
+                }
+                taken_ports.insert(mesh.port.clone());
+            }
+        }
+        ClusterState { rules, taken_ports }
+    }
+
+    fn release_unused_ports(&mut self) {
+        let open: BTreeSet<_> = self.state.open_ports().map(|mesh| &mesh.port).collect();
+        self.relayed.retain(|port| open.contains(port));
+        let open: BTreeSet<_> = open.into_iter().map(host_port).collect();
+        self.reservations.retain(|port, _| open.contains(port));
+    }
+
+    fn set_gateways(&mut self, bridge: &BridgeConfig) -> Result<bool, NetworkError> {
+        let blocks = self.state.rules.all_blocks();
+        let was_missing = netlink::set_block_gateways(bridge, &blocks, &self.gateways)?;
+        self.gateways = blocks;
+        Ok(was_missing)
+    }
+
+    /// Restores the blocks' gateways and returns whether one was missing.
+    pub(super) fn repair_gateways(&mut self, bridge: &BridgeConfig) -> Result<bool, NetworkError> {
+        if self.gateways.is_empty() && self.state.rules.all_blocks().is_empty() {
+            return Ok(false);
+        }
+        self.set_gateways(bridge)
+    }
+
+    /// Releases what does not vanish with the table. An externally created bridge would keep its gateways.
+    pub(super) fn release(&mut self, bridge: &BridgeConfig) -> Result<(), NetworkError> {
+        let before = std::mem::take(&mut self.state);
+        self.release_unused_ports();
+        let probes = before.rules.device().map_or(Ok(()), firewall::remove_probe_rule);
+        self.repair_gateways(bridge).and(probes)
+    }
+}
+
+impl Launcher {
+    /// Applies the cluster network's rules. Only what differs from the last call is changed, in one
+    /// transaction. An ingress port that is in use stays closed on this host until it is free.
+    ///
+    /// # Errors
+    /// When a netlink request fails. If the kernel rejects the rules, the previous ones stay.
+    pub fn set_cluster_rules(&self, rules: ClusterRules) -> Result<(), ExecError> {
+        let networks = lock(&self.networks);
+        // Do not recreate what a teardown has removed.
+        if networks.is_empty() {
+            return Ok(());
+        }
+        self.apply_cluster_rules(&networks, &mut lock(&self.cluster), rules)
+    }
+
+    /// Opens the ingress ports that have become free.
+    pub(super) fn retry_ingress_ports(&self, networks: &[NetworkConfig]) -> Result<(), ExecError> {
+        let mut cluster = lock(&self.cluster);
+        if cluster.state.taken_ports.is_empty() {
+            return Ok(());
+        }
+        let rules = cluster.state.rules.clone();
+        self.apply_cluster_rules(networks, &mut cluster, rules)
+    }
+
+    fn apply_cluster_rules(
+        &self,
+        networks: &[NetworkConfig],
+        cluster: &mut ClusterResources,
+        rules: ClusterRules,
+    ) -> Result<(), ExecError> {
+        let wanted = cluster.reserve_ports(rules, &self.published);
+        if wanted != cluster.state {
+            let written = self.change_table(networks, &cluster.state, &wanted);
+            let replaced = written.map(|()| std::mem::replace(&mut cluster.state, wanted));
+            cluster.release_unused_ports();
+            let before = replaced?;
+            flush_outdated_flows(&before, &cluster.state);
+            let (old, new) = (before.rules.device(), cluster.state.rules.device());
+            if old != new {
+                let removed = old.map_or(Ok(()), firewall::remove_probe_rule);
+                if let Err(error) = firewall::allow_networks(&self.config.table, networks, new).and(removed) {
+                    tracing::warn!(%error, "cannot update the host's firewall for the cluster network");
+                }
+            }
+        }
+        if cluster.gateways != cluster.state.rules.all_blocks() {
+            cluster.set_gateways(&self.config.bridge)?;
+        }
+        Ok(())
+    }
+
+    fn change_table(
+        &self,
+        networks: &[NetworkConfig],
+        before: &ClusterState,
+        after: &ClusterState,
+    ) -> Result<(), NetworkError> {
+        let table = &self.config.table;
+        nft::update_cluster(table, networks, before, after).or_else(|error| {
+            tracing::debug!(%error, "rebuilding the nftables table");
+            // The whole ruleset may have been flushed, which the next repair can no longer see.
+            lock(&self.guards).restore()?;
+            nft::write_table(table, networks, after)
+        })
+    }
+
+    /// Binds the IPv6 sockets of ingress ports that have none yet, for the userspace relay. The caller closes
+    /// a socket when its port leaves the mesh. A port that is in use is tried again by the next call.
+    pub fn take_mesh_ipv6_sockets(&self) -> Vec<(IngressPort, RelaySocket)> {
+        let mut cluster = lock(&self.cluster);
+        let ClusterResources { state, relayed, .. } = &mut *cluster;
+        let mut sockets = Vec::new();
+        for mesh in state.open_ports().filter(|mesh| !relayed.contains(&mesh.port)) {
+            let (protocol, port) = host_port(&mesh.port);
+            let reserved = ports::reserve(protocol, Ipv6Addr::UNSPECIFIED.into(), port);
+            match reserved
+                .map_err(std::io::Error::other)
+                .and_then(Reservation::into_relay)
+            {
+                Ok((_, socket)) => sockets.push((mesh.port.clone(), socket)),
+                // Log only at debug level: the host may have no IPv6.
+                Err(error) => tracing::debug!(%error, port, "cannot open an ingress port for IPv6"),
+            }
+        }
+        relayed.extend(sockets.iter().map(|(port, _)| port.clone()));
+        sockets
+    }
+}
+
+fn host_port(port: &IngressPort) -> (Protocol, u16) {
+    match port.protocol {
+        Transport::Tcp => (Protocol::Tcp, port.published),
+        Transport::Udp => (Protocol::Udp, port.published),
+    }
+}
+
+pub(super) fn flush_outdated_flows(before: &ClusterState, after: &ClusterState) {
+    if let Err(error) = nft::flush_outdated_flows(before, after) {
+        tracing::warn!(%error, "UDP flows may keep going to removed endpoints");
+    }
+}

@@ -1,0 +1,96 @@
+//! The cluster network's part of the table: isolation across hosts, virtual addresses and the routing mesh.
+
+mod chains;
+mod elements;
+mod flows;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use berth_wire::network::{Cidr, HostNetwork, IngressPort, MeshPort};
+pub(crate) use flows::flush_outdated_flows;
+
+use super::NetworkConfig;
+use super::layout::Layout;
+use crate::netlink::BridgeConfig;
+
+/// Starts the name of each chain and set of the cluster network, so that a later engine can find them.
+pub(super) const NAME_PREFIX: &str = "cluster_";
+
+/// What the cluster network adds to an engine's rules. The default adds nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClusterRules {
+    /// While the network is on: the name of the VXLAN device, which need not exist yet, and the network.
+    pub active: Option<(String, Arc<HostNetwork>)>,
+    /// The blocks on the default bridge: the current one, and former ones that are still in use.
+    pub blocks: Vec<Cidr>,
+}
+
+impl ClusterRules {
+    pub(crate) fn device(&self) -> Option<&str> {
+        self.active.as_ref().map(|(device, _)| device.as_str())
+    }
+
+    fn network(&self) -> Option<&HostNetwork> {
+        self.active.as_ref().map(|(_, network)| &**network)
+    }
+
+    pub(crate) fn mesh(&self) -> &[MeshPort] {
+        self.network().map_or(&[], |network| &network.mesh)
+    }
+
+    /// The block that other hosts route to this one.
+    pub(super) fn active_block(&self) -> Option<Cidr> {
+        self.network().map(|network| network.range.block(network.number))
+    }
+
+    pub(crate) fn all_blocks(&self) -> BTreeSet<Cidr> {
+        self.blocks.iter().copied().chain(self.active_block()).collect()
+    }
+
+    pub(super) fn overlay_subnets(&self) -> BTreeSet<Cidr> {
+        let overlays = self.network().into_iter().flat_map(|network| network.overlays.values());
+        overlays.map(|overlay| overlay.subnet).collect()
+    }
+
+    /// Appends each block as another network on the default bridge, that of `networks[0]`.
+    pub(super) fn with_blocks(&self, networks: &[NetworkConfig]) -> Vec<NetworkConfig> {
+        let blocks = self.all_blocks().into_iter().filter_map(|block| {
+            Some(NetworkConfig::new(BridgeConfig {
+                address: block.nth(1),
+                prefix_len: block.prefix_len,
+                ..networks.first()?.bridge.clone()
+            }))
+        });
+        networks.iter().cloned().chain(blocks).collect()
+    }
+}
+
+/// The cluster's rules as they apply on this host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ClusterState {
+    pub(crate) rules: ClusterRules,
+    /// Ingress ports that another program or a container holds. The mesh leaves their traffic alone.
+    pub(crate) taken_ports: BTreeSet<IngressPort>,
+}
+
+impl ClusterState {
+    /// The ingress ports that this host forwards.
+    pub(crate) fn open_ports(&self) -> impl Iterator<Item = &MeshPort> {
+        self.rules
+            .mesh()
+            .iter()
+            .filter(|mesh| !self.taken_ports.contains(&mesh.port))
+    }
+}
+
+/// Adds the cluster network, if it is on, to a single engine's layout.
+pub(super) fn extend(layout: &mut Layout, networks: &[NetworkConfig], cluster: &ClusterState) {
+    if let (Some((device, network)), Some(default)) = (&cluster.rules.active, networks.first()) {
+        elements::add_subnets(layout, network);
+        elements::add_hosts(layout, network);
+        elements::add_virtual_addresses(layout, network);
+        elements::add_mesh(layout, cluster);
+        chains::add(layout, device, &default.bridge.name, network);
+    }
+}

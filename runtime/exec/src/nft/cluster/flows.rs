@@ -1,0 +1,76 @@
+//! Deletes the UDP flows that a change of the cluster network has outdated. A busy flow never expires, so it
+//! would keep its old target for ever. TCP connections stay, so that a stopping task can drain.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use berth_wire::network::Transport;
+
+use super::ClusterState;
+use crate::netlink::{self, NetworkError};
+
+/// Call this once the table holds `after`. It scans the conntrack table at most once.
+pub(crate) fn flush_outdated_flows(before: &ClusterState, after: &ClusterState) -> Result<(), NetworkError> {
+    let none = BTreeMap::new();
+    let [old, new] = [before, after].map(|state| {
+        state
+            .rules
+            .network()
+            .map_or(&none, |network| &network.virtual_addresses)
+    });
+    let addresses = changed_targets(old, new);
+    let ports = changed_targets(&udp_ports(before), &udp_ports(after));
+    let departed = departed_addresses(before, after);
+    if addresses.is_empty() && ports.is_empty() && departed.is_empty() {
+        return Ok(());
+    }
+    let local = netlink::local_ipv4_addresses()?;
+    netlink::delete_udp_flows(|flow| {
+        let (destination, responder) = (flow.destination.ip(), flow.responder.ip());
+        let is_to_host = destination.is_loopback() || local.contains(destination);
+        let port = ports.get(&flow.destination.port()).filter(|_| is_to_host);
+        departed.contains(flow.source.ip())
+            || departed.contains(responder)
+            || addresses
+                .get(destination)
+                .is_some_and(|targets| !targets.contains(responder))
+            || port.is_some_and(|targets| !targets.contains(&flow.responder))
+    })
+}
+
+type Targets<K, T> = BTreeMap<K, BTreeSet<T>>;
+
+/// The current targets of each key that is new or has lost one.
+fn changed_targets<K: Ord + Copy, T: Ord + Copy>(old: &Targets<K, T>, new: &Targets<K, T>) -> Targets<K, T> {
+    let removed = old.keys().filter(|key| !new.contains_key(key));
+    let changed = new
+        .iter()
+        .filter(|(key, targets)| old.get(key).is_none_or(|old| !old.is_subset(targets)));
+    let changed = changed.map(|(key, targets)| (*key, targets.clone()));
+    removed.map(|key| (*key, BTreeSet::new())).chain(changed).collect()
+}
+
+fn udp_ports(state: &ClusterState) -> Targets<u16, SocketAddrV4> {
+    let mut ports = Targets::new();
+    for mesh in state.open_ports().filter(|mesh| mesh.port.protocol == Transport::Udp) {
+        let target = |address: &Ipv4Addr| SocketAddrV4::new(*address, mesh.port.target);
+        ports.insert(mesh.port.published, mesh.endpoints.iter().map(target).collect());
+    }
+    ports
+}
+
+/// Overlay addresses that were removed or have moved. Local ones outlive the network.
+fn departed_addresses(before: &ClusterState, after: &ClusterState) -> BTreeSet<Ipv4Addr> {
+    match (before.rules.network(), after.rules.network()) {
+        (None, _) => BTreeSet::new(),
+        (Some(old), None) => old.routes.keys().copied().collect(),
+        (Some(old), Some(new)) => {
+            let remote = old
+                .routes
+                .iter()
+                .filter(|(address, host)| new.routes.get(address) != Some(host));
+            let local = old.local_addresses.difference(&new.local_addresses);
+            remote.map(|(address, _)| address).chain(local).copied().collect()
+        }
+    }
+}

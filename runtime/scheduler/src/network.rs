@@ -1,0 +1,50 @@
+//! The cluster network's decisions: who owns which address, and what each host must configure.
+//!
+//! ```text
+//!   setting, host numbers, overlays, claims ──► store ──► desired ──► the engine
+//!                          ▲                                 ▲
+//!                          └──── reachable ─── Prober ───────┘ down, MTU
+//! ```
+//!
+//! Two guard keys let a write depend on a whole directory: `network` changes with the set of overlays and with each
+//! new host number, and `network-claims/ID` with each new claim. A view may show half a transaction, so the guard is
+//! always written last.
+
+mod claims;
+mod cleanup;
+mod documents;
+mod host_network;
+mod mtu_search;
+mod overlay_request;
+mod overlays;
+pub(crate) mod placement;
+mod prober;
+mod setting;
+
+use berth_wire::network::NetworkRejection;
+
+pub use claims::{claim, is_settled, reconcile_claims};
+pub(crate) use cleanup::{correct_restored_claims, delete_orphans};
+pub use documents::{Attachments, Balancer, BalancerTask, Claim, NETWORK_ATTRIBUTE, NetworkState, TunnelDocument};
+pub use host_network::{desired, keep_used_overlays, max_mtu, reach};
+pub use overlays::{check_overlays_allowed, create_overlay, remove_overlay};
+pub use prober::Prober;
+pub use setting::{change_setting, publish_tunnel};
+
+const BAD_REQUEST: u16 = 400;
+const FORBIDDEN: u16 = 403;
+const NOT_FOUND: u16 = 404;
+const CONFLICT: u16 = 409;
+
+fn rejection(status: u16, message: impl Into<String>) -> NetworkRejection {
+    let message = message.into();
+    NetworkRejection { status, message }
+}
+
+/// All offsets below `count`, starting at the FNV-1a hash of `id`. Concurrent allocations thus rarely collide, and
+/// what was just freed, which stale views still show, is rarely reused.
+fn offsets_from_hash(id: &str, count: u32) -> impl Iterator<Item = u32> + use<> {
+    let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    let start = id.bytes().fold(0x811c_9dc5, step) % count.max(1);
+    (start..count).chain(0..start)
+}

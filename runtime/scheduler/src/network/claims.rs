@@ -1,0 +1,237 @@
+//! Allocates overlay addresses, and keeps their claims in step with a host's containers.
+//!
+//! A claim belongs to an overlay and a container ID, so all instances of a placed container have one address. Only the
+//! host of the active instance changes the claim, which is how the address follows every kind of move.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use berth_wire::network::{ClaimRequest, HostNetwork, LocalAttachment, NetworkRejection, Overlay};
+use berth_wire::transaction::Transaction;
+
+use super::overlay_request::{address_count, is_assignable, not_in_subnet};
+use super::overlays::{require_overlay, write_back};
+use super::{Attachments, CONFLICT, Claim, offsets_from_hash, rejection};
+use crate::keys;
+use crate::state::{ContainerState, State, Stored};
+use crate::writes::TransactionBuilder;
+
+/// Returns a container's address in an overlay and, if it is new, the transaction that claims it.
+///
+/// # Errors
+///
+/// If the overlay is missing or full, the requested address is invalid or taken, or the host is not in the network.
+pub fn claim(
+    state: &State,
+    host: &str,
+    request: &ClaimRequest,
+) -> Result<(Ipv4Addr, Option<Transaction>), NetworkRejection> {
+    let overlay = require_overlay(state, &request.network)?;
+    if state.network.number_of(host).is_none() {
+        let message = format!(
+            "host {} is not in the cluster network: run berth network check",
+            state.host_name(host)
+        );
+        return Err(rejection(CONFLICT, message));
+    }
+    let existing = state.network.claims.iter().filter(|(address, claim)| {
+        claim.belongs_to(&request.network, &request.container) && request.address.is_none_or(|fixed| fixed == **address)
+    });
+    // A write with an unknown outcome can leave a second claim, which has never been running.
+    if let Some((address, _)) = existing.max_by_key(|(_, claim)| (claim.running, claim.index)) {
+        return Ok((*address, None));
+    }
+    let address = free_address(state, overlay, request)?;
+    let claim = Claim {
+        network: request.network.clone(),
+        container: request.container.clone(),
+        host: host.to_owned(),
+        generation: generation_on(state, host, &request.container).unwrap_or(0),
+        names: request.names.clone(),
+        ..Claim::default()
+    };
+    let transaction = build_new_claim(state, &mut TransactionBuilder::default(), address, &claim);
+    Ok((address, Some(transaction)))
+}
+
+fn free_address(state: &State, overlay: &Overlay, request: &ClaimRequest) -> Result<Ipv4Addr, NetworkRejection> {
+    let Overlay { name, id, subnet, .. } = overlay;
+    let is_free = |address: &Ipv4Addr| {
+        *address != overlay.gateway
+            && !state.network.claims.contains_key(address)
+            && !overlay.auxiliary.values().any(|reserved| reserved == address)
+    };
+    let pool = overlay.ip_range.unwrap_or(*subnet);
+    match request.address {
+        Some(address) if !is_assignable(*subnet, address) => Err(not_in_subnet(address)),
+        Some(address) if is_free(&address) => Ok(address),
+        Some(address) => Err(rejection(
+            CONFLICT,
+            format!("Address already in use: {address} in network {name}"),
+        )),
+        None => offsets_from_hash(&request.container, address_count(pool))
+            .map(|offset| pool.nth(offset))
+            .find(|address| is_assignable(*subnet, *address) && is_free(address))
+            .ok_or_else(|| {
+                let message = format!("no available IPv4 addresses on this network's address pools: {name} ({id})");
+                rejection(CONFLICT, message)
+            }),
+    }
+}
+
+fn build_new_claim(state: &State, writes: &mut TransactionBuilder, address: Ipv4Addr, claim: &Claim) -> Transaction {
+    writes
+        .if_key_unchanged(
+            keys::overlay(&claim.network),
+            state.network.overlays.get(&claim.network),
+        )
+        .if_missing(keys::claim(address))
+        .set(keys::claim(address), claim)
+        .set(keys::claim_guard(&claim.network), &address)
+        .build()
+}
+
+/// The generation of a placed container's instance on `host`.
+fn generation_on(state: &State, host: &str, id: &str) -> Option<u64> {
+    let container = state.containers.get(id)?;
+    let reported = container.report.as_ref().map(|report| &report.placement);
+    let mut placements = container.placement.as_deref().into_iter().chain(reported);
+    placements
+        .find(|placement| placement.host == host)
+        .map(|placement| placement.generation)
+}
+
+/// Whether the address of an attachment on `host` should be routed there.
+pub(super) fn is_owner(state: &State, host: &str, attachment: &LocalAttachment) -> bool {
+    let (id, claim) = (&attachment.container, state.network.claims.get(&attachment.address));
+    let is_active = match state.containers.get(id) {
+        Some(container) => container.active_host() == Some(host),
+        None => claim.is_none_or(|claim| claim.host == host),
+    };
+    is_active
+        && state.eviction(host, id).is_none()
+        && claim.is_none_or(|claim| claim.belongs_to(&attachment.network, id))
+}
+
+/// Adds conditions on every key that decides which host has a container's active instance.
+fn if_same_active_host(state: &State, writes: &mut TransactionBuilder, id: &str) {
+    match state.containers.get(id) {
+        Some(container) => writes
+            .if_unchanged(id, container)
+            .if_key_unchanged(keys::container(id, "handover"), container.handover.as_ref())
+            .if_key_unchanged(keys::container(id, "failure"), container.failure.as_ref()),
+        None => writes.if_missing(keys::container(id, "place")),
+    };
+}
+
+/// The transaction that updates, moves or writes back an attachment's claim.
+fn update(state: &State, host: &str, attachment: &LocalAttachment) -> Option<Transaction> {
+    if !state.network.overlays.contains_key(&attachment.network) || !is_owner(state, host, attachment) {
+        return None;
+    }
+    let (id, address) = (&attachment.container, attachment.address);
+    let stored = state.network.claims.get(&address);
+    let wanted = Claim {
+        network: attachment.network.clone(),
+        container: id.clone(),
+        service: String::new(),
+        host: host.to_owned(),
+        generation: generation_on(state, host, id)
+            .or(stored.map(|claim| claim.generation))
+            .unwrap_or(0),
+        names: attachment.names.clone(),
+        running: attachment.running,
+    };
+    if stored.is_some_and(|stored| **stored == wanted) {
+        return None;
+    }
+    let mut writes = TransactionBuilder::default();
+    writes.if_missing(keys::eviction(host, id));
+    match state.containers.get(id) {
+        // A start also rewrites the report, so comparing that would cost most starts a retry.
+        Some(container) if stored.is_some_and(|claim| claim.host == host) => {
+            writes.if_placement_unchanged(id, container);
+        }
+        Some(_) | None => if_same_active_host(state, &mut writes, id),
+    }
+    if stored.is_none() {
+        return Some(build_new_claim(state, &mut writes, address, &wanted));
+    }
+    writes.if_key_unchanged(keys::claim(address), stored);
+    Some(writes.set(keys::claim(address), &wanted).build())
+}
+
+/// The transaction that releases a claim, if `host` is responsible for it and has no such attachment.
+fn release(
+    state: &State,
+    host: &str,
+    address: Ipv4Addr,
+    claim: &Stored<Claim>,
+    local: &[LocalAttachment],
+) -> Option<Transaction> {
+    if claim.is_virtual()
+        || local
+            .iter()
+            .any(|one| one.address == address && one.network == claim.network)
+    {
+        return None;
+    }
+    let is_responsible = match state.containers.get(&claim.container) {
+        Some(container) => container.host() == Some(host) && container.state() == ContainerState::Settled,
+        None => claim.host == host,
+    };
+    is_responsible.then(|| {
+        let mut writes = TransactionBuilder::default();
+        if_same_active_host(state, &mut writes, &claim.container);
+        writes.if_key_unchanged(keys::claim(address), Some(claim));
+        writes.delete(keys::claim(address)).build()
+    })
+}
+
+fn may_write(state: &State, host: &str) -> bool {
+    state.network.active_range().is_some() && state.hosts.contains_key(host)
+}
+
+/// Returns independent transactions that bring the claims closer to a host's attachments; call it again on the next
+/// view. The claims of `pending` containers are not released. `last` supplies overlays that a restore has lost.
+#[must_use]
+pub fn reconcile_claims(
+    state: &State,
+    host: &str,
+    local: &Attachments,
+    pending: &BTreeSet<String>,
+    last: Option<&HostNetwork>,
+) -> Vec<Transaction> {
+    if !may_write(state, host) {
+        return Vec::new();
+    }
+    let attachments = || local.values().flatten();
+    // Only one overlay at a time, since each write changes the guard.
+    let overlay = attachments()
+        .filter(|one| !state.network.overlays.contains_key(&one.network) && is_owner(state, host, one))
+        .find_map(|one| write_back(state, last?.overlays.get(&one.network)?));
+    let updates = attachments().filter_map(|one| update(state, host, one));
+    let claims = state
+        .network
+        .claims
+        .iter()
+        .filter(|(_, claim)| !pending.contains(&claim.container));
+    let releases = claims.filter_map(|(address, claim)| {
+        let attached = local.get(&claim.container).map(Vec::as_slice).unwrap_or_default();
+        release(state, host, *address, claim, attached)
+    });
+    overlay.into_iter().chain(updates).chain(releases).collect()
+}
+
+/// Whether `host` has no claim left to write for a container with these attachments.
+#[must_use]
+pub fn is_settled(state: &State, host: &str, container: &str, local: &[LocalAttachment]) -> bool {
+    let mut claims = state
+        .network
+        .claims
+        .iter()
+        .filter(|(_, claim)| claim.container == container);
+    !may_write(state, host)
+        || local.iter().all(|one| update(state, host, one).is_none())
+            && claims.all(|(address, claim)| release(state, host, *address, claim, local).is_none())
+}

@@ -1,0 +1,61 @@
+//! Corrects the network's keys for hosts that cannot do so themselves.
+
+use berth_wire::transaction::Transaction;
+
+use super::Claim;
+use crate::keys;
+use crate::state::State;
+use crate::writes::TransactionBuilder;
+
+/// Deletes the numbers and unplaced claims of removed hosts, and the claims of containers that were removed while
+/// their host was lost. `begin` starts a transaction of the scheduler.
+pub(crate) fn delete_orphans(state: &State, begin: impl Fn() -> TransactionBuilder) -> Vec<Transaction> {
+    let mut transactions = Vec::new();
+    for (number, tunnel) in &state.network.tunnels {
+        if !state.hosts.contains_key(&tunnel.host) {
+            let mut writes = begin();
+            writes.if_missing(keys::document_key("hosts", &tunnel.host));
+            writes.if_key_unchanged(keys::tunnel(*number), Some(tunnel));
+            transactions.push(writes.delete(keys::tunnel(*number)).build());
+        }
+    }
+    for (address, claim) in &state.network.claims {
+        let was_placed = || claim.generation > 0 || state.eviction(&claim.host, &claim.container).is_some();
+        let missing = if !state.hosts.contains_key(&claim.host) {
+            "hosts"
+        } else if state.is_host_lost(&claim.host) && was_placed() {
+            "leases"
+        } else {
+            continue;
+        };
+        if !claim.is_virtual() && !state.containers.contains_key(&claim.container) {
+            let mut writes = begin();
+            writes
+                .if_missing(keys::document_key(missing, &claim.host))
+                .if_missing(keys::container(&claim.container, "place"))
+                .if_key_unchanged(keys::claim(*address), Some(claim));
+            transactions.push(writes.delete(keys::claim(*address)).build());
+        }
+    }
+    transactions
+}
+
+/// Adjusts a backup's claims to the requests and moves that a restore cancels. No address, subnet or host number is
+/// freed: only the hosts know which are still in use.
+pub(crate) fn correct_restored_claims(backup: &State, writes: &mut TransactionBuilder) {
+    for (address, stored) in &backup.network.claims {
+        let Some(container) = backup.containers.get(&stored.container) else {
+            continue;
+        };
+        let mut claim = Claim::clone(stored);
+        if container.reported_status().is_none() {
+            // The container may exist by now. Without a generation, `delete_orphans` leaves the claim to its host.
+            claim.generation = 0;
+        } else if let Some(instance) = container.unevicted_instance().filter(|one| one.host != claim.host) {
+            (claim.host, claim.generation, claim.running) = (instance.host.clone(), instance.generation, false);
+        }
+        if claim != **stored {
+            writes.set(keys::claim(*address), &claim);
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! Derives one host's peers, routes, load-balancing maps and names from its view.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use berth_wire::network::{HostNetwork, MAX_HOST_NUMBER, MeshPort, Mode, Overlay, OverlayAddress, Peer, Reach};
+
+use super::claims::is_owner;
+use super::mtu_search::MIN_MTU;
+use super::{Attachments, Balancer, BalancerTask, TunnelDocument};
+use crate::state::State;
+
+/// What VXLAN leaves of a 1500-byte IPv4 path.
+const PLAIN_MTU: u32 = 1450;
+/// What VXLAN inside WireGuard leaves of it.
+const ENCRYPTED_MTU: u32 = 1390;
+/// How much longer an IPv6 header is than an IPv4 header.
+const IPV6_OVERHEAD: u32 = 20;
+
+/// The hosts that a tunnel can lead to. One incomplete document must not make the other hosts fail to apply.
+pub(super) fn usable_tunnels(state: &State) -> impl Iterator<Item = (u8, &TunnelDocument)> {
+    let tunnels = state
+        .network
+        .tunnels
+        .iter()
+        .map(|(number, tunnel)| (*number, &**tunnel));
+    tunnels.filter(|(number, tunnel)| {
+        let key = &tunnel.public_key;
+        let has_key = key.len() == 64 && key.bytes().all(|byte| byte.is_ascii_hexdigit());
+        (1..=MAX_HOST_NUMBER).contains(number)
+            && tunnel.endpoint.is_some()
+            && (has_key || state.network.mode() == Mode::Plain)
+            && state.hosts.contains_key(&tunnel.host)
+    })
+}
+
+fn host_numbers(state: &State) -> BTreeMap<&str, u8> {
+    usable_tunnels(state)
+        .map(|(number, tunnel)| (tunnel.host.as_str(), number))
+        .collect()
+}
+
+/// The tunnel's MTU on a 1500-byte path.
+#[must_use]
+pub fn max_mtu(state: &State) -> u32 {
+    let mut endpoints = state.network.tunnels.values().filter_map(|tunnel| tunnel.endpoint);
+    let overhead = if endpoints.any(|endpoint| endpoint.is_ipv6()) {
+        IPV6_OVERHEAD
+    } else {
+        0
+    };
+    match state.network.mode() {
+        Mode::Plain => PLAIN_MTU - overhead,
+        Mode::Encrypted | Mode::Off => ENCRYPTED_MTU - overhead,
+    }
+}
+
+/// The network that `host` should have; `None` if the network is off or the host is not in it. `down` are the peers
+/// that miss its probes. Pass the result through [`keep_used_overlays`].
+#[must_use]
+pub fn desired(state: &State, host: &str, local: &Attachments, down: &BTreeSet<u8>, mtu: u32) -> Option<HostNetwork> {
+    let range = state.network.active_range()?;
+    let numbers = host_numbers(state);
+    let number = *numbers.get(host)?;
+    let overlays = state.network.overlays.iter();
+    let mut network = HostNetwork {
+        mode: state.network.mode(),
+        range,
+        number,
+        endpoint: state.network.tunnels.get(&number)?.endpoint?,
+        mtu: mtu.clamp(MIN_MTU, max_mtu(state)),
+        peers: BTreeMap::new(),
+        host_addresses: BTreeSet::new(),
+        overlays: overlays
+            .map(|(id, overlay)| (id.clone(), Overlay::clone(overlay)))
+            .collect(),
+        routes: BTreeMap::new(),
+        local_addresses: BTreeSet::new(),
+        virtual_addresses: BTreeMap::new(),
+        mesh: Vec::new(),
+        names: BTreeMap::new(),
+        reverse_names: BTreeMap::new(),
+        conflicts: BTreeSet::new(),
+    };
+    for (other, tunnel) in usable_tunnels(state) {
+        let (endpoint, public_key) = (tunnel.endpoint?, tunnel.public_key.clone());
+        network
+            .host_addresses
+            .extend(tunnel.addresses.iter().copied().chain([endpoint.ip()]));
+        if other != number {
+            network.peers.insert(other, Peer { endpoint, public_key });
+        }
+    }
+    let mut builder = Builder {
+        state,
+        host,
+        numbers,
+        down,
+        network,
+        virtual_names: BTreeSet::new(),
+    };
+    builder.add_attachments(local);
+    builder.add_claims();
+    for (service, balancer) in &state.network.balancers {
+        builder.add_task_names(service, balancer);
+        builder.add_mesh_ports(balancer);
+    }
+    let mut network = builder.network;
+    network.mesh.sort();
+    network
+        .mesh
+        .dedup_by_key(|mesh| (mesh.port.protocol, mesh.port.published));
+    Some(network)
+}
+
+struct Builder<'a> {
+    state: &'a State,
+    host: &'a str,
+    numbers: BTreeMap<&'a str, u8>,
+    down: &'a BTreeSet<u8>,
+    network: HostNetwork,
+    /// The service and overlay of each virtual address.
+    virtual_names: BTreeSet<(&'a str, &'a str)>,
+}
+
+impl Builder<'_> {
+    fn add_attachments(&mut self, local: &Attachments) {
+        for attachment in local.values().flatten() {
+            let claim = self.state.network.claims.get(&attachment.address);
+            if !self.network.overlays.contains_key(&attachment.network) {
+                continue;
+            }
+            if claim.is_some_and(|claim| !claim.belongs_to(&attachment.network, &attachment.container)) {
+                self.network
+                    .conflicts
+                    .insert((attachment.container.clone(), attachment.address));
+            } else if claim.is_none_or(|claim| claim.host == self.host) || is_owner(self.state, self.host, attachment) {
+                self.network.local_addresses.insert(attachment.address);
+            }
+        }
+    }
+
+    fn add_claims(&mut self) {
+        let state = self.state;
+        for (&address, claim) in &state.network.claims {
+            let overlay = self.network.overlays.get(&claim.network);
+            if !overlay.is_some_and(|overlay| overlay.subnet.contains(address)) {
+                continue;
+            }
+            if claim.is_virtual() {
+                let balancer = state.network.balancers.get(&claim.service);
+                let endpoints =
+                    balancer.map(|one| self.endpoints(one, |task| task.addresses.get(&claim.network).copied()));
+                self.network
+                    .virtual_addresses
+                    .insert(address, endpoints.unwrap_or_default());
+                self.virtual_names.insert((&claim.service, &claim.network));
+                self.add_names(
+                    &claim.network,
+                    balancer.map(|one| &one.name).into_iter().chain(&claim.names),
+                    address,
+                );
+            } else if let Some(&number) = self.numbers.get(claim.host.as_str())
+                && number != self.network.number
+                && !self.network.local_addresses.contains(&address)
+            {
+                // Stopped containers and lost hosts stay routed, so that traffic and restarts need no store.
+                self.network.routes.insert(address, number);
+                if claim.running && !state.is_host_lost(&claim.host) {
+                    self.add_names(&claim.network, &claim.names, address);
+                }
+            }
+        }
+    }
+
+    fn add_names<'n>(&mut self, overlay: &str, names: impl IntoIterator<Item = &'n String>, address: Ipv4Addr) {
+        let table = self.network.names.entry(overlay.to_owned()).or_default();
+        for name in names {
+            table.entry(name.to_ascii_lowercase()).or_default().insert(address);
+            self.network
+                .reverse_names
+                .entry(address)
+                .or_insert_with(|| name.clone());
+        }
+    }
+
+    fn add_task_names(&mut self, service: &str, balancer: &Balancer) {
+        let (state, tasks_name) = (self.state, format!("tasks.{}", balancer.name));
+        let tasks = balancer
+            .tasks
+            .iter()
+            .filter(|task| task.is_endpoint && !state.is_host_lost(&task.host));
+        for (overlay, address) in tasks.flat_map(|task| &task.addresses) {
+            if self.network.overlays.contains_key(overlay) {
+                let is_round_robin = !self.virtual_names.contains(&(service, overlay.as_str()));
+                let names = is_round_robin
+                    .then_some(&balancer.name)
+                    .into_iter()
+                    .chain([&tasks_name]);
+                self.add_names(overlay, names, *address);
+            }
+        }
+    }
+
+    fn add_mesh_ports(&mut self, balancer: &Balancer) {
+        for port in &balancer.ports {
+            let own = balancer.tasks.iter().filter(|task| task.host == self.host);
+            let mesh = MeshPort {
+                port: port.clone(),
+                endpoints: self.endpoints(balancer, |task| task.mesh_address),
+                served: own.filter_map(|task| task.mesh_address).collect(),
+            };
+            self.network.mesh.push(mesh);
+        }
+    }
+
+    /// The targets of new connections. Peers that are down are left out, unless no target would remain.
+    fn endpoints(
+        &self,
+        balancer: &Balancer,
+        address: impl Fn(&BalancerTask) -> Option<Ipv4Addr>,
+    ) -> BTreeSet<Ipv4Addr> {
+        let tasks = balancer.tasks.iter().filter(|task| task.is_endpoint);
+        let routed = tasks.filter_map(|task| Some((address(task)?, *self.numbers.get(task.host.as_str())?)));
+        let (down, up): (Vec<_>, Vec<_>) = routed.partition(|(_, number)| self.down.contains(number));
+        let targets = if up.is_empty() { down } else { up };
+        targets.into_iter().map(|(address, _)| address).collect()
+    }
+}
+
+/// Carries over from `last` the overlays that local containers use but the store lacks, as after a restore, so that
+/// they stay on disk until they are written back. Rules isolate by subnet, so an overlapping overlay is left out.
+pub fn keep_used_overlays(network: &mut HostNetwork, last: &HostNetwork, local: &Attachments) {
+    let attachments = local.values().flatten();
+    let lost: Vec<_> = attachments
+        .filter(|one| !network.overlays.contains_key(&one.network))
+        .collect();
+    for attachment in lost {
+        let overlay = last.overlays.get(&attachment.network);
+        let Some(overlay) = overlay.filter(|overlay| !network.range.blocks().overlaps(overlay.subnet)) else {
+            continue;
+        };
+        if !network.overlays.contains_key(&overlay.id) {
+            let rivals = network
+                .overlays
+                .values()
+                .filter(|other| other.subnet.overlaps(overlay.subnet));
+            let rivals: Vec<Overlay> = rivals.cloned().collect();
+            rivals.iter().for_each(|rival| leave_out(network, rival));
+            network.overlays.insert(overlay.id.clone(), overlay.clone());
+        }
+        network.local_addresses.insert(attachment.address);
+    }
+}
+
+fn leave_out(network: &mut HostNetwork, overlay: &Overlay) {
+    let is_outside = |address: &Ipv4Addr| !overlay.subnet.contains(*address);
+    network.overlays.remove(&overlay.id);
+    network.names.remove(&overlay.id);
+    network.routes.retain(|address, _| is_outside(address));
+    network.virtual_addresses.retain(|address, _| is_outside(address));
+    network.reverse_names.retain(|address, _| is_outside(address));
+    for mesh in &mut network.mesh {
+        mesh.endpoints.retain(is_outside);
+        mesh.served.retain(is_outside);
+    }
+}
+
+/// What discovery on `host` needs to know; `None` if the network is off or the host is not in it.
+#[must_use]
+pub fn reach(state: &State, host: &str, reachable: &BTreeSet<u8>) -> Option<Reach> {
+    let range = state.network.active_range()?;
+    let numbers = host_numbers(state);
+    let number = *numbers.get(host)?;
+    let mut containers: BTreeMap<String, Vec<OverlayAddress>> = BTreeMap::new();
+    for (&address, claim) in state.network.claims.iter().filter(|(_, claim)| !claim.is_virtual()) {
+        if let Some((overlay, &host)) = state
+            .network
+            .overlays
+            .get(&claim.network)
+            .zip(numbers.get(claim.host.as_str()))
+        {
+            let subnet = overlay.subnet;
+            containers
+                .entry(claim.container.clone())
+                .or_default()
+                .push(OverlayAddress { address, subnet, host });
+        }
+    }
+    let reachable = numbers
+        .into_values()
+        .filter(|other| *other == number || reachable.contains(other))
+        .collect();
+    Some(Reach {
+        range,
+        number,
+        reachable,
+        containers,
+    })
+}

@@ -1,0 +1,198 @@
+//! Validates the create request of an overlay, apart from what depends on the cluster.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
+
+use berth_wire::docker::{IpamConfig, NetworkCreate};
+use berth_wire::network::{Cidr, NetworkRejection, Overlay};
+
+use super::{BAD_REQUEST, FORBIDDEN, NOT_FOUND, rejection};
+use crate::writes::to_json;
+
+/// Size limit of a request as JSON, since every host keeps every overlay. Larger ones are refused.
+const MAX_REQUEST_BYTES: usize = 16 * 1024;
+/// Prefix lengths of `--subnet`; others are refused.
+const SUBNET_PREFIX_LENGTHS: RangeInclusive<u8> = 8..=29;
+
+/// Whether a subnet is free of unspecified, loopback, link-local, multicast and reserved addresses.
+pub(super) fn is_usable(subnet: Cidr) -> bool {
+    let special = [(0, 0, 8), (127, 0, 8), (169, 254, 16), (224, 0, 3)];
+    let mut special = special
+        .into_iter()
+        .map(|(first, second, length)| Cidr::new(Ipv4Addr::new(first, second, 0, 0), length));
+    !special.any(|other| other.overlaps(subnet))
+}
+
+/// The number of addresses in a subnet.
+pub(super) fn address_count(subnet: Cidr) -> u32 {
+    u32::MAX
+        .checked_shr(subnet.prefix_len.into())
+        .unwrap_or(0)
+        .saturating_add(1)
+}
+
+/// Whether an address is in the subnet, and neither its network nor its broadcast address.
+pub(super) fn is_assignable(subnet: Cidr, address: Ipv4Addr) -> bool {
+    subnet.contains(address) && address != subnet.address && address != subnet.nth(address_count(subnet) - 1)
+}
+
+/// Whether `-o encrypted` is set, with any value but false.
+pub(super) fn requires_encryption(options: &BTreeMap<String, String>) -> bool {
+    options
+        .get("encrypted")
+        .is_some_and(|value| !["false", "0"].contains(&value.as_str()))
+}
+
+pub(super) fn not_in_subnet(address: Ipv4Addr) -> NetworkRejection {
+    let message = format!("invalid address {address}: It does not belong to any of this network's subnets");
+    rejection(BAD_REQUEST, message)
+}
+
+fn invalid(option: &str, value: &str, reason: &str) -> NetworkRejection {
+    rejection(BAD_REQUEST, format!("invalid {option}: {value:?}: {reason}"))
+}
+
+fn ipam_configs(request: &NetworkCreate) -> impl Iterator<Item = &IpamConfig> {
+    let configs = request.ipam.iter().flat_map(|ipam| &ipam.config);
+    configs.filter(|config| **config != IpamConfig::default())
+}
+
+/// Turns a request into an overlay. `allocate` supplies the subnet if the request has none.
+pub(super) fn parse_request(
+    id: &str,
+    created: i64,
+    request: &NetworkCreate,
+    allocate: impl FnOnce() -> Result<Cidr, NetworkRejection>,
+) -> Result<Overlay, NetworkRejection> {
+    check_metadata(request)?;
+    check_features(request)?;
+    let config = ipam_configs(request).next();
+    let subnet = config.map_or_else(allocate, |config| parse_subnet(&config.subnet))?;
+    let mut overlay = Overlay {
+        id: id.to_owned(),
+        name: request.name.clone(),
+        created,
+        subnet,
+        gateway: subnet.nth(1),
+        ip_range: None,
+        auxiliary: BTreeMap::new(),
+        has_chosen_subnet: config.is_some(),
+        internal: request.internal,
+        options: request.options.clone(),
+        labels: request.labels.clone(),
+    };
+    let Some(config) = config else {
+        return Ok(overlay);
+    };
+    let parse_address = |option: &str, text: &str| match text.parse() {
+        Ok(address) if is_assignable(subnet, address) => Ok(address),
+        Ok(address) => Err(not_in_subnet(address)),
+        Err(_) => Err(invalid(option, text, "not an IPv4 address")),
+    };
+    if !config.gateway.is_empty() {
+        overlay.gateway = parse_address("gateway", &config.gateway)?;
+    }
+    for (name, text) in &config.auxiliary_addresses {
+        overlay
+            .auxiliary
+            .insert(name.clone(), parse_address("auxiliary address", text)?);
+    }
+    if !config.ip_range.is_empty() {
+        let is_part = |part: &Cidr| part.prefix_len >= subnet.prefix_len && subnet.contains(part.address);
+        let part = config.ip_range.parse().ok().filter(is_part);
+        overlay.ip_range =
+            Some(part.ok_or_else(|| invalid("ip-range", &config.ip_range, "it is not a part of the subnet"))?);
+    }
+    Ok(overlay)
+}
+
+fn parse_subnet(text: &str) -> Result<Cidr, NetworkRejection> {
+    let reason = match text.parse::<Cidr>() {
+        Err(_) if text.is_empty() => "every ip-range or gateway must have a corresponding subnet",
+        Err(_) => "not in CIDR notation",
+        Ok(subnet) if !SUBNET_PREFIX_LENGTHS.contains(&subnet.prefix_len) => "the prefix length must be from 8 to 29",
+        Ok(subnet) if !is_usable(subnet) => "not a usable subnet for containers",
+        Ok(subnet) => return Ok(subnet),
+    };
+    Err(invalid("subnet", text, reason))
+}
+
+fn check_metadata(request: &NetworkCreate) -> Result<(), NetworkRejection> {
+    let name = request.name.as_str();
+    if to_json(request).len() > MAX_REQUEST_BYTES {
+        return Err(rejection(
+            BAD_REQUEST,
+            "name, labels and options of a network are over the limit of 16 KiB",
+        ));
+    }
+    if name.trim().is_empty() || name.chars().any(|letter| letter.is_control() || letter == '/') {
+        return Err(invalid("network name", name, "it is blank or has a slash in it"));
+    }
+    if ["bridge", "default", "host", "none"].contains(&name) {
+        return Err(rejection(
+            FORBIDDEN,
+            format!("operation is not permitted on predefined {name} network"),
+        ));
+    }
+    if !["", "swarm", "global"].contains(&request.scope.as_str()) {
+        return Err(invalid(
+            "scope",
+            &request.scope,
+            "an overlay network has the scope swarm",
+        ));
+    }
+    for (key, value) in &request.options {
+        if key.starts_with("com.docker.network.bridge.") {
+            return Err(invalid(
+                "network option",
+                key,
+                "an overlay network takes no options of the bridge driver",
+            ));
+        }
+        if key == "com.docker.network.driver.mtu" && !matches!(value.parse::<u16>(), Ok(68..)) {
+            return Err(invalid("MTU", value, "not a number of bytes from 68 to 65535"));
+        }
+    }
+    Ok(())
+}
+
+fn check_features(request: &NetworkCreate) -> Result<(), NetworkRejection> {
+    let ipam = request.ipam.as_ref();
+    if let Some(ipam) = ipam.filter(|ipam| !["", "default"].contains(&ipam.driver.as_str())) {
+        return Err(rejection(NOT_FOUND, format!("plugin {:?} not found", ipam.driver)));
+    }
+    let inherits = request
+        .config_from
+        .as_ref()
+        .is_some_and(|from| !from.network.is_empty());
+    let has_ipv6_subnet = ipam_configs(request).any(|config| config.subnet.contains(':'));
+    let ipam_options = ipam.and_then(|ipam| ipam.options.as_ref());
+    let unsupported = [
+        (request.ingress, "an ingress network"),
+        (
+            request.config_only || inherits,
+            "a config-only network (ConfigOnly, ConfigFrom)",
+        ),
+        (
+            request.enable_ipv4 == Some(false),
+            "a network without IPv4 (EnableIPv4)",
+        ),
+        (
+            request.enable_ipv6 == Some(true) || has_ipv6_subnet,
+            "IPv6 in an overlay network",
+        ),
+        (
+            ipam_configs(request).count() > 1,
+            "more than one IPv4 subnet of a network",
+        ),
+        (
+            ipam_options.is_some_and(|options| !options.is_empty()),
+            "an option of the IPAM driver",
+        ),
+    ];
+    match unsupported.into_iter().find(|(is_requested, _)| *is_requested) {
+        Some((_, feature)) => Err(rejection(BAD_REQUEST, format!("not supported: {feature}"))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,247 @@
+//! Decides when to ping each peer, and concludes from the replies which peers are up and what the MTU is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use berth_wire::network::Probe;
+
+use super::host_network::{max_mtu, usable_tunnels};
+use super::mtu_search::{MIN_MTU, MtuSearch};
+use crate::state::State;
+
+/// A ping without a reply for this long is a miss, and is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Between pings to a peer that runs an endpoint.
+const ENDPOINT_INTERVAL: Duration = Duration::from_secs(1);
+/// Between full-size pings, each of which comes with a small one.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Between attempts to raise a lowered MTU. Each attempt may drop large packets for two seconds.
+const TRIAL_INTERVAL: Duration = Duration::from_secs(600);
+/// After this many misses in a row (2 s), a peer's endpoints leave this host's maps.
+const MAX_MISSES: u32 = 4;
+/// After this many misses under a lease (10 s), a peer is delisted. A dead host loses its lease sooner, and so causes no
+/// store writes.
+const MAX_LEASED_MISSES: u32 = 20;
+/// The size of a small ping, in bytes.
+const SMALL_SIZE: u32 = 64;
+
+/// `time`, rounded to a multiple of the retry interval so that the pings to all peers go out in one batch.
+fn aligned(time: Duration) -> Duration {
+    let steps = (time + RETRY_INTERVAL / 2).as_millis() / RETRY_INTERVAL.as_millis();
+    u32::try_from(steps).map_or(time, |steps| RETRY_INTERVAL * steps)
+}
+
+#[derive(Debug, Default)]
+struct PeerProbes {
+    host: String,
+    has_lease: bool,
+    runs_endpoint: bool,
+    sent_at: Duration,
+    /// The sequence number of the last small ping, until it returns.
+    awaited: Option<u16>,
+    /// Whether nothing has returned since the last ping, not even a late reply.
+    is_silent: bool,
+    misses: u32,
+    leased_misses: u32,
+    check_at: Duration,
+    search: Option<MtuSearch>,
+}
+
+impl PeerProbes {
+    fn due(&self) -> Duration {
+        if self.is_silent || self.search.is_some() {
+            aligned(self.sent_at + RETRY_INTERVAL)
+        } else if self.runs_endpoint {
+            aligned(self.sent_at + ENDPOINT_INTERVAL).min(self.check_at)
+        } else {
+            self.check_at
+        }
+    }
+}
+
+/// One host's probes. All times are monotonic.
+#[derive(Debug)]
+pub struct Prober {
+    peers: BTreeMap<u8, PeerProbes>,
+    reachable: BTreeSet<u8>,
+    sequence: u16,
+    max_mtu: u32,
+    mtu: u32,
+    /// During an attempt to raise the MTU: the largest size that no peer has ruled out.
+    trial: Option<u32>,
+    trial_at: Option<Duration>,
+}
+
+impl Prober {
+    /// Starts from the results of the previous run, so that a restart changes nothing. An `mtu` of 0 means unknown.
+    #[must_use]
+    pub fn new(max_mtu: u32, mtu: u32, reachable: BTreeSet<u8>) -> Self {
+        Self {
+            peers: BTreeMap::new(),
+            reachable,
+            sequence: 0,
+            max_mtu,
+            mtu: if mtu < MIN_MTU { max_mtu } else { mtu.min(max_mtu) },
+            trial: None,
+            trial_at: None,
+        }
+    }
+
+    /// Follows the view's peers, leases, endpoints and MTU ceiling.
+    pub fn set_peers(&mut self, state: &State, host: &str, now: Duration) {
+        let tasks = state.network.balancers.values().flat_map(|balancer| &balancer.tasks);
+        let busy: BTreeSet<&String> = tasks.filter(|task| task.is_endpoint).map(|task| &task.host).collect();
+        let is_on = state.network.active_range().is_some();
+        let mut previous = std::mem::take(&mut self.peers);
+        for (number, tunnel) in usable_tunnels(state).filter(|(_, tunnel)| is_on && tunnel.host != host) {
+            let mut known = previous.remove(&number);
+            if known.take_if(|peer| peer.host != tunnel.host).is_some() {
+                self.reachable.remove(&number);
+            }
+            let mut peer = known.unwrap_or_else(|| PeerProbes {
+                host: tunnel.host.clone(),
+                sent_at: now,
+                check_at: now,
+                ..PeerProbes::default()
+            });
+            (peer.has_lease, peer.runs_endpoint) = (state.is_host_ready(&tunnel.host), busy.contains(&tunnel.host));
+            self.peers.insert(number, peer);
+        }
+        self.reachable.retain(|number| self.peers.contains_key(number));
+        let ceiling = max_mtu(state);
+        if ceiling != self.max_mtu {
+            // The path is the same, and only the headers differ.
+            self.mtu = (self.mtu + ceiling).saturating_sub(self.max_mtu).max(MIN_MTU);
+            (self.max_mtu, self.trial) = (ceiling, None);
+            self.peers.values_mut().for_each(|peer| peer.search = None);
+        }
+        self.collect_results(now);
+    }
+
+    /// Counts misses, and returns the pings to send now, in order.
+    pub fn tick(&mut self, now: Duration) -> Vec<Probe> {
+        if self.trial_at.take_if(|due| *due <= now).is_some() {
+            self.start_trial(now);
+        }
+        let mut due = BTreeSet::new();
+        for (number, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.due() <= now) {
+            due.insert(*number);
+            if peer.is_silent {
+                peer.misses = peer.misses.saturating_add(1);
+                peer.leased_misses = if peer.has_lease {
+                    peer.leased_misses.saturating_add(1)
+                } else {
+                    0
+                };
+            }
+            if peer.leased_misses >= MAX_LEASED_MISSES {
+                self.reachable.remove(number);
+            }
+            if let Some(search) = &mut peer.search {
+                search.end_round(peer.awaited.is_none());
+            }
+        }
+        self.collect_results(now);
+        let (limit, mut probes) = (self.device_mtu(), Vec::new());
+        for (number, peer) in self.peers.iter_mut().filter(|(number, _)| due.contains(*number)) {
+            if peer.check_at <= now && !peer.is_silent {
+                peer.check_at = aligned(now + CHECK_INTERVAL);
+                peer.search.get_or_insert_with(|| MtuSearch::new(MIN_MTU, limit));
+            }
+            let large = peer.search.iter_mut().flat_map(|search| search.start_round(limit));
+            for size in large.chain([SMALL_SIZE]) {
+                self.sequence = self.sequence.wrapping_add(1);
+                probes.push(Probe {
+                    peer: *number,
+                    sequence: self.sequence,
+                    size,
+                });
+            }
+            (peer.sent_at, peer.awaited, peer.is_silent) = (now, Some(self.sequence), true);
+        }
+        probes
+    }
+
+    /// Raises the device's MTU. The first large pings follow a retry interval later, when it is applied.
+    fn start_trial(&mut self, now: Duration) {
+        self.trial = Some(self.max_mtu);
+        for peer in self.peers.values_mut() {
+            peer.search = None;
+            if peer.misses < MAX_MISSES {
+                (peer.search, peer.sent_at) = (Some(MtuSearch::new(self.mtu, self.max_mtu)), now);
+            }
+        }
+    }
+
+    /// Lowers the MTU or the trial's to the result of each finished search, and ends or plans a trial.
+    fn collect_results(&mut self, now: Duration) {
+        for peer in self.peers.values_mut() {
+            if let Some(search) = peer
+                .search
+                .take_if(|search| search.result().is_some() || search.is_abandoned())
+            {
+                let size = search.result().unwrap_or(self.mtu);
+                self.mtu = self.mtu.min(size);
+                self.trial = self.trial.map(|trial| trial.min(size));
+            }
+        }
+        if let Some(size) = self
+            .trial
+            .take_if(|_| self.peers.values().all(|peer| peer.search.is_none()))
+        {
+            self.mtu = size;
+        }
+        if self.mtu < self.max_mtu && self.trial.is_none() {
+            self.trial_at.get_or_insert(aligned(now + TRIAL_INTERVAL));
+        }
+    }
+
+    /// When to call [`Self::tick`] next. Every other call may change it.
+    #[must_use]
+    pub fn next_tick(&self) -> Option<Duration> {
+        self.peers.values().map(PeerProbes::due).chain(self.trial_at).min()
+    }
+
+    /// Records a reply. Even a late one shows that the peer is up.
+    pub fn on_reply(&mut self, probe: Probe, now: Duration) {
+        let Some(peer) = self.peers.get_mut(&probe.peer) else {
+            return;
+        };
+        if peer.misses >= MAX_MISSES {
+            // The peer may be back over another path.
+            peer.check_at = now;
+        }
+        (peer.is_silent, peer.misses, peer.leased_misses) = (false, 0, 0);
+        peer.awaited.take_if(|sequence| *sequence == probe.sequence);
+        self.reachable.insert(probe.peer);
+        if let Some(search) = &mut peer.search {
+            search.on_reply(probe.size);
+            self.collect_results(now);
+        }
+    }
+
+    /// The peers whose endpoints should get no new connections.
+    #[must_use]
+    pub fn down(&self) -> BTreeSet<u8> {
+        let down = self.peers.iter().filter(|(_, peer)| peer.misses >= MAX_MISSES);
+        down.map(|(number, _)| *number).collect()
+    }
+
+    /// The peers to list for the scheduler and DNS.
+    #[must_use]
+    pub fn reachable(&self) -> BTreeSet<u8> {
+        self.reachable.clone()
+    }
+
+    /// The confirmed MTU: the minimum over all peers.
+    #[must_use]
+    pub fn mtu(&self) -> u32 {
+        self.mtu
+    }
+
+    /// The MTU that the device needs, which is briefly higher during a trial. No probe exceeds it.
+    #[must_use]
+    pub fn device_mtu(&self) -> u32 {
+        self.trial.unwrap_or(self.mtu)
+    }
+}

@@ -1,0 +1,177 @@
+//! Switching the network on and off, leaving it, and hosts that stay out of it.
+
+use berth_harness::{is_full_run, report_skip};
+
+use super::examples::{compose, project_containers};
+use super::sockets::{assert_reachability, exchange};
+use super::*;
+use crate::put_key;
+use crate::rolling_upgrade::{RELEASE_COMMIT, build_commit};
+
+fn routing(hosts: &Hosts, index: u8) -> String {
+    let script = "ip route; ip rule; ip -br link show type vxlan; ss -Hlun sport = :2377";
+    host(hosts, index).shell(script).replace(" linkdown", "")
+}
+
+/// Checks that host1 leaves with its containers, which then reach only each other.
+fn assert_leave(hosts: &Hosts, [old1, new1, new0]: [&Namespace; 3]) {
+    docker_on(hosts, 0, "network create -d overlay red").ok();
+    let red = [(0, "red0"), (1, "red1"), (1, "red11")].map(|(index, name)| run_on(hosts, index, name, "--network red"));
+    expect_direct(&red[0], &red[1]);
+    let connection = red[1].connect(red[2].address, 80);
+    berth_line(hosts, 1, "leave").ok();
+    assert_eq!(vxlan_device(&host(hosts, 1)), Value::Null);
+    assert_eq!(docker_on(hosts, 1, "network inspect -f {{.Driver}} red").ok(), "bridge");
+    assert!(exchange(&connection, "").starts_with("red11"));
+    let all = [old1, new1, new0, &red[0], &red[1], &red[2]];
+    assert_reachability(&all, |from, to| {
+        from.ends_with('1') && to.ends_with('1') && from.starts_with("red") == to.starts_with("red")
+    });
+    assert!(all.into_iter().all(Namespace::is_running));
+    expect_eq(|| red[1].resolve("red11"), [red[2].address]);
+    expect_that(|| red[0].resolve("red1"), Vec::is_empty);
+    assert_eq!(
+        gateway_of(run_on(hosts, 1, "later", "").address),
+        gateway_of(old1.address)
+    );
+
+    // After a rejoin, even a container that was restarted meanwhile is in the overlay, at its old address.
+    let [red0, red1, red11] = red;
+    let address = red11.address;
+    drop((connection, red11));
+    docker_on(hosts, 1, "restart red11").ok();
+    let red11 = find_container(hosts, &[1], "red11").1;
+    assert_eq!(red11.address, address);
+    expect_direct(&red11, &red1);
+    hosts
+        .run_berth(1, &["join", "--drop-keys", berth_line(hosts, 0, "up").ok()])
+        .ok();
+    expect_direct(&red1, &red0);
+    expect_direct(&red11, &red0);
+    expect_voters(hosts, 3);
+    berth_line(hosts, 1, "leave").ok();
+    drop((red0, red1, red11));
+    for (index, names) in [(0, "red0"), (1, "red1 red11")] {
+        docker_on(hosts, index, &format!("rm -f {names}")).ok();
+        expect_that(|| docker_on(hosts, index, "network rm red"), |output| output.code == 0);
+    }
+}
+
+#[test]
+fn switching_and_leaving_restart_no_container() {
+    let hosts = start_hosts([
+        &["--metrics-addr", "127.0.0.1:9323"],
+        &[],
+        &["--subnet", "172.29.0.0/24"],
+    ]);
+    let old = [0, 1].map(|index| run_on(&hosts, index, &format!("old{index}"), ""));
+    let before = [0, 1].map(|index| routing(&hosts, index));
+    set_mode(&hosts, "off").ok();
+    hosts.join_all();
+    expect_voters(&hosts, 3);
+    assert_prints(&expect_healthy(&hosts), 0, &["off"]);
+    assert_eq!([0, 1].map(|index| routing(&hosts, index)), before);
+    docker_on(&hosts, 0, "network create -d overlay red").assert_fails("--network");
+
+    assert_prints(
+        &set_mode(&hosts, "encrypted --range 10.64.0.0/13"),
+        0,
+        &["old0", "local until its next start"],
+    );
+    set_mode(&hosts, "encrypted --range 10.72.0.0/13").assert_fails("off");
+    let new = [0, 1, 2].map(|index| run_on(&hosts, index, &format!("new{index}"), ""));
+    assert!(is_in(&"10.64.0.0/15".into(), new[1].address) && is_in(&host_report(&hosts, 1)["block"], new[1].address));
+    expect_direct(&new[0], &new[1]);
+    assert!(is_in(&"172.29.0.0/24".into(), new[2].address));
+    expect_that(
+        || new[2].tcp(new[0].address, 80),
+        |response| response.starts_with("new0"),
+    );
+    assert_prints(
+        &berth_line(&hosts, 0, "why new2 --from new0"),
+        1,
+        &["local because of --subnet"],
+    );
+    let metrics = || host(&hosts, 0).shell("curl -s http://127.0.0.1:9323/metrics | grep ^berth_network_ | sort");
+    expect_eq(
+        metrics,
+        ["addresses 0", "mtu_bytes 1390", "peers 2", "unreachable_peers 0"]
+            .map(|metric| format!("berth_network_{metric}"))
+            .join("\n"),
+    );
+
+    let outside = outside(&hosts).serving();
+    let connections = [&old[0], &old[1], &new[0], &new[1]].map(|client| client.connect(outside.address, 80));
+    assert_leave(&hosts, [&old[1], &new[1], &new[0]]);
+    set_mode(&hosts, "off").ok();
+    expect_direct(&old[0], &new[0]);
+    assert!(
+        connections
+            .iter()
+            .all(|connection| exchange(connection, "").starts_with("outside"))
+    );
+    assert!(old.iter().chain(&new).all(Namespace::is_running));
+    drop((connections, new));
+    for (index, before) in (0..).zip(before) {
+        docker_on(&hosts, index, &format!("stop new{index}")).ok();
+        expect_eq(|| routing(&hosts, index), before);
+    }
+
+    // A host with a route into the range joins the cluster, but not the network.
+    set_mode(&hosts, "plain").ok();
+    docker_on(&hosts, 0, "network create -d overlay -o encrypted red").assert_fails("plain");
+    run_shell_on_host(&hosts, 1, "ip route add 10.65.0.0/24 dev eth0");
+    hosts
+        .run_berth(1, &["join", "--drop-keys", berth_line(&hosts, 0, "up").ok()])
+        .ok();
+    assert_prints(&berth_line(&hosts, 0, "network check"), 1, &["host1", "10.65.0.0/24"]);
+    run_shell_on_host(&hosts, 1, "ip route del 10.65.0.0/24");
+    expect_healthy(&hosts);
+    expect_direct(&run_on(&hosts, 0, "last0", ""), &run_on(&hosts, 1, "last1", ""));
+}
+
+#[test]
+fn upgraded_cluster_stays_off_and_an_old_host_works_as_before() {
+    if !is_full_run() {
+        return report_skip("hosts of the released version, without BERTH_TEST_FULL=1");
+    }
+    need_root();
+    let mut hosts = Hosts::start(&build_commit(RELEASE_COMMIT), 3);
+    hosts.join_all();
+    expect_voters(&hosts, 3);
+    let old = [0, 2].map(|index| run_on(&hosts, index, &format!("old{index}"), "-p 80:80"));
+    let before = routing(&hosts, 0);
+    hosts.set_binary(&berth());
+    for index in 0..2 {
+        assert!(hosts.process(index).stop().success());
+        hosts.start_host(index, &format!("host{index}"));
+        put_key(&hosts, index, "upgraded", "yes");
+    }
+    let up = berth_line(&hosts, 0, "up");
+    assert_prints(&expect_healthy(&hosts), 0, &["off"]);
+    assert_eq!(routing(&hosts, 0), before);
+
+    set_mode(&hosts, "encrypted").ok();
+    let (web, db) = (
+        run_on(&hosts, 0, "web", "--expose 80"),
+        run_on(&hosts, 1, "db", "-p 80:80"),
+    );
+    expect_direct(&web, &db);
+    expect_eq(|| web.resolve("old2.berth"), [host(&hosts, 2).address]);
+    expect_eq(|| old[1].resolve("db.berth"), [host(&hosts, 1).address]);
+    assert!(
+        old[1].resolve("web.berth").is_empty(),
+        "an old host cannot reach a block"
+    );
+    docker_on(&hosts, 0, "network create -d overlay red").assert_fails("host2");
+    compose(&hosts, true, "up -d");
+    let project = project_containers(&hosts, &[0, 1, 2]);
+    assert!(project.iter().all(|(index, _)| *index == project[0].0));
+
+    berth_line(&hosts, 2, "leave").ok();
+    docker_on(&hosts, 0, "network create -d overlay red").ok();
+    hosts
+        .run_berth(2, &["join", "--drop-keys", up.ok()])
+        .assert_fails("overlay");
+    assert!(old.iter().all(Namespace::is_running));
+}
