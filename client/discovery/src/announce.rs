@@ -42,6 +42,7 @@ mod v3;
 mod warnings;
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -171,6 +172,20 @@ pub struct Announcer {
 #[derive(Debug)]
 struct StoreUnavailable(SdkError);
 
+/// Runs a sync round. Once `stop` fires it gets only [`SHUTDOWN_TIMEOUT`], because without a majority each of
+/// its requests waits for a timeout of its own.
+async fn finish_or_stop<R: Future, S: Future>(round: R, stop: S) -> ControlFlow<S::Output, R::Output> {
+    let mut round = std::pin::pin!(round);
+    tokio::select! {
+        biased;
+        result = &mut round => ControlFlow::Continue(result),
+        action = stop => {
+            drop(timeout(SHUTDOWN_TIMEOUT, round).await);
+            ControlFlow::Break(action)
+        }
+    }
+}
+
 /// Normalizes `--prefix` to the services directory, without a trailing slash.
 pub fn services_directory(prefix: &str) -> String {
     // Collapse repeated slashes, as the store does.
@@ -266,7 +281,10 @@ impl Announcer {
             let containers = Arc::clone(&running.borrow_and_update());
             self.warnings.check_new_containers(&containers, &self.layouts);
             let own = admitted(&mut fencing, &containers);
-            let round = self.reconcile(&own).await;
+            let round = match finish_or_stop(self.reconcile(&own), &mut stop).await {
+                ControlFlow::Continue(round) => round,
+                ControlFlow::Break(action) => break action,
+            };
             self.report_sync_result(containers, round.is_ok());
             if round.is_ok() {
                 v3.update(&self, own);
