@@ -37,13 +37,16 @@ fn format_report(report: &NetworkReport) -> String {
     let mut text = format!("{}\n", format_setting(report));
     if !report.hosts.is_empty() {
         let header = ["NAME", "BLOCK", "MTU", "TUNNEL", "STATE"];
-        text += &output::format_table(&header, report.hosts.iter().map(host_row));
+        text += &output::format_table(
+            &header,
+            report.hosts.iter().map(|host| host_row(host, &report.problems)),
+        );
     }
     text.extend(report.problems.iter().map(|problem| escape_as_single_line(problem)));
     text
 }
 
-fn host_row(host: &HostReport) -> Vec<String> {
+fn host_row(host: &HostReport, problems: &[String]) -> Vec<String> {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let tunnel = match host.backend {
         Backend::None => "-",
@@ -52,6 +55,12 @@ fn host_row(host: &HostReport) -> Vec<String> {
     };
     let state = match host.unreachable.len() {
         _ if host.problem.is_some() || host.block.is_none() => "not connected".to_owned(),
+        0 if problems
+            .iter()
+            .any(|text| text.starts_with(&format!("{}: ", host.name))) =>
+        {
+            "not checked".to_owned()
+        }
         0 => "ok".to_owned(),
         count => format!("{count} unreachable"),
     };

@@ -173,6 +173,7 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
         ("GET" | "HEAD", ["_ping"]) => Ok(system::ping()),
         ("GET", ["version"]) => system::version(&api),
         ("GET", ["metrics"]) => metrics::metrics(&api).await,
+        ("GET", ["berth", "crashed"]) => metrics::crashed_containers(&api).await,
         ("GET", ["system", "df"]) => disk::usage(&api).await,
         ("POST", ["build"]) => build::build(&api, &params, request).await,
         ("POST", ["build", "prune"]) => prune::prune_build_cache(&api, &params).await,

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, CWD, FallocateFlags, Mode, OFlags, XattrFlags, fallocate, fgetxattr, fremovexattr, fsetxattr, linkat,
+    AtFlags, CWD, FallocateFlags, Mode, OFlags, XattrFlags, fallocate, fremovexattr, fsetxattr, getxattr, linkat,
 };
 use rustix::io::Errno;
 
@@ -19,84 +19,82 @@ pub(super) struct ExportOutput {
     replacement: Option<Replacement>,
 }
 
-/// An unnamed file that takes the place of an earlier export.
+/// An unnamed file that gets its path once the export is complete.
 struct Replacement {
     unnamed: File,
-    earlier: File,
     path: PathBuf,
+    mode: u32,
 }
 
 impl Replacement {
-    fn new(earlier: File, path: &Path) -> io::Result<Self> {
-        let create = |directory: PathBuf| {
-            rustix::fs::open(
-                directory,
-                OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC,
-                Mode::RUSR | Mode::WUSR,
-            )
+    fn new(path: &Path, mode: u32) -> io::Result<Self> {
+        let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+        let create = |directory: PathBuf| rustix::fs::open(directory, flags, Mode::from_raw_mode(mode));
+        let unnamed = match create(path.with_file_name(".")) {
+            Err(error) if error == Errno::OPNOTSUPP || path.exists() => create(std::env::temp_dir())
+                .or_else(|_| rustix::fs::memfd_create("export", rustix::fs::MemfdFlags::CLOEXEC)),
+            beside => beside,
         };
-        let beside = path.canonicalize().unwrap_or_default().with_file_name(".");
-        let unnamed = create(beside)
-            .or_else(|_| create(std::env::temp_dir()))
-            .or_else(|_| rustix::fs::memfd_create("export", rustix::fs::MemfdFlags::CLOEXEC))?
-            .into();
         Ok(Self {
-            unnamed,
-            earlier,
-            path: path.to_owned(),
+            unnamed: unnamed?.into(),
+            path,
+            mode,
         })
     }
 
-    /// Replaces the file atomically, with the same owner, mode and ACL.
+    /// Replaces whatever has the path now, atomically, with the same owner, mode and ACL.
     fn rename(&self) -> io::Result<()> {
         const ACL: &str = "system.posix_acl_access";
-        let (old, mut acl) = (self.earlier.metadata()?, vec![0; 64 << 10]);
-        if old.nlink() != 1
-            || ["/dev/stdout", "/dev/fd", "/proc"]
-                .iter()
-                .any(|open| self.path.starts_with(open))
-        {
-            return Err(io::ErrorKind::TooManyLinks.into());
+        if let Ok(old) = self.path.symlink_metadata() {
+            if old.nlink() != 1 || !old.is_file() {
+                return Err(io::ErrorKind::TooManyLinks.into());
+            }
+            fchown(&self.unnamed, Some(old.uid()), Some(old.gid()))?;
+            let mut acl = vec![0; 64 << 10];
+            match getxattr(&self.path, ACL, &mut acl[..]) {
+                Ok(length) => fsetxattr(&self.unnamed, ACL, &acl[..length], XattrFlags::empty())?,
+                Err(_) => fremovexattr(&self.unnamed, ACL).unwrap_or(()),
+            }
+            self.unnamed.set_permissions(old.permissions())?;
         }
-        fchown(&self.unnamed, Some(old.uid()), Some(old.gid()))?;
-        match fgetxattr(&self.earlier, ACL, &mut acl[..]) {
-            Ok(length) => fsetxattr(&self.unnamed, ACL, &acl[..length], XattrFlags::empty())?,
-            Err(_) => fremovexattr(&self.unnamed, ACL).unwrap_or(()),
-        }
-        self.unnamed.set_permissions(old.permissions())?;
-        let target = self.path.canonicalize()?;
-        let named = target.with_file_name(format!(".berth-export-{}", std::process::id()));
-        linkat(
-            CWD,
-            format!("/proc/self/fd/{}", self.unnamed.as_raw_fd()),
-            CWD,
-            &named,
-            AtFlags::SYMLINK_FOLLOW,
-        )?;
-        fs::rename(&named, target).inspect_err(|_| drop(fs::remove_file(&named)))
+        let named = self
+            .path
+            .with_file_name(format!(".berth-export-{}", std::process::id()));
+        let descriptor = format!("/proc/self/fd/{}", self.unnamed.as_raw_fd());
+        linkat(CWD, descriptor, CWD, &named, AtFlags::SYMLINK_FOLLOW)?;
+        fs::rename(&named, &self.path).inspect_err(|_| drop(fs::remove_file(&named)))
     }
 
-    /// Overwrites a file that cannot be renamed, if there is space. An interruption truncates it, but never mixes two exports.
+    /// Overwrites a file that cannot be renamed, if there is space. An interruption truncates it, but never
+    /// mixes two exports.
     fn overwrite(&mut self) -> io::Result<()> {
+        let mut target = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(self.mode)
+            .open(&self.path)?;
+        target.lock()?;
         match fallocate(
-            &self.earlier,
+            &target,
             FallocateFlags::KEEP_SIZE,
             0,
             self.unnamed.metadata()?.len().max(1),
         ) {
-            Ok(()) | Err(Errno::OPNOTSUPP) => self.earlier.set_len(0)?,
+            Ok(()) | Err(Errno::OPNOTSUPP) => target.set_len(0)?,
             Err(error) => return Err(error.into()),
         }
         self.unnamed.rewind()?;
-        io::copy(&mut self.unnamed, &mut self.earlier)?;
-        self.earlier.sync_all()
+        io::copy(&mut self.unnamed, &mut target)?;
+        target.sync_all()
     }
 }
 
 impl ExportOutput {
     /// Opens a file, which gets `mode` if it is new, or else standard output.
     pub(super) fn open(path: Option<&Path>, mode: u32) -> Result<Self, Failure> {
-        let Some(path) = path else {
+        let Some(path) = path.filter(|path| *path != Path::new("/dev/stdout")) else {
             return Ok(Self {
                 writer: BufWriter::new(Box::new(io::stdout().lock())),
                 replacement: None,
@@ -106,17 +104,13 @@ impl ExportOutput {
     }
 
     fn open_file(path: &Path, mode: u32) -> io::Result<Self> {
-        let mut file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(mode)
-            .open(path)?;
+        let is_descriptor = path.starts_with("/dev/fd") || path.starts_with("/proc");
         let mut replacement = None;
-        // Pipes and devices have no length.
-        if file.metadata()?.len() > 0 {
-            file = replacement.insert(Replacement::new(file, path)?).unnamed.try_clone()?;
-        }
+        let file = match File::options().write(true).truncate(is_descriptor).open(path) {
+            Ok(stream) if is_descriptor || !stream.metadata()?.is_file() => stream,
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Ok(_) | Err(_) => replacement.insert(Replacement::new(path, mode)?).unnamed.try_clone()?,
+        };
         Ok(Self {
             writer: BufWriter::new(Box::new(file)),
             replacement,
@@ -129,13 +123,32 @@ impl ExportOutput {
             return Ok(());
         };
         replacement.unnamed.sync_all()?;
-        replacement.rename().or_else(|_| replacement.overwrite())
+        replacement.rename().or_else(|_| replacement.overwrite())?;
+        // A directory may be writable but not readable.
+        File::open(replacement.path.with_file_name(".")).map_or(Ok(()), |directory| directory.sync_all())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn path_is_used_only_when_the_export_finishes() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, rotated) = (directory.path().join("keys"), directory.path().join("keys.1"));
+        drop(ExportOutput::open_file(&path, 0o600).unwrap());
+        assert!(!path.exists());
+        fs::write(&path, "old").unwrap();
+        let mut output = ExportOutput::open_file(&path, 0o600).unwrap();
+        fs::rename(&path, &rotated).unwrap();
+        output.writer.write_all(b"new").unwrap();
+        output.finish().unwrap();
+        assert_eq!(
+            [path, rotated].map(|file| fs::read_to_string(file).unwrap()),
+            ["new", "old"]
+        );
+    }
 
     #[test]
     fn file_is_renamed_unless_it_has_another_link() {

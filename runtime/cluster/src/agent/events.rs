@@ -1,6 +1,6 @@
 //! Uses engine events to track which local containers and images have changed since the agent last inspected them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -34,8 +34,6 @@ pub(super) struct PendingChanges {
 #[derive(Debug, Default)]
 pub(crate) struct EngineEvents {
     changed: Mutex<PendingChanges>,
-    /// The containers that a client has stopped or killed since their start, with the last signal.
-    stopped: Mutex<BTreeMap<String, u8>>,
     for_agent: Notify,
     pub(crate) for_status: Notify,
     /// Set when this host's status in the store may no longer be what this host last wrote.
@@ -65,21 +63,7 @@ impl EngineEvents {
         self.for_agent.notified().await;
     }
 
-    pub(crate) fn stopped_by_clients(&self) -> MutexGuard<'_, BTreeMap<String, u8>> {
-        self.stopped.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn handle(&self, event: &EventMessage) {
-        let number = |name: &str| event.actor.attributes.get(name)?.parse::<u8>().ok();
-        let (id, mut stopped) = (&event.actor.id, self.stopped_by_clients());
-        match (event.action.as_str(), number("signal").unwrap_or(0)) {
-            ("stop", signal) | ("kill", signal @ (2 | 9 | 15)) => stopped.insert(id.clone(), signal),
-            // Unless that signal ended the container or a `stop` event follows, it has exited by itself.
-            ("die", _) if number("exitCode") == stopped.get(id).map(|signal| signal | 128) => None,
-            ("start" | "destroy" | "die", _) => stopped.remove(id),
-            _ => None,
-        };
-        drop(stopped);
         match event.kind.as_str() {
             "container" if IGNORED_ACTIONS.iter().any(|idle| event.action.starts_with(idle)) => {}
             "container" => self.mark_container_changed(&event.actor.id),

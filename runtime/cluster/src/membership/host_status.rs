@@ -49,7 +49,8 @@ pub(crate) async fn report_status(store: EtcdClient, agent: Arc<AgentState>, mon
             let mut containers = agent.engines.local().containers().await?;
             placed.extend(agent.records.ids());
             registered.mark_unchanged();
-            let monitoring = monitor.collect(&containers, reported_monitoring.as_ref());
+            let crashed = agent.engines.local().crashed_containers().await?;
+            let monitoring = monitor.collect(&containers, &crashed, reported_monitoring.as_ref());
             // Drop the status text (`Up 5 minutes`), which would make the report change constantly.
             containers.iter_mut().for_each(|container| container.status.clear());
             let status = HostStatus {

@@ -198,15 +198,18 @@ impl Monitor {
     }
 
     /// The current data. Keeps the `reported` disk space if it has hardly changed, to avoid a write.
-    pub(super) fn collect(&self, containers: &[ContainerSummary], reported: Option<&HostMonitoring>) -> HostMonitoring {
+    pub(super) fn collect(
+        &self,
+        containers: &[ContainerSummary],
+        crashed: &[String],
+        reported: Option<&HostMonitoring>,
+    ) -> HostMonitoring {
         let registered = self.agent.registered.borrow().clone().unwrap_or_default();
         let services = containers.iter().filter_map(|container| {
             let id = StoredStatus::short_id(&container.id);
             let names = registered.get(id).or_else(|| reported?.services.get(id))?;
-            let has_crashed = container.state == "exited"
-                && !container.status.starts_with("Exited (0)")
-                && !self.agent.events.stopped_by_clients().contains_key(&container.id);
-            let should_run = has_crashed || matches!(container.state.as_str(), "running" | "restarting");
+            let should_run =
+                crashed.contains(&container.id) || matches!(container.state.as_str(), "running" | "restarting");
             (should_run && !names.is_empty()).then(|| (id.to_owned(), names.clone()))
         });
         let disk = self.disk().map(|disk| {

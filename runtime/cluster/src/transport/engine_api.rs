@@ -84,6 +84,10 @@ impl Engine<'_> {
         self.get("/containers/json?all=1").await.map(Option::unwrap_or_default)
     }
 
+    pub(crate) async fn crashed_containers(self) -> Result<Vec<String>, ClusterError> {
+        self.get("/berth/crashed").await.map(Option::unwrap_or_default)
+    }
+
     /// Whether no container, running or not, uses this `network` or `volume`.
     pub(crate) async fn is_unused(self, kind: &str, name: &str) -> Result<bool, ClusterError> {
         let filters = url_encode(&json!({ kind: [name] }).to_string());

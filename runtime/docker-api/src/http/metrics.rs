@@ -73,6 +73,15 @@ pub(crate) async fn metrics(api: &Arc<Api>) -> ApiResult {
     Ok(response)
 }
 
+/// The IDs of the containers that have exited with an error, unless a client stopped them.
+pub(crate) async fn crashed_containers(api: &Api) -> ApiResult {
+    let containers = api.engine.containers().list().await?;
+    let crashed = containers
+        .iter()
+        .filter(|one| one.state_name() == "exited" && one.run.exit_code != 0 && !one.run.held);
+    super::json(http::StatusCode::OK, &crashed.map(|one| &one.id).collect::<Vec<_>>())
+}
+
 fn write_state_counts(page: &mut Page, containers: &[Arc<Container>]) {
     let name = "berth_engine_containers";
     page.head("gauge", name, "Containers by state.");

@@ -70,7 +70,7 @@ pub struct ContainerRun {
     pub restart_count: u64,
     /// The container was stopped manually.
     #[serde(default)]
-    pub(crate) held: bool,
+    pub held: bool,
     /// Health state, if the container has a health check.
     #[serde(default)]
     pub health: Option<Health>,
