@@ -80,6 +80,7 @@ pub(super) async fn change_setting(InCluster(joined): InCluster, body: Bytes) ->
         .setting
         .as_ref()
         .map_or(0, |setting| setting.index);
+    // Ask hosts that look old too: one that was upgraded a moment ago has not said so yet.
     query_hosts(&joined, &format!("index={index}"), SWITCH_TIMEOUT, |_| true).await;
     json_response(&collect_report(&joined, true, |_| true).await?)
 }
@@ -126,7 +127,15 @@ async fn collect_report(
     let mut responses = LocalReports::new();
     if view.network.mode() != Mode::Off {
         let limit = if probe { PROBE_TIMEOUT } else { RESPONSE_TIMEOUT };
-        responses = query_hosts(joined, &format!("probe={probe}"), limit, is_selected).await;
+        let is_new = |id: &str| {
+            view.hosts
+                .get(id)
+                .is_some_and(|host| host.facts.contains_key(NETWORK_ATTRIBUTE))
+        };
+        responses = query_hosts(joined, &format!("probe={probe}"), limit, |id| {
+            is_selected(id) && is_new(id)
+        })
+        .await;
     }
     Ok(build_report(&view, &responses))
 }
@@ -140,7 +149,7 @@ async fn query_hosts(
 ) -> LocalReports {
     let (view, mut requests) = (joined.store.snapshot(), JoinSet::new());
     for host in view.hosts.values() {
-        if !is_selected(&host.id) || view.is_host_lost(&host.id) || !host.facts.contains_key(NETWORK_ATTRIBUTE) {
+        if !is_selected(&host.id) || view.is_host_lost(&host.id) {
             continue;
         }
         let (engines, id, target) = (
