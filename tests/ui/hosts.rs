@@ -26,6 +26,7 @@ fn the_page_shows_containers_logs_and_what_is_wrong_in_a_cluster() {
             (members.text().matches("\"isLearner\":false").count() == 3).then_some(())
         });
         let browser = Browser::start(&scratch);
+        large_cluster_is_paged_and_searched(&browser);
         healthy_cluster_is_shown(&browser);
         network::blocked_port_is_shown_until_it_opens(&browser, &hosts);
         only_root_may_read_logs(&browser, &worker);
@@ -72,6 +73,29 @@ fn open_row(browser: &Browser, view: &str, search: &str) {
     browser.fill("#search", search);
     browser.wait("document.querySelectorAll('tbody tr').length === 1");
     browser.click("td a");
+}
+
+/// Copies the rows of the real responses to 100 hosts and 5,000 containers.
+fn large_cluster_is_paged_and_searched(browser: &Browser) {
+    browser.open(&format!("http://{KEYS_PORT}/ui?large"));
+    browser.run_script(
+        "const real = fetch, times = (length, make) => Array.from({ length }, (_, at) => make(at));
+         const host = (row, at) => ({ ...row, host: { ...row.host, id: `h${at}`, name: `h${at}` } });
+         const enlarge = {
+           summary: (all) => ({ ...all, hosts: times(100, (at) => host(all.hosts[0], at)) }),
+           containers: ([row]) => times(5000, (at) => ({ ...row, id: `${at}`, name: `c${at}`, host: `h${at % 100}` })),
+         };
+         window.fetch = async (url, options) => {
+           const [response, change] = [await real(url, options), enlarge[String(url).split('/').pop()]];
+           return change ? Response.json(change(await response.json())) : response;
+         };",
+    );
+    browser.navigate_to("hosts");
+    browser.wait("document.querySelectorAll('.hosts tbody tr').length === 100");
+    browser.navigate_to("containers");
+    browser.wait_text(".pager", "1–100 of 5,000");
+    browser.fill("#search", "c4321");
+    browser.wait_text("tbody tr:only-child", "h21");
 }
 
 fn healthy_cluster_is_shown(browser: &Browser) {

@@ -1,6 +1,6 @@
 //! The web UI's v3 keys: paging, search, revisions, leases, binary data, conflicts and permissions.
 
-use berth_harness::{V3JsonClient, base64};
+use berth_harness::{V3JsonClient, base64, short_or_full};
 use serde_json::{Value, json};
 
 use crate::UiFixture;
@@ -21,18 +21,18 @@ fn stored(fixture: &UiFixture, key: &[u8]) -> Value {
 /// There are more keys than a search reads in one request.
 pub(crate) fn keys_are_paged_and_searched(fixture: &UiFixture) {
     let browser = &fixture.browser;
-    for batch in 0..51 {
-        let put = |number| json!({"request_put": {"key": base64(format!("/many/{batch:02}{number:02}"))}});
+    for batch in 0..short_or_full(51, 1_000) {
+        let put = |number| json!({"request_put": {"key": base64(format!("/many/{batch:03}{number:02}"))}});
         client(fixture).ok("kv/txn", &json!({"success": (0..100).map(put).collect::<Vec<_>>()}));
     }
     client(fixture).put("/team/a", "1").unwrap();
     browser.click(".tabs [href='#/v3']");
-    browser.wait_text(".pager", "1–100 of 5,101");
+    browser.wait_text(".pager", short_or_full("1–100 of 5,101", "1–100 of 100,001"));
     browser.wait_text(".prefixes", "/many//team/");
     browser.click(".pager .next");
-    browser.wait_text(".row:first-child", "/many/0100");
-    browser.fill("#search", "Y/5099");
-    browser.wait_text(".row:only-child", "/many/5099");
+    browser.wait_text(".row:first-child", "/many/00100");
+    browser.fill("#search", "Y/05099");
+    browser.wait_text(".row:only-child", "/many/05099");
     browser.press_keys("\u{e00c}");
     browser.fill(".prefix", "/te");
     browser.wait_text(".row:only-child", "/team/a");

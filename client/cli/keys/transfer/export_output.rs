@@ -28,7 +28,11 @@ struct Replacement {
 
 impl Replacement {
     fn new(path: &Path, mode: u32) -> io::Result<Self> {
-        let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        // Follow links to a file that may not exist yet, as far as the kernel does.
+        let links = std::iter::successors(Some(path.to_owned()), |link| {
+            Some(link.with_file_name(link.read_link().ok()?))
+        });
+        let path = links.take(41).last().unwrap_or_default();
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let create = |directory: PathBuf| rustix::fs::open(directory, flags, Mode::from_raw_mode(mode));
         let unnamed = match create(path.with_file_name(".")) {
@@ -104,9 +108,11 @@ impl ExportOutput {
     }
 
     fn open_file(path: &Path, mode: u32) -> io::Result<Self> {
-        let is_descriptor = path.starts_with("/dev/fd") || path.starts_with("/proc");
+        let is_descriptor = ["/dev/fd", "/dev/stderr", "/proc/self/fd"]
+            .iter()
+            .any(|prefix| path.starts_with(prefix));
         let mut replacement = None;
-        let file = match File::options().write(true).truncate(is_descriptor).open(path) {
+        let file = match File::options().write(true).append(is_descriptor).open(path) {
             Ok(stream) if is_descriptor || !stream.metadata()?.is_file() => stream,
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(_) | Err(_) => replacement.insert(Replacement::new(path, mode)?).unnamed.try_clone()?,
@@ -124,8 +130,11 @@ impl ExportOutput {
         };
         replacement.unnamed.sync_all()?;
         replacement.rename().or_else(|_| replacement.overwrite())?;
-        // A directory may be writable but not readable.
-        File::open(replacement.path.with_file_name(".")).map_or(Ok(()), |directory| directory.sync_all())
+        // A directory may be writable but not readable, and not every file system syncs one.
+        match File::open(replacement.path.with_file_name(".")).map(|directory| directory.sync_all()) {
+            Ok(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 }
 
