@@ -22,26 +22,62 @@ pub(super) struct ExportOutput {
 /// An unnamed file that gets its path once the export is complete.
 struct Replacement {
     unnamed: File,
+    /// Its name just before the rename, or from the start where files must have one.
+    temporary: PathBuf,
     path: PathBuf,
     mode: u32,
 }
 
+/// A path and the targets of its links, as far as the kernel follows them. The last one may not exist.
+fn link_chain(path: &Path) -> impl Iterator<Item = PathBuf> {
+    std::iter::successors(Some(path.to_owned()), |link| {
+        Some(link.with_file_name(link.read_link().ok()?))
+    })
+    .take(41)
+}
+
+/// The number of the open descriptor that a path such as `/dev/stdout` names.
+fn descriptor_number(path: &Path) -> Option<u32> {
+    let mut links = link_chain(path);
+    let link = links.find(|link| {
+        ["/dev/fd", "/proc/self/fd", "/proc/thread-self/fd"]
+            .iter()
+            .any(|prefix| link.starts_with(prefix))
+    })?;
+    link.file_name()?.to_str()?.parse().ok()
+}
+
+impl Drop for Replacement {
+    fn drop(&mut self) {
+        drop(fs::remove_file(&self.temporary));
+    }
+}
+
 impl Replacement {
     fn new(path: &Path, mode: u32) -> io::Result<Self> {
-        // Follow links to a file that may not exist yet, as far as the kernel does.
-        let links = std::iter::successors(Some(path.to_owned()), |link| {
-            Some(link.with_file_name(link.read_link().ok()?))
-        });
-        let path = links.take(41).last().unwrap_or_default();
+        let path = link_chain(path).last().unwrap_or_default();
+        let temporary = path.with_file_name(format!(".berth-export-{}", std::process::id()));
+        // A killed export may have had the same process ID.
+        drop(fs::remove_file(&temporary));
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let create = |directory: PathBuf| rustix::fs::open(directory, flags, Mode::from_raw_mode(mode));
-        let unnamed = match create(path.with_file_name(".")) {
-            Err(error) if error == Errno::OPNOTSUPP || path.exists() => create(std::env::temp_dir())
+        let unnamed = create(path.with_file_name(".")).or_else(|_| {
+            // The file system has no unnamed files, as with NFS.
+            let mode = Mode::from_raw_mode(if path.exists() { 0o600 } else { mode });
+            rustix::fs::open(
+                &temporary,
+                OFlags::CREATE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC,
+                mode,
+            )
+        });
+        let unnamed = match unnamed {
+            Err(Errno::ACCESS | Errno::PERM | Errno::ROFS) if path.exists() => create(std::env::temp_dir())
                 .or_else(|_| rustix::fs::memfd_create("export", rustix::fs::MemfdFlags::CLOEXEC)),
             beside => beside,
         };
         Ok(Self {
             unnamed: unnamed?.into(),
+            temporary,
             path,
             mode,
         })
@@ -62,12 +98,11 @@ impl Replacement {
             }
             self.unnamed.set_permissions(old.permissions())?;
         }
-        let named = self
-            .path
-            .with_file_name(format!(".berth-export-{}", std::process::id()));
-        let descriptor = format!("/proc/self/fd/{}", self.unnamed.as_raw_fd());
-        linkat(CWD, descriptor, CWD, &named, AtFlags::SYMLINK_FOLLOW)?;
-        fs::rename(&named, &self.path).inspect_err(|_| drop(fs::remove_file(&named)))
+        if self.unnamed.metadata()?.nlink() == 0 {
+            let descriptor = format!("/proc/self/fd/{}", self.unnamed.as_raw_fd());
+            linkat(CWD, descriptor, CWD, &self.temporary, AtFlags::SYMLINK_FOLLOW)?;
+        }
+        fs::rename(&self.temporary, &self.path)
     }
 
     /// Overwrites a file that cannot be renamed, if there is space. An interruption truncates it, but never
@@ -98,7 +133,7 @@ impl Replacement {
 impl ExportOutput {
     /// Opens a file, which gets `mode` if it is new, or else standard output.
     pub(super) fn open(path: Option<&Path>, mode: u32) -> Result<Self, Failure> {
-        let Some(path) = path.filter(|path| *path != Path::new("/dev/stdout")) else {
+        let Some(path) = path.filter(|path| descriptor_number(path) != Some(1)) else {
             return Ok(Self {
                 writer: BufWriter::new(Box::new(io::stdout().lock())),
                 replacement: None,
@@ -108,9 +143,7 @@ impl ExportOutput {
     }
 
     fn open_file(path: &Path, mode: u32) -> io::Result<Self> {
-        let is_descriptor = ["/dev/fd", "/dev/stderr", "/proc/self/fd"]
-            .iter()
-            .any(|prefix| path.starts_with(prefix));
+        let is_descriptor = descriptor_number(path).is_some();
         let mut replacement = None;
         let file = match File::options().write(true).append(is_descriptor).open(path) {
             Ok(stream) if is_descriptor || !stream.metadata()?.is_file() => stream,
