@@ -34,6 +34,15 @@ fn container_keeps_its_address_through_drain_and_failover() {
     }
     let stays = run_on(&hosts, 2, "stays", "--network red --restart always").address;
     expect_eq(|| client.resolve("stays"), [stays]);
+    // Other hosts know a local container only from its host's status, which is written after a delay.
+    expect_that(
+        || {
+            crate::store_request(&hosts, 0, "GET", "/berth/hosts/containers", "")
+                .unwrap_or_default()
+                .to_string()
+        },
+        |list| list.contains("stays"),
+    );
     hosts.power_off(2);
     // moby/moby#24170: containers had no fixed addresses.
     assert_eq!(addresses_on(&hosts, 1), addresses);
