@@ -135,7 +135,7 @@ impl Encryption {
         let index = links::get(socket, &self.device).map_err(failed())?.index;
         links::add_address(socket, index, inner_address(network.number), 24).map_err(failed())?;
         datagrams::open_port(network.endpoint.port(), || route::set_link_up(socket, index))?;
-        // Last, so that nobody adopts a device that a crash left half built.
+        // Last, so that no engine adopts a device that a crash left half built.
         links::set_alias(socket, index, alias).map_err(failed())
     }
 
