@@ -35,6 +35,21 @@ fn check_import_edge_cases(url: &str, scratch: &Scratch) {
     let second = run(&["import", "--keys", "--skip-existing", &file]);
     let summary = "1 keys and 0 directories written, 1250 left alone, 1 lines failed";
     assert!(second.stderr.contains(summary), "{}", second.stderr);
+
+    // Too large for Berth if it is fully percent-encoded.
+    let value = "é".repeat(300_000) + "%41 &+;=";
+    fs::write(&file, line("/large", &value)).unwrap();
+    run(&["import", "--keys", &file]).ok();
+    assert!(
+        run(&["export", "/large"])
+            .ok()
+            .contains(&format!(r#""{value}","ttl":"#))
+    );
+    assert!(
+        run(&["import", "--keys", "--skip-existing", &file])
+            .stderr
+            .contains("1 left alone")
+    );
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Tests the key commands with `--v3`, and `berth restore --bump-revision`, against what etcdctl reads and writes.
 
 use std::fs::{self, File};
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};
 
-use berth_harness::{Berth, CommandOutput, Process, Scratch, Store, run, short_or_full};
+use berth_harness::{Berth, CommandOutput, Process, Scratch, Store, eventually, run, short_or_full};
 use nix::sys::signal::Signal;
 
 use crate::etcdctl3::{Etcdctl, etcdctl_3_4_path, wait_for_output};
@@ -162,6 +162,88 @@ fn export_round_trips_and_a_truncated_one_imports_nothing() {
         cli.check("import --keys --v3 --prefix text/ file", 0, "", "2 of 2");
         assert_eq!(etcdctl.run_ok("get text"), "text\nnew");
         assert_eq!(etcdctl.run_ok("get text/text"), "text/text\nold");
+    });
+}
+
+#[test]
+fn import_avoids_a_foreign_lease() {
+    with_store(|cli, etcdctl| {
+        for (ttl, message) in [(600, "1 of 1"), (900, "another TTL"), (600, "the same TTL")] {
+            let key = format!(r#"{{"key":"k","value":"","lease":"7","ttl":{ttl}}}"#);
+            fs::write(
+                cli.scratch.join("file"),
+                [r#"{"keyspace":"v3"}"#, &key, r#"{"count":1}"#].join("\n"),
+            )
+            .unwrap();
+            cli.check("import --v3 file", 0, "", message);
+            let id = etcdctl.json("get k")["kvs"][0]["lease"].as_i64().unwrap();
+            assert_eq!(id == 7, ttl == 600);
+            assert!(
+                etcdctl
+                    .run_ok(&format!("lease timetolive {id:x}"))
+                    .contains(&format!("TTL({ttl}s)"))
+            );
+        }
+    });
+}
+
+#[test]
+fn failed_import_reports_what_was_written() {
+    with_store(|cli, _| {
+        let line = |key, size| format!("{{\"key\":\"/{key}\",\"value\":\"{}\"}}\n", "x".repeat(size));
+        let keys = line("a", 1) + &line("b", 5000);
+        fs::write(cli.scratch.join("v2"), &keys).unwrap();
+        fs::write(
+            cli.scratch.join("v3"),
+            format!("{{\"keyspace\":\"v3\"}}\n{keys}{{\"count\":2}}"),
+        )
+        .unwrap();
+        cli.store.kill();
+        let down = cli.run("import --keys v2");
+        down.assert_fails("can be repeated");
+        assert!(
+            !down.stderr.contains("berth export") && !down.stderr.contains("may have"),
+            "{down:?}"
+        );
+
+        let silent = std::net::TcpListener::bind(ADDRESS).unwrap();
+        let closing = silent.try_clone().unwrap();
+        let closer = std::thread::spawn(move || {
+            closing
+                .incoming()
+                .take(2)
+                .for_each(|stream| stream.unwrap().read_exact(&mut [0]).unwrap())
+        });
+        cli.run("import --keys v2").assert_fails("up to 2 more keys");
+        closer.join().unwrap();
+        cli.run("--total-timeout 500ms import --v3 v3")
+            .assert_fails("up to 2 more keys");
+        drop(silent);
+        cli.store = Store::start_at(
+            &berth(),
+            &cli.scratch.join("small"),
+            ADDRESS,
+            &["--max-request-bytes", "4096"],
+        );
+        cli.run("import --v3 v3").assert_fails("1 of 2 v3 keys written");
+    });
+}
+
+#[test]
+fn directory_that_expires_during_an_import_keeps_its_ttl() {
+    with_store(|cli, _| {
+        let mut import = cli.command("import --keys -").stdin(Stdio::piped()).spawn().unwrap();
+        let mut input = import.stdin.take().unwrap();
+        let wait_for = |line, code| eventually(line, LONG_TIMEOUT, || (cli.run(line).code == code).then_some(()));
+        input
+            .write_all(b"{\"key\":\"/d\",\"dir\":true,\"ttl\":1}\n{\"key\":\"/next\",\"dir\":true}\n")
+            .unwrap();
+        wait_for("ls /next", 0);
+        wait_for("ls /d", 4);
+        input.write_all(br#"{"key":"/d/late","value":""}"#).unwrap();
+        drop(input);
+        assert!(import.wait().unwrap().success());
+        wait_for("ls /d", 4);
     });
 }
 

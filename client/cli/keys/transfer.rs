@@ -6,14 +6,16 @@ mod documents;
 pub(crate) mod etcd3;
 mod export_output;
 pub(crate) mod v3_file;
+mod writes;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use berth_sdk::{Failures, KeysCall};
+use berth_sdk::{Failures, KeysCall, SdkError};
 use berth_wire::etcd::Node;
 use berth_wire::typed::unmarked;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -25,7 +27,7 @@ use crate::exit::{FAILED, Failure, Outcome};
 use crate::keys::kv::StoreSession;
 use crate::terminal::eprint_line;
 use batch::Batch;
-use berth_discovery::error_codes::{KEY_EXISTS, KEY_NOT_FOUND};
+use berth_discovery::error_codes::KEY_NOT_FOUND;
 
 /// Maximum input line length. A longer line is skipped and reported as invalid.
 const MAX_LINE_BYTES: u64 = 16 * 1024 * 1024;
@@ -101,6 +103,9 @@ impl ExportLine {
         }
         let prefix = prefix.trim_matches('/');
         if !prefix.is_empty() {
+            if self.key.split('/').any(|part| part == "..") {
+                return Err(format!("key {:?} could leave the prefix", self.key));
+            }
             self.key = format!("/{prefix}{}", self.key);
         }
         Ok(self)
@@ -121,6 +126,18 @@ fn describe_json_error(error: &serde_json::Error) -> String {
     }
 }
 
+/// A random positive number.
+fn random_id() -> i64 {
+    (RandomState::new().hash_one(()) >> 1).max(1).cast_signed()
+}
+
+fn report_incomplete_import(unconfirmed: usize) {
+    if unconfirmed > 0 {
+        eprint_line(&format!("berth: up to {unconfirmed} more keys may have been written"));
+    }
+    eprint_line("berth: the import is incomplete and can be repeated");
+}
+
 fn progress_spinner(unit: &str) -> ProgressBar {
     // No terminal check is needed: indicatif draws on stderr, and only when that is a terminal.
     let bar = ProgressBar::new_spinner();
@@ -139,10 +156,12 @@ pub(crate) async fn export(session: &StoreSession, args: ExportArgs) -> Outcome 
     let session = session.with_keep_alive();
     let mut export = KeyExporter {
         session: &session,
-        out: &mut output.writer,
+        out: &mut output,
         bar: progress_spinner("lines"),
         count: 0,
         removed_directories: 0,
+        lossy_lines: 0,
+        is_incomplete: false,
     };
     for key in &args.keys {
         export.export_subtree(key).await?;
@@ -155,8 +174,15 @@ pub(crate) async fn export(session: &StoreSession, args: ExportArgs) -> Outcome 
             export.removed_directories
         ));
     }
+    if export.lossy_lines > 0 {
+        eprint_line(&format!(
+            "berth: {} lines contain U+FFFD, which may replace bytes that are not UTF-8",
+            export.lossy_lines
+        ));
+    }
+    let code = if export.is_incomplete { FAILED } else { 0 };
     output.finish()?;
-    Ok(0)
+    Ok(code)
 }
 
 fn file_error(path: &Path, error: io::Error) -> Failure {
@@ -165,10 +191,14 @@ fn file_error(path: &Path, error: io::Error) -> Failure {
 
 struct KeyExporter<'a> {
     session: &'a StoreSession,
-    out: &'a mut BufWriter<Box<dyn Write>>,
+    out: &'a mut export_output::ExportOutput,
     bar: ProgressBar,
     count: u64,
     removed_directories: u64,
+    /// Lines with U+FFFD, which the v2 API returns for bytes that are not UTF-8.
+    lossy_lines: u64,
+    /// Whether a directory could not be listed.
+    is_incomplete: bool,
 }
 
 impl KeyExporter<'_> {
@@ -189,7 +219,15 @@ impl KeyExporter<'_> {
                     let mut inner = self.write_listing(node.nodes)?;
                     waiting.append(&mut inner);
                 }
-                Err(failures) if error_code(&failures) == Some(KEY_NOT_FOUND) => self.removed_directories += 1,
+                Err(failures) if error_code(&failures) == Some(KEY_NOT_FOUND) => {
+                    if key.contains(char::REPLACEMENT_CHARACTER) {
+                        let warning = format!("berth: directory {key:?}: its name is not UTF-8; its keys are left out");
+                        self.bar.suspend(|| eprint_line(&warning));
+                        self.is_incomplete = true;
+                    } else {
+                        self.removed_directories += 1;
+                    }
+                }
                 Err(failures) => return Err(self.session.request_failure(failures, false)),
             }
         }
@@ -216,8 +254,9 @@ impl KeyExporter<'_> {
     }
 
     fn write(&mut self, node: &Node) -> Result<(), Failure> {
-        serde_json::to_writer(&mut self.out, &ExportLine::from_node(node)).map_err(io::Error::from)?;
-        self.out.write_all(b"\n")?;
+        let line = serde_json::to_string(&ExportLine::from_node(node))?;
+        self.out.write_line(&line)?;
+        self.lossy_lines += u64::from(line.contains(char::REPLACEMENT_CHARACTER));
         self.count += 1;
         self.bar.set_position(self.count);
         Ok(())
@@ -260,6 +299,9 @@ pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> O
     let session = session.with_keep_alive();
     let mut import = KeyImporter {
         session: &session,
+        path: &args.image.archive,
+        has_valid_line: false,
+        directory_ttls: BTreeMap::new(),
         skip_existing: args.skip_existing,
         bar: progress_spinner("lines"),
         writes: JoinSet::new(),
@@ -268,10 +310,16 @@ pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> O
         pending_keys: HashSet::new(),
         summary: ImportSummary::default(),
     };
+    let started = Instant::now();
     let ended = import.import_all(input, args.prefix.as_deref().unwrap_or("")).await;
+    // After a failure, the writes in flight still have to be counted.
+    while import.wait_for_writes(0).await.is_err() {}
     import.bar.finish_and_clear();
+    let ended = ended.and(writes::restore_directory_ttls(&session, &import.directory_ttls, started).await);
     eprint_line(&import.summary.summary_line());
-    if import.summary.all_failed() {
+    if import.has_valid_line && ended.is_err() {
+        report_incomplete_import(import.summary.unconfirmed);
+    } else if !import.has_valid_line && import.summary.failed > 0 {
         eprint_line(&format!("berth: {INPUT_FORMAT_HINT}"));
     }
     ended?;
@@ -285,14 +333,11 @@ struct ImportSummary {
     directories: u64,
     skipped: u64,
     failed: usize,
+    /// Sent to the store, which has not confirmed them.
+    unconfirmed: usize,
 }
 
 impl ImportSummary {
-    /// Whether every line of the import file failed, which suggests that it has the wrong format.
-    fn all_failed(&self) -> bool {
-        self.failed > 0 && self.keys + self.directories + self.skipped == 0
-    }
-
     fn summary_line(&self) -> String {
         format!(
             "berth: {} keys and {} directories written, {} left alone, {} lines failed",
@@ -307,11 +352,16 @@ enum LineImportResult {
     Written,
     Skipped,
     Rejected(String),
-    Indeterminate(Failures),
+    /// The store did not confirm this many lines, from this one on.
+    Indeterminate(Failures, usize),
 }
 
 struct KeyImporter<'a> {
     session: &'a StoreSession,
+    path: &'a Path,
+    has_valid_line: bool,
+    /// The imported directories that expire, with their TTLs in seconds.
+    directory_ttls: BTreeMap<String, u64>,
     skip_existing: bool,
     bar: ProgressBar,
     writes: JoinSet<Vec<(u64, String, LineImportResult)>>,
@@ -329,7 +379,7 @@ impl KeyImporter<'_> {
             return self.import_document(input, prefix).await;
         }
         let mut number = 0;
-        while let Some(text) = next_line(&mut input)? {
+        while let Some(text) = next_line(&mut input).map_err(|error| file_error(self.path, error))? {
             number += 1;
             self.bar.set_position(number);
             let line = match text {
@@ -350,7 +400,10 @@ impl KeyImporter<'_> {
     /// the input parses.
     async fn import_document(&mut self, input: impl BufRead, prefix: &str) -> Result<(), Failure> {
         let mut text = Vec::new();
-        input.take(documents::MAX_DOCUMENT_BYTES + 1).read_to_end(&mut text)?;
+        input
+            .take(documents::MAX_DOCUMENT_BYTES + 1)
+            .read_to_end(&mut text)
+            .map_err(|error| file_error(self.path, error))?;
         if u64::try_from(text.len()).is_ok_and(|length| length > documents::MAX_DOCUMENT_BYTES) {
             return Err(Failure::usage(format!(
                 "JSON that is not in lines is read up to {} MiB: `berth --endpoints URL export` writes lines",
@@ -380,12 +433,17 @@ impl KeyImporter<'_> {
         }
     }
 
-    async fn import_entry(&mut self, number: u64, line: ExportLine) -> Result<(), Failure> {
+    async fn import_entry(&mut self, number: u64, mut line: ExportLine) -> Result<(), Failure> {
+        self.has_valid_line = true;
         if line.dir {
             // Flush pending writes and create the directory synchronously, so that it exists with its TTL
             // before its children are written.
             self.flush().await?;
-            let written = write_directory(self.session, &line, self.skip_existing).await;
+            let written = writes::write_directory(self.session, &mut line, self.skip_existing).await;
+            if matches!(written, LineImportResult::Written | LineImportResult::Skipped) {
+                self.directory_ttls.remove(&line.key);
+                self.directory_ttls.extend(line.ttl.map(|ttl| (line.key.clone(), ttl)));
+            }
             if matches!(written, LineImportResult::Written) {
                 self.summary.directories += 1;
             }
@@ -441,8 +499,19 @@ impl KeyImporter<'_> {
             LineImportResult::Written => {}
             LineImportResult::Skipped => self.summary.skipped += 1,
             LineImportResult::Rejected(reason) => self.record_failure(number, &format!("key {key:?}: {reason}")),
-            LineImportResult::Indeterminate(failures) => {
-                self.record_failure(number, &format!("key {key:?} may or may not be written"));
+            LineImportResult::Indeterminate(failures, lines) => {
+                let is_unsent = |error: &SdkError| {
+                    matches!(
+                        error,
+                        SdkError::Connect { .. } | SdkError::Tls { .. } | SdkError::NoEndpoint(_)
+                    )
+                };
+                if !failures.errors().iter().all(is_unsent) {
+                    if self.summary.unconfirmed == 0 {
+                        self.record_failure(number, &format!("key {key:?} may or may not be written"));
+                    }
+                    self.summary.unconfirmed += lines;
+                }
                 return Err(self.session.request_failure(failures, false));
             }
         }
@@ -459,72 +528,10 @@ fn next_line(input: &mut impl BufRead) -> io::Result<Option<Result<String, &'sta
     if bytes.last() == Some(&b'\n') {
         bytes.pop();
     } else if u64::try_from(bytes.len()).is_ok_and(|length| length >= MAX_LINE_BYTES) {
-        skip_line(input)?;
+        input.skip_until(b'\n')?;
         return Ok(Some(Err("it is longer than 16 MiB")));
     }
     Ok(Some(String::from_utf8(bytes).map_err(|_| "it is not UTF-8")))
-}
-
-fn skip_line(input: &mut impl BufRead) -> io::Result<()> {
-    loop {
-        let found = input.fill_buf()?;
-        let (used, ended) = match found.iter().position(|byte| *byte == b'\n') {
-            Some(at) => (at + 1, true),
-            None => (found.len(), found.is_empty()),
-        };
-        input.consume(used);
-        if ended {
-            return Ok(());
-        }
-    }
-}
-
-async fn write_key(session: &StoreSession, line: &ExportLine, skip_existing: bool) -> LineImportResult {
-    let call = KeysCall::put(&line.key)
-        .query_if("prevExist", skip_existing.then_some(false))
-        .form("value", line.value.as_deref().unwrap_or_default())
-        .form_if("ttl", line.ttl);
-    match session.client().send(&call).await {
-        Ok(_) => LineImportResult::Written,
-        Err(failures) if skip_existing && error_code(&failures) == Some(KEY_EXISTS) => LineImportResult::Skipped,
-        Err(failures) => classify_write_failure(failures),
-    }
-}
-
-async fn write_directory(session: &StoreSession, line: &ExportLine, skip_existing: bool) -> LineImportResult {
-    let call = KeysCall::put(&line.key).query("dir", true).form_if("ttl", line.ttl);
-    match session.client().send(&call.clone().query("prevExist", false)).await {
-        Ok(_) => return LineImportResult::Written,
-        Err(failures) if error_code(&failures) == Some(KEY_EXISTS) => {}
-        Err(failures) => return classify_write_failure(failures),
-    }
-    match session
-        .client()
-        .send(&KeysCall::get(&line.key, false, false, true))
-        .await
-    {
-        Ok(response) if !response.event.node.dir => {
-            return LineImportResult::Rejected("a key already exists at the directory's path".to_owned());
-        }
-        Ok(_) => {}
-        Err(failures) => return classify_write_failure(failures),
-    }
-    // The directory already exists. Update it even if the imported entry has no TTL, so that any current TTL
-    // is cleared.
-    if skip_existing {
-        return LineImportResult::Skipped;
-    }
-    match session.client().send(&call.query("prevExist", true)).await {
-        Ok(_) => LineImportResult::Written,
-        Err(failures) => classify_write_failure(failures),
-    }
-}
-
-fn classify_write_failure(failures: Failures) -> LineImportResult {
-    match failures.refusal() {
-        Some(store_error) if store_error.is_store_refusal() => LineImportResult::Rejected(store_error.to_string()),
-        Some(_) | None => LineImportResult::Indeterminate(failures),
-    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,8 @@
 
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 
-use super::{ExportLine, LineImportResult, write_key};
+use super::writes::write_key;
+use super::{ExportLine, LineImportResult};
 use crate::keys::kv::StoreSession;
 
 /// Maximum keys per batch, equal to the store's limit on writes per transaction.
@@ -53,7 +54,7 @@ impl Batch {
                     return vec![(
                         *number,
                         first.key.clone(),
-                        LineImportResult::Indeterminate(error.into()),
+                        LineImportResult::Indeterminate(error.into(), self.lines.len()),
                     )];
                 }
                 // The store either does not support transactions or rejected one of the keys. Fall back to
@@ -64,7 +65,7 @@ impl Batch {
         let mut results = Vec::new();
         for (number, line) in self.lines {
             let written = write_key(&session, &line, skip_existing).await;
-            let is_indeterminate = matches!(written, LineImportResult::Indeterminate(_));
+            let is_indeterminate = matches!(written, LineImportResult::Indeterminate(..));
             results.push((number, line.key, written));
             if is_indeterminate {
                 break;

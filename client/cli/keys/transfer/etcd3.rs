@@ -69,7 +69,10 @@ struct EtcdMirror {
 impl EtcdMirror {
     async fn run(&mut self, follow: bool) -> anyhow::Result<()> {
         self.preflight_check().await?;
-        let keys = self.copy_all_keys().await?;
+        let keys = self
+            .copy_all_keys()
+            .await
+            .context("some keys may have been copied; the import can be repeated")?;
         self.leases.copy_all().await?;
         if !follow {
             eprint_line(&format!(

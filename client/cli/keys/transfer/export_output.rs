@@ -11,11 +11,13 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use super::file_error;
+use super::{file_error, random_id};
 use crate::exit::Failure;
 
 pub(super) struct ExportOutput {
-    pub(super) writer: BufWriter<Box<dyn Write>>,
+    writer: BufWriter<Box<dyn Write>>,
+    /// What errors call the output.
+    name: String,
     replacement: Option<Replacement>,
 }
 
@@ -36,15 +38,24 @@ fn link_chain(path: &Path) -> impl Iterator<Item = PathBuf> {
     .take(41)
 }
 
-/// The number of the open descriptor that a path such as `/dev/stdout` names.
-fn descriptor_number(path: &Path) -> Option<u32> {
-    let mut links = link_chain(path);
-    let link = links.find(|link| {
-        ["/dev/fd", "/proc/self/fd", "/proc/thread-self/fd"]
-            .iter()
-            .any(|prefix| link.starts_with(prefix))
-    })?;
-    link.file_name()?.to_str()?.parse().ok()
+/// Whether a path names an open descriptor of any process, as `/dev/stdout` and `/proc/1/fd/1` do.
+fn is_descriptor(path: &Path) -> bool {
+    link_chain(path)
+        .filter_map(|link| rustix::fs::statfs(link.with_file_name(".")).ok())
+        .any(|directory| directory.f_type == rustix::fs::PROC_SUPER_MAGIC)
+}
+
+/// Whether a path names standard output, which would lose its offset if it were opened again.
+fn is_stdout(path: &Path) -> bool {
+    match (rustix::fs::stat(path), rustix::fs::fstat(io::stdout())) {
+        (Ok(file), Ok(own)) => is_descriptor(path) && (file.st_dev, file.st_ino) == (own.st_dev, own.st_ino),
+        // `/proc` may not be mounted.
+        _ => link_chain(path).any(|link| link == Path::new("/proc/self/fd/1") || link == Path::new("/dev/fd/1")),
+    }
+}
+
+fn named_error(name: &str, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{name}: {error}"))
 }
 
 impl Drop for Replacement {
@@ -56,9 +67,7 @@ impl Drop for Replacement {
 impl Replacement {
     fn new(path: &Path, mode: u32) -> io::Result<Self> {
         let path = link_chain(path).last().unwrap_or_default();
-        let temporary = path.with_file_name(format!(".berth-export-{}", std::process::id()));
-        // A killed export may have had the same process ID.
-        drop(fs::remove_file(&temporary));
+        let temporary = path.with_file_name(format!(".berth-export-{:016x}", random_id()));
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let create = |directory: PathBuf| rustix::fs::open(directory, flags, Mode::from_raw_mode(mode));
         let unnamed = create(path.with_file_name(".")).or_else(|_| {
@@ -107,13 +116,7 @@ impl Replacement {
 
     /// Overwrites a file that cannot be renamed, if there is space. An interruption truncates it, but never
     /// mixes two exports.
-    fn overwrite(&mut self) -> io::Result<()> {
-        let mut target = File::options()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(self.mode)
-            .open(&self.path)?;
+    fn overwrite(&mut self, mut target: File) -> io::Result<()> {
         target.lock()?;
         match fallocate(
             &target,
@@ -128,14 +131,44 @@ impl Replacement {
         io::copy(&mut self.unnamed, &mut target)?;
         target.sync_all()
     }
+
+    fn commit(&mut self) -> io::Result<()> {
+        self.unnamed.sync_all()?;
+        if let Err(error) = self.rename() {
+            // On a full or failing disk, overwriting would put the earlier export at risk.
+            if matches!(
+                Errno::from_io_error(&error),
+                Some(Errno::NOSPC | Errno::DQUOT | Errno::IO)
+            ) {
+                return Err(error);
+            }
+            let is_new = !self.path.exists();
+            let target = File::options()
+                .write(true)
+                .create_new(is_new)
+                .mode(self.mode)
+                .open(&self.path)?;
+            let copied = self.overwrite(target);
+            if copied.is_err() && is_new {
+                drop(fs::remove_file(&self.path));
+            }
+            copied?;
+        }
+        // A directory may be writable but not readable, and not every file system syncs one.
+        match File::open(self.path.with_file_name(".")).map(|directory| directory.sync_all()) {
+            Ok(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => Err(error),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
 }
 
 impl ExportOutput {
     /// Opens a file, which gets `mode` if it is new, or else standard output.
     pub(super) fn open(path: Option<&Path>, mode: u32) -> Result<Self, Failure> {
-        let Some(path) = path.filter(|path| descriptor_number(path) != Some(1)) else {
+        let Some(path) = path.filter(|path| !is_stdout(path)) else {
             return Ok(Self {
                 writer: BufWriter::new(Box::new(io::stdout().lock())),
+                name: "standard output".to_owned(),
                 replacement: None,
             });
         };
@@ -143,37 +176,64 @@ impl ExportOutput {
     }
 
     fn open_file(path: &Path, mode: u32) -> io::Result<Self> {
-        let is_descriptor = descriptor_number(path).is_some();
+        let is_descriptor = is_descriptor(path);
         let mut replacement = None;
         let file = match File::options().write(true).append(is_descriptor).open(path) {
             Ok(stream) if is_descriptor || !stream.metadata()?.is_file() => stream,
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Err(error) if is_descriptor || error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(_) | Err(_) => replacement.insert(Replacement::new(path, mode)?).unnamed.try_clone()?,
         };
         Ok(Self {
             writer: BufWriter::new(Box::new(file)),
+            name: path.display().to_string(),
             replacement,
         })
     }
 
+    pub(super) fn write_line(&mut self, line: &str) -> io::Result<()> {
+        writeln!(self.writer, "{line}").map_err(|error| named_error(&self.name, &error))
+    }
+
     pub(super) fn finish(mut self) -> io::Result<()> {
-        self.writer.flush()?;
-        let Some(mut replacement) = self.replacement else {
-            return Ok(());
-        };
-        replacement.unnamed.sync_all()?;
-        replacement.rename().or_else(|_| replacement.overwrite())?;
-        // A directory may be writable but not readable, and not every file system syncs one.
-        match File::open(replacement.path.with_file_name(".")).map(|directory| directory.sync_all()) {
-            Ok(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => Err(error),
-            Ok(_) | Err(_) => Ok(()),
-        }
+        self.writer
+            .flush()
+            .and_then(|()| self.replacement.as_mut().map_or(Ok(()), Replacement::commit))
+            .map_err(|error| named_error(&self.name, &error))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn exports_with_one_process_id_have_different_temporary_names() {
+        let directory = tempfile::tempdir().unwrap();
+        let [first, second] = ["a", "b"].map(|name| Replacement::new(&directory.path().join(name), 0o600).unwrap());
+        assert_ne!(first.temporary, second.temporary);
+    }
+
+    #[test]
+    fn descriptor_named_by_process_id_is_appended_to() {
+        let mut log = tempfile::NamedTempFile::new().unwrap();
+        log.write_all(b"old ").unwrap();
+        let path = fs::canonicalize("/proc/self/fd")
+            .unwrap()
+            .join(log.as_raw_fd().to_string());
+        let mut output = ExportOutput::open(Some(&path), 0o600).unwrap();
+        output.write_line("new").unwrap();
+        output.finish().unwrap();
+        assert_eq!(fs::read(log.path()).unwrap(), b"old new\n");
+    }
+
+    #[test]
+    fn write_errors_name_the_file() {
+        let mut output = ExportOutput::open_file(Path::new("/dev/full"), 0o600).unwrap();
+        output.write_line("buffered").unwrap();
+        for result in [output.write_line(&"x".repeat(1 << 16)), output.finish()] {
+            assert!(result.unwrap_err().to_string().starts_with("/dev/full: "));
+        }
+    }
 
     #[test]
     fn path_is_used_only_when_the_export_finishes() {

@@ -13,6 +13,7 @@ fn export_lines_round_trip() {
     }
     let moved = ExportLine::parse(r#"{"key":"/a","value":"1"}"#, "/copy/").expect("a line");
     assert_eq!(moved.key, "/copy/a");
+    assert!(ExportLine::parse(r#"{"key":"/../a","value":"1"}"#, "/copy").is_err());
 }
 
 #[test]

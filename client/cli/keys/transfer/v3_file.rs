@@ -2,17 +2,17 @@
 //! number. An import validates the whole file in memory before it writes, so a truncated one changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, Write};
+use std::io::BufRead;
 
 use berth_etcd3::kv::{CompareResult, KeyValue, RangeRequest, TxnRequest, TxnResponse};
 use berth_etcd3::lease::{LeaseGrantRequest, LeaseId, LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use berth_etcd3::{Bytes, Done};
-use berth_sdk::V3Error;
+use berth_sdk::{SdkError, V3Error};
 use serde::Deserialize;
 
 use super::etcd3::{KeyChange, put_or_delete_op, split_into_batches};
 use super::export_output::ExportOutput;
-use super::{describe_json_error, next_line, open_input, progress_spinner};
+use super::{describe_json_error, next_line, open_input, progress_spinner, random_id, report_incomplete_import};
 use crate::args::{ExportArgs, ImportCommandArgs};
 use crate::exit::{Failure, Outcome};
 use crate::keys::kv::StoreSession;
@@ -61,8 +61,7 @@ pub(crate) async fn export(session: &StoreSession, args: &ExportArgs) -> Outcome
             .revision;
     }
     let mut output = ExportOutput::open(args.file.as_deref(), 0o600)?;
-    let out = &mut output.writer;
-    writeln!(out, r#"{{"keyspace":"v3","revision":{revision}}}"#)?;
+    output.write_line(&format!(r#"{{"keyspace":"v3","revision":{revision}}}"#))?;
     let (bar, mut ttls) = (progress_spinner("keys"), BTreeMap::new());
     for prefix in &prefixes {
         let mut pages = Pages::new(RangeRequest {
@@ -73,12 +72,12 @@ pub(crate) async fn export(session: &StoreSession, args: &ExportArgs) -> Outcome
             fetch_ttls(&client, &page, &mut ttls).await?;
             for kv in &page {
                 let line = JsonKey::new(kv, ttls.get(&kv.lease).copied());
-                writeln!(out, "{}", serde_json::to_string(&line)?)?;
+                output.write_line(&serde_json::to_string(&line)?)?;
             }
             bar.inc(page.len() as u64);
         }
     }
-    writeln!(out, r#"{{"count":{}}}"#, bar.position())?;
+    output.write_line(&format!(r#"{{"count":{}}}"#, bar.position()))?;
     output.finish()?;
     bar.finish_and_clear();
     Ok(0)
@@ -165,7 +164,9 @@ impl ParsedExport {
             (None, None) => {}
             (Some(Ok(id @ 1..)), Some(ttl @ 1..)) => {
                 kv.lease = id.cast_signed();
-                self.ttls.insert(kv.lease, ttl);
+                if *self.ttls.entry(kv.lease).or_insert(ttl) != ttl {
+                    return Err("an earlier line has another ttl for this lease");
+                }
             }
             _ => return Err("a key that expires needs a hexadecimal lease and a positive ttl"),
         }
@@ -174,31 +175,65 @@ impl ParsedExport {
     }
 }
 
+#[derive(Default)]
+struct KeyCounts {
+    written: usize,
+    skipped: usize,
+    /// Sent to the store, which has not confirmed them.
+    unconfirmed: usize,
+}
+
 pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> Outcome {
     let path = &args.image.archive;
-    let ParsedExport { keys, ttls, .. } =
-        ParsedExport::read(open_input(path)?, args.prefix.as_deref().unwrap_or(""))
-            .map_err(|reason| Failure::usage(format!("{}: {reason}; nothing was imported", path.display())))?;
+    let mut export = ParsedExport::read(open_input(path)?, args.prefix.as_deref().unwrap_or(""))
+        .map_err(|reason| Failure::usage(format!("{}: {reason}; nothing was imported", path.display())))?;
     let (client, bar) = (V3Client::for_session(session), progress_spinner("keys"));
-    let (total, mut written, mut skipped) = (keys.len(), 0, 0);
+    let (total, mut counts) = (export.keys.len(), KeyCounts::default());
     let write_all = async {
-        for batch in split_into_batches(keys.into_iter().map(|(key, kv)| (key, Some(kv)))) {
-            let count = batch.len();
-            grant_leases(&client, &batch, &ttls).await?;
-            let existing = write_batch(&client, &batch, args.skip_existing).await?;
-            written += count - existing;
-            skipped += existing;
-            bar.inc(count as u64);
+        let (shared, replaced) = replace_foreign_leases(&client, &mut export).await?;
+        for (count, what) in [
+            (shared, "the same TTL: the keys join them"),
+            (replaced, "another TTL: the keys get new leases"),
+        ] {
+            if count > 0 {
+                bar.suspend(|| print_diagnostic(&format!("{count} leases already exist with {what}")));
+            }
+        }
+        for batch in split_into_batches(export.keys.into_iter().map(|(key, kv)| (key, Some(kv)))) {
+            grant_leases(&client, &batch, &export.ttls).await?;
+            write_batch(&client, &batch, args.skip_existing, &mut counts).await?;
+            bar.inc(batch.len() as u64);
         }
         Ok(0)
     };
     let outcome = session.within_total_timeout(write_all).await;
     bar.finish_and_clear();
+    let KeyCounts { written, skipped, .. } = counts;
     print_diagnostic(&format!("{written} of {total} v3 keys written, {skipped} left alone"));
-    if outcome.is_err() && written > 0 {
-        print_diagnostic("the import can be repeated");
+    if outcome.is_err() {
+        report_incomplete_import(counts.unconfirmed);
     }
     outcome
+}
+
+/// Gives a new ID to each lease that the store has with another TTL. Returns how many existing leases are
+/// shared, and how many were replaced.
+async fn replace_foreign_leases(client: &V3Client, export: &mut ParsedExport) -> Result<(usize, usize), Failure> {
+    let requests = export.ttls.keys().map(|&id| LeaseTimeToLiveRequest { id, keys: false });
+    let mut existing: Vec<LeaseTimeToLiveResponse> = client.call_each("lease/timetolive", requests).await?;
+    existing.retain(|lease| lease.granted_ttl > 0);
+    let mut new_ids = BTreeMap::new();
+    for lease in &existing {
+        if let Some(&ttl) = export.ttls.get(&lease.id).filter(|ttl| **ttl != lease.granted_ttl) {
+            export
+                .ttls
+                .insert(*new_ids.entry(lease.id).or_insert_with(random_id), ttl);
+        }
+    }
+    for kv in export.keys.values_mut() {
+        kv.lease = *new_ids.get(&kv.lease).unwrap_or(&kv.lease);
+    }
+    Ok((existing.len() - new_ids.len(), new_ids.len()))
 }
 
 /// Renews or grants a batch's leases, so that even a short one outlasts the write.
@@ -211,8 +246,13 @@ async fn grant_leases(client: &V3Client, batch: &[KeyChange], ttls: &BTreeMap<i6
     client.call_each::<Done>("lease/grant", grants).await.map(drop)
 }
 
-/// Returns how many keys were skipped.
-async fn write_batch(client: &V3Client, batch: &[KeyChange], skip_existing: bool) -> Result<usize, Failure> {
+/// Keeps `counts` correct even if it fails or is cancelled.
+async fn write_batch(
+    client: &V3Client,
+    batch: &[KeyChange],
+    skip_existing: bool,
+    counts: &mut KeyCounts,
+) -> Result<(), Failure> {
     let operation = |(key, kv): KeyChange| {
         if !skip_existing {
             return put_or_delete_op(key, kv);
@@ -228,6 +268,7 @@ async fn write_batch(client: &V3Client, batch: &[KeyChange], skip_existing: bool
         success: batch.iter().cloned().map(operation).collect(),
         ..TxnRequest::default()
     };
+    counts.unconfirmed = batch.len();
     let response: TxnResponse = match client.call("kv/txn", &request).await {
         // The store has a lower `--max-txn-ops` or `--max-request-bytes`.
         Err(V3Error::Status { message, .. })
@@ -237,8 +278,12 @@ async fn write_batch(client: &V3Client, batch: &[KeyChange], skip_existing: bool
                     .any(|text| message.contains(text)) =>
         {
             let (first, second) = batch.split_at(batch.len() / 2);
-            let skipped = Box::pin(write_batch(client, first, skip_existing)).await?;
-            return Ok(skipped + Box::pin(write_batch(client, second, skip_existing)).await?);
+            Box::pin(write_batch(client, first, skip_existing, counts)).await?;
+            return Box::pin(write_batch(client, second, skip_existing, counts)).await;
+        }
+        Err(unsent @ V3Error::Call(SdkError::NoEndpoint(_))) => {
+            counts.unconfirmed = 0;
+            return Err(failure(unsent));
         }
         response => response.map_err(failure)?,
     };
@@ -246,5 +291,8 @@ async fn write_batch(client: &V3Client, batch: &[KeyChange], skip_existing: bool
         .responses
         .into_iter()
         .filter_map(|response| response.response_txn);
-    Ok(nested.filter(|txn| !txn.succeeded).count())
+    let skipped = nested.filter(|txn| !txn.succeeded).count();
+    counts.skipped += skipped;
+    counts.written += std::mem::take(&mut counts.unconfirmed) - skipped;
+    Ok(())
 }

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::source::SourceEtcd;
+use crate::terminal::print_diagnostic;
 
 /// Maximum number of leases copied or renewed concurrently; the rest wait.
 const MAX_CONCURRENT_LEASES: usize = 32;
@@ -133,6 +134,10 @@ impl LeaseMirror {
             ttl = source_ttl.unwrap_or_default();
             let request = LeaseGrantRequest { ttl, id };
             let _: Done = self.target.v3("lease/grant", &request).await?;
+        } else if !is_known && source_ttl != Some(ttl) {
+            print_diagnostic(&format!(
+                "lease {id:016x} already exists with another TTL: its keys get {ttl} s"
+            ));
         }
         let period = Duration::from_secs(ttl.unsigned_abs()) / RENEWALS_PER_TTL;
         self.lock_renewal_times()
