@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use berth_scheduler::ContainerState;
 use berth_wire::docker::{ImageInspect, ImageSummary};
 use http::Method;
 use serde_json::Value;
@@ -116,25 +117,48 @@ impl Router {
             .any(|(_, response)| response.as_ref().is_ok_and(|entry| entry.status.is_success()))
     }
 
+    /// Whether a placed container needs an image. Confirms with its host, because `docker run --rm` returns
+    /// before the store has recorded the removal.
+    async fn is_image_in_use(&self, image: &str) -> bool {
+        let view = self.store.snapshot();
+        for (id, entry) in view.containers.iter() {
+            if entry.request.as_ref().is_none_or(|request| request.image.id != image) {
+                continue;
+            }
+            let is_settled = entry.state() == ContainerState::Settled;
+            let Some(host) = entry.host().filter(|host| is_settled && view.is_host_ready(host)) else {
+                return true;
+            };
+            if !matches!(self.engines.for_host(host).container(id).await, Ok(None)) {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Removes an image's unused, untagged copies from all hosts. The scheduler copies an image without its
     /// tag when that tag names a different image on the target host.
-    async fn remove_untagged_copies(&self, id: &str) {
-        let view = self.store.snapshot();
-        let mut requests = view.containers.values().filter_map(|entry| entry.request.as_ref());
-        if requests.any(|request| request.image.id == id) {
+    async fn remove_untagged_copies(self: &Arc<Self>, id: &str) {
+        if self.is_image_in_use(id).await {
             return;
         }
-        for host in view
-            .hosts
-            .keys()
-            .filter(|host| view.is_host_ready(host) && view.has_image(host, id))
-        {
-            let copy = self.engines.for_host(host).image(id).await.ok().flatten();
+        // Ask every host, because a status report lacks a copy that has only just arrived.
+        let view = self.store.snapshot();
+        let responses = self
+            .query_hosts(
+                &image_path(id, "json"),
+                |host| view.is_host_ready(host),
+                RESPONSE_TIMEOUT,
+            )
+            .await;
+        for (host, response) in responses {
+            let response = response.and_then(BufferedResponse::error_for_status).ok();
+            let copy = response.and_then(|response| response.json::<ImageInspect>().ok());
             if copy.is_some_and(|copy| copy.repo_tags.is_empty() && copy.repo_digests.is_empty()) {
                 let target = format!("/images/{id}");
                 drop(
                     self.engines
-                        .send(host, (Method::DELETE, &target), &Value::Null, LOCAL_TIMEOUT)
+                        .send(&host.id, (Method::DELETE, &target), &Value::Null, LOCAL_TIMEOUT)
                         .await,
                 );
             }
