@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use berth_sdk::EngineClient;
 use berth_wire::cluster::{Availability, HostDetails, HostRow, JoinRequest, SettingsChange, Strategy};
-use berth_wire::network::{Mode, NetworkSetting};
+use berth_wire::network::{Mode, NEW_CLUSTER_MODE, NetworkSetting};
 use tokio::time::timeout;
 
 use crate::args::{
@@ -76,7 +76,15 @@ async fn run_cluster_up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
                  cluster, run it in another directory"
             )));
         }
-        engine.up(&args.listen_addr, &args.advertise_addr).await?;
+        let network = chosen_mode(args)
+            .or(args.range.and(Some(NEW_CLUSTER_MODE)))
+            .map(|mode| NetworkSetting {
+                mode,
+                range: args.range,
+            });
+        engine
+            .up_with_network(&args.listen_addr, &args.advertise_addr, network.as_ref())
+            .await?;
     }
     if let Some(strategy) = args.strategy {
         let strategy = match strategy {
@@ -85,11 +93,7 @@ async fn run_cluster_up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
         };
         engine.set_strategy(strategy).await?;
     }
-    configure_network(&engine, args).await.inspect_err(|_| {
-        if !is_in_cluster {
-            eprint_line("the cluster was created, but its network was not set. Run berth up again");
-        }
-    })?;
+    configure_network(&engine, args, !is_in_cluster).await?;
     if args.new_token {
         engine.withdraw_join_token().await?;
     }
@@ -106,15 +110,24 @@ async fn run_cluster_up(global: &GlobalFlags, args: &HostsUpArgs) -> Outcome {
     Ok(0)
 }
 
+fn chosen_mode(args: &HostsUpArgs) -> Option<Mode> {
+    args.network.as_ref().map(|name| match name {
+        NetworkModeName::Encrypted => Mode::Encrypted,
+        NetworkModeName::Plain => Mode::Plain,
+        NetworkModeName::Off => Mode::Off,
+    })
+}
+
 /// Applies `--network` and `--range`, and names what other hosts do not reach.
-async fn configure_network(engine: &EngineClient, args: &HostsUpArgs) -> Result<(), Failure> {
-    let mode = match args.network {
-        Some(NetworkModeName::Encrypted) => Mode::Encrypted,
-        Some(NetworkModeName::Plain) => Mode::Plain,
-        Some(NetworkModeName::Off) => Mode::Off,
+async fn configure_network(engine: &EngineClient, args: &HostsUpArgs, is_new_cluster: bool) -> Result<(), Failure> {
+    let mode = match chosen_mode(args) {
+        Some(mode) => mode,
         None if args.range.is_some() => engine.network_report(false).await?.mode,
         None => {
             if let Ok(Ok(report)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report(false)).await {
+                if is_new_cluster && report.mode == Mode::Off {
+                    eprint_line("the cluster network could not be set up: berth up --network encrypted shows why");
+                }
                 cluster_network::warn(&report);
             }
             return Ok(());

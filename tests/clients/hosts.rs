@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-use berth_harness::{Berth, Hosts, Scratch, need_root, run, write_busybox_rootfs};
+use berth_harness::{Berth, Hosts, Scratch, need_root, run, until, write_busybox_rootfs};
 
 use crate::debian13::DockerClients;
 use crate::docker_py::install_latest_docker_py;
@@ -27,10 +27,10 @@ volumes:
   data:
 ";
 
-fn start_cluster(count: u8) -> Hosts {
+fn start_cluster(network_mode: &str) -> Hosts {
     need_root();
-    let hosts = Hosts::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), count);
-    hosts.join_all();
+    let hosts = Hosts::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), 2);
+    hosts.join_all_with_network(network_mode);
     hosts
 }
 
@@ -81,7 +81,7 @@ impl Project {
 
 #[test]
 fn latest_docker_py_works_through_cluster_socket() {
-    let hosts = start_cluster(2);
+    let hosts = start_cluster("encrypted");
     let scratch = Scratch::new();
     let mut python = command_with_clean_env("/usr/bin/python3", scratch.path());
     python
@@ -97,7 +97,7 @@ fn latest_docker_py_works_through_cluster_socket() {
 /// Runs `compose up` on one host of a two-host cluster, and all other Compose commands on the other host.
 #[test]
 fn projects_are_the_same_from_every_host_with_each_client() {
-    let hosts = start_cluster(2);
+    let hosts = start_cluster("encrypted");
     // Remove the image from host 0 so that only one host has it, as it would after a build.
     hosts.docker(0)[0].ok(&["rmi", "app"]);
     let project = Project::new(COMPOSE_FILE);
@@ -109,19 +109,27 @@ fn projects_are_the_same_from_every_host_with_each_client() {
         assert!(compose(client, 0, &["logs", "web"]).contains("from web"));
         assert_eq!(compose(client, 0, &["ps", "-q"]).lines().count(), 2, "client {client}");
         // A second `up` does not recreate unchanged containers.
-        let before = hosts.docker(1)[0].ok(&["ps", "-q"]);
+        let running = || [0, 1].map(|at| hosts.docker(at)[0].ok(&["ps", "-q"]));
+        let before = running();
         compose(client, 0, &["up", "-d"]);
-        assert_eq!(hosts.docker(1)[0].ok(&["ps", "-q"]), before, "client {client}");
+        assert_eq!(running(), before, "client {client}");
         compose(client, 0, &["down", "-v"]);
         for at in 0..2 {
             let docker = &hosts.docker(at)[0];
-            for args in [
-                &["ps", "-aq"][..],
-                &["volume", "ls", "-q"],
-                &["network", "ls", "-q", "--filter", "type=custom"],
-            ] {
+            for args in [&["ps", "-aq"][..], &["volume", "ls", "-q"]] {
                 assert_eq!(docker.ok(args), "", "client {client}, host {at}, {args:?}");
             }
+            // Other hosts drop an overlay when its removal reaches their view.
+            until(
+                &format!("no network of client {client} on host {at}"),
+                LONG_TIMEOUT,
+                || {
+                    docker
+                        .ok(&["network", "ls", "-qf", "type=custom"])
+                        .is_empty()
+                        .then_some(())
+                },
+            );
         }
     }
 }
@@ -146,7 +154,8 @@ fn constrained_compose_file(version: u8) -> String {
 
 #[test]
 fn projects_and_docker_py_are_placed_by_their_constraints() {
-    let hosts = start_cluster(2);
+    // Without overlays, the networks must follow the project to its host.
+    let hosts = start_cluster("off");
     let project = Project::new("");
     let (entry_host, target_host) = (&hosts.docker(0)[0], &hosts.docker(1)[0]);
     for client in 0..3 {

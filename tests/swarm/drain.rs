@@ -78,6 +78,7 @@ fn container_moved_back_is_not_killed_by_its_earlier_stop_timeout() {
     let hosts = crate::start_cluster(2);
     let docker = cluster_docker_cli(&hosts, 0);
     crate::schedule_only_on(&hosts, 1, || run_sleep_container(&docker, "web", "--stop-timeout 10")).ok();
+    crate::expect_recorded_as_running(&hosts, "web");
     hosts.run_berth(0, &["drain", "host1"]).ok();
     let stopped = std::time::Instant::now();
     hosts.run_berth(0, &["drain", "--undo", "host1"]).ok();
@@ -94,7 +95,8 @@ fn a_change_of_labels_does_not_repeat_a_drain() {
     let hosts = Hosts::start(&berth(), 2);
     hosts.join_all();
     let docker = cluster_docker_cli(&hosts, 0);
-    run_sleep_container(&docker, "web", "-e constraint:node==~host1").ok();
+    crate::schedule_only_on(&hosts, 1, || run_sleep_container(&docker, "web", "")).ok();
+    crate::expect_recorded_as_running(&hosts, "web");
     docker.ok(&["kill", "web"]);
     hosts.run_berth(0, &["drain", "host1"]);
     docker.ok(&["start", "web"]);

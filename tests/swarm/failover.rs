@@ -105,6 +105,7 @@ fn restartable_containers_fail_over_and_the_rest_wait_for_their_host() {
     resume_scheduling_on_all(&hosts);
     wait_for_image_on_standby(&hosts, "web");
     wait_for_image_on_standby(&hosts, "back");
+    crate::expect_reported_running(&hosts, 1, 0, 8);
     hosts.power_off(0);
 
     let docker = cluster_docker_cli(&hosts, 1);

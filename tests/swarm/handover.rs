@@ -70,6 +70,7 @@ fn failed_move_restarts_the_old_container_with_its_files() {
     });
     docker.ok(&["cp", "/bin/busybox", "odd:/tmp/sleep"]);
     docker.ok(&["start", "odd"]);
+    crate::expect_recorded_as_running(&hosts, "odd");
     docker.ok(&["exec", "odd", "sh", "-c", "echo kept > /tmp/file"]);
     let drained = hosts.run_berth(0, &["drain", "host1"]);
     assert!(
@@ -93,6 +94,7 @@ fn drain_moves_replicas_one_by_one_and_reports_data_left_behind() {
     for name in ["one", "two"] {
         let flags = "-v /data --health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1000";
         schedule_only_on(&hosts, 1, || run_sleep_container(&docker, name, flags)).ok();
+        crate::expect_recorded_as_running(&hosts, name);
     }
     let drained = std::thread::scope(|scope| {
         let drain = scope.spawn(|| hosts.run_berth(0, &["drain", "host1"]));
@@ -120,6 +122,7 @@ fn a_repeated_drain_keeps_the_last_healthy_replica_until_the_moved_one_recovers(
         let flags = "--health-cmd=cat</tmp/ready --health-interval 200ms --health-retries 1";
         schedule_only_on(&hosts, 1, || run_sleep_container(&docker, name, flags)).ok();
         docker.ok(&["exec", name, "touch", "/tmp/ready"]);
+        crate::expect_recorded_as_running(&hosts, name);
     }
     for _ in 0..2 {
         let drained = hosts.run_berth(0, &["drain", "host1"]);
@@ -192,6 +195,7 @@ fn moved_containers_awaiting_health_check_are_listed_on_new_host_and_block_leave
     run_sleep_container(&docker, "db", &format!("{service}=db {check}")).ok();
     let order = "-l com.docker.compose.depends_on=db:service_healthy:false";
     run_sleep_container(&docker, "web", &format!("{service}=web {order}")).ok();
+    crate::expect_recorded_as_running(&hosts, "web");
     docker.ok(&["node", "update", "--availability", "drain", "host1"]);
     expect_berth_why_contains(&hosts, 0, "web", "waits until its group has started on host0");
     crate::wait_until_ps_contains(

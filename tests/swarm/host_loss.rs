@@ -57,12 +57,9 @@ fn unresponsive_host_is_reported_and_lost_host_recovers() {
     hosts.process(0).kill();
     put_key(&hosts, 1, "after", "loss");
     expect_key(&hosts, 2, "after", "loss");
-    until("the lost host", TIMEOUT, || {
-        let rows = host_list(&hosts, 1);
-        rows.iter()
-            .any(|row| row["host"]["name"] == "host0" && row["silent"].is_u64())
-            .then_some(())
-    });
+    for host_index in [1, 2] {
+        crate::wait_until_host_is_lost(&hosts, host_index, 0);
+    }
     assert!(list_containers(&hosts, 2).contains("web0 Unknown (host0 silent for "));
     expect_berth_why_contains(&hosts, 1, "web0", "silent: host0");
     expect_berth_why_contains(&hosts, 1, "web2", "it has no ports");

@@ -137,6 +137,35 @@ fn wait_until_host_is_lost(hosts: &Hosts, host_index: u8, lost: u8) {
     });
 }
 
+/// Waits until host `host_index` has a status report of host `reporter` with `count` running containers. No
+/// container command waits for that report.
+fn expect_reported_running(hosts: &Hosts, host_index: u8, reporter: u8, count: usize) {
+    eventually(
+        &format!("{count} containers in the report of host{reporter}"),
+        TIMEOUT,
+        || {
+            let rows = fetch_json_list(hosts, host_index, "/berth/hosts");
+            (rows.get(usize::from(reporter))?["running"] == count).then_some(())
+        },
+    );
+}
+
+/// Waits until the store has a placed container as running, so that a drain moves it. `docker start` waits for
+/// that only if the container fails over.
+fn expect_recorded_as_running(hosts: &Hosts, name: &str) {
+    let key = format!(
+        "containers/{}/report",
+        cluster_docker_cli(hosts, 0).inspect(name, "/Id")
+    );
+    until(&format!("the start of {name} in the store"), TIMEOUT, || {
+        let report = join::cluster_key_request(hosts, "GET", &key, "").json();
+        report["node"]["value"]
+            .as_str()?
+            .contains(r#""activity":"running""#)
+            .then_some(())
+    });
+}
+
 /// A Docker client for a host's cluster socket.
 fn cluster_docker_cli(hosts: &Hosts, host_index: u8) -> DockerCli {
     hosts.cluster_docker_clis(host_index).remove(0)

@@ -7,8 +7,8 @@ use berth_harness::{Hosts, Process, Scratch, eventually, need_root, request};
 use serde_json::Value;
 
 use crate::{
-    TIMEOUT, berth, cluster_docker_cli, container_host_index, expect_voters, host_list, run_sleep_container,
-    schedule_only_on, store_request,
+    TIMEOUT, berth, cluster_docker_cli, container_host_index, expect_berth_why_contains, expect_voters,
+    run_sleep_container, schedule_only_on, store_request,
 };
 
 const RULES: &str = include_str!("../../docs/monitoring/alerts.yml");
@@ -71,9 +71,7 @@ fn prometheus_finds_all_hosts_and_alerts_on_a_lost_host_and_a_lost_majority() {
     hosts.join_all();
     let _prometheus = start_prometheus(&hosts, &scratch);
     expect_voters(&hosts, 3);
-    let is_member = |index: &u8| host_list(&hosts, 0)[usize::from(*index)]["host"]["is_member"] == true;
-    let members: Vec<u8> = (1..4).filter(is_member).collect();
-    let (docker, lost) = (cluster_docker_cli(&hosts, 0), members[0]);
+    let (docker, lost) = (cluster_docker_cli(&hosts, 0), 1);
     let id = schedule_only_on(&hosts, lost, || {
         run_sleep_container(
             &docker,
@@ -93,6 +91,8 @@ fn prometheus_finds_all_hosts_and_alerts_on_a_lost_host_and_a_lost_majority() {
     );
     expect_series_of_dashboard_and_rules(&hosts);
 
+    expect_berth_why_contains(&hosts, 0, "web", "keeps its image ready");
+    crate::expect_reported_running(&hosts, 0, lost, 2);
     hosts.power_off(lost);
     expect_series(
         &hosts,
@@ -124,7 +124,7 @@ fn prometheus_finds_all_hosts_and_alerts_on_a_lost_host_and_a_lost_majority() {
         );
     }
 
-    hosts.power_off(members[1]);
+    hosts.power_off(2);
     expect_series(
         &hosts,
         r#"ALERTS{alertname="BerthNoQuorum"} and on () absent(berth_cluster_hosts)"#,

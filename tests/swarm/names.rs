@@ -195,9 +195,7 @@ fn compose_project_is_placed_with_its_volume_regardless_of_start_order() {
     // Start a marker container and wait for it to appear in host1's status report, which then also includes
     // the volume created earlier.
     run_sleep_container(&other, "marker", "").ok();
-    until("the report of host1", TIMEOUT, || {
-        (crate::host_list(&hosts, 0)[1]["running"] == 1).then_some(())
-    });
+    crate::expect_reported_running(&hosts, 0, 1, 1);
     docker.ok(&network);
     run_sleep_container(&docker, "cache", "--network shop_default").ok();
     run_sleep_container(&docker, "db", "--network shop_default -v shop_data:/data").ok();
@@ -229,10 +227,7 @@ fn untagged_images_count_for_moves_and_removals() {
     first.ok(&["create", "--name", "base", "app", "true"]);
     let new = first.ok(&["commit", "-c", "ENV NEW=1", "base", "site"]);
     docker.ok(&["run", "--rm", "site", "true"]);
-    until("a removal on both hosts", TIMEOUT, || {
-        let is_reported = crate::host_list(&hosts, 0)[1]["containers"] == 1;
-        is_reported.then_some(())
-    });
+    // The store may still list the container, and may not list host1's copy yet.
     docker.ok(&["rmi", "site"]);
     assert_ne!(second.run(&["image", "inspect", &new]).code, 0);
     // `rmi` deletes only host0's copy of the image, because host1's copy has a second tag.

@@ -17,6 +17,7 @@ use berth_harness::{CommandOutput, DockerCli, Hosts, need_root, request_unix, un
 use serde_json::Value;
 
 use self::sockets::Namespace;
+use crate::join::cluster_key_request;
 use crate::{TIMEOUT, berth, containers_running_on, expect_voters, run_shell_on_host, run_sleep_container};
 
 /// Starts three hosts with these flags, without joining them.
@@ -35,9 +36,9 @@ fn run_on_all(hosts: &Hosts, script: &str) {
 }
 
 fn join_encrypted(hosts: &Hosts) {
-    set_mode(hosts, "encrypted").ok();
     hosts.join_all();
     expect_voters(hosts, 3);
+    expect_published_paths(hosts, 3);
     expect_healthy(hosts);
 }
 
@@ -109,6 +110,29 @@ fn expect_direct(from: &Namespace, to: &Namespace) {
 #[track_caller]
 fn expect_healthy(hosts: &Hosts) -> CommandOutput {
     expect_that(|| berth_line(hosts, 0, "network check"), |output| output.code == 0)
+}
+
+/// The documents in a directory of the cluster's keys, which may not exist yet.
+fn stored_documents(hosts: &Hosts, directory: &str) -> Vec<Value> {
+    let root = cluster_key_request(hosts, "GET", "?recursive=true", "").json();
+    let children = |node: &Value| node["nodes"].as_array().cloned().unwrap_or_default();
+    children(&root["node"])
+        .iter()
+        .filter(|node| node["key"] == format!("/_berth/cluster/{directory}"))
+        .flat_map(children)
+        .map(|node| serde_json::from_str(node["value"].as_str().unwrap()).unwrap())
+        .collect()
+}
+
+/// Waits until the scheduler knows that `count` hosts reach each other. A join waits only 2 s for that, and
+/// `berth network check` sends its own probes.
+#[track_caller]
+pub(crate) fn expect_published_paths(hosts: &Hosts, count: usize) {
+    let reaches_all = |tunnel: &Value| tunnel["reachable"].as_array().map_or(0, Vec::len) + 1 == count;
+    expect_that(
+        || stored_documents(hosts, "tunnels"),
+        |tunnels| tunnels.len() == count && tunnels.iter().all(reaches_all),
+    );
 }
 
 /// A host's entry in its own network report.

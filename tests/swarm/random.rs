@@ -83,8 +83,7 @@ impl RandomClusterTest {
         let hosts = Hosts::start_with_disks(&binary, count);
         let has_network = seed % 2 == 1;
         let mode = if has_network { "encrypted" } else { "off" };
-        hosts.run_berth(0, &["up", "--network", mode]).ok();
-        hosts.join_all();
+        hosts.join_all_with_network(mode);
         expect_voters(&hosts, if count < 3 { 1 } else { 3 });
         Self {
             cgroups: host_cgroup_patterns(&hosts, count),

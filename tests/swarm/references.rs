@@ -37,6 +37,7 @@ fn references_between_containers_survive_a_move_to_another_host() {
     docker.ok(&["rm", "files"]);
     docker.ok(&["rm", "--link", "/web/dropped"]);
     run_sleep_container(&docker, "db", "-v /other --volumes-from web").ok();
+    crate::expect_recorded_as_running(&hosts, "db");
     hosts.run_berth(0, &["drain", "host1"]).ok();
     assert_eq!(containers_running_on(&hosts, 0), ["db", "side", "store", "web"]);
     let mounts = docker.ok(&["inspect", "-f", "{{range .Mounts}}{{.Destination}} {{end}}", "web"]);

@@ -43,8 +43,10 @@ fn singleton_is_killed_before_another_host_starts_it() {
     expect_voters(&hosts, 3);
     let (docker, local_docker) = (cluster_docker_cli(&hosts, 0), hosts.docker(2).remove(0));
     run_sleep_container(&docker, "odd", "--label berth.single=yes").assert_fails("write true or false");
-    run_sleep_container(&docker, "one", &format!("{SINGLETON_FLAGS} -e constraint:node==~host2")).ok();
-    run_sleep_container(&docker, "usual", "--restart always -e constraint:node==~host2").ok();
+    crate::schedule_only_on(&hosts, 2, || {
+        run_sleep_container(&docker, "one", SINGLETON_FLAGS).ok();
+        run_sleep_container(&docker, "usual", "--restart always").ok();
+    });
     let (one, usual) = (
         container_pid(&local_docker, "one"),
         container_pid(&local_docker, "usual"),

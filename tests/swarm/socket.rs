@@ -79,11 +79,20 @@ fn build_uses_the_most_recently_tagged_base_image_from_any_host() {
 
 #[test]
 fn name_resolves_to_the_container_address_on_its_own_host() {
+    check_names_of_a_local_container("off");
+}
+
+#[test]
+fn container_from_before_the_cluster_network_keeps_its_names() {
+    check_names_of_a_local_container("encrypted");
+}
+
+fn check_names_of_a_local_container(mode: &str) {
     need_root();
     let hosts = Hosts::start(&berth(), 2);
     let serve = "run -d --name web --stop-signal KILL -p 8000:80 app httpd -f -h /www";
     hosts.docker(0)[0].ok(&serve.split(' ').collect::<Vec<_>>());
-    hosts.join_all();
+    hosts.join_all_with_network(mode);
     until("the published address", TIMEOUT, || {
         (crate::registered_addresses(&hosts, 1, "web") == ["192.0.2.1:8000"]).then_some(())
     });

@@ -17,7 +17,8 @@ const MARKUP: &str = "<img/src=x>";
 fn the_page_shows_containers_logs_and_what_is_wrong_in_a_cluster() {
     need_root();
     let mut hosts = Hosts::start(&berth(), 3);
-    hosts.join_all();
+    // The network is switched on later, behind a closed port.
+    hosts.join_all_with_network("off");
     let worker = run_containers(&hosts);
     let scratch = Scratch::new();
     let browser = hosts.lan.on_host(0, || {
@@ -62,6 +63,10 @@ fn run_containers(hosts: &Hosts) -> String {
         ));
     }
     set_others("active");
+    until("a standby for web", TIMEOUT, || {
+        let why = hosts.run_berth(0, &["why", "web"]).stdout;
+        why.contains("keeps its image ready").then_some(())
+    });
     let script = format!("echo '{MARKUP}'; exec sleep 1000");
     hosts.docker(1)[0].ok(&["run", "-d", "--name", "worker", "app", "sh", "-c", &script])
 }

@@ -1,11 +1,9 @@
 //! Decides which addresses of the cluster network a client reaches. The state is process-wide, because a process
 //! is at most one host.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, LazyLock, PoisonError, RwLock};
 
 use berth_dns::QueryingContainer;
 use berth_wire::network::{Cidr, OverlayAddress, Reach};
@@ -64,14 +62,11 @@ pub(crate) struct Target {
 #[derive(Debug)]
 pub(crate) struct Network {
     reach: Arc<Reach>,
-    /// Overlay addresses. Built on first use, since most states are replaced before any query.
-    by_address: OnceLock<BTreeMap<Ipv4Addr, OverlayAddress>>,
 }
 
 impl Network {
     pub(crate) fn new(reach: Arc<Reach>) -> Self {
-        let by_address = OnceLock::new();
-        Self { reach, by_address }
+        Self { reach }
     }
 
     /// Whether a local container's address is one of the default network.
@@ -97,7 +92,7 @@ impl Network {
                 return None;
             }
             (host, None)
-        } else if let Some(overlay) = self.overlay_at(address) {
+        } else if let Some(overlay) = self.reach.addresses.get(&address) {
             (overlay.host, Some(overlay.subnet))
         } else {
             return self.reach.range.contains(address).then_some(false);
@@ -121,18 +116,9 @@ impl Network {
         u8::try_from(if block == 0 { offset } else { block }).ok()
     }
 
-    fn overlay_at(&self, address: Ipv4Addr) -> Option<&OverlayAddress> {
-        let index = self.by_address.get_or_init(|| {
-            let all = self.reach.containers.values().flatten();
-            all.map(|overlay| (overlay.address, overlay.clone())).collect()
-        });
-        index.get(&address)
-    }
-
     /// A container's overlay addresses, by its short or full ID.
     fn overlays_of(&self, id: &str) -> &[OverlayAddress] {
-        let from_id = (Bound::Included(id), Bound::Unbounded);
-        match self.reach.containers.range::<str, _>(from_id).next() {
+        match self.reach.containers.get_next(id) {
             Some((full, addresses)) if id.len() >= SHORT_ID_LEN && full.starts_with(id) => addresses,
             Some(_) | None => &[],
         }

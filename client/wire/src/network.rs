@@ -1,6 +1,8 @@
 //! Data of the cluster network that the engine, the cluster, discovery and clients share. Hidden items are
 //! internal, and may change in any version.
 
+mod shared_map;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Debug};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -11,10 +13,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::docker::NetworkCreate;
+#[doc(hidden)]
+pub use shared_map::SharedMap;
 
 /// The mode of a new cluster.
 #[doc(hidden)]
-pub const NEW_CLUSTER_MODE: Mode = Mode::Off;
+pub const NEW_CLUSTER_MODE: Mode = Mode::Encrypted;
 /// The highest host number. Further hosts stay out of the network.
 #[doc(hidden)]
 pub const MAX_HOST_NUMBER: u8 = 127;
@@ -226,6 +230,10 @@ pub struct MeshPort {
     pub served: BTreeSet<Ipv4Addr>,
 }
 
+/// The addresses of each lower-case name in an overlay.
+#[doc(hidden)]
+pub type OverlayNames = SharedMap<String, BTreeSet<Ipv4Addr>>;
+
 /// The desired network of one host, which it keeps on disk.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[doc(hidden)]
@@ -247,7 +255,7 @@ pub struct HostNetwork {
     /// All overlays, by ID.
     pub overlays: BTreeMap<String, Overlay>,
     /// Overlay addresses on other hosts, with the host's number.
-    pub routes: BTreeMap<Ipv4Addr, u8>,
+    pub routes: SharedMap<Ipv4Addr, u8>,
     /// Overlay addresses on this host.
     pub local_addresses: BTreeSet<Ipv4Addr>,
     /// The endpoints of each virtual address.
@@ -255,9 +263,9 @@ pub struct HostNetwork {
     /// Ingress ports, sorted.
     pub mesh: Vec<MeshPort>,
     /// By overlay ID and lower-case name: services, and running containers of other hosts.
-    pub names: BTreeMap<String, BTreeMap<String, BTreeSet<Ipv4Addr>>>,
+    pub names: SharedMap<String, OverlayNames>,
     /// The primary name of each address in `names`.
-    pub reverse_names: BTreeMap<Ipv4Addr, String>,
+    pub reverse_names: SharedMap<Ipv4Addr, String>,
     /// IDs of local containers, each with an address that now has another owner.
     pub conflicts: BTreeSet<(String, Ipv4Addr)>,
 }
@@ -310,6 +318,8 @@ pub struct LocalStatus {
     pub has_explicit_subnet: bool,
     /// Names of running default-network containers outside the block.
     pub local_containers: Vec<String>,
+    /// Names of running containers, each with an address that the cluster has given to another container or host.
+    pub conflicts: Vec<(String, Ipv4Addr)>,
     /// Why the network cannot be set up.
     pub problem: Option<String>,
 }
@@ -337,7 +347,9 @@ pub struct Reach {
     /// The hosts that this one reaches, including itself.
     pub reachable: BTreeSet<u8>,
     /// Overlay addresses, by full container ID.
-    pub containers: BTreeMap<String, Vec<OverlayAddress>>,
+    pub containers: SharedMap<String, Vec<OverlayAddress>>,
+    /// The same, by address.
+    pub addresses: SharedMap<Ipv4Addr, OverlayAddress>,
 }
 
 /// A container's address in an overlay.

@@ -136,7 +136,7 @@ pub(crate) async fn run(agent: Arc<AgentState>) {
             }
         };
         let view = Arc::clone(&views.borrow_and_update());
-        if version.replace(view.version) != Some(view.version) || is_new {
+        if version.replace(view.scheduling_version()) != Some(view.scheduling_version()) || is_new {
             agent.records.publish_fencing_conditions(&view);
             if agent.identity.as_agent().sees_own_lease(&view) {
                 for id in agent.records.update(&view) {

@@ -86,6 +86,18 @@ struct Applied {
     device: u32,
     /// Saves reading all routes of a host on which nothing has changed.
     changes: InterfaceMonitor,
+    /// Whether a notification that was taken from `changes` may have had another cause than [`Self::update`].
+    may_differ: bool,
+}
+
+impl Applied {
+    /// Changes single routes and takes their notifications, so that they do not make a repair read all routes.
+    fn update(&mut self, old: &HostNetwork, new: &HostNetwork) -> io::Result<()> {
+        self.may_differ |= self.changes.has_changes();
+        let count = routes::update_addresses(self.device, old, new)?;
+        self.may_differ |= self.changes.take_notifications().is_none_or(|all| all.len() != count);
+        Ok(())
+    }
 }
 
 /// The name of the VXLAN device of the engine with this default bridge.
@@ -157,9 +169,9 @@ impl Tunnel {
     pub fn apply(&self, network: &Arc<HostNetwork>) -> Result<(), ExecError> {
         let mut state = lock(&self.state);
         let previous = state.wanted.replace(Arc::clone(network));
-        if let (Some(previous), Some(applied)) = (previous, state.applied.take())
+        if let (Some(previous), Some(mut applied)) = (previous, state.applied.take())
             && has_same_topology(&previous, network)
-            && routes::update_addresses(applied.device, &previous, network).is_ok()
+            && applied.update(&previous, network).is_ok()
         {
             state.applied = Some(applied);
             return Ok(());
@@ -207,7 +219,7 @@ impl Tunnel {
         let failed = || ExecError::io("setting the routes of the cluster network");
         changed |= neighbours::reconcile(socket, link.index, network).map_err(failed())?;
         let (may_differ, changes) = match applied {
-            Some(Applied { mut changes, .. }) => (changes.has_changes(), changes),
+            Some(mut applied) => (applied.changes.has_changes() || applied.may_differ, applied.changes),
             None => (true, InterfaceMonitor::subscribe_with_routes().map_err(failed())?),
         };
         if may_differ {
@@ -223,6 +235,7 @@ impl Tunnel {
         state.applied = Some(Applied {
             device: link.index,
             changes,
+            may_differ: false,
         });
         Ok(changed)
     }

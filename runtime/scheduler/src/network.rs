@@ -10,6 +10,8 @@
 //! new host number, and `network-claims/ID` with each new claim. A view may show half a transaction, so the guard is
 //! always written last.
 
+mod address_tables;
+mod claim_index;
 mod claims;
 mod cleanup;
 mod documents;
@@ -23,10 +25,11 @@ mod setting;
 
 use berth_wire::network::NetworkRejection;
 
+pub use address_tables::AddressTables;
 pub use claims::{claim, is_settled, reconcile_claims};
 pub(crate) use cleanup::{correct_restored_claims, delete_orphans};
 pub use documents::{Attachments, Balancer, BalancerTask, Claim, NETWORK_ATTRIBUTE, NetworkState, TunnelDocument};
-pub use host_network::{desired, keep_used_overlays, max_mtu, reach};
+pub use host_network::{desired, keep_used_overlays, max_mtu};
 pub use overlays::{check_overlays_allowed, create_overlay, remove_overlay};
 pub use prober::Prober;
 pub use setting::{change_setting, publish_tunnel};

@@ -69,7 +69,7 @@ impl Scheduler {
     /// is monotonic time in milliseconds. Before the next call, each transaction must have been rejected or
     /// be visible in `state`; otherwise call [`Self::mark_outcome_unknown`].
     pub fn decide(&mut self, state: &State, now: u64) -> Vec<Transaction> {
-        if self.idle_version == Some(state.version) && self.next_wakeup().is_none_or(|due| now < due) {
+        if self.idle_version == Some(state.scheduling_version()) && self.next_wakeup().is_none_or(|due| now < due) {
             return Vec::new();
         }
         self.timers.start_round(now);
@@ -92,7 +92,7 @@ impl Scheduler {
             Vec::new()
         };
         self.timers.finish_round();
-        self.idle_version = transactions.is_empty().then_some(state.version);
+        self.idle_version = transactions.is_empty().then_some(state.scheduling_version());
         transactions
     }
 

@@ -20,7 +20,7 @@ use crate::documents::{
 use crate::network::NetworkState;
 
 /// A parsed value from the store, with the store index at which it was written.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct Stored<T> {
     /// The store index at which this value was written.
     pub index: u64,
@@ -261,8 +261,10 @@ impl Container {
 pub struct State {
     /// The store index of the last change applied to this cached cluster state.
     pub index: u64,
-    /// Counts the changes that can affect scheduling; a change in host load does not count.
+    /// Counts the changes that can affect scheduling or the network; a change in host load does not count.
     pub version: u64,
+    /// The versions before and after the latest run of changes that concern only overlay addresses.
+    address_versions: (u64, u64),
     /// Host descriptions, by host id.
     pub hosts: OrdMap<String, Arc<HostDocument>>,
     /// The last reported status of each host.
@@ -342,7 +344,15 @@ impl State {
             "settings" => insert_or_remove(&mut self.settings, id, parse_document(value, index)),
             "strategy" => self.strategy = parse_document(value, index).map(|stored| *stored).unwrap_or_default(),
             "scheduler" => self.scheduler = parse_document(value, index),
-            "containers" => self.apply_to_container(rest, value, index),
+            "containers" => {
+                self.apply_to_container(rest, value, index);
+                self.index_placement(rest.split_once('/').map_or(rest, |(id, _)| id));
+            }
+            "addresses" => {
+                if !self.apply_claim(rest, value, index) {
+                    self.keep_scheduling_version();
+                }
+            }
             "evictions" => {
                 let (host, id) = rest.split_once('.').unwrap_or_default();
                 insert_or_remove(
@@ -358,10 +368,25 @@ impl State {
                 self.network.membership = value.map(|_| Arc::new(())).map(|value| Stored { index, value });
                 return;
             }
-            _ if self.network.apply(kind, rest, value, index) => {}
+            _ if self.network.apply(kind, rest, value, index) => {
+                if kind == "network-claims" {
+                    self.keep_scheduling_version();
+                }
+            }
             _ => return,
         }
         self.version += 1;
+    }
+
+    /// Like `version`, but unchanged by address claims that neither the scheduler nor an agent reads.
+    #[must_use]
+    pub fn scheduling_version(&self) -> u64 {
+        let (before, after) = self.address_versions;
+        if after == self.version { before } else { self.version }
+    }
+
+    fn keep_scheduling_version(&mut self) {
+        self.address_versions = (self.scheduling_version(), self.version + 1);
     }
 
     fn apply_to_container(&mut self, path: &str, value: Option<&str>, index: u64) {

@@ -9,7 +9,7 @@ use nix::sys::statvfs::statvfs;
 
 use crate::{
     Berth, CommandOutput, DockerCli, Lan, LeakedResources, Process, Scratch, import_app_image, installed_docker_clis,
-    run, until,
+    request_unix, run, until,
 };
 
 /// Timeout for a host to start.
@@ -210,7 +210,8 @@ impl Hosts {
         self.process(index).kill();
         self.kill_tunnel(index);
         for pid in pids {
-            nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL).unwrap();
+            // The container may have exited meanwhile, for example at its fencing deadline.
+            let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
         }
     }
 
@@ -267,7 +268,14 @@ impl Hosts {
         installed_docker_clis(&self.path(index, "cluster.sock"), self.host(index).scratch.path())
     }
 
-    /// Joins all hosts into one cluster. The first three become the initial store members.
+    /// Like [`Self::join_all`], with `berth up --network MODE`.
+    pub fn join_all_with_network(&self, mode: &str) {
+        self.run_berth(0, &["up", "--network", mode]).ok();
+        self.join_all();
+    }
+
+    /// Joins all hosts into one cluster, and waits until each lists all as ready. The first three become the
+    /// initial store members.
     ///
     /// # Panics
     /// When a host does not join.
@@ -282,6 +290,15 @@ impl Hosts {
                 });
             }
             self.run_berth(index, &args).ok();
+        }
+        // A join waits only for the view of the joining host.
+        for host in &self.hosts {
+            until("all hosts in each view", COMMAND_TIMEOUT, || {
+                let response = request_unix(&host.scratch.join("berth.sock"), "GET", "/berth/hosts", &[], b"");
+                let rows = response.ok()?.json();
+                let ready = rows.as_array()?.iter().filter(|row| row["silent"].is_null());
+                (ready.count() == self.hosts.len()).then_some(())
+            });
         }
     }
 }

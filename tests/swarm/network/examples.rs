@@ -67,6 +67,8 @@ fn run_example(hosts: &Hosts) -> (Namespace, Namespace) {
     docker_line(&docker, server).ok();
     let (web, db) = (run_on(hosts, 0, "web", ""), find_container(hosts, &[2], "db").1);
     expect_eq(|| web.resolve("db.berth"), [db.address]);
+    // A container is registered before its server listens.
+    expect_that(|| web.connect_within(db.address, 5432, TIMEOUT), Result::is_ok).unwrap();
     let client = "run --rm -e constraint:node==host0 app wget -qO- http://db.berth:5432/";
     assert_eq!(docker_line(&docker, client).ok(), "hello from the container");
     assert_eq!(
@@ -86,7 +88,11 @@ fn run_example(hosts: &Hosts) -> (Namespace, Namespace) {
     let data = &project[0].1;
     for (index, front) in &project[1..] {
         assert_eq!(container_host_index(&docker, &front.name), *index);
-        assert_eq!(front.resolve("data"), [data.address], "a start sees all earlier ones");
+        assert_eq!(
+            front.resolve_within("data", TIMEOUT),
+            [data.address],
+            "a start sees all earlier ones"
+        );
         assert_large_transfers(front, data);
     }
     expect_eq(|| data.resolve("front").len(), 3);
@@ -145,6 +151,7 @@ fn example_works_behind_nat_and_on_a_chosen_port() {
     berth_line(&hosts, 1, &format!("join --listen-addr 0.0.0.0:4377 {token}")).ok();
     berth_line(&hosts, 2, &format!("join --advertise-addr 192.0.2.3 {token}")).ok();
     expect_voters(&hosts, 3);
+    expect_published_paths(&hosts, 3);
     // psviderski/uncloud#228: WireGuard's port could not be chosen.
     expect_healthy(&hosts);
     assert_eq!(host_report(&hosts, 1)["port"], 4377);

@@ -26,6 +26,7 @@ fn closed_udp_port_is_reported_and_keeps_a_project_on_one_host() {
         assert_prints(&hosts.run_berth(index, &["join", up.ok()]), 0, &["2377/udp"]);
     }
     expect_voters(&hosts, 3);
+    expect_eq(|| stored_documents(&hosts, "tunnels").len(), 3);
     assert_prints(
         &berth_line(&hosts, 0, "network check"),
         1,

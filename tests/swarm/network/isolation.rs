@@ -208,8 +208,16 @@ fn networks_are_isolated_and_only_plain_mode_shows_clear_text() {
     let all = start_all_kinds(&hosts);
     expect_eq(|| all["new0"].resolve("new1.berth"), [all["new1"].address]);
     expect_eq(|| all["red0"].resolve("red1.berth"), [all["red1"].address]);
-    assert!(!all["new0"].resolve("red1.berth").contains(&all["red1"].address));
-    assert!(!all["red0"].resolve("new1.berth").contains(&all["new1"].address));
+    assert!(
+        !all["new0"]
+            .resolve_within("red1.berth", TIMEOUT)
+            .contains(&all["red1"].address)
+    );
+    assert!(
+        !all["red0"]
+            .resolve_within("new1.berth", TIMEOUT)
+            .contains(&all["new1"].address)
+    );
     assert!(all["blue0"].resolve("red1").is_empty());
     assert_eq!(registered_addresses(&hosts, 0, "new1"), ["192.0.2.2:8001"]);
     assert_prints(

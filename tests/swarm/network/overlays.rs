@@ -36,12 +36,8 @@ fn container_keeps_its_address_through_drain_and_failover() {
     expect_eq(|| client.resolve("stays"), [stays]);
     // Other hosts know a local container only from its host's status, which is written after a delay.
     expect_that(
-        || {
-            crate::store_request(&hosts, 0, "GET", "/berth/hosts/containers", "")
-                .unwrap_or_default()
-                .to_string()
-        },
-        |list| list.contains("stays"),
+        || crate::store_request(&hosts, 0, "GET", "/berth/hosts/containers", "").unwrap_or_default(),
+        |list| list.as_array().into_iter().flatten().any(|row| row["name"] == "stays"),
     );
     hosts.power_off(2);
     // moby/moby#24170: containers had no fixed addresses.
@@ -61,6 +57,12 @@ fn container_keeps_its_address_through_drain_and_failover() {
     }
 }
 
+/// A removal waits only 500 ms for the store to release its address.
+#[track_caller]
+fn expect_claims(hosts: &Hosts, count: usize) {
+    expect_that(|| stored_documents(hosts, "addresses"), |claims| claims.len() == count);
+}
+
 fn assert_addresses_are_reused(hosts: &Hosts, client: &Namespace) {
     let create = |index, name: &str| docker_on(hosts, index, &format!("create --name {name} --network tiny app true"));
     for index in 0..3 {
@@ -69,6 +71,7 @@ fn assert_addresses_are_reused(hosts: &Hosts, client: &Namespace) {
     // moby/moby#37338: addresses leaked until none was left. Each round needs the only free one.
     for index in [1, 2, 0, 1] {
         create(index, "filler").assert_fails("already in use");
+        expect_claims(hosts, 4);
         let server = run_on(hosts, index, &format!("last{index}"), "--network tiny");
         // moby/moby#52661: stale entries sent a reused address to its former host.
         expect_direct(client, &server);
@@ -80,6 +83,7 @@ fn assert_addresses_are_reused(hosts: &Hosts, client: &Namespace) {
     for index in 0..3 {
         docker_on(hosts, index, "rm filler").ok();
     }
+    expect_claims(hosts, 1);
 }
 
 #[test]
@@ -124,6 +128,7 @@ fn addresses_and_names_follow_their_containers() {
     drop(client);
     docker_on(&hosts, 0, "rm -f client").ok();
     docker_on(&hosts, 1, "rm -f late").ok();
+    expect_claims(&hosts, 0);
     docker_on(&hosts, 2, "network rm tiny").ok();
     for index in 0..3 {
         expect_that(

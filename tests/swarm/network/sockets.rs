@@ -92,7 +92,7 @@ impl Namespace {
         self
     }
 
-    fn connect_within(&self, address: Ipv4Addr, port: u16, timeout: Duration) -> io::Result<TcpStream> {
+    pub(super) fn connect_within(&self, address: Ipv4Addr, port: u16, timeout: Duration) -> io::Result<TcpStream> {
         self.enter(|| TcpStream::connect_timeout(&(address, port).into(), timeout))
     }
 
@@ -133,6 +133,11 @@ impl Namespace {
 
     /// The sorted A records from the container's name server. Empty if there is no response.
     pub(super) fn resolve(&self, name: &str) -> Vec<Ipv4Addr> {
+        self.resolve_within(name, ATTEMPT_TIMEOUT)
+    }
+
+    /// Like `resolve`, for a query that is not repeated.
+    pub(super) fn resolve_within(&self, name: &str, timeout: Duration) -> Vec<Ipv4Addr> {
         let config = std::fs::read_to_string(format!("{}/root/etc/resolv.conf", self.process)).unwrap();
         let server = config
             .lines()
@@ -145,6 +150,7 @@ impl Namespace {
         }
         query.extend([0, 0, 1, 0, 1]);
         let (socket, mut response) = (self.udp_socket(), [0; 512]);
+        socket.set_read_timeout(Some(timeout)).unwrap();
         let _ = socket
             .send_to(&query, (server, 53))
             .and_then(|_| socket.recv(&mut response));
@@ -251,6 +257,8 @@ pub(crate) fn deliveries(all: &[&Namespace], awaited: &Pairs, timeout: Duration)
     let receivers: Vec<_> = all.iter().map(|to| (to, to.udp_socket())).collect();
     let (mut rounds, mut round, start) = ([const { Pairs::new() }; 3], 0, Instant::now());
     until("the datagrams", timeout + TIMEOUT, || {
+        // Decided before sending, so that the datagrams of a slow first pass are collected by a second one.
+        let is_last = start.elapsed() > timeout;
         for from in all {
             let sender = from.udp_socket();
             for (to, receiver) in receivers.iter().filter(|(to, _)| to.name != from.name) {
@@ -269,7 +277,7 @@ pub(crate) fn deliveries(all: &[&Namespace], awaited: &Pairs, timeout: Duration)
             }
         }
         round += usize::from(rounds[round].is_superset(awaited));
-        (round == rounds.len() || start.elapsed() > timeout).then_some(())
+        (round == rounds.len() || is_last).then_some(())
     });
     rounds.into_iter().flatten().collect()
 }

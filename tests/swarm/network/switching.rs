@@ -58,6 +58,35 @@ fn assert_leave(hosts: &Hosts, [old1, new1, new0]: [&Namespace; 3]) {
 }
 
 #[test]
+fn new_cluster_takes_its_range_and_reports_an_address_that_is_taken_during_a_leave() {
+    let hosts = start_hosts([&[]; 3]);
+    berth_line(&hosts, 0, "up --range 10.64.0.0/20").assert_fails("invalid range");
+    assert_ne!(berth_line(&hosts, 0, "network check").code, 0);
+    let created = berth_line(&hosts, 0, "up --range 10.64.0.0/16");
+    assert_prints(&created, 0, &["encrypted, range 10.64.0.0/16"]);
+    let join = || {
+        hosts.run_berth(1, &["join", "--drop-keys", created.ok()]).ok();
+        expect_published_paths(&hosts, 2);
+    };
+    join();
+    docker_on(&hosts, 0, "network create -d overlay --subnet 10.200.0.0/24 red").ok();
+    let fixed = "--network red --ip 10.200.0.5";
+    drop(run_on(&hosts, 1, "old", fixed));
+    berth_line(&hosts, 1, "leave").ok();
+    expect_that(|| stored_documents(&hosts, "addresses"), Vec::is_empty);
+    drop(run_on(&hosts, 0, "new", fixed));
+    join();
+    for line in ["network check", "why old --from new"] {
+        expect_that(
+            || berth_line(&hosts, 0, line),
+            |output| output.code == 1 && format!("{output:?}").contains("another owner"),
+        );
+    }
+    docker_on(&hosts, 1, "rm -f old").ok();
+    expect_healthy(&hosts);
+}
+
+#[test]
 fn switching_and_leaving_restart_no_container() {
     let hosts = start_hosts([
         &["--metrics-addr", "127.0.0.1:9323"],
@@ -66,8 +95,7 @@ fn switching_and_leaving_restart_no_container() {
     ]);
     let old = [0, 1].map(|index| run_on(&hosts, index, &format!("old{index}"), ""));
     let before = [0, 1].map(|index| routing(&hosts, index));
-    set_mode(&hosts, "off").ok();
-    hosts.join_all();
+    hosts.join_all_with_network("off");
     expect_voters(&hosts, 3);
     assert_prints(&expect_healthy(&hosts), 0, &["off"]);
     assert_eq!([0, 1].map(|index| routing(&hosts, index)), before);
@@ -124,6 +152,11 @@ fn switching_and_leaving_restart_no_container() {
     hosts
         .run_berth(1, &["join", "--drop-keys", berth_line(&hosts, 0, "up").ok()])
         .ok();
+    expect_eq(|| crate::host_list(&hosts, 0).len(), 3);
+    expect_that(
+        || host_report(&hosts, 1)["problem"].to_string(),
+        |problem| problem.contains("overlaps"),
+    );
     assert_prints(&berth_line(&hosts, 0, "network check"), 1, &["host1", "10.65.0.0/24"]);
     run_shell_on_host(&hosts, 1, "ip route del 10.65.0.0/24");
     expect_healthy(&hosts);

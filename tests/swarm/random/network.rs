@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::RandomClusterTest;
 use crate::network::sockets::{Namespace, Pairs, deliveries, pairs};
-use crate::network::{expect_that, host_report, is_in};
+use crate::network::{expect_published_paths, expect_that, host_report, is_in};
 use crate::processes::{SleepProcess, sleep_processes};
 
 const NETWORKS: [&str; 3] = ["bridge", "red", "blue"];
@@ -23,10 +23,7 @@ impl RandomClusterTest {
         for name in &NETWORKS[1..] {
             self.hosts.docker(0)[0].ok(&["network", "create", "-d", "overlay", name]);
         }
-        expect_that(
-            || self.hosts.run_berth(0, &["network", "check"]),
-            |output| output.code == 0,
-        );
+        expect_published_paths(&self.hosts, self.count.into());
         for _ in 0..2 * NETWORKS.len() {
             self.serial += 1;
             self.run_container(0);

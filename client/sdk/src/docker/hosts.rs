@@ -3,6 +3,7 @@
 use berth_wire::cluster::{
     HostDetails, HostRow, JoinRequest, Machine, MoveRow, PlacementRow, SettingsChange, Strategy,
 };
+use berth_wire::network::NetworkSetting;
 use http::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -18,7 +19,20 @@ impl EngineClient {
     /// # Errors
     /// Connection or API errors; 503 if the host is already in a cluster.
     pub async fn up(&self, listen: &str, advertise: &str) -> Result<String, SdkError> {
-        let body = json!({ "ListenAddr": listen, "AdvertiseAddr": advertise });
+        self.up_with_network(listen, advertise, None).await
+    }
+
+    /// Like [`Self::up`], with another mode or range of the cluster network than the default.
+    ///
+    /// # Errors
+    /// Also if the range is refused. No cluster is created then.
+    pub async fn up_with_network(
+        &self,
+        listen: &str,
+        advertise: &str,
+        network: Option<&NetworkSetting>,
+    ) -> Result<String, SdkError> {
+        let body = json!({ "ListenAddr": listen, "AdvertiseAddr": advertise, "BerthNetwork": network });
         let call = Call::new(Method::POST, format!("{API_PREFIX}/swarm/init"));
         self.request_json(call.body("application/json", body.to_string())).await
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use axum::extract::{Query, State};
 use berth_wire::cluster::{Availability, HostSettings};
+use berth_wire::network::NetworkSetting;
 use http::{Method, Uri};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -19,8 +20,10 @@ pub(super) async fn init(State(cluster): State<Arc<Cluster>>, body: Bytes) -> Ap
     if request["AutoLockManagers"] == true {
         return Err(ClusterError::bad_request("--autolock is not supported"));
     }
+    let network = Option::<NetworkSetting>::deserialize(&request["BerthNetwork"])
+        .map_err(|error| ClusterError::bad_request(format!("invalid BerthNetwork: {error}")))?;
     let id = cluster
-        .create_cluster(text("ListenAddr"), text("AdvertiseAddr"))
+        .create_cluster(text("ListenAddr"), text("AdvertiseAddr"), network.as_ref())
         .await?;
     set_availability(&cluster, &request).await?;
     json_response(&id)

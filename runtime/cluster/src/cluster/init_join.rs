@@ -8,6 +8,7 @@ use berth_discovery::error_codes::{COMPARE_FAILED, KEY_EXISTS, KEY_NOT_FOUND};
 use berth_scheduler::network::NETWORK_ATTRIBUTE;
 use berth_sdk::{DeleteOptions, GetOptions, SetOptions};
 use berth_wire::cluster::{DIRECTORY, HOSTS_KEY, JoinRequest};
+use berth_wire::network::NetworkSetting;
 use http::{HeaderName, Method};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
@@ -88,8 +89,13 @@ impl Cluster {
     /// Creates a cluster with this host as its first member. Existing containers and keys are kept.
     ///
     /// # Errors
-    /// Fails if the host is already in a cluster or has no address to advertise.
-    pub async fn create_cluster(&self, listen_addr: &str, advertise_addr: &str) -> Result<String, ClusterError> {
+    /// Fails if the host is already in a cluster or has no address to advertise, or if `network` is refused.
+    pub async fn create_cluster(
+        &self,
+        listen_addr: &str,
+        advertise_addr: &str,
+        network: Option<&NetworkSetting>,
+    ) -> Result<String, ClusterError> {
         let _guard = self.change_lock.lock().await;
         if self.joined().is_some() {
             return Err(already_joined_error());
@@ -119,14 +125,19 @@ impl Cluster {
         self.dir.write(CA_KEY_FILE, &authority.key)?;
         let certificate = authority.sign(&own.id, &public)?;
         self.dir.write(HOST_PEM_FILE, &(secret + &certificate))?;
-        let started = self.bootstrap(&own, listener).await;
+        let started = self.bootstrap(&own, listener, network).await;
         if started.is_err() {
             self.revert_to_standalone(StoreRole::Standalone).await?;
         }
         started.map(|()| own.id)
     }
 
-    async fn bootstrap(&self, own: &LocalHostConfig, listener: TcpListener) -> Result<(), ClusterError> {
+    async fn bootstrap(
+        &self,
+        own: &LocalHostConfig,
+        listener: TcpListener,
+        network: Option<&NetworkSetting>,
+    ) -> Result<(), ClusterError> {
         let role = StoreRole::Member(self.member_settings(own, None));
         self.store_control.set_role(role).await?;
         self.clear_cluster_keys(own).await?;
@@ -135,7 +146,7 @@ impl Cluster {
         self.start(own.clone(), Some(listener)).await?;
         self.announce_host().await?;
         self.wait_until_ready(own).await;
-        self.create_network().await;
+        self.create_network(network).await?;
         self.store_control
             .set_registration_mode(self.registration_settings())
             .await

@@ -7,7 +7,7 @@ use std::time::Duration;
 use berth_discovery::announce::LEASE_HEARTBEAT_INTERVAL;
 use berth_wire::docker::NetworkCreate;
 use berth_wire::network::{
-    ClaimRequest, ClusterNetwork, EngineNetwork, LocalAttachment, Mode, NEW_CLUSTER_MODE, NetworkFuture, NetworkSetting,
+    ClaimRequest, ClusterNetwork, EngineNetwork, LocalAttachment, NEW_CLUSTER_MODE, NetworkFuture, NetworkSetting,
 };
 use tokio::time::timeout;
 
@@ -35,28 +35,28 @@ impl Cluster {
         Ok(Arc::clone(&joined.network))
     }
 
-    /// Gives a new cluster its network. The cluster also works without one, so a failure is only logged.
-    pub(super) async fn create_network(&self) {
-        if NEW_CLUSTER_MODE == Mode::Off {
-            return;
+    /// Gives a new cluster its network. The cluster also works without one, so only a `chosen` setting can fail.
+    pub(super) async fn create_network(&self, chosen: Option<&NetworkSetting>) -> Result<(), ClusterError> {
+        let setting = chosen.unwrap_or(&NetworkSetting {
+            mode: NEW_CLUSTER_MODE,
+            range: None,
+        });
+        if *setting == NetworkSetting::default() {
+            return Ok(());
         }
         let created = async {
             let agent = self.network_agent()?;
             let routes = agent.local_report(false).await?.status.routes;
-            agent
-                .change_setting(
-                    &NetworkSetting {
-                        mode: NEW_CLUSTER_MODE,
-                        range: None,
-                    },
-                    &routes,
-                )
-                .await?;
+            agent.change_setting(setting, &routes).await?;
             agent.wait_until_connected().await;
-            Ok::<_, ClusterError>(())
+            Ok(())
         };
-        if let Err(error) = created.await {
-            tracing::warn!(reason = %error, "the cluster network stays off: berth up --network switches it on");
+        match created.await {
+            Err(error) if chosen.is_none() => {
+                tracing::warn!(reason = %error, "the cluster network stays off: berth up --network switches it on");
+                Ok(())
+            }
+            result => result,
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use berth_discovery::network::set_reach;
-use berth_scheduler::network::{desired, keep_used_overlays, reach};
+use berth_scheduler::network::{AddressTables, keep_used_overlays};
 use berth_wire::network::{Mode, Reach};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -15,6 +15,7 @@ use crate::state::view::{QuorumView, View};
 /// What one pass leaves for the next.
 #[derive(Default)]
 struct LastPass {
+    tables: AddressTables,
     reach: Option<Arc<Reach>>,
     error: Option<ClusterError>,
 }
@@ -70,7 +71,7 @@ impl NetworkAgent {
                 return Ok(());
             }
         }
-        last.reach = None;
+        (last.tables, last.reach) = Default::default();
         self.local.switch_off().await
     }
 
@@ -80,25 +81,28 @@ impl NetworkAgent {
             Arc::clone(&self.local.claims.borrow().attachments),
             self.local.current(),
         );
-        // With thousands of addresses this takes long enough to delay the store's requests.
-        let computed = spawn_blocking(move || {
-            let mut network = desired(&view, &own.id, &attachments, &health.down, health.device_mtu)?;
+        let compute = move |tables: &mut AddressTables| {
+            let mut network = tables.desired(&view, &own.id, &attachments, &health.down, health.device_mtu)?;
             // A NAT may forward the advertised port to another one.
             network.endpoint.set_port(own.listen.port());
             if let Some(current) = &current {
                 keep_used_overlays(&mut network, current, &attachments);
             }
             let is_changed = current.as_deref() != Some(&network);
-            Some((network, is_changed, reach(&view, &own.id, &health.reachable)))
-        });
-        let computed = computed
+            Some((network, is_changed, tables.reach(&view, &own.id, &health.reachable)))
+        };
+        // A change that concerns thousands of addresses takes long enough to delay the store's requests.
+        let mut tables = std::mem::take(&mut last.tables);
+        let (computed, tables) = spawn_blocking(move || (compute(&mut tables), tables))
             .await
             .map_err(|error| ClusterError::internal("computing the network", &error))?;
+        last.tables = tables;
         let Some((network, is_changed, reach)) = computed else {
             return Ok(());
         };
         let mut result = Ok(());
-        if is_changed || last.error.is_some() {
+        // The first pass replaces even an equal network: one from disk shares no nodes, so it is slow to compare.
+        if is_changed || last.reach.is_none() || last.error.is_some() {
             result = self.local.apply(Some(Arc::new(network))).await;
         }
         let reach = reach.filter(|_| self.local.current().is_some());

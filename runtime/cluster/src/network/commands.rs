@@ -21,6 +21,8 @@ use crate::state::view::QuorumView;
 
 /// How long a start or removal waits for the store. After that it proceeds, and the claim follows later.
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the removal of an overlay waits for the claims of removed containers. After that it is refused.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the lookup of an unknown network waits for the store. After that the cached state decides.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after a conflict or a store error.
@@ -91,6 +93,13 @@ impl NetworkAgent {
     }
 
     pub(crate) async fn remove_overlay(&self, id: &str) -> Result<(), ClusterError> {
+        let released = self.store.wait_for_cached_state(RELEASE_TIMEOUT, |view| {
+            let mut claims = view.network.claims.values().filter(|claim| claim.network == id);
+            claims
+                .all(|claim| claim.generation == 0 || view.containers.contains_key(&claim.container))
+                .then_some(())
+        });
+        released.await;
         let decide = |state: &State| {
             let exists = state.network.overlays.contains_key(id);
             Ok(((), exists.then(|| network::remove_overlay(state, id)).transpose()?))

@@ -1,10 +1,13 @@
 //! Explains whether one container reaches another, for `berth why --from`. No I/O.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use berth_scheduler::State;
 use berth_wire::docker::EndpointSettings;
 use berth_wire::network::{Mode, NetworkReport, PathReport};
+
+use super::report::ADDRESS_CONFLICT;
 
 /// A container at one end of a path.
 #[derive(Debug, Default)]
@@ -64,6 +67,9 @@ fn find_route(state: &State, report: &NetworkReport, from: &PathEnd, to: &PathEn
             state.host_name(&to.host)
         ));
     }
+    for end in [to, from] {
+        check_address_owner(state, end, &endpoint.network_id)?;
+    }
     if !is_local {
         check_tunnel(report, from, to, (network == "bridge").then_some(endpoint))?;
     }
@@ -71,6 +77,18 @@ fn find_route(state: &State, report: &NetworkReport, from: &PathEnd, to: &PathEn
         "bridge" => format!("at {} on the default network (bridge)", endpoint.ip_address),
         name => format!("at {} on the network {name}", endpoint.ip_address),
     })
+}
+
+fn check_address_owner(state: &State, end: &PathEnd, network: &str) -> Result<(), String> {
+    let endpoint = end.networks.values().find(|own| own.network_id == network);
+    if let Some(address) = endpoint.and_then(|own| own.ip_address.parse::<Ipv4Addr>().ok())
+        && let Some(claim) = state.network.claims.get(&address)
+        && claim.network == network
+        && claim.host != end.host
+    {
+        return Err(format!("the address {address} of {} {ADDRESS_CONFLICT}", end.name));
+    }
+    Ok(())
 }
 
 /// Checks the path between two hosts. `default_endpoint` is the target's, if the path uses the default network.

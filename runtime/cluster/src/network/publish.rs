@@ -8,6 +8,7 @@ use berth_scheduler::network::{TunnelDocument, publish_tunnel, reconcile_claims}
 use berth_wire::network::{EngineNetwork, Mode};
 use berth_wire::transaction::Transaction;
 use tokio::net::lookup_host;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -49,10 +50,12 @@ impl NetworkAgent {
                 _ => (Instant::now() + POLL_INTERVAL, self.describe_host(engine).await),
             };
             cached = Some((inputs, expiry, document.clone()));
+            let mut views = self.store.view.clone();
+            views.mark_unchanged();
             let decision = document.and_then(|document| self.tunnel_update(document));
             self.set_problem(decision.as_ref().err().map(ToString::to_string));
             if let Ok(Some(transaction)) = decision {
-                self.commit_all(vec![transaction]).await;
+                self.commit_all(vec![transaction], &mut views).await;
                 continue;
             }
             tokio::select! {
@@ -141,7 +144,7 @@ impl NetworkAgent {
                 spawn_blocking(move || reconcile_claims(&view, &own, &attachments, &pending, last.as_deref()));
             let transactions = decided.await.unwrap_or_default();
             if !transactions.is_empty() {
-                self.commit_all(transactions).await;
+                self.commit_all(transactions, &mut views).await;
                 continue;
             }
             tokio::select! {
@@ -152,10 +155,9 @@ impl NetworkAgent {
         }
     }
 
-    /// Commits transactions. If none is applied, waits until another attempt may succeed.
-    async fn commit_all(&self, transactions: Vec<Transaction>) {
-        let mut views = self.store.view.clone();
-        views.mark_unchanged();
+    /// Commits transactions. If none is applied, waits until another attempt may succeed. `views` must not have seen
+    /// a view after the one that they are based on: the conflicting change may have arrived already.
+    async fn commit_all(&self, transactions: Vec<Transaction>, views: &mut watch::Receiver<Arc<View>>) {
         let outcomes = commit_transactions(&self.store, transactions).await;
         if outcomes.contains(&CommitOutcome::Unknown) {
             drop(timeout(RETRY_INTERVAL, views.changed()).await);

@@ -14,6 +14,9 @@ use crate::error::ClusterError;
 /// The problem of a host without a lease.
 pub(crate) const HOST_LOST: &str = "the host is lost";
 
+/// The problem of an address that a container has kept while its host was outside the network.
+pub(super) const ADDRESS_CONFLICT: &str = "now has another owner: restart it, or give it another --ip";
+
 /// What one host reports about its network.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -22,6 +25,15 @@ pub(crate) struct LocalReport {
     mtu: u32,
     /// The numbers of the peers that respond.
     reachable: BTreeSet<u8>,
+}
+
+impl LocalReport {
+    fn describe_conflicts(&self, host: &str) -> impl Iterator<Item = String> {
+        self.status
+            .conflicts
+            .iter()
+            .map(move |(name, address)| format!("{name} on {host}: its address {address} {ADDRESS_CONFLICT}"))
+    }
 }
 
 /// The responses of the hosts that were queried, by host ID.
@@ -124,6 +136,7 @@ pub(crate) fn build_report(state: &State, responses: &LocalReports) -> NetworkRe
                 .chain(paths)
                 .map(|text| format!("{}: {text}", host.name)),
         );
+        report.problems.extend(local.describe_conflicts(&host.name));
         report.hosts.push(HostReport {
             id: host.id.clone(),
             name: host.name.clone(),

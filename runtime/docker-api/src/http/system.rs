@@ -89,7 +89,7 @@ pub(crate) async fn info(api: &Arc<Api>) -> ApiResult {
         driver: documents::STORAGE_DRIVER.to_owned(),
         plugins: Plugins {
             volume: Vec::new(),
-            network: ["bridge", "host", "null"].map(ToOwned::to_owned).to_vec(),
+            network: ["bridge", "host", "null", "overlay"].map(ToOwned::to_owned).to_vec(),
             authorization: None,
             log: ["journald", "json-file", "local", "none", "syslog"]
                 .map(ToOwned::to_owned)

@@ -1,5 +1,6 @@
 //! The engine's side of the cluster network, as the cluster calls it.
 
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Weak};
 
 use berth_wire::network::{EngineNetwork, HostNetwork, LocalStatus, NetworkFuture, NetworkRejection};
@@ -56,11 +57,35 @@ impl NetworkHandle {
                 && addresses
                     .any(|own| own.is_default_bridge() && block.is_none_or(|block| !block.contains(own.address)))
         };
-        let containers = handle.list().await?.into_iter().filter(is_local);
+        let containers = handle.list().await?;
+        if let Some(network) = self.current() {
+            let conflicts = containers
+                .iter()
+                .filter_map(|container| Some((container.name.clone(), conflicting_address(&network, container)?)));
+            status.conflicts = conflicts.collect();
+        }
+        let containers = containers.into_iter().filter(is_local);
         status.local_containers = containers.map(|container| container.name.clone()).collect();
         status.local_containers.sort();
         Ok(status)
     }
+}
+
+/// An address that a container has kept from a time outside the network, and that now has another owner.
+fn conflicting_address(network: &HostNetwork, container: &Container) -> Option<Ipv4Addr> {
+    let endpoints = container
+        .run
+        .place
+        .iter()
+        .filter(|_| container.run.status == Status::Running);
+    let mut addresses = endpoints.flat_map(NetworkState::addresses).map(|own| own.address);
+    addresses.find(|&address| {
+        network.conflicts.contains(&(container.id.clone(), address))
+            || network
+                .peers
+                .keys()
+                .any(|&peer| network.range.block(peer).contains(address))
+    })
 }
 
 impl EngineNetwork for NetworkHandle {

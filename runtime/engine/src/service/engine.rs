@@ -98,7 +98,7 @@ impl Engine {
         let settings = config.clone();
         let prepared = tokio::task::spawn_blocking(move || {
             let mut prepared = prepare_engine(&settings, runtime, weak)?;
-            prepared.event_loop.sync_cluster_network();
+            prepared.event_loop.sync_cluster_network(true);
             // Publish the registrations before anything subscribes: an initially empty list would remove the
             // already running containers from service discovery.
             prepared.event_loop.publish_registrations();

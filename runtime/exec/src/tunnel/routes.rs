@@ -67,17 +67,18 @@ pub(super) fn reconcile(socket: &mut Socket, device: u32, network: &HostNetwork)
 }
 
 /// Changes the routes of the addresses that differ between two networks, without reading the kernel's.
-pub(super) fn update_addresses(device: u32, old: &HostNetwork, new: &HostNetwork) -> io::Result<()> {
-    let mut addresses = differing_keys(&old.routes, &new.routes);
-    addresses.extend(differing_keys(&old.virtual_addresses, &new.virtual_addresses));
+/// Returns their number.
+pub(super) fn update_addresses(device: u32, old: &HostNetwork, new: &HostNetwork) -> io::Result<usize> {
+    let mut addresses = differing_keys(&old.virtual_addresses, &new.virtual_addresses);
+    addresses.extend(new.routes.changes_since(&old.routes).map(|(address, _)| address));
     addresses.retain(|&address| address_target(device, old, address) != address_target(device, new, address));
     if addresses.is_empty() {
-        return Ok(());
+        return Ok(0);
     }
     let requests = addresses
-        .into_iter()
-        .map(|address| request(single(address), address_target(device, new, address)));
-    send_all(&mut Socket::open(Family::Route)?, requests).map(drop)
+        .iter()
+        .map(|&address| request(single(address), address_target(device, new, address)));
+    send_all(&mut Socket::open(Family::Route)?, requests).map(|_| addresses.len())
 }
 
 pub(super) fn remove(socket: &mut Socket) -> io::Result<()> {

@@ -3,7 +3,7 @@
 //! A claim belongs to an overlay and a container ID, so all instances of a placed container have one address. Only the
 //! host of the active instance changes the claim, which is how the address follows every kind of move.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use berth_wire::network::{ClaimRequest, HostNetwork, LocalAttachment, NetworkRejection, Overlay};
@@ -34,7 +34,7 @@ pub fn claim(
         );
         return Err(rejection(CONFLICT, message));
     }
-    let existing = state.network.claims.iter().filter(|(address, claim)| {
+    let existing = state.network.claims_of(&request.container).filter(|(address, claim)| {
         claim.belongs_to(&request.network, &request.container) && request.address.is_none_or(|fixed| fixed == **address)
     });
     // A write with an unknown outcome can leave a second claim, which has never been running.
@@ -211,10 +211,15 @@ pub fn reconcile_claims(
         .filter(|one| !state.network.overlays.contains_key(&one.network) && is_owner(state, host, one))
         .find_map(|one| write_back(state, last?.overlays.get(&one.network)?));
     let updates = attachments().filter_map(|one| update(state, host, one));
-    let claims = state
+    let moved = state
         .network
-        .claims
-        .iter()
+        .index
+        .moved
+        .keys()
+        .flat_map(|id| state.network.claims_of(id));
+    let claims: BTreeMap<_, _> = state.network.claims_on(|other| other == host).chain(moved).collect();
+    let claims = claims
+        .into_iter()
         .filter(|(_, claim)| !pending.contains(&claim.container));
     let releases = claims.filter_map(|(address, claim)| {
         let attached = local.get(&claim.container).map(Vec::as_slice).unwrap_or_default();
@@ -226,11 +231,7 @@ pub fn reconcile_claims(
 /// Whether `host` has no claim left to write for a container with these attachments.
 #[must_use]
 pub fn is_settled(state: &State, host: &str, container: &str, local: &[LocalAttachment]) -> bool {
-    let mut claims = state
-        .network
-        .claims
-        .iter()
-        .filter(|(_, claim)| claim.container == container);
+    let mut claims = state.network.claims_of(container);
     !may_write(state, host)
         || local.iter().all(|one| update(state, host, one).is_none())
             && claims.all(|(address, claim)| release(state, host, *address, claim, local).is_none())

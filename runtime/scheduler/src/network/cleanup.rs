@@ -2,7 +2,7 @@
 
 use berth_wire::transaction::Transaction;
 
-use super::Claim;
+use super::{Claim, TunnelDocument};
 use crate::keys;
 use crate::state::State;
 use crate::writes::TransactionBuilder;
@@ -17,9 +17,13 @@ pub(crate) fn delete_orphans(state: &State, begin: impl Fn() -> TransactionBuild
             writes.if_missing(keys::document_key("hosts", &tunnel.host));
             writes.if_key_unchanged(keys::tunnel(*number), Some(tunnel));
             transactions.push(writes.delete(keys::tunnel(*number)).build());
+        } else if let Some(updated) = with_overlays_at_loss(state, tunnel) {
+            let mut writes = begin();
+            writes.if_key_unchanged(keys::tunnel(*number), Some(tunnel));
+            transactions.push(writes.set(keys::tunnel(*number), &updated).build());
         }
     }
-    for (address, claim) in &state.network.claims {
+    for (address, claim) in state.network.claims_on(|host| state.is_host_gone(host)) {
         let was_placed = || claim.generation > 0 || state.eviction(&claim.host, &claim.container).is_some();
         let missing = if !state.hosts.contains_key(&claim.host) {
             "hosts"
@@ -28,7 +32,7 @@ pub(crate) fn delete_orphans(state: &State, begin: impl Fn() -> TransactionBuild
         } else {
             continue;
         };
-        if !claim.is_virtual() && !state.containers.contains_key(&claim.container) {
+        if !state.containers.contains_key(&claim.container) {
             let mut writes = begin();
             writes
                 .if_missing(keys::document_key(missing, &claim.host))
@@ -38,6 +42,17 @@ pub(crate) fn delete_orphans(state: &State, begin: impl Fn() -> TransactionBuild
         }
     }
     transactions
+}
+
+/// Records a lost host's overlays, in which its containers may outlive their claims. `None` if nothing is to add.
+fn with_overlays_at_loss(state: &State, tunnel: &TunnelDocument) -> Option<TunnelDocument> {
+    let mut updated = state.is_host_lost(&tunnel.host).then(|| tunnel.clone())?;
+    let claims = state.network.claims_on(|host| host == tunnel.host);
+    let overlays = claims.filter_map(|(_, claim)| state.network.overlays.get(&claim.network));
+    updated
+        .overlays_at_loss
+        .extend(overlays.map(|overlay| (overlay.id.clone(), overlay.subnet)));
+    (updated != *tunnel).then_some(updated)
 }
 
 /// Adjusts a backup's claims to the requests and moves that a restore cancels. No address, subnet or host number is

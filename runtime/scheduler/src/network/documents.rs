@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 
-use berth_wire::network::{Backend, Cidr, IngressPort, LocalAttachment, Mode, NetworkSetting, Overlay};
+use berth_wire::network::{Backend, Cidr, IngressPort, LocalAttachment, Mode, NetworkSetting, Overlay, SharedMap};
 use imbl::OrdMap;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
+use super::claim_index::ClaimIndex;
 use crate::state::{Stored, insert_or_remove, parse_document};
 
 /// The host attribute that advertises support for the cluster network.
@@ -37,6 +38,9 @@ pub struct TunnelDocument {
     pub mtu: u32,
     /// The numbers of the hosts that respond to its probes.
     pub reachable: BTreeSet<u8>,
+    /// While the host is lost: the subnets of the overlays that it had containers in, by overlay ID.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub overlays_at_loss: BTreeMap<String, Cidr>,
     /// Why its network does not work.
     pub problem: Option<String>,
 }
@@ -106,8 +110,9 @@ pub struct NetworkState {
     pub tunnels: OrdMap<u8, Stored<TunnelDocument>>,
     /// Overlays, by ID.
     pub overlays: OrdMap<String, Stored<Overlay>>,
-    /// Claims, by address.
-    pub claims: OrdMap<Ipv4Addr, Stored<Claim>>,
+    /// Claims, by address. Only [`crate::State::apply`] may change them, since it also indexes them.
+    pub claims: SharedMap<Ipv4Addr, Stored<Claim>>,
+    pub(crate) index: ClaimIndex,
     /// Balancers, by service.
     pub balancers: OrdMap<String, Stored<Balancer>>,
     /// The `network-claims` keys, by overlay ID.
@@ -129,13 +134,12 @@ where
 }
 
 impl NetworkState {
-    /// Applies a change of the key `kind/name`. Returns whether that is one of the network's keys.
+    /// Applies a change of the key `kind/name`, except a claim. Returns whether that is one of the network's keys.
     pub(crate) fn apply(&mut self, kind: &str, name: &str, value: Option<&str>, index: u64) -> bool {
         match kind {
             "network" => self.setting = parse_document(value, index),
             "tunnels" => apply_entry(&mut self.tunnels, name, value, index),
             "networks" => apply_entry(&mut self.overlays, name, value, index),
-            "addresses" => apply_entry(&mut self.claims, name, value, index),
             "balancers" => apply_entry(&mut self.balancers, name, value, index),
             "network-claims" => apply_entry(&mut self.claim_guards, name, value, index),
             _ => return false,

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use berth_wire::network::{HostNetwork, MAX_HOST_NUMBER, MeshPort, Mode, Overlay, OverlayAddress, Peer, Reach};
+use berth_wire::network::{HostNetwork, MAX_HOST_NUMBER, MeshPort, Mode, Overlay, Peer, Reach, SharedMap};
 
+use super::address_tables::{AddressTables, Inputs, Layout, ServiceNames};
 use super::claims::is_owner;
 use super::mtu_search::MIN_MTU;
 use super::{Attachments, Balancer, BalancerTask, TunnelDocument};
@@ -31,6 +32,15 @@ pub(super) fn usable_tunnels(state: &State) -> impl Iterator<Item = (u8, &Tunnel
             && tunnel.endpoint.is_some()
             && (has_key || state.network.mode() == Mode::Plain)
             && state.hosts.contains_key(&tunnel.host)
+            && !has_reused_subnet(state, tunnel)
+    })
+}
+
+/// Whether a lost host may still run containers in a subnet that another overlay has now. The rules would admit them.
+fn has_reused_subnet(state: &State, tunnel: &TunnelDocument) -> bool {
+    tunnel.overlays_at_loss.iter().any(|(id, subnet)| {
+        let mut overlays = state.network.overlays.values();
+        overlays.any(|overlay| overlay.id != *id && overlay.subnet.overlaps(*subnet))
     })
 }
 
@@ -59,6 +69,68 @@ pub fn max_mtu(state: &State) -> u32 {
 /// that miss its probes. Pass the result through [`keep_used_overlays`].
 #[must_use]
 pub fn desired(state: &State, host: &str, local: &Attachments, down: &BTreeSet<u8>, mtu: u32) -> Option<HostNetwork> {
+    AddressTables::default().desired(state, host, local, down, mtu)
+}
+
+impl AddressTables {
+    /// Returns the same as [`desired`], but visits only the claims that differ from those of the last call.
+    pub fn desired(
+        &mut self,
+        state: &State,
+        host: &str,
+        local: &Attachments,
+        down: &BTreeSet<u8>,
+        mtu: u32,
+    ) -> Option<HostNetwork> {
+        let (network, service_names) = without_tables(state, host, local, down, mtu)?;
+        let hosts = usable_tunnels(state)
+            .map(|(number, tunnel)| (tunnel.host.clone(), (number, state.is_host_lost(&tunnel.host))));
+        let subnets = network
+            .overlays
+            .iter()
+            .map(|(id, overlay)| (id.clone(), overlay.subnet));
+        self.update(Inputs {
+            layout: Layout {
+                own_number: network.number,
+                hosts: hosts.collect(),
+                subnets: subnets.collect(),
+            },
+            claims: state.network.claims.clone(),
+            local_addresses: network.local_addresses.clone(),
+            service_names,
+        });
+        Some(HostNetwork {
+            routes: self.routes.clone(),
+            names: self.names.clone(),
+            reverse_names: self.reverse_names.clone(),
+            ..network
+        })
+    }
+
+    /// What discovery on `host` needs to know, for the `state` that [`Self::desired`] was last given.
+    #[must_use]
+    pub fn reach(&self, state: &State, host: &str, reachable: &BTreeSet<u8>) -> Option<Reach> {
+        let numbers = host_numbers(state);
+        let number = *numbers.get(host)?;
+        let is_reached = |other: &u8| *other == number || reachable.contains(other);
+        Some(Reach {
+            range: state.network.active_range()?,
+            number,
+            reachable: numbers.into_values().filter(is_reached).collect(),
+            containers: self.containers.clone(),
+            addresses: self.addresses.clone(),
+        })
+    }
+}
+
+/// The part of the network that does not grow with other hosts' containers.
+fn without_tables(
+    state: &State,
+    host: &str,
+    local: &Attachments,
+    down: &BTreeSet<u8>,
+    mtu: u32,
+) -> Option<(HostNetwork, ServiceNames)> {
     let range = state.network.active_range()?;
     let numbers = host_numbers(state);
     let number = *numbers.get(host)?;
@@ -74,12 +146,12 @@ pub fn desired(state: &State, host: &str, local: &Attachments, down: &BTreeSet<u
         overlays: overlays
             .map(|(id, overlay)| (id.clone(), Overlay::clone(overlay)))
             .collect(),
-        routes: BTreeMap::new(),
+        routes: SharedMap::default(),
         local_addresses: BTreeSet::new(),
         virtual_addresses: BTreeMap::new(),
         mesh: Vec::new(),
-        names: BTreeMap::new(),
-        reverse_names: BTreeMap::new(),
+        names: SharedMap::default(),
+        reverse_names: SharedMap::default(),
         conflicts: BTreeSet::new(),
     };
     for (other, tunnel) in usable_tunnels(state) {
@@ -98,9 +170,10 @@ pub fn desired(state: &State, host: &str, local: &Attachments, down: &BTreeSet<u
         down,
         network,
         virtual_names: BTreeSet::new(),
+        service_names: ServiceNames::default(),
     };
     builder.add_attachments(local);
-    builder.add_claims();
+    builder.add_virtual_addresses();
     for (service, balancer) in &state.network.balancers {
         builder.add_task_names(service, balancer);
         builder.add_mesh_ports(balancer);
@@ -110,7 +183,7 @@ pub fn desired(state: &State, host: &str, local: &Attachments, down: &BTreeSet<u
     network
         .mesh
         .dedup_by_key(|mesh| (mesh.port.protocol, mesh.port.published));
-    Some(network)
+    Some((network, builder.service_names))
 }
 
 struct Builder<'a> {
@@ -121,6 +194,7 @@ struct Builder<'a> {
     network: HostNetwork,
     /// The service and overlay of each virtual address.
     virtual_names: BTreeSet<(&'a str, &'a str)>,
+    service_names: ServiceNames,
 }
 
 impl Builder<'_> {
@@ -140,48 +214,31 @@ impl Builder<'_> {
         }
     }
 
-    fn add_claims(&mut self) {
+    fn add_virtual_addresses(&mut self) {
         let state = self.state;
-        for (&address, claim) in &state.network.claims {
+        let addresses = state.network.index.virtual_addresses.keys();
+        for (&address, claim) in addresses.filter_map(|address| state.network.claims.get_key_value(address)) {
             let overlay = self.network.overlays.get(&claim.network);
             if !overlay.is_some_and(|overlay| overlay.subnet.contains(address)) {
                 continue;
             }
-            if claim.is_virtual() {
-                let balancer = state.network.balancers.get(&claim.service);
-                let endpoints =
-                    balancer.map(|one| self.endpoints(one, |task| task.addresses.get(&claim.network).copied()));
-                self.network
-                    .virtual_addresses
-                    .insert(address, endpoints.unwrap_or_default());
-                self.virtual_names.insert((&claim.service, &claim.network));
-                self.add_names(
-                    &claim.network,
-                    balancer.map(|one| &one.name).into_iter().chain(&claim.names),
-                    address,
-                );
-            } else if let Some(&number) = self.numbers.get(claim.host.as_str())
-                && number != self.network.number
-                && !self.network.local_addresses.contains(&address)
-            {
-                // Stopped containers and lost hosts stay routed, so that traffic and restarts need no store.
-                self.network.routes.insert(address, number);
-                if claim.running && !state.is_host_lost(&claim.host) {
-                    self.add_names(&claim.network, &claim.names, address);
-                }
-            }
+            let balancer = state.network.balancers.get(&claim.service);
+            let endpoints = balancer.map(|one| self.endpoints(one, |task| task.addresses.get(&claim.network).copied()));
+            self.network
+                .virtual_addresses
+                .insert(address, endpoints.unwrap_or_default());
+            self.virtual_names.insert((&claim.service, &claim.network));
+            self.add_names(
+                &claim.network,
+                balancer.map(|one| &one.name).into_iter().chain(&claim.names),
+                address,
+            );
         }
     }
 
     fn add_names<'n>(&mut self, overlay: &str, names: impl IntoIterator<Item = &'n String>, address: Ipv4Addr) {
-        let table = self.network.names.entry(overlay.to_owned()).or_default();
-        for name in names {
-            table.entry(name.to_ascii_lowercase()).or_default().insert(address);
-            self.network
-                .reverse_names
-                .entry(address)
-                .or_insert_with(|| name.clone());
-        }
+        let names = names.into_iter().map(|name| (overlay.to_owned(), name.clone()));
+        self.service_names.modify(address, |all| all.extend(names));
     }
 
     fn add_task_names(&mut self, service: &str, balancer: &Balancer) {
@@ -264,37 +321,4 @@ fn leave_out(network: &mut HostNetwork, overlay: &Overlay) {
         mesh.endpoints.retain(is_outside);
         mesh.served.retain(is_outside);
     }
-}
-
-/// What discovery on `host` needs to know; `None` if the network is off or the host is not in it.
-#[must_use]
-pub fn reach(state: &State, host: &str, reachable: &BTreeSet<u8>) -> Option<Reach> {
-    let range = state.network.active_range()?;
-    let numbers = host_numbers(state);
-    let number = *numbers.get(host)?;
-    let mut containers: BTreeMap<String, Vec<OverlayAddress>> = BTreeMap::new();
-    for (&address, claim) in state.network.claims.iter().filter(|(_, claim)| !claim.is_virtual()) {
-        if let Some((overlay, &host)) = state
-            .network
-            .overlays
-            .get(&claim.network)
-            .zip(numbers.get(claim.host.as_str()))
-        {
-            let subnet = overlay.subnet;
-            containers
-                .entry(claim.container.clone())
-                .or_default()
-                .push(OverlayAddress { address, subnet, host });
-        }
-    }
-    let reachable = numbers
-        .into_values()
-        .filter(|other| *other == number || reachable.contains(other))
-        .collect();
-    Some(Reach {
-        range,
-        number,
-        reachable,
-        containers,
-    })
 }

@@ -156,6 +156,9 @@ pub fn publish_tunnel(
         // A wider one, such as a VPN's, is harmless, because the tunnel's routes are more specific.
         let is_inside = |route: &Cidr| route.prefix_len > range.prefix_len && route.overlaps(range);
         own.problem = own.problem.or(overlap.filter(|_| own.routes.iter().any(is_inside)));
+        if state.is_host_lost(&own.host) {
+            own.overlays_at_loss.clone_from(&stored.overlays_at_loss);
+        }
         writes.if_key_unchanged(keys::tunnel(*number), Some(stored));
         return Ok((**stored != own).then(|| writes.set(keys::tunnel(*number), &own).build()));
     }

@@ -1,6 +1,7 @@
 //! The cluster network on the test cluster.
 
 mod addresses;
+mod incremental;
 mod paths;
 mod probes;
 

@@ -3,7 +3,7 @@
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::AsRawFd;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use berth_harness::{Hosts, request, until};
@@ -20,8 +20,12 @@ use crate::stats::{cpu_seconds, median};
 
 const FEW: u32 = 100;
 const MANY: u32 = 10_000;
-/// The number of single changes at each size.
-const CHANGE_COUNT: u32 = 50;
+/// The number of single changes at each size. CPU time is counted in ticks of 10 ms, so it needs many.
+const CHANGE_COUNT: u32 = 500;
+/// After this many, the added claims are deleted, so that the size stays.
+const BATCH_SIZE: u32 = 50;
+/// Long enough for the save and the repair that follow the growth, which belong to no single change.
+const SETTLE_TIME: Duration = Duration::from_secs(6);
 const SUBNET: Ipv4Addr = Ipv4Addr::new(100, 64, 0, 0);
 /// The netlink multicast group of route changes.
 const RTMGRP_IPV4_ROUTE: u32 = 0x40;
@@ -53,23 +57,22 @@ impl Claims {
             "names": [format!("c{number}")],
             "running": true,
         });
-        Write::set(
-            document_key("addresses", &address(number).to_string()),
-            claim.to_string(),
-        )
+        Write::set(claim_key(number), claim.to_string())
     }
 
     /// Grows to `count` claims, then adds single ones. Returns the milliseconds from a write to its route, and the
-    /// milliseconds of CPU time that `process` uses for each.
+    /// milliseconds of CPU time that `process` uses for each, including its deletion.
     fn measure_changes(&self, count: u32, process: u32) -> anyhow::Result<(f64, f64)> {
         let writes = Vec::from_iter((0..count).map(|number| self.write(number)));
         writes.chunks(100).try_for_each(|chunk| self.commit(chunk))?;
         until("all routes", TIMEOUT, || is_routed(count - 1).then_some(()));
+        std::thread::sleep(SETTLE_TIME);
         let changes = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?;
         bind(changes.as_raw_fd(), &NetlinkAddr::new(0, RTMGRP_IPV4_ROUTE))?;
         set_socket_timeout(&changes, Timeout::Recv, Some(TIMEOUT))?;
         let (used, mut times) = (cpu_seconds(process), Vec::new());
-        for number in count..count + CHANGE_COUNT {
+        let batch = count..count + BATCH_SIZE;
+        for number in (0..CHANGE_COUNT).map(|change| count + change % BATCH_SIZE) {
             ensure!(!is_routed(number), "an address has a route before its claim");
             let started = Instant::now();
             self.commit(&[self.write(number)])?;
@@ -77,12 +80,25 @@ impl Claims {
                 recv(changes.as_raw_fd(), &mut [0], MsgFlags::empty()).context("waiting for a route")?;
             }
             times.push(milliseconds_since(started));
+            if number + 1 == batch.end {
+                self.commit(&Vec::from_iter(
+                    batch.clone().map(|number| Write::delete(claim_key(number))),
+                ))?;
+                until("the routes to vanish", TIMEOUT, || {
+                    (!batch.clone().any(is_routed)).then_some(())
+                });
+                while recv(changes.as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT).is_ok() {}
+            }
         }
         Ok((
             median(times),
             (cpu_seconds(process) - used) * 1e3 / f64::from(CHANGE_COUNT),
         ))
     }
+}
+
+fn claim_key(number: u32) -> String {
+    document_key("addresses", &address(number).to_string())
 }
 
 fn address(number: u32) -> Ipv4Addr {

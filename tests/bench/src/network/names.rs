@@ -11,6 +11,8 @@ use crate::stats::configured_rounds;
 
 /// After this time, a query or connection is tried again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(20);
+/// The pause between attempts. Without it, the client and its name server would occupy two processors.
+const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(super) fn measure(hosts: &Hosts) -> anyhow::Result<Vec<Row>> {
     let [here, there] = [1, 2].map(|index| hosts.path(index, "berth.sock"));
@@ -24,22 +26,26 @@ pub(super) fn measure(hosts: &Hosts) -> anyhow::Result<Vec<Row>> {
         let time_round = |round| {
             let (name, started) = (format!("{network}{round}"), Instant::now());
             start_container(&there, &name, network)?;
+            let running = milliseconds_since(started);
             while let Err(error) = connect_by_name(server, &format!("{name}{suffix}")) {
                 ensure!(started.elapsed() < TIMEOUT, "{name}{suffix}: {error}");
+                std::thread::sleep(RETRY_INTERVAL);
             }
             let time = milliseconds_since(started);
-            remove_container(&there, &name).map(|()| time)
+            remove_container(&there, &name).map(|()| (time, time - running))
         };
-        let mut times: Vec<f64> = client
+        let (whole, after_start): (Vec<f64>, Vec<f64>) = client
             .namespace
             .enter(|| (0..configured_rounds(200)).map(time_round).collect())?;
         remove_container(&here, "client")?;
-        times.sort_by(f64::total_cmp);
-        let [median, p99] = [50, 99].map(|percent| times[(times.len() * percent).div_ceil(100) - 1]);
-        rows.push(vec![
-            format!("from create to a connection to `NAME{suffix}` from another host, in {kind}"),
-            format!("median {median:.1} ms, p99 {p99:.1} ms"),
-        ]);
+        for (since, mut times) in [("create", whole), ("the response to start", after_start)] {
+            times.sort_by(f64::total_cmp);
+            let [median, p99] = [50, 99].map(|percent| times[(times.len() * percent).div_ceil(100) - 1]);
+            rows.push(vec![
+                format!("from {since} to a connection to `NAME{suffix}` from another host, in {kind}"),
+                format!("median {median:.1} ms, p99 {p99:.1} ms"),
+            ]);
+        }
     }
     Ok(rows)
 }

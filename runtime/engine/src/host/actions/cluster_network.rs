@@ -2,6 +2,7 @@
 //! never exists without the rules that isolate its networks.
 
 mod bridges;
+mod patch;
 mod state_file;
 
 use std::collections::BTreeSet;
@@ -307,10 +308,11 @@ impl ClusterHost {
     /// Repairs the tunnel and retries failed removals and writes. Does no I/O while the network is off.
     pub(crate) fn repair(&self, shared: &SharedHostState) {
         self.remove_retired(shared);
+        // Without the lock, so that a new route never waits for the disk.
+        self.file.flush();
         let Ok(mut applied) = self.lock_unless_closed() else {
             return;
         };
-        self.file.flush();
         let Some(network) = self.current().network else { return };
         let active = applied.rules.active.as_ref().map(|(_, active)| active);
         // The cluster calls only when its network changes, not when a local obstacle is gone.
@@ -335,14 +337,19 @@ impl ClusterHost {
         applied.tunnel_problem = result.err();
     }
 
-    /// The status, except for `local_containers`. `local` lists the engine's bridge networks.
+    /// The status, except for what concerns containers. `local` lists the engine's bridge networks.
     pub(crate) fn status(&self, shared: &SharedHostState, local: &[Network]) -> Result<LocalStatus, Failure> {
         let mut applied = self.lock_unless_closed()?;
         applied.local = local.to_vec();
         let overlap = self.current().network.and_then(|cluster| {
             let (overlay, network) = overlapping_overlays(&cluster, local).next()?;
+            let remedy = if overlay.subnet.overlaps(network.cidr()) {
+                "remove one of them"
+            } else {
+                "restart its containers"
+            };
             Some(format!(
-                "local network {:?} overlaps overlay {:?} ({}): remove one of them",
+                "local network {:?} overlaps overlay {:?} ({}): {remedy}",
                 network.name, overlay.name, overlay.subnet
             ))
         });
@@ -360,6 +367,7 @@ impl ClusterHost {
                 routes,
                 has_explicit_subnet: self.has_explicit_subnet,
                 local_containers: Vec::new(),
+                conflicts: Vec::new(),
                 problem: applied.problem.clone().or(applied.tunnel_problem.clone()).or(overlap),
             })
         })

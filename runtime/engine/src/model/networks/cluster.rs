@@ -220,7 +220,7 @@ pub(crate) fn own_block(cluster: &HostNetwork) -> Cidr {
 }
 
 /// Overlays whose subnet overlaps that of another network on this host, each with that network. This happens
-/// if both were created at once, or if the network is left from another cluster.
+/// if both were created at once, or if the network or a former block is left from another cluster or range.
 pub(crate) fn overlapping_overlays<'a>(
     cluster: &'a HostNetwork,
     networks: &'a [Network],
@@ -229,10 +229,10 @@ pub(crate) fn overlapping_overlays<'a>(
         .iter()
         .filter(|network| !network.is_overlay() && !cluster.overlays.contains_key(&network.id));
     local.flat_map(|network| {
-        let overlapping = cluster
-            .overlays
-            .values()
-            .filter(|overlay| overlay.subnet.overlaps(network.cidr()));
+        let overlapping = cluster.overlays.values().filter(|overlay| {
+            let mut subnets = network.blocks.iter().copied().chain([network.cidr()]);
+            subnets.any(|subnet| overlay.subnet.overlaps(subnet))
+        });
         overlapping.map(move |overlay| (overlay, network))
     })
 }

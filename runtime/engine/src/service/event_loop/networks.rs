@@ -42,7 +42,7 @@ impl EventLoop {
                 drop(reply.send(Ok(bridges.cloned().collect())));
             }
             NetworkCommand::SyncCluster { reply } => {
-                self.sync_cluster_network();
+                self.sync_cluster_network(false);
                 drop(reply.send(Ok(())));
             }
             NetworkCommand::Find { reference, reply } => {

@@ -37,7 +37,7 @@ pub(super) enum Attempt<T> {
 
 impl EventLoop {
     /// Brings the networks and DNS in line with the cluster network that the host has applied.
-    pub(crate) fn sync_cluster_network(&mut self) {
+    pub(crate) fn sync_cluster_network(&mut self, is_from_disk: bool) {
         let shared = Arc::clone(&self.actions.shared);
         let SavedNetwork { network, blocks } = shared.cluster.current();
         self.networks
@@ -52,6 +52,8 @@ impl EventLoop {
         self.remove_unused_overlays();
         match &network {
             Some(network) => network.overlays.values().for_each(|overlay| self.add_overlay(overlay)),
+            // The file is damaged or missing. As bridges, the overlays would hand out addresses of other hosts.
+            None if is_from_disk && shared.cluster.joined_control().is_some() => {}
             None => {
                 for id in std::mem::take(&mut self.overlays.orphaned) {
                     self.convert_network(&id, NetworkKind::FormerOverlay);

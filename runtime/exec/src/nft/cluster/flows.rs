@@ -65,12 +65,10 @@ fn departed_addresses(before: &ClusterState, after: &ClusterState) -> BTreeSet<I
         (None, _) => BTreeSet::new(),
         (Some(old), None) => old.routes.keys().copied().collect(),
         (Some(old), Some(new)) => {
-            let remote = old
-                .routes
-                .iter()
-                .filter(|(address, host)| new.routes.get(address) != Some(host));
+            let changed = new.routes.changes_since(&old.routes).map(|(address, _)| address);
+            let remote = changed.filter(|address| old.routes.contains_key(address));
             let local = old.local_addresses.difference(&new.local_addresses);
-            remote.map(|(address, _)| address).chain(local).copied().collect()
+            remote.chain(local.copied()).collect()
         }
     }
 }

@@ -246,3 +246,22 @@ fn ten_thousand_addresses_are_routed_and_named() {
     let network = cluster.network_of("a", &[].into(), &[]);
     assert_eq!((network.routes.len(), network.names["1"].len()), (10_000, 10_000));
 }
+
+#[test]
+fn lost_host_is_no_peer_while_another_overlay_has_its_subnet() {
+    let mut cluster = Cluster::with_network(&["abcd"]);
+    assert!(cluster.write(&cluster.new_overlay("1", with_subnet("10.1.0.0/24")).unwrap()));
+    cluster.attach("c", "1", "p", "10.1.0.5").unwrap();
+    cluster.lose_hosts(&["c"]);
+    cluster.step();
+    let is_peer = |cluster: &Cluster| cluster.network_of("a", &[].into(), &[]).peers.contains_key(&3);
+    cluster.settle_claims("c", &[].into(), None);
+    assert!(cluster.write(&remove_overlay(&cluster.state, "1").unwrap()));
+    assert!(is_peer(&cluster));
+    assert!(cluster.write(&cluster.new_overlay("2", with_subnet("10.1.0.0/25")).unwrap()));
+    cluster.link(&["abcd"]);
+    assert!(!is_peer(&cluster));
+    cluster.revive("c");
+    cluster.link(&["abcd"]);
+    assert!(is_peer(&cluster));
+}

@@ -59,6 +59,10 @@ fn cluster_network() -> Network {
         range: "10.56.0.0/13".parse().expect("a range"),
         number: 1,
         reachable: [1, 2].into(),
+        addresses: members
+            .iter()
+            .map(|(_, all)| (all[0].address, all[0].clone()))
+            .collect(),
         containers: members.into(),
     }))
 }

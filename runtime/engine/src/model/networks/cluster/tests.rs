@@ -146,6 +146,18 @@ fn local_network_wins_its_name_and_subnet() {
     assert_eq!(networks.find("red").unwrap().id, "z");
     let usable = without_overlapping(&sample_cluster(), &[local]);
     assert!(usable.overlays.is_empty() && usable.routes.is_empty());
+    let with_former_block = Network {
+        id: "z".to_owned(),
+        kind: NetworkKind::Bridge,
+        subnet: (Ipv4Addr::new(172, 29, 0, 0), 16),
+        blocks: vec![red().cidr()],
+        ..red()
+    };
+    assert!(
+        without_overlapping(&sample_cluster(), &[with_former_block])
+            .overlays
+            .is_empty()
+    );
     let returning = Network {
         kind: NetworkKind::FormerOverlay,
         ..red()
