@@ -199,8 +199,12 @@ pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> O
                 bar.suspend(|| print_diagnostic(&format!("{count} leases already exist with {what}")));
             }
         }
-        for batch in split_into_batches(export.keys.into_iter().map(|(key, kv)| (key, Some(kv)))) {
-            grant_leases(&client, &batch, &export.ttls).await?;
+        // The keys of a lease are written together, so that it is renewed until it has them all.
+        let mut keys = Vec::from_iter(export.keys);
+        keys.sort_by_key(|(_, kv)| kv.lease);
+        let mut last_lease = 0;
+        for batch in split_into_batches(keys.into_iter().map(|(key, kv)| (key, Some(kv)))) {
+            last_lease = grant_leases(&client, &batch, &export.ttls, last_lease).await?;
             write_batch(&client, &batch, args.skip_existing, &mut counts).await?;
             bar.inc(batch.len() as u64);
         }
@@ -236,14 +240,23 @@ async fn replace_foreign_leases(client: &V3Client, export: &mut ParsedExport) ->
     Ok((existing.len() - new_ids.len(), new_ids.len()))
 }
 
-/// Renews or grants a batch's leases, so that even a short one outlasts the write.
-async fn grant_leases(client: &V3Client, batch: &[KeyChange], ttls: &BTreeMap<i64, i64>) -> Result<(), Failure> {
+/// Renews or grants a batch's leases, so that even a short one outlasts the write. Returns the last one.
+/// `previous`, that of the batch before, is not granted again, since it would lack its earlier keys.
+async fn grant_leases(
+    client: &V3Client,
+    batch: &[KeyChange],
+    ttls: &BTreeMap<i64, i64>,
+    previous: i64,
+) -> Result<i64, Failure> {
     let ids: BTreeSet<i64> = batch.iter().flat_map(|(_, kv)| kv).map(|kv| kv.lease).collect();
+    let last = ids.last().copied().unwrap_or(previous);
     let renewals = ids.into_iter().filter(|id| *id != 0).map(|id| LeaseId { id });
     let renewed: Vec<LeaseResponse> = client.call_each("lease/keepalive", renewals).await?;
     let missing = renewed.iter().filter(|lease| lease.ttl <= 0).map(|lease| lease.id);
-    let grants = missing.filter_map(|id| ttls.get(&id).map(|&ttl| LeaseGrantRequest { ttl, id }));
-    client.call_each::<Done>("lease/grant", grants).await.map(drop)
+    let grants = missing
+        .filter(|id| *id != previous)
+        .filter_map(|id| ttls.get(&id).map(|&ttl| LeaseGrantRequest { ttl, id }));
+    client.call_each::<Done>("lease/grant", grants).await.map(|_| last)
 }
 
 /// Keeps `counts` correct even if it fails or is cancelled.

@@ -102,13 +102,19 @@ export async function send(path, { method = 'GET', body, signal, isWrite = metho
     });
   } catch (error) {
     if (error.name === 'AbortError') throw error;
-    throw new RequestError(
-      isWrite ? 'no response: the change may or may not have been applied' : 'the store does not respond',
-    );
+    throw isWrite ? unconfirmed(new RequestError('no response')) : new RequestError('the store does not respond');
   }
   if (response.ok) return response;
-  throw parseError(response.status, await response.text().catch(() => ''));
+  const error = parseError(response.status, await response.text().catch(() => ''));
+  throw isWrite && [500, 502, 503, 504].includes(response.status) ? unconfirmed(error) : error;
 }
+
+/** @type {(error: RequestError) => RequestError} Marks the error of a write that can still commit. */
+const unconfirmed = (error) =>
+  Object.assign(error, {
+    message: `${error.message}: the change may or may not have been applied`,
+    heading: 'Not confirmed',
+  });
 
 function parseError(status, text) {
   let parsed = {};

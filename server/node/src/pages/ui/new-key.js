@@ -44,7 +44,7 @@ export function newKey(directory, onCreated) {
         error.code === EXISTS
           ? ['already exists: ', el('a', { href: linkTo(key) }, untrusted(key, 'mono'))]
           : [error.message];
-      errorNotice.replaceChildren('Not created: ', ...reason);
+      errorNotice.replaceChildren(`${error.heading ?? 'Not created'}: `, ...reason);
       name.focus();
     }
   });

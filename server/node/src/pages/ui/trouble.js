@@ -6,5 +6,6 @@ import { el } from './dom.js';
 export function errorNotice(text, error) {
   const signIn = () => document.getElementById('user').click();
   const button = error?.isUnauthorized && el('button', { type: 'button', onclick: signIn }, 'Sign in');
-  return el('p', { class: 'notice bad', role: 'alert' }, error ? `${text}: ${error.message}. ` : text, button);
+  const message = error ? `${error.heading ?? text}: ${error.message}. ` : text;
+  return el('p', { class: 'notice bad', role: 'alert' }, message, button);
 }
