@@ -125,8 +125,11 @@ fn tests_wait_for_conditions_and_never_sleep() {
         .iter()
         .filter(|path| path.starts_with("tests") && !path.starts_with("tests/tidy"))
     {
-        // Only the harness's polling helper and the test runner may call `sleep`.
-        if path.ends_with("harness/src/wait.rs") || path.starts_with("tests/xtask") {
+        // Only the harness's polling helper, the test runner and the network benchmark, which paces its load, may sleep.
+        if path.ends_with("harness/src/wait.rs")
+            || path.starts_with("tests/xtask")
+            || path.starts_with("tests/bench/src/network")
+        {
             continue;
         }
         for (number, line) in read_repository_file(path).lines().enumerate() {

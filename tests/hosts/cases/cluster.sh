@@ -54,7 +54,8 @@ address_of() { inspect "$1" | sed -n 's/.*"IPAddress": "\([0-9][0-9.]*\)".*/\1/p
 inside() {
     pid=$(pid_of "$1")
     shift
-    nsenter -t "$pid" -n -m -p -r -w "$@"
+    # The image has its programs in /bin, which a service of Debian 13 does not search.
+    PATH=$PATH:/bin nsenter -t "$pid" -n -m -p -r -w "$@"
 }
 
 # downloads CONTAINER SERVER...: fetches a file of many full-size packets from each server.

@@ -62,7 +62,7 @@ fn new_cluster_takes_its_range_and_reports_an_address_that_is_taken_during_a_lea
     let hosts = start_hosts([&[]; 3]);
     berth_line(&hosts, 0, "up --range 10.64.0.0/20").assert_fails("invalid range");
     assert_ne!(berth_line(&hosts, 0, "network check").code, 0);
-    let created = berth_line(&hosts, 0, "up --range 10.64.0.0/16");
+    let created = berth_line(&hosts, 0, "up --network encrypted --range 10.64.0.0/16");
     assert_prints(&created, 0, &["encrypted, range 10.64.0.0/16"]);
     let join = || {
         hosts.run_berth(1, &["join", "--drop-keys", created.ok()]).ok();

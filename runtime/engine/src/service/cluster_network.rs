@@ -31,10 +31,14 @@ impl NetworkHandle {
         let task = actions.shared.runtime.clone().spawn(async move {
             let _guard = guard;
             let (shared, local) = (Arc::clone(&actions.shared), handle.bridge_networks().await?);
+            let is_on = network.is_some();
             let result = actions
                 .run_blocking(move || shared.cluster.apply(&shared, network, local))
                 .await?;
-            handle.sync_cluster_network().await?;
+            // A failure to switch the network on must not turn the overlays into bridges.
+            if !is_on || actions.shared.cluster.current().network.is_some() {
+                handle.sync_cluster_network().await?;
+            }
             let shared = Arc::clone(&actions.shared);
             actions
                 .run_blocking(move || shared.cluster.remove_retired(&shared))
