@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;
+use std::time::Instant;
 
 use berth_etcd3::kv::{CompareResult, KeyValue, RangeRequest, TxnRequest, TxnResponse};
 use berth_etcd3::lease::{LeaseGrantRequest, LeaseId, LeaseResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
@@ -202,10 +203,20 @@ pub(crate) async fn import(session: &StoreSession, args: ImportCommandArgs) -> O
         // The keys of a lease are written together, so that it is renewed until it has them all.
         let mut keys = Vec::from_iter(export.keys);
         keys.sort_by_key(|(_, kv)| kv.lease);
-        let mut last_lease = 0;
+        let mut previous = (0, Instant::now());
         for batch in split_into_batches(keys.into_iter().map(|(key, kv)| (key, Some(kv)))) {
-            last_lease = grant_leases(&client, &batch, &export.ttls, last_lease).await?;
+            let ids: BTreeSet<i64> = batch.iter().flat_map(|(_, kv)| kv).map(|kv| kv.lease).collect();
+            let (lease, renewed_at) =
+                std::mem::replace(&mut previous, (ids.last().copied().unwrap_or(0), Instant::now()));
+            grant_leases(&client, &ids, &export.ttls, lease).await?;
             write_batch(&client, &batch, args.skip_existing, &mut counts).await?;
+            // Another import may have granted the lease again, without the earlier keys.
+            let ttl = export.ttls.get(&lease).filter(|_| ids.contains(&lease));
+            if ttl.is_some_and(|ttl| renewed_at.elapsed().as_secs() >= ttl.unsigned_abs()) {
+                return Err(Failure::usage(format!(
+                    "lease {lease:016x} may have expired with some of its keys"
+                )));
+            }
             bar.inc(batch.len() as u64);
         }
         Ok(0)
@@ -240,23 +251,29 @@ async fn replace_foreign_leases(client: &V3Client, export: &mut ParsedExport) ->
     Ok((existing.len() - new_ids.len(), new_ids.len()))
 }
 
-/// Renews or grants a batch's leases, so that even a short one outlasts the write. Returns the last one.
-/// `previous`, that of the batch before, is not granted again, since it would lack its earlier keys.
+/// Renews or grants a batch's leases, so that even a short one outlasts the write. `previous`, the last of the
+/// batch before, is not granted again, since it would lack its earlier keys.
 async fn grant_leases(
     client: &V3Client,
-    batch: &[KeyChange],
+    ids: &BTreeSet<i64>,
     ttls: &BTreeMap<i64, i64>,
     previous: i64,
-) -> Result<i64, Failure> {
-    let ids: BTreeSet<i64> = batch.iter().flat_map(|(_, kv)| kv).map(|kv| kv.lease).collect();
-    let last = ids.last().copied().unwrap_or(previous);
-    let renewals = ids.into_iter().filter(|id| *id != 0).map(|id| LeaseId { id });
-    let renewed: Vec<LeaseResponse> = client.call_each("lease/keepalive", renewals).await?;
-    let missing = renewed.iter().filter(|lease| lease.ttl <= 0).map(|lease| lease.id);
-    let grants = missing
-        .filter(|id| *id != previous)
-        .filter_map(|id| ttls.get(&id).map(|&ttl| LeaseGrantRequest { ttl, id }));
-    client.call_each::<Done>("lease/grant", grants).await.map(|_| last)
+) -> Result<(), Failure> {
+    // A concurrent import can win the grant of each lease once.
+    for _ in 0..=ids.len() {
+        let renewals = ids.iter().filter(|id| **id != 0).map(|&id| LeaseId { id });
+        let renewed: Vec<LeaseResponse> = client.call_each("lease/keepalive", renewals).await?;
+        let missing = renewed.iter().filter(|lease| lease.ttl <= 0 && lease.id != previous);
+        let grants =
+            missing.filter_map(|lease| ttls.get(&lease.id).map(|&ttl| LeaseGrantRequest { ttl, id: lease.id }));
+        match client.call_each::<Done>("lease/grant", grants).await {
+            Err(Failure { error: Some(error), .. }) if format!("{error:#}").contains("lease already exists") => {}
+            result => return result.map(drop),
+        }
+    }
+    Err(Failure::usage(
+        "the store neither renews nor grants the leases".to_owned(),
+    ))
 }
 
 /// Keeps `counts` correct even if it fails or is cancelled.

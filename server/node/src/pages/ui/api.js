@@ -137,10 +137,15 @@ export const json = async (path) => (await send(path)).json();
 export const poll = (path) => send(path, { signal: AbortSignal.timeout(POLL_TIMEOUT_MS) });
 
 /** @type {(method: string, request: object) => Promise<any>} Calls a method of the v3 JSON gateway. */
-export const call = async (method, request) =>
-  (
-    await send(`../v3/${method}`, { method: 'POST', body: JSON.stringify(request), isWrite: method === 'kv/txn' })
-  ).json();
+export async function call(method, request) {
+  const isWrite = method === 'kv/txn';
+  const response = await send(`../v3/${method}`, { method: 'POST', body: JSON.stringify(request), isWrite });
+  return isWrite ? resultOfWrite(response) : response.json();
+}
+
+/** @type {(response: Response) => Promise<any>} */
+const resultOfWrite = (response) =>
+  response.json().catch(() => Promise.reject(unconfirmed(new RequestError('incomplete response'))));
 
 /**
  * Gets a v3 token for the signed-in user. Without one, v3 requests carry the password.
@@ -172,7 +177,7 @@ export async function read(key, { directory = false, recursive = false } = {}) {
 /** Writes a key and returns the new node. `fields` are keys API parameters. */
 export async function write(key, fields) {
   const response = await send(`keys${encoded(key)}`, { method: 'PUT', body: form(fields) });
-  return (await response.json()).node;
+  return (await resultOfWrite(response)).node;
 }
 
 /** Deletes a key. `fields` are keys API parameters. */

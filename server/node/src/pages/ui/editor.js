@@ -124,7 +124,7 @@ export class Editor {
           'p',
           {},
           theirs
-            ? 'Another client changed this key. Nothing was overwritten.'
+            ? 'This key has changed since you opened it. Its value is now:'
             : 'This key is gone: it was deleted or has expired.',
         ),
         theirs &&

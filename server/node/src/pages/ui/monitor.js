@@ -109,8 +109,9 @@ export class Monitor {
       return [{ kind: 'no_response', text: `The page shows the last known state and keeps trying${cause}.` }];
     }
     const ofHosts = summary.value?.problems ?? [];
-    // A host's full disk is also its member's.
-    const ofStore = (store.value?.problems ?? []).filter(({ kind }) => !ofHosts.some((other) => other.kind === kind));
+    // A host's full disk is also its member's, but only the member knows whether it still takes writes.
+    const isRepeated = ({ kind, text }) => !text.includes('rejects writes') && ofHosts.some((one) => one.kind === kind);
+    const ofStore = (store.value?.problems ?? []).filter((problem) => !isRepeated(problem));
     const ofNetwork = (summary.value?.network?.problems ?? []).map((text) => ({ kind: 'network', text }));
     const problems = [...ofHosts, ...ofNetwork, ...ofStore];
     if (summary.error && !summary.error.isUnauthorized && summary.error.status !== 404) {

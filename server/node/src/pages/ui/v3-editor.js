@@ -150,7 +150,7 @@ export class V3Editor {
   conflict(theirs) {
     const content = theirs
       ? [
-          el('p', {}, 'Another client changed this key. Nothing was overwritten.'),
+          el('p', {}, 'This key has changed since you opened it. Its value is now:'),
           new BytesField(this.name, theirs.value).element,
           button('Take theirs', () => this.show(theirs)),
         ]
