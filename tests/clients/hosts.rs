@@ -81,7 +81,7 @@ impl Project {
 
 #[test]
 fn latest_docker_py_works_through_cluster_socket() {
-    let hosts = start_cluster("encrypted");
+    let hosts = start_cluster("off");
     let scratch = Scratch::new();
     let mut python = command_with_clean_env("/usr/bin/python3", scratch.path());
     python
@@ -97,7 +97,16 @@ fn latest_docker_py_works_through_cluster_socket() {
 /// Runs `compose up` on one host of a two-host cluster, and all other Compose commands on the other host.
 #[test]
 fn projects_are_the_same_from_every_host_with_each_client() {
-    let hosts = start_cluster("encrypted");
+    check_projects_from_every_host("off");
+}
+
+#[test]
+fn projects_on_overlays_are_the_same_from_every_host() {
+    check_projects_from_every_host("encrypted");
+}
+
+fn check_projects_from_every_host(network_mode: &str) {
+    let hosts = start_cluster(network_mode);
     // Remove the image from host 0 so that only one host has it, as it would after a build.
     hosts.docker(0)[0].ok(&["rmi", "app"]);
     let project = Project::new(COMPOSE_FILE);
