@@ -127,7 +127,7 @@ async fn configure_network(engine: &EngineClient, args: &HostsUpArgs, is_new_clu
             if let Ok(Ok(report)) = timeout(NETWORK_REPORT_TIMEOUT, engine.network_report(false)).await {
                 if is_new_cluster && report.mode != NEW_CLUSTER_MODE {
                     eprint_line("the cluster network could not be set up: berth up --network encrypted shows why");
-                } else if is_new_cluster && report.mode != Mode::Off {
+                } else if is_new_cluster {
                     print_network_setting(&report);
                 }
                 cluster_network::warn(&report);

@@ -81,7 +81,7 @@ impl Project {
 
 #[test]
 fn latest_docker_py_works_through_cluster_socket() {
-    let hosts = start_cluster("off");
+    let hosts = start_cluster("encrypted");
     let scratch = Scratch::new();
     let mut python = command_with_clean_env("/usr/bin/python3", scratch.path());
     python
@@ -116,7 +116,7 @@ services:
 ";
     need_root();
     let hosts = Hosts::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), 3);
-    hosts.join_all_with_network("encrypted");
+    hosts.join_all();
     until("paths between all hosts", LONG_TIMEOUT, || {
         let response = request_unix(&hosts.path(0, "berth.sock"), "GET", "/berth/network", &[], b"");
         response.ok()?.json()["problems"][0].is_null().then_some(())

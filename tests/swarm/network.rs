@@ -36,7 +36,7 @@ fn run_on_all(hosts: &Hosts, script: &str) {
 }
 
 fn join_encrypted(hosts: &Hosts) {
-    hosts.join_all_with_network("encrypted");
+    hosts.join_all();
     expect_voters(hosts, 3);
     expect_published_paths(hosts, 3);
     expect_healthy(hosts);

@@ -102,7 +102,8 @@ pub(crate) struct HostsUpArgs {
     /// Set the placement strategy for choosing among eligible hosts; a new cluster uses spread
     #[arg(long, value_enum)]
     pub(crate) strategy: Option<StrategyName>,
-    /// Set the mode of the cluster network, in which containers reach each other across hosts over 2377/udp
+    /// Set the mode of the cluster network, in which containers reach each other across hosts over 2377/udp; a
+    /// new cluster is encrypted
     #[arg(long, value_enum, value_name = "MODE")]
     pub(crate) network: Option<NetworkModeName>,
     /// Addresses of the cluster network, a /8 to /16; defaults to an unused /13 of 10.0.0.0/8. Can change only

@@ -18,7 +18,7 @@ pub use shared_map::SharedMap;
 
 /// The mode of a new cluster.
 #[doc(hidden)]
-pub const NEW_CLUSTER_MODE: Mode = Mode::Off;
+pub const NEW_CLUSTER_MODE: Mode = Mode::Encrypted;
 /// The highest host number. Further hosts stay out of the network.
 #[doc(hidden)]
 pub const MAX_HOST_NUMBER: u8 = 127;

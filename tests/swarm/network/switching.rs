@@ -60,9 +60,9 @@ fn assert_leave(hosts: &Hosts, [old1, new1, new0]: [&Namespace; 3]) {
 #[test]
 fn new_cluster_takes_its_range_and_reports_an_address_that_is_taken_during_a_leave() {
     let hosts = start_hosts([&[]; 3]);
-    berth_line(&hosts, 0, "up --network encrypted --range 10.64.0.0/20").assert_fails("invalid range");
+    berth_line(&hosts, 0, "up --range 10.64.0.0/20").assert_fails("invalid range");
     assert_ne!(berth_line(&hosts, 0, "network check").code, 0);
-    let created = berth_line(&hosts, 0, "up --network encrypted --range 10.64.0.0/16");
+    let created = berth_line(&hosts, 0, "up --range 10.64.0.0/16");
     assert_prints(&created, 0, &["encrypted, range 10.64.0.0/16"]);
     let join = || {
         hosts.run_berth(1, &["join", "--drop-keys", created.ok()]).ok();
@@ -93,8 +93,8 @@ fn range_never_takes_the_address_of_a_machine_that_a_host_uses() {
     outside.shell("ip addr add 10.56.0.7/32 dev lo; ip addr add 10.64.0.7/32 dev lo; ip addr add 10.9.0.7/32 dev lo; ip link set lo up");
     let sessions =
         [(0, 56), (1, 64), (2, 9)].map(|(index, byte)| host(&hosts, index).connect([10, byte, 0, 7].into(), 80));
-    berth_line(&hosts, 0, "up --network encrypted --range 10.56.0.0/16").assert_fails("uses the address 10.56.0.7");
-    let created = set_mode(&hosts, "encrypted");
+    berth_line(&hosts, 0, "up --range 10.56.0.0/16").assert_fails("uses the address 10.56.0.7");
+    let created = berth_line(&hosts, 0, "up");
     assert_prints(&created, 0, &["encrypted, range 10.64.0.0/13"]);
     docker_on(&hosts, 0, "network create -d overlay --subnet 10.56.0.0/24 red").assert_fails("contains 10.56.0.7");
     run_shell_on_host(&hosts, 0, "ip route add 10.0.0.0/8 dev eth0 table 52");
