@@ -7,8 +7,8 @@ use berth_harness::{Berth, Engine, Scratch, need_root, run, write_busybox_rootfs
 
 use crate::programs::{LONG_TIMEOUT, command_with_clean_env, install_once, require_package, source_path};
 
-const PYTHON: &str = "/usr/bin/python3";
-const DEBIAN_DOCKER_PY: &str = "/usr/lib/python3/dist-packages/docker/client.py";
+pub(crate) const PYTHON: &str = "/usr/bin/python3";
+pub(crate) const DEBIAN_DOCKER_PY: &str = "/usr/lib/python3/dist-packages/docker/client.py";
 /// Pinned versions of the latest docker-py and its dependencies.
 const PINNED_PACKAGES: &[&str] = &[
     "docker==7.1.0",
@@ -21,13 +21,18 @@ const PINNED_PACKAGES: &[&str] = &[
 
 /// Installs the latest docker-py and returns its directory.
 pub(crate) fn install_latest_docker_py() -> PathBuf {
+    install_with_pip("docker-py-7.1.0", PINNED_PACKAGES)
+}
+
+/// Runs `pip install` on first use, and returns the directory for `PYTHONPATH`.
+pub(crate) fn install_with_pip(name: &str, arguments: &[&str]) -> PathBuf {
     require_package("/usr/bin/pip3", "python3-pip");
-    install_once("docker-py-7.1.0", |dir| {
+    install_once(name, |dir| {
         let mut pip = Command::new(PYTHON);
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
             .args(["--root-user-action=ignore", "--target"])
             .arg(dir)
-            .args(PINNED_PACKAGES);
+            .args(arguments);
         pip
     })
 }

@@ -35,5 +35,6 @@ mod python;
 mod remote;
 mod rust_crate;
 mod server;
+mod services;
 mod setup;
 mod v3_commands;

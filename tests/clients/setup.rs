@@ -2,7 +2,9 @@
 
 use berth_harness::is_full_run;
 
-use crate::{debian13, docker_py, etcdctl3, kubernetes, libkv, migration, node, projects, python, rust_crate};
+use crate::{
+    debian13, docker_py, etcdctl3, kubernetes, libkv, migration, node, projects, python, rust_crate, services,
+};
 
 #[test]
 fn clients_are_installed() {
@@ -21,6 +23,8 @@ fn clients_are_installed() {
         paths.extend([
             debian13::DockerClients::for_this_run().docker,
             kubernetes::binaries_dir(),
+            services::ansible::install_ansible(),
+            services::traefik::install_traefik(),
         ]);
     }
     for path in paths {

@@ -28,6 +28,7 @@ mod recovery;
 mod references;
 mod rolling_upgrade;
 mod secrets;
+mod services;
 mod setup;
 mod singletons;
 mod socket;

@@ -42,7 +42,7 @@ fn join_encrypted(hosts: &Hosts) {
     expect_healthy(hosts);
 }
 
-fn start_encrypted() -> Hosts {
+pub(crate) fn start_encrypted() -> Hosts {
     let hosts = start_hosts([&[]; 3]);
     join_encrypted(&hosts);
     hosts
@@ -67,7 +67,7 @@ fn docker_on(hosts: &Hosts, index: u8, line: &str) -> CommandOutput {
 
 /// Checks a command's exit code, and that either stream contains each fragment.
 #[track_caller]
-fn assert_prints(output: &CommandOutput, code: i32, fragments: &[&str]) {
+pub(crate) fn assert_prints(output: &CommandOutput, code: i32, fragments: &[&str]) {
     let text = format!("{}{}", output.stdout, output.stderr);
     assert!(
         output.code == code && fragments.iter().all(|fragment| text.contains(fragment)),
@@ -94,7 +94,7 @@ pub(crate) fn expect_that<T: Debug>(mut poll: impl FnMut() -> T, check: impl Fn(
 }
 
 #[track_caller]
-fn expect_eq<T: Debug + PartialEq<U>, U>(poll: impl FnMut() -> T, expected: U) {
+pub(crate) fn expect_eq<T: Debug + PartialEq<U>, U>(poll: impl FnMut() -> T, expected: U) {
     expect_that(poll, |value| *value == expected);
 }
 
@@ -113,7 +113,7 @@ fn expect_healthy(hosts: &Hosts) -> CommandOutput {
 }
 
 /// The documents in a directory of the cluster's keys, which may not exist yet.
-fn stored_documents(hosts: &Hosts, directory: &str) -> Vec<Value> {
+pub(crate) fn stored_documents(hosts: &Hosts, directory: &str) -> Vec<Value> {
     let root = cluster_key_request(hosts, "GET", "?recursive=true", "").json();
     let children = |node: &Value| node["nodes"].as_array().cloned().unwrap_or_default();
     children(&root["node"])

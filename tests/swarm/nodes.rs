@@ -36,6 +36,13 @@ fn lists_are_filtered_and_an_outdated_update_is_rejected() {
     }
     list("colour=red").assert_fails("invalid filter 'colour'");
     assert_eq!(activate("1"), 200, "the only version of older builds");
+
+    let role = "{{.Spec.Role}} {{not .ManagerStatus}}";
+    docker.ok(&["node", "demote", "host1"]);
+    assert_eq!(inspect(role), "worker true");
+    assert_eq!(list("role=worker").ok(), "host1");
+    docker.ok(&["node", "promote", "host1"]);
+    assert_eq!(inspect(role), "manager false");
 }
 
 #[test]

@@ -6,6 +6,7 @@
 mod faults;
 mod network;
 mod oracle;
+mod services;
 mod users;
 
 use std::collections::BTreeSet;
@@ -58,6 +59,8 @@ struct RandomClusterTest {
     count: u8,
     cgroups: Vec<String>,
     random: fastrand::Rng,
+    /// Chooses the changes of services, so that they do not affect a seed's other steps.
+    service_random: fastrand::Rng,
     started: Instant,
     powered_off: BTreeSet<u8>,
     /// Hosts that have left, or whose `leave` or `join` had no clear outcome.
@@ -69,6 +72,7 @@ struct RandomClusterTest {
     /// The last byte of each host's address.
     addresses: Vec<u8>,
     containers: Vec<Container>,
+    services: Vec<services::Service>,
     /// For each volume, the lines that were confirmed as written to it.
     volumes: Vec<Vec<String>>,
     keys: Vec<String>,
@@ -90,6 +94,7 @@ impl RandomClusterTest {
             hosts,
             count,
             random,
+            service_random: fastrand::Rng::with_seed(!seed),
             started: Instant::now(),
             powered_off: BTreeSet::new(),
             departed: BTreeSet::new(),
@@ -97,6 +102,7 @@ impl RandomClusterTest {
             has_network,
             addresses: (1..=count).collect(),
             containers: Vec::new(),
+            services: Vec::new(),
             volumes: Vec::new(),
             keys: Vec::new(),
             serial: 0,
@@ -144,6 +150,7 @@ impl RandomClusterTest {
     }
 
     fn run_random_step(&mut self) {
+        self.random_service_action();
         if self.random.u8(..100) < 25 {
             let working = self.has_network.then(|| self.working_pairs());
             self.inject_fault();
@@ -184,6 +191,7 @@ fn run_seed(seed: u64) {
         if world.has_network {
             world.populate_networks();
         }
+        world.populate_services();
         (0..STEPS_PER_SEED).for_each(|_| world.run_random_step());
         world.heal_and_rejoin_hosts();
         world.assert_final_state();

@@ -38,7 +38,7 @@ fn wait_for_ready_hosts(hosts: &Hosts, count: usize) {
 }
 
 /// Stops the three members, and restores a backup on each.
-fn restore_backup_on_members(hosts: &mut Hosts, backup: &str) {
+pub(crate) fn restore_backup_on_members(hosts: &mut Hosts, backup: &str) {
     let members = store_request(hosts, 0, "GET", "/v2/members", "").unwrap();
     let members = members["members"].as_array().unwrap().iter();
     let members: Vec<String> = members

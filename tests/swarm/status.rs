@@ -141,13 +141,13 @@ fn follow_events(end: &str) {
 }
 
 #[test]
-fn inspect_port_and_unsupported_commands_give_accurate_responses() {
+fn inspect_port_and_other_commands_give_accurate_responses() {
     let hosts = start_cluster(2);
     let docker = cluster_docker_cli(&hosts, 0);
     for docker in hosts.cluster_docker_clis(0).into_iter().chain(hosts.docker(0)) {
         let missing = docker.run(&["inspect", "nothing"]);
         assert!(missing.stderr.to_lowercase().contains("no such object"), "{missing:?}");
-        docker.run(&["service", "ls"]).assert_fails("not supported yet");
+        assert_eq!(docker.ok(&["service", "ls", "-q"]), "");
     }
     run_sleep_container(&docker, "web", "-p 8000:80 -e constraint:node==host1").ok();
     assert_eq!(docker.ok(&["port", "web", "80"]), "192.0.2.2:8000");

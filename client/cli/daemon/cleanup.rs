@@ -12,13 +12,18 @@ use tokio::sync::watch;
 
 use crate::args::EngineArgs;
 
-/// Returns a hook that blocks all container starts if the engine was started only to clean up after a
-/// previous run; otherwise `None`.
+/// If the engine was started only to clean up after a previous run, discards the tasks' decrypted secrets and
+/// returns a hook that blocks all container starts; otherwise `None`.
 pub(super) fn cleanup_only_start_gate(args: &EngineArgs) -> Option<Arc<dyn ClusterStartControl>> {
     let device = |path| std::fs::metadata(path).map(|file| file.rdev()).ok();
     let has_no_input = device("/proc/self/fd/0").is_some_and(|input| Some(input) == device("/dev/null"));
-    (args.engine.stop_containers && args.until_stdin_ends && has_no_input)
-        .then(|| Arc::new(DenyAllContainerStarts::default()) as _)
+    if !(args.engine.stop_containers && args.until_stdin_ends && has_no_input) {
+        return None;
+    }
+    if let Err(error) = berth_cluster::detach_task_files(&args.engine.run_dir) {
+        tracing::warn!(%error, "cannot unmount the tasks' secrets and configs");
+    }
+    Some(Arc::new(DenyAllContainerStarts::default()))
 }
 
 #[derive(Debug, Default)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use berth_cluster::{Api, Cluster, ClusterRegistration, ClusterSettings, StoreControl, StoreRole};
-use berth_docker_api::{ApiConfig, ClusterBackend, ClusterResponse};
+use berth_docker_api::{ApiConfig, ClusterBackend, ClusterRequest, ClusterResponse};
 use berth_engine::{ClusterStartControl, Engine, FetchedImage, ImageSource, StartDecision};
 use berth_node::{HostInfoFuture, HostInfoHandler};
 use berth_sdk::EtcdClient;
@@ -73,6 +73,7 @@ impl HostStore {
         let client = config::with_credentials(client, args.engine.store_username.as_deref());
         let settings = ClusterSettings {
             data_dir: args.data_dir.clone(),
+            run_dir: std::path::absolute(&args.engine.run_dir).context("--run-dir")?,
             engine: api.socket.clone(),
             version: VERSION.to_owned(),
             host_name: hostname(),
@@ -233,18 +234,16 @@ impl ClusterStartControl for ClusterStartGate {
 struct ClusterApi(Arc<Cluster>, Api);
 
 impl ClusterBackend for ClusterApi {
-    fn handle<'a>(
-        &'a self,
-        method: &'a str,
-        path: &'a [&'a str],
-        query: &'a str,
-        body: &'a [u8],
-    ) -> ClusterResponse<'a> {
-        let (api, method, query, body) = (self.1.clone(), method.to_owned(), query.to_owned(), body.to_vec());
+    fn handle(&self, path: &[&str], request: ClusterRequest) -> ClusterResponse {
+        let api = self.1.clone();
         let path: Vec<String> = path.iter().map(|segment| (*segment).to_owned()).collect();
         // Run in a separate task so that a client disconnect cannot cancel a join or leave halfway.
-        let task = tokio::spawn(async move { api.handle(&method, &path, &query, body).await });
+        let task = tokio::spawn(async move { api.handle(&path, request).await });
         Box::pin(async move { task.await.ok()? })
+    }
+
+    fn swarm_info(&self) -> Option<serde_json::Value> {
+        self.0.swarm_info()
     }
 
     fn image_source(&self) -> Arc<dyn ImageSource> {

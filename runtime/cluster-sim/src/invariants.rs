@@ -20,7 +20,7 @@ const MAX_TXN_OPS: usize = 100;
 /// An invariant violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// The invariant's number, from 1 to 9, or from 11 to 17 for the cluster network.
+    /// The invariant's number, from 1 to 9, or from 11 to 17 for the cluster network. Services have their own.
     pub invariant: u8,
     /// The simulated time at which the invariant was violated, in milliseconds.
     pub time: u64,

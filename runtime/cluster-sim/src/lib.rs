@@ -2,7 +2,7 @@
 //! announcers, clients and network whose faults depend on a seed.
 //!
 //! [`run`] simulates one seed: load with faults, a fault-free recovery period, then final checks. The same
-//! seed gives the same trace.
+//! seed gives the same trace. [`run_services`] does the same for Docker's services.
 
 #![forbid(unsafe_code)]
 
@@ -19,9 +19,11 @@ mod network;
 mod overlay;
 mod process;
 mod run;
+mod services;
 mod world;
 
 pub use injected_bug::InjectedBug;
 pub use invariants::Violation;
 pub use overlay::NetworkBug;
 pub use run::{Options, Outcome, run};
+pub use services::{ServiceBug, ServiceOptions, run_services};

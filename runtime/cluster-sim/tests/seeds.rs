@@ -3,11 +3,19 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
-use berth_cluster_sim::{InjectedBug, NetworkBug, Options, run};
+use berth_cluster_sim::{InjectedBug, NetworkBug, Options, Outcome, ServiceBug, ServiceOptions, run, run_services};
+use berth_scheduler::services::{
+    self, Desired, Phase, Revision, SERVICES_ATTRIBUTE, Service, ServiceStatus, Task, TaskReport, TaskState,
+};
+use berth_scheduler::{Scheduler, State, keys};
+use serde_json::{Value, json};
 
 /// Each injected bug must be detected within this many seeds.
 const MAX_SEEDS_PER_FAULT: u64 = 3_000;
+/// How much of its trace the first broken seed prints.
+const MAX_PRINTED_EVENTS: usize = 60;
 
 fn is_full_test_run() -> bool {
     std::env::var("BERTH_TEST_FULL").is_ok_and(|value| value == "1")
@@ -19,13 +27,17 @@ fn env_number(name: &str) -> Option<u64> {
 
 /// Runs the seeds on two threads, then prints and returns the total event counts.
 #[expect(clippy::print_stdout, reason = "the summary is for the person running the test")]
-fn run_seeds(seeds: Range<u64>, options: Options) -> BTreeMap<&'static str, u64> {
+fn simulate_seeds(
+    seeds: Range<u64>,
+    hosts: &str,
+    simulate: &(dyn Fn(u64) -> Outcome + Sync),
+) -> BTreeMap<&'static str, u64> {
     let next = AtomicU64::new(seeds.start);
     let work = || {
         let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         let outcomes = taken
             .take_while(|seed| *seed < seeds.end)
-            .map(|seed| (seed, run(Options { seed, ..options })));
+            .map(|seed| (seed, simulate(seed)));
         outcomes.collect::<Vec<_>>()
     };
     let outcomes = std::thread::scope(|scope| {
@@ -34,13 +46,17 @@ fn run_seeds(seeds: Range<u64>, options: Options) -> BTreeMap<&'static str, u64>
     });
     let (mut counts, mut broken) = (BTreeMap::new(), Vec::new());
     for (seed, outcome) in outcomes {
+        if outcome.violation.is_some() && broken.is_empty() {
+            for event in &outcome.trace[outcome.trace.len().saturating_sub(MAX_PRINTED_EVENTS)..] {
+                println!("seed {seed}: {event}");
+            }
+        }
         broken.extend(outcome.violation.map(|violation| format!("seed {seed}: {violation}")));
         for (label, count) in outcome.counts {
             *counts.entry(label).or_default() += count;
         }
     }
     let description: Vec<String> = counts.iter().map(|(label, count)| format!("{count} {label}")).collect();
-    let hosts = if options.is_large { "1,000" } else { "3 to 12" };
     let all = seeds.end - seeds.start;
     println!(
         "{all} seeds of {hosts} hosts, {} broken: {}",
@@ -49,6 +65,11 @@ fn run_seeds(seeds: Range<u64>, options: Options) -> BTreeMap<&'static str, u64>
     );
     assert!(broken.is_empty(), "{}", broken.join("\n"));
     counts
+}
+
+fn run_seeds(seeds: Range<u64>, options: Options) -> BTreeMap<&'static str, u64> {
+    let hosts = if options.is_large { "1,000" } else { "3 to 12" };
+    simulate_seeds(seeds, hosts, &|seed| run(Options { seed, ..options }))
 }
 
 #[test]
@@ -203,4 +224,170 @@ fn a_seed_is_replayed_with_the_same_trace() {
             "seed {seed} has two traces"
         );
     }
+}
+
+fn with_services(seed: u64, bug: Option<ServiceBug>) -> ServiceOptions {
+    ServiceOptions {
+        seed,
+        bug,
+        is_traced: false,
+    }
+}
+
+fn trace_services(seed: u64, bug: Option<ServiceBug>) -> Outcome {
+    run_services(ServiceOptions {
+        seed,
+        bug,
+        is_traced: true,
+    })
+}
+
+#[test]
+fn services_keep_the_invariants() {
+    let first = env_number("BERTH_SIM_FIRST").unwrap_or(0);
+    let count = env_number("BERTH_SIM_COUNT").unwrap_or(if is_full_test_run() { 2_000 } else { 64 });
+    let counts = simulate_seeds(first..first + count, "3 to 5", &|seed| {
+        let outcome = run_services(with_services(seed, None));
+        if outcome.violation.is_some() {
+            trace_services(seed, None)
+        } else {
+            outcome
+        }
+    });
+    for label in [
+        "automatic rollbacks",
+        "crash loops",
+        "daemon restarts",
+        "deploys failed",
+        "deploys succeeded",
+        "drains",
+        "hosts removed",
+        "lost quorums",
+        "manual rollbacks",
+        "partitions",
+        "reboots",
+        "requests duplicated",
+        "services removed",
+        "slots with a volume",
+        "starts with a secret",
+        "tasks on lost hosts",
+        "unchanged specs",
+        "write-backs",
+    ] {
+        assert!(counts.contains_key(label), "the seeds had no {label}");
+    }
+}
+
+/// Like [`KNOWN_SEEDS`], in the order of [`ServiceBug::ALL`].
+const KNOWN_SERVICE_SEEDS: [u64; 12] = [0, 0, 0, 1, 1, 0, 0, 0, 0, 3, 2, 0];
+
+#[test]
+fn services_detect_each_injected_bug() {
+    for ((bug, invariant), known) in ServiceBug::ALL.into_iter().zip(KNOWN_SERVICE_SEEDS) {
+        let found = [known].into_iter().chain(0..MAX_SEEDS_PER_FAULT).find_map(|seed| {
+            let violation = run_services(with_services(seed, Some(bug))).violation?;
+            let baseline = run_services(with_services(seed, None));
+            baseline.violation.is_none().then_some((seed, violation))
+        });
+        let (seed, violation) = found.unwrap_or_else(|| panic!("invariant {invariant} misses {bug:?}"));
+        println!("injected {bug:?}: seed {seed}, {violation}");
+    }
+}
+
+/// If `BERTH_SIM_SEED` is set, runs that seed and prints its trace.
+#[test]
+fn services_repeat_the_trace_of_a_seed() {
+    let requested_seed = env_number("BERTH_SIM_SEED");
+    let name = std::env::var("BERTH_SIM_PLANT").unwrap_or_default();
+    let bug = ServiceBug::ALL
+        .into_iter()
+        .map(|(bug, _)| bug)
+        .find(|bug| format!("{bug:?}") == name);
+    for seed in requested_seed.map_or(0..4, |seed| seed..seed + 1) {
+        let Outcome { trace, violation, .. } = trace_services(seed, bug);
+        if requested_seed.is_some() {
+            println!("{}\n{violation:?}", trace.join("\n"));
+        }
+        assert!(
+            !trace.is_empty() && trace == trace_services(seed, bug).trace,
+            "seed {seed} has two traces"
+        );
+    }
+}
+
+fn put(state: &mut State, key: &str, document: &Value) {
+    state.apply(key, Some(&document.to_string()), state.index + 1);
+}
+
+/// Adds a completely deployed service whose slot N runs on the host `hN`.
+fn add_running_service(state: &mut State, number: u64, replicas: u64) {
+    let id = format!("s{number}");
+    let mut service = Service {
+        id: id.clone(),
+        name: id.clone(),
+        generation: 1,
+        ..Service::default()
+    };
+    service.current.revision.clone_from(&id);
+    service.current.settings.replicas = Some(replicas);
+    let status = ServiceStatus {
+        generation: 1,
+        phase: Phase::Completed,
+        is_proven: true,
+        progress: usize::try_from(replicas).expect("few replicas"),
+        completed: 1,
+        ..ServiceStatus::default()
+    };
+    put(state, &services::keys::revision(&id), &json!(Revision::default()));
+    put(state, &services::keys::service(&id), &json!(service));
+    put(state, &services::keys::status(&id), &json!(status));
+    let report = TaskReport {
+        state: TaskState::Running,
+        running_since: 1,
+        ..TaskReport::default()
+    };
+    for slot in 1..=replicas {
+        let task = Task {
+            id: format!("{slot:04x}{number:04x}").repeat(8),
+            service: id.clone(),
+            slot,
+            revision: id.clone(),
+            generation: 1,
+            host: format!("h{slot}"),
+            desired: Desired::Running,
+            ..Task::default()
+        };
+        put(state, &services::keys::task(&task.id), &json!(task));
+        put(state, &services::keys::report(&task.id), &json!(report));
+    }
+}
+
+#[test]
+fn services_with_5000_running_tasks_need_no_write() {
+    let mut state = State::default();
+    for id in (1..=100).map(|number| format!("h{number}")) {
+        let host = json!({ "id": id, "name": id, "takes_containers": true, "facts": { SERVICES_ATTRIBUTE: "1" } });
+        put(&mut state, &keys::document_key("hosts", &id), &host);
+        state.leases.insert(id, "lease".to_owned());
+    }
+    (0..50).for_each(|number| add_running_service(&mut state, number, 100));
+    put(&mut state, &services::keys::guard(), &json!(true));
+    put(
+        &mut state,
+        &keys::active_scheduler(),
+        &json!({ "host": "h1", "lease": "lease" }),
+    );
+    assert_eq!(state.services.reports.len(), 5_000);
+
+    let mut scheduler = Scheduler::new("h1", "lease");
+    let start = Instant::now();
+    let transactions = scheduler.decide(&state, 0);
+    println!("a round with 5,000 tasks on 100 hosts took {:?}", start.elapsed());
+    assert_eq!(transactions, []);
+    assert_eq!(scheduler.next_wakeup(), None);
+
+    // The round was not idle for another reason: the same scheduler replaces a missing task.
+    let key = services::keys::task_directory(state.services.tasks.keys().next().unwrap());
+    state.apply(&key, None, state.index + 1);
+    assert_eq!(scheduler.decide(&state, 1).len(), 1);
 }

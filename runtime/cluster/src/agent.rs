@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::ClusterError;
 use crate::identity::Identity;
+use crate::secrets::TaskFiles;
 use crate::state::ClusterStore;
 use crate::state::commit::CommitOutcome;
 use crate::transport::engines::Engines;
@@ -26,6 +27,7 @@ use fencing::{Fencing, KillDeadlines};
 use images::ImageFetches;
 use observer::EngineObserver;
 use records::ContainerRecords;
+use tasks::Tasks;
 
 pub(crate) mod documents;
 pub(crate) mod events;
@@ -40,6 +42,7 @@ pub(crate) mod references;
 mod start_gate;
 pub(crate) mod status;
 pub(crate) mod steps;
+pub(crate) mod tasks;
 
 /// Retry delay after an engine or store error.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -56,6 +59,7 @@ pub(crate) struct AgentState {
     pub(crate) store: Arc<ClusterStore>,
     pub(crate) engines: Arc<Engines>,
     pub(crate) records: ContainerRecords,
+    pub(crate) tasks: Tasks,
     pub(crate) fencing: Fencing,
     interrupted: start_gate::InterruptedContainers,
     pub(crate) events: EngineEvents,
@@ -78,11 +82,13 @@ impl AgentState {
         store: Arc<ClusterStore>,
         engines: Arc<Engines>,
         deadlines: watch::Sender<KillDeadlines>,
+        task_files: TaskFiles,
     ) -> Result<Self, ClusterError> {
         let records = ContainerRecords::open(&identity.dir, &identity.id)?;
-        Ok(Self {
+        let agent = Self {
             interrupted: start_gate::InterruptedContainers::open(&identity.dir, |id| records.get(id).is_some()),
             records,
+            tasks: Tasks::open(&identity.dir, task_files)?,
             identity,
             store,
             engines,
@@ -93,7 +99,9 @@ impl AgentState {
             strays: watch::Sender::default(),
             network_lock: tokio::sync::Mutex::default(),
             reserved: Mutex::default(),
-        })
+        };
+        tasks::publish_fences(&agent);
+        Ok(agent)
     }
 
     pub(crate) fn reserved_resources(&self) -> Reserved {
@@ -274,15 +282,12 @@ fn warn_if_record_missing(agent: &AgentState, id: &str, container: &Container) {
 
 /// Confirms in the store that this host has caught up after a backup restore. Does so only once the host's
 /// stored status lists all its volumes, because other hosts then rely on that list whenever this host is
-/// down.
+/// down, and once its tasks are written back, because the scheduler would replace them.
 async fn confirm_restore(agent: &AgentState, transaction: &Transaction) -> StepOutcome {
     let names = agent.engines.local().volume_names().await;
     let view = agent.store.snapshot();
-    if names.is_ok_and(|names| {
-        names
-            .iter()
-            .all(|name| is_volume_reported(&view, &agent.identity.id, name))
-    }) {
+    let is_reported = |name: &String| is_volume_reported(&view, &agent.identity.id, name);
+    if names.is_ok_and(|names| names.iter().all(is_reported)) && agent.tasks.are_written_back(&view) {
         commit_transaction(agent, "", transaction, false).await
     } else {
         postpone_reconcile_step().await

@@ -1,4 +1,4 @@
-//! Cluster routes on the host's local socket: Docker's `swarm` and `node` APIs, and Berth's own under `/berth`.
+//! Cluster routes on the host's local socket: Docker's Swarm API, and Berth's own under `/berth`.
 
 mod hosts;
 mod machines;
@@ -8,6 +8,9 @@ mod node_filters;
 mod nodes;
 mod overview;
 mod placement;
+mod secrets;
+mod service_logs;
+mod services;
 mod swarm;
 mod web_ui;
 
@@ -17,9 +20,10 @@ use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::FromRequestParts;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{any, delete, get, post};
+use axum::routing::{delete, get, post};
+use berth_scheduler::services::docker::Filters;
 use http::request::Parts;
-use http::{Method, Request, StatusCode};
+use http::{HeaderValue, Method, Request, StatusCode, header};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
@@ -27,6 +31,7 @@ use tower_service::Service as _;
 
 use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
+use crate::router::filters;
 use crate::transport::http::url_encode;
 
 pub use placement::check_label;
@@ -39,7 +44,7 @@ impl Api {
     /// Creates the HTTP router for the cluster API.
     #[must_use]
     pub fn new(cluster: Arc<Cluster>) -> Self {
-        let mut router = Router::new()
+        let router = Router::new()
             .route("/swarm", get(swarm::inspect))
             .route("/swarm/init", post(swarm::init))
             .route("/swarm/join", post(swarm::join))
@@ -62,35 +67,45 @@ impl Api {
             .route("/berth/network/path", get(network::path))
             .route("/berth/strategy", post(placement::set_strategy))
             .route("/berth/machines", get(machines::list).post(machines::add))
-            .route("/berth/machines/{name}", delete(machines::remove));
-        for kind in ["services", "tasks", "secrets", "configs"] {
-            router = router
-                .route(&format!("/{kind}"), any(swarm::reject_unsupported_route))
-                .route(&format!("/{kind}/{{*rest}}"), any(swarm::reject_unsupported_route));
-        }
+            .route("/berth/machines/{name}", delete(machines::remove))
+            .merge(services::routes())
+            .merge(service_logs::routes())
+            .merge(secrets::routes());
         Self(router.with_state(cluster))
     }
 
     /// Handles a request. `path` is already decoded and has no API version prefix. Returns `None` for an unknown route.
-    pub async fn handle(
-        mut self,
-        method: &str,
-        path: &[String],
-        query: &str,
-        body: Vec<u8>,
-    ) -> Option<(StatusCode, Value)> {
+    pub async fn handle(mut self, path: &[String], mut request: Request<Bytes>) -> Option<Response> {
         let path: Vec<String> = path.iter().map(|segment| url_encode(segment)).collect();
-        let request = Request::builder()
-            .method(method)
-            .uri(format!("/{}?{query}", path.join("/")));
-        let Ok(response) = self.0.call(request.body(Body::from(body)).ok()?).await;
-        let status = response.status();
-        let body = to_bytes(response.into_body(), usize::MAX).await.ok()?;
-        // Handle Axum's built-in error responses: an empty body (unknown route or method) becomes `None`, and
-        // plain text (invalid query) is wrapped in JSON.
-        let text = || json!({ "message": String::from_utf8_lossy(&body) });
-        (!body.is_empty()).then(|| (status, serde_json::from_slice(&body).unwrap_or_else(|_| text())))
+        let target = format!("/{}?{}", path.join("/"), request.uri().query().unwrap_or_default());
+        *request.uri_mut() = target.parse().ok()?;
+        let Ok(mut response) = self.0.call(request.map(Body::from)).await;
+        if !response.status().is_success() {
+            response = to_json_error(response).await?;
+        }
+        let headers = response.headers_mut();
+        // The server that sends the response derives the length from its body.
+        headers.remove(header::CONTENT_LENGTH);
+        // Handlers return JSON as a `String`, which Axum labels as text.
+        if let Some(kind) = headers.get_mut(header::CONTENT_TYPE)
+            && kind.as_bytes().starts_with(b"text/plain")
+        {
+            *kind = HeaderValue::from_static("application/json");
+        }
+        Some(response)
     }
+}
+
+/// Converts Axum's own errors: an unknown route or method becomes `None`, and plain text is wrapped in JSON.
+async fn to_json_error(response: Response) -> Option<Response> {
+    let status = response.status();
+    let body = to_bytes(response.into_body(), usize::MAX).await.ok()?;
+    if body.is_empty() && matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) {
+        return None;
+    }
+    let text = || json!({ "message": String::from_utf8_lossy(&body) });
+    let document: Value = serde_json::from_slice(&body).unwrap_or_else(|_| text());
+    Some((status, document.to_string()).into_response())
 }
 
 impl IntoResponse for ClusterError {
@@ -110,6 +125,14 @@ fn json_response(document: &impl Serialize) -> ApiResult {
 /// Docker clients do not always send.
 fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, ClusterError> {
     serde_json::from_slice(body).map_err(|error| ClusterError::bad_request(format!("invalid request body: {error}")))
+}
+
+/// Parses the `filters` parameter of a list, which may be empty.
+fn parse_filters(text: &str) -> Result<Filters, ClusterError> {
+    if text.is_empty() {
+        return Ok(Filters::new());
+    }
+    filters::parse(text).ok_or_else(|| ClusterError::bad_request("invalid filter"))
 }
 
 /// A boolean query parameter, by the rules of Docker's API.

@@ -41,6 +41,7 @@ use crate::membership::rotation::{Rotation, encode_secret_header};
 use crate::network::NetworkAgent;
 use crate::network::local::LocalNetwork;
 use crate::router::Router;
+use crate::secrets::{SecretKeys, TaskFiles};
 use crate::state::ClusterStore;
 use crate::transport::engines::{Engines, keep_connections_warm};
 use crate::transport::relay::{Relay, Upstreams};
@@ -65,6 +66,8 @@ pub use member::startup_store_role;
 pub struct ClusterSettings {
     /// The daemon's data directory. Cluster files are in a subdirectory.
     pub data_dir: PathBuf,
+    /// The absolute path of the engine's run directory. The secrets and configs of tasks are in a tmpfs below it.
+    pub run_dir: PathBuf,
     /// Path of the local engine socket.
     pub engine: PathBuf,
     /// Berth's version.
@@ -100,6 +103,7 @@ pub(crate) struct JoinedHost {
     pub(crate) heartbeat: Arc<Heartbeat>,
     pub(crate) monitor: Arc<Monitor>,
     pub(crate) network: Arc<NetworkAgent>,
+    pub(crate) secret_keys: Arc<SecretKeys>,
     pub(crate) cached_hosts: tokio::sync::Mutex<Option<ProbedHosts>>,
     agent: Arc<AgentState>,
     pub(crate) router: Arc<Router>,
@@ -320,6 +324,7 @@ impl Cluster {
         agents.spawn(Arc::clone(&joined.monitor).track_moves(joined.heartbeat.renewed.subscribe()));
         agents.spawn(report_faults(Arc::clone(&joined.agent), joined.promotion.subscribe()));
         agents.spawn(agent::run(Arc::clone(&joined.agent)));
+        agents.spawn(agent::tasks::run(Arc::clone(&joined.agent)));
         agents.spawn(crate::schedule::run(
             Arc::clone(&joined.identity),
             Arc::clone(&joined.store),
@@ -418,11 +423,17 @@ impl Cluster {
             Arc::clone(&transport),
             store.view.clone(),
         ));
+        let secret_keys = Arc::new(SecretKeys::new(
+            Arc::clone(&identity),
+            Arc::clone(&store),
+            Arc::clone(&transport),
+        ));
         let agent = Arc::new(AgentState::new(
             Arc::clone(&identity),
             Arc::clone(&store),
             Arc::clone(&engines),
             self.deadlines.clone(),
+            TaskFiles::new(&self.settings.run_dir, Arc::clone(&secret_keys)),
         )?);
         let heartbeat = Arc::new(Heartbeat::new(Arc::clone(&agent), Arc::clone(&upstreams)));
         Ok(JoinedHost {
@@ -453,6 +464,7 @@ impl Cluster {
             transport,
             engines,
             heartbeat,
+            secret_keys,
             agent,
             upstreams,
         })

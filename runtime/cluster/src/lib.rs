@@ -12,12 +12,13 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `api` | Docker's `swarm` and `node` routes, and Berth's own |
+//! | `api` | Docker's Swarm routes, and Berth's own |
 //! | `cluster` | `up`, `join` and `leave`; starts and stops the loops below |
 //! | `router` | the cluster socket |
 //! | `membership` | the heartbeat, admitting hosts, the peer server, the roles of stores |
 //! | `network` | this host's part in the cluster network |
-//! | `agent` | runs the containers that are placed on this host |
+//! | `agent` | runs the containers and tasks that are placed on this host |
+//! | `secrets` | encrypts secrets and configs, and writes them to a tmpfs for tasks |
 //! | `transport` | TLS and HTTP between hosts, calls of engines, the gateway's relay |
 //! | `schedule` | runs this host's scheduler |
 //! | `identity` | this host's id, certificates and files |
@@ -38,6 +39,7 @@ mod membership;
 mod network;
 mod router;
 mod schedule;
+mod secrets;
 mod state;
 mod transport;
 
@@ -47,4 +49,5 @@ pub use cluster::{Cluster, ClusterSettings, is_cloned_host, startup_store_role};
 pub use error::ClusterError;
 pub use identity::local_host::{CA_KEY_FILE, LocalHostConfig, read_host_config};
 pub use membership::roles::{ClusterFuture, ClusterRegistration, MemberSettings, StoreControl, StoreRole};
+pub use secrets::detach_task_files;
 pub use transport::relay::HostFilter;

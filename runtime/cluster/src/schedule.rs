@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::identity::Identity;
+use crate::identity::machine::now_nanos;
 use crate::state::ClusterStore;
 use crate::state::commit::CommitOutcome;
 
@@ -25,6 +26,7 @@ pub(crate) async fn run(identity: Arc<Identity>, store: Arc<ClusterStore>) {
     loop {
         let view = Arc::clone(&views.borrow_and_update());
         let now = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        scheduler.set_wall_clock(now_nanos());
         let transactions = scheduler.decide(&view, now);
         drop(view);
         if transactions.is_empty() {

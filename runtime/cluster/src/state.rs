@@ -1,6 +1,7 @@
 //! Access to the cluster state in the store: clients for writing, and a local cache (the view) kept current by a watch.
 
 pub(crate) mod commit;
+mod services;
 pub(crate) mod view;
 
 use std::sync::Arc;
@@ -23,6 +24,11 @@ pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// A quorum read slower than this suggests that the host is partitioned.
 const QUORUM_PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The error for a write whose conditions have failed.
+pub(crate) fn change_rejected_error() -> ClusterError {
+    ClusterError::unavailable("the cluster's store has rejected the change: repeat the command")
+}
 
 #[derive(Debug)]
 pub(crate) struct ClusterStore {

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use http::StatusCode;
+use axum::body::{Body, Bytes};
+use http::{Request, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -31,19 +32,19 @@ pub struct ApiConfig {
     pub hosts: Option<Arc<dyn ClusterBackend>>,
 }
 
+/// A request for a cluster route, with its whole body.
+pub type ClusterRequest = Request<Bytes>;
+
 /// Future response of a cluster route; `None` if no route matches.
-pub type ClusterResponse<'a> = Pin<Box<dyn Future<Output = Option<(StatusCode, Value)>> + Send + 'a>>;
+pub type ClusterResponse = Pin<Box<dyn Future<Output = Option<Response<Body>>> + Send>>;
 
 /// The Docker API's interface to the cluster.
 pub trait ClusterBackend: Debug + Send + Sync {
-    /// Handles a request whose path starts with `swarm`, `nodes` or `berth`.
-    fn handle<'a>(
-        &'a self,
-        method: &'a str,
-        path: &'a [&'a str],
-        query: &'a str,
-        body: &'a [u8],
-    ) -> ClusterResponse<'a>;
+    /// Handles a request of Docker's Swarm API or under `/berth`. `path` is decoded and has no version prefix.
+    fn handle(&self, path: &[&str], request: ClusterRequest) -> ClusterResponse;
+
+    /// The `Swarm` section of `/info`; `None` outside a cluster.
+    fn swarm_info(&self) -> Option<Value>;
 
     /// An image source that covers all hosts.
     fn image_source(&self) -> Arc<dyn berth_engine::ImageSource>;

@@ -170,14 +170,14 @@ async fn route(api: Arc<Api>, request: Request<Body>) -> ApiResult {
     let segments: Vec<&str> = path.strip_prefix('/').unwrap_or(path).split('/').collect();
     let method = request.method().clone();
     match (method.as_str(), segments.as_slice()) {
-        ("GET" | "HEAD", ["_ping"]) => Ok(system::ping()),
+        ("GET" | "HEAD", ["_ping"]) => Ok(system::ping(&api)),
         ("GET", ["version"]) => system::version(&api),
         ("GET", ["metrics"]) => metrics::metrics(&api).await,
         ("GET", ["berth", "crashed"]) => metrics::crashed_containers(&api).await,
         ("GET", ["system", "df"]) => disk::usage(&api).await,
         ("POST", ["build"]) => build::build(&api, &params, request).await,
         ("POST", ["build", "prune"]) => prune::prune_build_cache(&api, &params).await,
-        ("GET", ["info"]) => system::info(&api).await,
+        ("GET", ["info"]) => system::info(&api, request.headers()).await,
         ("POST", ["grpc"]) => buildkit::grpc(&api, &params, request),
         ("POST", ["session"]) => buildkit::session(&api, request),
         ("POST", ["auth"]) => registry::login(&api, request).await,

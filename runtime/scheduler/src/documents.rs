@@ -27,6 +27,9 @@ pub struct StoredHostSettings {
     /// change; otherwise this record's own index applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub availability_index: Option<u64>,
+    /// Whether the host was demoted. The role matters only to `node.role` constraints.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_worker: bool,
 }
 
 /// A client's request to create a container in the cluster.

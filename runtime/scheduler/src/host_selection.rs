@@ -211,7 +211,7 @@ impl<'a> PlacementQuery<'a> {
             }
             HostCheck::Ports(ports) => ports.iter().all(|port| {
                 let own = || freed().flat_map(|(_, ports)| ports).filter(|item| item == port).count();
-                account.ports.get(port).is_none_or(|holders| *holders <= own())
+                account.ports.get(*port).is_none_or(|holders| *holders <= own())
             }),
             HostCheck::Slots(count) => {
                 let slots = account
@@ -365,7 +365,7 @@ impl<'a> HostCheck<'a> {
         )
     }
 
-    fn description(&self) -> String {
+    pub(crate) fn description(&self) -> String {
         match self {
             Self::OneOf(description, _) | Self::NoneOf(description, _) | Self::Network(description, _) => {
                 description.clone()
@@ -440,7 +440,7 @@ fn container_references<'a>(
     references.into_iter().flatten()
 }
 
-fn host_names(accounts: &[&HostUsage<'_>]) -> String {
+pub(crate) fn host_names(accounts: &[&HostUsage<'_>]) -> String {
     let mut names: Vec<&str> = accounts.iter().map(|account| account.host.name.as_str()).collect();
     if names.len() <= MAX_LISTED_NAMES {
         names.sort_unstable();

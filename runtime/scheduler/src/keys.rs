@@ -26,7 +26,9 @@
 //! | `networks/ID` | an overlay | the host that received the request |
 //! | `addresses/IP` | the claim of an overlay address | the host of the container's active instance |
 //! | `network-claims/ID` | the overlay's newest claim; a condition for its removal | the host that claims |
-//! | `balancers/SERVICE` | a service's ingress ports and tasks | only tests so far |
+//! | `balancers/SERVICE` | a service's ingress ports and tasks | the scheduler |
+//!
+//! [`crate::services::keys`] has the keys of services, tasks, secrets and configs.
 
 use std::net::Ipv4Addr;
 

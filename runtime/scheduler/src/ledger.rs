@@ -1,12 +1,15 @@
-//! Tracks the resources reserved on each host: by its local containers, by containers scheduled onto it, and
-//! by assignments made in the current scheduling pass.
+//! Tracks the resources reserved on each host: by its local containers, by containers and tasks scheduled onto it,
+//! and by assignments made in the current scheduling pass.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, Reserved};
+use berth_wire::network::Transport;
 
 use crate::documents::RunState;
 use crate::network::placement::Topology;
+use crate::services::{Port, TaskRef, TaskSpec};
 use crate::state::{Container, State};
 
 /// Nano-CPUs per CPU.
@@ -21,8 +24,8 @@ pub(crate) struct HostUsage<'a> {
     pub(crate) is_ready: bool,
     pub(crate) memory: u64,
     pub(crate) nano_cpus: u64,
-    /// The number of containers that hold each port.
-    pub(crate) ports: BTreeMap<&'a str, usize>,
+    /// The number of containers and tasks that hold each port.
+    pub(crate) ports: BTreeMap<Cow<'a, str>, usize>,
     /// The containers placed on this host, including exited ones.
     pub(crate) containers: Vec<(&'a str, &'a Container)>,
     /// The number of containers that reserve resources on this host.
@@ -31,6 +34,8 @@ pub(crate) struct HostUsage<'a> {
     pub(crate) replicas: BTreeMap<&'a str, usize>,
     /// The number of containers for which this host is the standby (the expected failover target).
     pub(crate) standby_count: usize,
+    /// The number of tasks on this host that have not ended.
+    pub(crate) task_count: usize,
 }
 
 /// A container's reservations and all its host ports; `None` if it has exited.
@@ -56,6 +61,40 @@ pub(crate) fn accounted_hosts(container: &Container) -> impl Iterator<Item = &st
         .chain(instance.filter(|instance| Some(*instance) != placement))
 }
 
+/// What a task holds on its host.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TaskResources<'a> {
+    pub(crate) reserved: &'a Reserved,
+    reported_ports: &'a [Port],
+}
+
+impl<'a> TaskResources<'a> {
+    /// `None` if the task has ended.
+    pub(crate) fn of(state: &'a State, task: TaskRef<'a>) -> Option<Self> {
+        if task.has_ended() {
+            return None;
+        }
+        Some(Self {
+            reserved: &state.services.revision(&task.task.revision)?.spec.reserved,
+            reported_ports: task.report.map(|report| report.ports.as_slice()).unwrap_or_default(),
+        })
+    }
+
+    /// The fixed host ports and those that the engine chose, such as `80/tcp`.
+    pub(crate) fn ports(self) -> impl Iterator<Item = Cow<'a, str>> {
+        let fixed = &self.reserved.ports;
+        let reported = self.reported_ports.iter().map(|port| match port.protocol {
+            Transport::Tcp => format!("{}/tcp", port.published),
+            Transport::Udp => format!("{}/udp", port.published),
+        });
+        let chosen = reported.filter(move |port| !fixed.contains(port));
+        fixed
+            .iter()
+            .map(|port| Cow::Borrowed(port.as_str()))
+            .chain(chosen.map(Cow::Owned))
+    }
+}
+
 impl<'a> HostUsage<'a> {
     pub(crate) fn new(state: &'a State, host: &'a HostDocument) -> Self {
         let status = state.status.get(&host.id).map(|status| &status.host);
@@ -71,11 +110,12 @@ impl<'a> HostUsage<'a> {
             is_ready: state.is_host_ready(&host.id),
             memory: local.map_or(0, |local| local.memory),
             nano_cpus: local.map_or(0, |local| local.nano_cpus),
-            ports: ports.map(|port| (port.as_str(), 1)).collect(),
+            ports: ports.map(|port| (Cow::Borrowed(port.as_str()), 1)).collect(),
             containers: Vec::new(),
             count: running.count(),
             replicas: BTreeMap::new(),
             standby_count: 0,
+            task_count: 0,
         }
     }
 
@@ -84,14 +124,24 @@ impl<'a> HostUsage<'a> {
         let Some((reserved, ports)) = reserved_resources(container) else {
             return;
         };
+        self.reserve(reserved, ports.map(Cow::Borrowed));
+        self.count += 1;
+        if let Some(request) = &container.request {
+            *self.replicas.entry(&request.value.service).or_default() += 1;
+        }
+    }
+
+    /// Leaves `count` alone, which has the running tasks from the host's status.
+    fn add_task(&mut self, resources: TaskResources<'a>) {
+        self.reserve(resources.reserved, resources.ports());
+        self.task_count += 1;
+    }
+
+    fn reserve(&mut self, reserved: &Reserved, ports: impl Iterator<Item = Cow<'a, str>>) {
         self.memory = self.memory.saturating_add(reserved.memory);
         self.nano_cpus = self.nano_cpus.saturating_add(reserved.nano_cpus);
         for port in ports {
             *self.ports.entry(port).or_default() += 1;
-        }
-        self.count += 1;
-        if let Some(request) = &container.request {
-            *self.replicas.entry(&request.value.service).or_default() += 1;
         }
     }
 
@@ -114,13 +164,21 @@ impl<'a> HostUsage<'a> {
             .is_some_and(|status| status.inventory.images.contains_key(id))
     }
 
-    /// Looks up a host label or built-in attribute, ignoring the case of its name.
     pub(crate) fn label(&self, name: &str) -> Option<&'a str> {
-        let operator_labels = self.settings.into_iter().flat_map(|settings| &settings.labels);
-        let mut all = operator_labels.chain(&self.host.labels).chain(&self.host.facts);
-        all.find(|(key, _)| key.eq_ignore_ascii_case(name))
-            .map(|(_, value)| value.as_str())
+        host_label(self.host, self.settings, name)
     }
+}
+
+/// Looks up a host label or built-in attribute, ignoring the case of its name.
+pub(crate) fn host_label<'a>(
+    host: &'a HostDocument,
+    settings: Option<&'a HostSettings>,
+    name: &str,
+) -> Option<&'a str> {
+    let operator_labels = settings.into_iter().flat_map(|settings| &settings.labels);
+    let mut all = operator_labels.chain(&host.labels).chain(&host.facts);
+    all.find(|(key, _)| key.eq_ignore_ascii_case(name))
+        .map(|(_, value)| value.as_str())
 }
 
 /// The resource usage of all hosts, sorted by host id.
@@ -161,6 +219,13 @@ impl<'a> ResourceLedger<'a> {
                 ledger.slots.entry(&request.value.slot).or_default().push(container);
             }
         }
+        for task in state.services.tasks_where(|task| !task.host.is_empty()) {
+            if let Some(resources) = TaskResources::of(state, task)
+                && let Some(account) = ledger.host_usage_mut(&task.task.host)
+            {
+                account.add_task(resources);
+            }
+        }
         ledger
     }
 
@@ -183,6 +248,19 @@ impl<'a> ResourceLedger<'a> {
         self.topology.assign(host, id, container);
         if let Some(account) = self.host_usage_mut(host) {
             account.add(id, container);
+        }
+    }
+
+    /// Records a task that the current pass has placed.
+    pub(crate) fn add_task(&mut self, host: &'a str, spec: &'a TaskSpec) {
+        for overlay in spec.overlays.keys() {
+            self.topology.assign_task(host, overlay);
+        }
+        if let Some(account) = self.host_usage_mut(host) {
+            account.add_task(TaskResources {
+                reserved: &spec.reserved,
+                reported_ports: &[],
+            });
         }
     }
 }

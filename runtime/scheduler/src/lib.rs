@@ -29,6 +29,7 @@ mod reconcile;
 mod restore;
 mod rule;
 mod scheduler;
+pub mod services;
 mod state;
 mod writes;
 

@@ -14,6 +14,7 @@ mod handover;
 mod moves;
 mod requests;
 mod round;
+mod services;
 mod timers;
 
 use berth_wire::cluster::HostDocument;
@@ -47,6 +48,8 @@ pub struct Scheduler {
     timers: Timers,
     /// The last cluster state version for which there was nothing to schedule; used to skip redundant passes.
     idle_version: Option<u64>,
+    /// The time for timestamps, in Unix nanoseconds.
+    wall_clock: i64,
 }
 
 impl Scheduler {
@@ -62,7 +65,13 @@ impl Scheduler {
             uncertain_term: None,
             timers: Timers::default(),
             idle_version: None,
+            wall_clock: 0,
         }
+    }
+
+    /// Sets the time, in Unix nanoseconds, that [`Self::decide`] writes into documents. No decision depends on it.
+    pub fn set_wall_clock(&mut self, now: i64) {
+        self.wall_clock = now;
     }
 
     /// Runs a scheduling pass and returns transactions, which may be sent in any order or concurrently. `now`
@@ -83,7 +92,7 @@ impl Scheduler {
         let transactions = if !has_lease || !state.hosts.contains_key(&self.role.host) {
             Vec::new()
         } else if term.is_some() {
-            SchedulingRound::new(state, &mut self.timers, losses).decide()
+            SchedulingRound::new(state, &mut self.timers, losses).decide(self.wall_clock)
         } else if own.is_some() || self.should_campaign(state) {
             let mut writes = TransactionBuilder::default();
             writes.if_key_unchanged(keys::active_scheduler(), state.scheduler.as_ref());

@@ -18,6 +18,7 @@ use crate::documents::{
     SchedulerIdentity, StoredHostSettings, StoredStatus, UploadedArchive,
 };
 use crate::network::NetworkState;
+use crate::services::ServiceState;
 
 /// A parsed value from the store, with the store index at which it was written.
 #[derive(Debug, PartialEq, Eq)]
@@ -294,6 +295,8 @@ pub struct State {
     pub restored: OrdMap<String, ()>,
     /// The cluster network.
     pub network: NetworkState,
+    /// Services, tasks, secrets and configs.
+    pub services: ServiceState,
 }
 
 /// Parses a document. One that cannot be parsed, such as a newer Berth version's format, is treated as missing.
@@ -373,6 +376,7 @@ impl State {
                     self.keep_scheduling_version();
                 }
             }
+            _ if self.services.apply(kind, rest, value, index) => {}
             _ => return,
         }
         self.version += 1;

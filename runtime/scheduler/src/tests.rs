@@ -7,3 +7,4 @@ mod moves;
 mod overlay;
 mod placement;
 mod restore;
+mod services;

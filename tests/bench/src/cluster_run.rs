@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use berth_harness::{Berth, Hosts, request, request_unix_within, until};
+use berth_scheduler::services::SERVICES_ATTRIBUTE;
 use berth_scheduler::{Request, Rule, Scheduler, State, keys, submit_create_request};
 use berth_wire::cluster::HostDocument;
 use berth_wire::transaction::{Transaction, Write};
@@ -95,17 +96,23 @@ fn measure_container_starts(berth: &Berth) -> anyhow::Result<Vec<[String; 3]>> {
     Ok(cases.iter().zip(times).map(row).collect())
 }
 
-/// Measures the scheduler alone, applying its writes directly to an in-memory state.
-fn measure_scheduler() -> anyhow::Result<[String; 3]> {
-    let mut state = State::default();
-    let set = |state: &mut State, key: &str, value: &str| state.apply(key, Some(value), state.index + 1);
-    let commit = |state: &mut State, transaction: &Transaction| {
-        for write in &transaction.writes {
-            if let Write::Set(write) = write {
-                set(state, &write.key, &write.value);
-            }
+/// Writes a key of an in-memory state.
+pub(crate) fn set(state: &mut State, key: &str, value: &str) {
+    state.apply(key, Some(value), state.index + 1);
+}
+
+/// Sets the keys that a transaction sets, without checking its conditions.
+pub(crate) fn commit(state: &mut State, transaction: &Transaction) {
+    for write in &transaction.writes {
+        if let Write::Set(write) = write {
+            set(state, &write.key, &write.value);
         }
-    };
+    }
+}
+
+/// The state of a large, empty cluster. Each host's lease has the value `lease`.
+pub(crate) fn simulate_hosts() -> anyhow::Result<State> {
+    let mut state = State::default();
     for number in 0..LARGE_CLUSTER_HOST_COUNT {
         let host = HostDocument {
             id: format!("{number:032}"),
@@ -117,6 +124,7 @@ fn measure_scheduler() -> anyhow::Result<[String; 3]> {
                 ["ssd", "disk"][usize::from(number % 2)].to_owned(),
             )]
             .into(),
+            facts: [(SERVICES_ATTRIBUTE.to_owned(), "1".to_owned())].into(),
             takes_containers: true,
             ..HostDocument::default()
         };
@@ -127,6 +135,12 @@ fn measure_scheduler() -> anyhow::Result<[String; 3]> {
         );
         set(&mut state, &keys::document_key("leases", &host.id), "lease");
     }
+    Ok(state)
+}
+
+/// Measures the scheduler alone, applying its writes directly to an in-memory state.
+fn measure_scheduler() -> anyhow::Result<[String; 3]> {
+    let mut state = simulate_hosts()?;
     for number in 0..PLACEMENT_REQUEST_COUNT {
         let mut request = Request {
             name: format!("c{number}"),

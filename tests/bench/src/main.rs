@@ -23,6 +23,7 @@ mod million;
 mod network;
 mod plot;
 mod registered;
+mod services;
 mod sizes;
 mod soak;
 mod stats;
@@ -36,8 +37,8 @@ use anyhow::Context;
 use containers::BenchSelection;
 use stats::configured_rounds;
 
-const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|network|kills|soak MINUTES|containers \
- [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (default: store, including watches, and \
+const USAGE: &str = "usage: berth-bench [store|watches|v3|cluster|cluster-run|network|services|kills|soak MINUTES|\
+ containers [bytes]|images|builds|discovery|growth [PART]|--plot FOLDER] (default: store, including watches, and \
  containers)";
 
 fn main() -> ExitCode {
@@ -54,6 +55,7 @@ fn main() -> ExitCode {
         ["cluster"] => cluster::run(),
         ["cluster-run"] => cluster_run::run(),
         ["network"] => network::run(),
+        ["services"] => services::run(),
         ["kills"] => cluster::measure_leader_failover(configured_rounds(cluster::LEADER_KILL_COUNT)),
         ["discovery"] => discovery::run(),
         ["growth"] => sizes::run(&sizes::BENCHMARK_NAMES),

@@ -28,12 +28,7 @@ type Row = Vec<String>;
 
 pub(crate) fn run() -> anyhow::Result<()> {
     println!("# network: three hosts in network namespaces on one machine");
-    let mut hosts = Hosts::start(&Berth::new(crate::berth_program()?), 3);
-    hosts.join_all();
-    until("three voting members", TIMEOUT, || {
-        let members = hosts.run_berth(0, &["member", "list"]).stdout;
-        (members.matches("name=host").count() == 3 && !members.contains("isLearner=true")).then_some(())
-    });
+    let mut hosts = start_three_hosts(&Berth::new(crate::berth_program()?));
     let show = |rows: Vec<Row>| print_table(&["work", "Berth", "compared with", "its figure", "ratio"], &rows);
     show(compare_starts(&hosts)?);
     let on_host = |index| start_endpoint(&hosts.path(index, "berth.sock"), &format!("end{index}"), OVERLAY);
@@ -70,7 +65,18 @@ fn milliseconds_since(start: Instant) -> f64 {
     start.elapsed().as_secs_f64() * 1e3
 }
 
-fn wait_until_healthy(hosts: &Hosts) {
+/// Starts a cluster that survives the loss of a host.
+pub(crate) fn start_three_hosts(berth: &Berth) -> Hosts {
+    let hosts = Hosts::start(berth, 3);
+    hosts.join_all();
+    until("three voting members", TIMEOUT, || {
+        let members = hosts.run_berth(0, &["member", "list"]).stdout;
+        (members.matches("name=host").count() == 3 && !members.contains("isLearner=true")).then_some(())
+    });
+    hosts
+}
+
+pub(crate) fn wait_until_healthy(hosts: &Hosts) {
     until("`berth network check` to succeed", TIMEOUT, || {
         (hosts.run_berth(0, &["network", "check"]).code == 0).then_some(())
     });

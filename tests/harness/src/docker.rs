@@ -5,6 +5,8 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use nix::unistd::Pid;
+
 use crate::process::{CommandOutput, run};
 
 /// Timeout for a docker command in a test.
@@ -73,6 +75,18 @@ impl DockerCli {
         );
         finished.stdout.trim_end_matches('\n').to_owned()
     }
+}
+
+/// The main processes of an engine's running containers, without those that exit or are removed meanwhile.
+pub(crate) fn running_container_pids(socket: &Path) -> Vec<Pid> {
+    let get = |target: &str| crate::request_unix(socket, "GET", target, &[], b"").unwrap().json();
+    let pid_of = |row: &serde_json::Value| {
+        let container = get(&format!("/containers/{}/json", row["Id"].as_str()?));
+        let pid = i32::try_from(container["State"]["Pid"].as_i64()?).ok()?;
+        (pid > 0).then_some(Pid::from_raw(pid))
+    };
+    let rows = get("/containers/json");
+    rows.as_array().unwrap().iter().filter_map(pid_of).collect()
 }
 
 /// One client per Docker CLI version on this machine: other versions found in `PATH` first, Debian's last.

@@ -80,6 +80,11 @@ impl Dockerd {
     #[must_use]
     pub fn start(scratch: &Scratch) -> Self {
         enter_new_netns();
+        Self::start_in_current_netns(scratch).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    /// Like [`Self::start`], on a thread that is in a private network namespace already. Fails if dockerd exits.
+    pub(crate) fn start_in_current_netns(scratch: &Scratch) -> Result<Self, String> {
         let dir = scratch.join("dockerd");
         std::fs::create_dir(&dir).unwrap();
         let socket = dir.join("s");
@@ -94,18 +99,28 @@ impl Dockerd {
             // Give dockerd's bridge the first address of the test's subnet, the same subnet that Berth's
             // engine would use.
             .arg(format!("--bip={}", scratch.subnet().replace(".0/", ".1/")))
+            // Otherwise each Swarm task tries to pull its image first.
+            .env("DOCKER_SERVICE_PREFER_OFFLINE_IMAGE", "1")
             .arg("--log-level=error");
         let mut process = Process::start(&mut command, &dir.join("log"));
         until("dockerd to respond", START_TIMEOUT, || {
-            assert!(process.exit_status().is_none(), "dockerd exited:\n{}", process.output());
-            request_unix(&socket, "GET", "/_ping", &[], b"")
-                .ok()
-                .filter(|response| response.status == 200)
-        });
-        Self {
+            if process.exit_status().is_some() {
+                return Some(Err(format!("dockerd exited:\n{}", process.output())));
+            }
+            let response = request_unix(&socket, "GET", "/_ping", &[], b"").ok()?;
+            (response.status == 200).then_some(Ok(()))
+        })?;
+        Ok(Self {
             socket,
             spawned: Some(SpawnedDaemon { process, dir, cgroup }),
             _lock: None,
+        })
+    }
+
+    /// Sends a signal to the daemon, if the test started it.
+    pub(crate) fn signal(&self, signal: nix::sys::signal::Signal) {
+        if let Some(spawned) = &self.spawned {
+            spawned.process.signal(signal);
         }
     }
 

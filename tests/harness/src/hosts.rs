@@ -7,6 +7,7 @@ use std::time::Duration;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statvfs::statvfs;
 
+use crate::docker::running_container_pids;
 use crate::{
     Berth, CommandOutput, DockerCli, Lan, LeakedResources, Process, Scratch, import_app_image, installed_docker_clis,
     request_unix, run, until,
@@ -202,17 +203,20 @@ impl Hosts {
     /// # Panics
     /// If the host is not running.
     pub fn power_off(&mut self, index: u8) {
-        let docker = self.docker(index).remove(0);
-        let ids = docker.ok(&["ps", "-q"]);
-        let inspect = |id| docker.inspect(id, "/State/Pid").parse::<i32>().unwrap();
-        let pids: Vec<i32> = ids.lines().map(inspect).filter(|pid| *pid > 0).collect();
+        let pids = running_container_pids(&self.path(index, "berth.sock"));
         self.lan.isolate(index);
         self.process(index).kill();
         self.kill_tunnel(index);
         for pid in pids {
             // The container may have exited meanwhile, for example at its fencing deadline.
-            let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
+            let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
         }
+        self.detach_secrets(index);
+    }
+
+    /// Discards the tmpfs with the secrets of a host's tasks, if there is one.
+    fn detach_secrets(&self, index: u8) {
+        let _ = umount2(&self.path(index, "run/secrets"), MntFlags::MNT_DETACH);
     }
 
     /// The PID of a host's tunnel process, whose last argument is the host's unique bridge name.
@@ -345,6 +349,7 @@ impl Drop for Hosts {
                 .arg(scratch.join("berth.sock"))
                 .args(self.host(index).subnet.iter().flat_map(|subnet| ["--subnet", subnet]));
             self.lan.on_host(index, || run(&mut command, COMMAND_TIMEOUT));
+            self.detach_secrets(index);
             // Ignore unmount errors: only some hosts keep their data directory on a tmpfs.
             let _ = umount2(&scratch.join("data"), MntFlags::MNT_DETACH);
         }

@@ -21,6 +21,7 @@ mod registry;
 mod rootfs;
 mod saved_images;
 mod scratch;
+pub mod swarm;
 mod v3;
 mod wait;
 
@@ -42,6 +43,7 @@ pub use registry::{ProxyRules, Registry, RegistryProxy};
 pub use rootfs::{import_app_image, write_busybox_rootfs, write_stub_tools_rootfs};
 pub use saved_images::{SavedImage, SavedImages};
 pub use scratch::{Scratch, free_port};
+pub use swarm::Swarm;
 pub use v3::{V3JsonClient, V3Stream, base64, decode_int64, decode_text};
 pub use wait::{eventually, until};
 

@@ -132,7 +132,7 @@ impl Namespace {
     }
 
     /// The sorted A records from the container's name server. Empty if there is no response.
-    pub(super) fn resolve(&self, name: &str) -> Vec<Ipv4Addr> {
+    pub(crate) fn resolve(&self, name: &str) -> Vec<Ipv4Addr> {
         self.resolve_within(name, ATTEMPT_TIMEOUT)
     }
 

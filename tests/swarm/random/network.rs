@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::RandomClusterTest;
+use super::services::is_task;
 use crate::network::sockets::{Namespace, Pairs, deliveries, pairs};
 use crate::network::{expect_published_paths, expect_that, host_report, is_in};
 use crate::processes::{SleepProcess, sleep_processes};
@@ -50,7 +51,11 @@ impl RandomClusterTest {
             );
             Namespace::of_process(&name, process.pid).map(|namespace| Instance { process, namespace })
         };
-        let instances: Vec<Instance> = sleep_processes(&self.cgroups).into_iter().filter_map(open).collect();
+        let instances: Vec<Instance> = sleep_processes(&self.cgroups)
+            .into_iter()
+            .filter(|process| !is_task(process))
+            .filter_map(open)
+            .collect();
         let all: Vec<&Namespace> = instances.iter().map(|instance| &instance.namespace).collect();
         // Two instances of a container share an address, so only one of them is reachable.
         let only_instance = |namespace: &Namespace| {

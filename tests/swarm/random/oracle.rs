@@ -17,6 +17,8 @@ use crate::store_request;
 
 /// Time allowed for the cluster to converge after the last fault.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Further time for services: a task that has failed repeatedly, as on a full disk, waits for up to a minute.
+const BACKOFF_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// The result of a check; the error describes the violated invariant.
 type CheckResult = Result<(), String>;
@@ -64,6 +66,10 @@ impl RandomClusterTest {
         let violation = Violation(RefCell::default());
         until(&violation, SETTLE_TIMEOUT, || {
             self.check_state().map_err(|error| violation.0.replace(error)).ok()
+        });
+        until(&violation, BACKOFF_TIMEOUT, || {
+            let result = self.check_services().and_then(|()| self.check_state());
+            result.map_err(|error| violation.0.replace(error)).ok()
         });
         for key in &self.keys {
             assert_eq!(

@@ -10,7 +10,7 @@ use super::instances::{SHORT_ID_LEN, address_to_register};
 use super::known_keys::KeyWrite;
 use super::layouts::{HostSettings, SingleWriterKey};
 use super::metadata::InstanceMetadata;
-use super::service_settings::ServiceSettings;
+use super::service_settings::{ServiceSettings, task_service};
 
 /// Subdirectory of the services prefix that holds each service instance's JSON metadata.
 pub const INSTANCES_SUBDIR: &str = "_instances";
@@ -116,13 +116,17 @@ pub(super) fn instance_documents(registered: &[Registration], host_settings: Hos
     documents.collect()
 }
 
-/// A container's ports, grouped by service name.
+/// A container's ports, grouped by service name. A task also has all of them under its Docker service's name.
 fn ports_by_service(container: &Registration) -> BTreeMap<&str, Vec<&RegisteredPort>> {
     let mut services: BTreeMap<&str, Vec<&RegisteredPort>> = BTreeMap::new();
+    let task_service = task_service(container);
     for endpoint in &container.endpoints {
         let name = ServiceSettings::new(container, endpoint.port).name();
-        let service = name.ok().flatten().unwrap_or(&container.name);
+        let service = name.ok().flatten().or(task_service).unwrap_or(&container.name);
         services.entry(service).or_default().push(endpoint);
+        if let Some(other) = task_service.filter(|other| *other != service) {
+            services.entry(other).or_default().push(endpoint);
+        }
     }
     services
 }

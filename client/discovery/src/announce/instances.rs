@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use berth_wire::registration::{RegisteredPort, Registration};
 
-use super::service_settings::{InvalidServiceName, ServiceSettings};
+use super::service_settings::{InvalidServiceName, ServiceSettings, task_service};
 
 /// Length of a short container ID.
 pub const SHORT_ID_LEN: usize = 12;
@@ -70,13 +70,14 @@ pub(super) fn has_multiple_writers(key: &str) -> bool {
 }
 
 /// Lists what to register: each reachable port of each discoverable container, once under the container's
-/// name and again under its service name if that differs.
+/// name (for a task, its Docker service's) and again under its service name if that differs.
 pub(super) fn desired_instances(running: &[Registration], prefix: &str, advertised: Option<&str>) -> Vec<Instance> {
     let mut instances = Vec::new();
     for container in running.iter().filter(|container| container.is_found()) {
         let Some(id) = container.container_id.get(..SHORT_ID_LEN) else {
             continue;
         };
+        let base_name = task_service(container).unwrap_or(&container.name);
         for endpoint in &container.endpoints {
             let settings = ServiceSettings::new(container, endpoint.port);
             if settings.is_ignored() {
@@ -86,8 +87,8 @@ pub(super) fn desired_instances(running: &[Registration], prefix: &str, advertis
                 continue;
             };
             let service = settings.name().ok().flatten();
-            let service = service.filter(|service| *service != container.name);
-            for name in [Some(container.name.as_str()), service].into_iter().flatten() {
+            let service = service.filter(|service| *service != base_name);
+            for name in [Some(base_name), service].into_iter().flatten() {
                 let key = format!("{prefix}/{name}/{}-{}", endpoint.port, endpoint.protocol);
                 instances.push(Instance {
                     secondary_key: format!("{key}.{id}"),

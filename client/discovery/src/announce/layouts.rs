@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::instances::{SHORT_ID_LEN, address_to_register};
 use super::metadata::InstanceMetadata;
-use super::service_settings::ServiceSettings;
+use super::service_settings::{ServiceSettings, task_service};
 use crate::layout::RegistryLayout;
 
 /// SkyDNS's key prefix for its default domain, `skydns.local`.
@@ -137,7 +137,9 @@ impl<'a> ReachablePort<'a> {
     /// The service name, or else the container name.
     pub(super) fn service(&self) -> &'a str {
         let service = self.settings.name().ok().flatten();
-        service.unwrap_or(&self.container.name)
+        service
+            .or_else(|| task_service(self.container))
+            .unwrap_or(&self.container.name)
     }
 
     /// A unique name for this container port that is a valid DNS label.

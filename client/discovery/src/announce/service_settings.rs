@@ -16,6 +16,15 @@ const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
 /// Label of a `docker-compose run` container, which is not an instance of its service.
 const COMPOSE_ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
+/// Swarm's label with the name of a task, which is also that of its container.
+const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
+
+/// Swarm's label with the name of a task's service.
+const TASK_SERVICE_LABEL: &str = "com.docker.swarm.service.name";
+
+/// The label with the name of a task's stack. Like a Compose project, it becomes a tag.
+const STACK_LABEL: &str = "com.docker.stack.namespace";
+
 /// Traefik's own container label for a routing rule.
 const TRAEFIK_RULE_LABEL: &str = "traefik.frontend.rule";
 
@@ -95,8 +104,8 @@ impl<'a> ServiceSettings<'a> {
         per_port.or(for_all_ports).or_else(|| self.label(TRAEFIK_RULE_LABEL))
     }
 
-    /// Parses `SERVICE_TAGS`: comma-separated, with `\,` for a literal comma. The Compose project name is
-    /// added as a tag.
+    /// Parses `SERVICE_TAGS`: comma-separated, with `\,` for a literal comma. The name of the stack or Compose
+    /// project is added as a tag.
     pub(super) fn tags(&self) -> Vec<String> {
         let [per_port, for_all_ports] = self.port_and_container_setting("TAGS");
         let mut tags = vec![String::new()];
@@ -110,8 +119,8 @@ impl<'a> ServiceSettings<'a> {
             }
         }
         tags.retain(|tag| !tag.is_empty());
-        let project = self
-            .compose_label(COMPOSE_PROJECT_LABEL)
+        let project = task_label(self.container, STACK_LABEL)
+            .or_else(|| self.compose_label(COMPOSE_PROJECT_LABEL))
             .filter(|name| !name.is_empty());
         tags.extend(
             project
@@ -179,6 +188,18 @@ impl<'a> ServiceSettings<'a> {
     }
 }
 
+/// Reads a label of a task. A container that has only inherited the labels, as by `docker commit`, has another name.
+fn task_label<'a>(container: &'a Registration, name: &str) -> Option<&'a str> {
+    let is_task = container.labels.get(TASK_NAME_LABEL) == Some(&container.name);
+    container.labels.get(name).filter(|_| is_task).map(String::as_str)
+}
+
+/// If the container is a task, the name of its service. It is registered under that instead of its own name, which
+/// changes with every restart.
+pub(super) fn task_service(container: &Registration) -> Option<&str> {
+    task_label(container, TASK_SERVICE_LABEL).filter(|name| key_segment_error(name).is_none())
+}
+
 /// Whether `name` is a container's name or service name, ignoring case.
 pub fn belongs_to_service(container: &Registration, name: &str) -> bool {
     let mut ports = container.endpoints.iter().map(|endpoint| endpoint.port);
@@ -186,7 +207,9 @@ pub fn belongs_to_service(container: &Registration, name: &str) -> bool {
         let service = ServiceSettings::new(container, port).name();
         service.is_ok_and(|service| service.is_some_and(|service| service.eq_ignore_ascii_case(name)))
     };
-    container.name.eq_ignore_ascii_case(name) || ports.any(is_called)
+    container.name.eq_ignore_ascii_case(name)
+        || task_service(container).is_some_and(|service| service.eq_ignore_ascii_case(name))
+        || ports.any(is_called)
 }
 
 /// Why a string is not a valid, non-hidden key path segment; `None` if it is.

@@ -29,25 +29,36 @@ pub(super) struct PendingChanges {
     pub(super) containers: BTreeSet<String>,
 }
 
-/// Collects change events from the local engine, and wakes the agent loop and the task that publishes this
-/// host's status.
+/// The changes that one loop has not taken yet.
+#[derive(Debug, Default)]
+struct ChangeQueue {
+    pending: Mutex<PendingChanges>,
+    added: Notify,
+}
+
+impl ChangeQueue {
+    fn lock(&self) -> MutexGuard<'_, PendingChanges> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Collects change events from the local engine, and wakes the loops that run this host's containers and tasks and
+/// publish its status.
 #[derive(Debug, Default)]
 pub(crate) struct EngineEvents {
-    changed: Mutex<PendingChanges>,
-    for_agent: Notify,
+    for_agent: ChangeQueue,
+    for_tasks: ChangeQueue,
     pub(crate) for_status: Notify,
     /// Set when this host's status in the store may no longer be what this host last wrote.
     pub(crate) status_may_be_stale: AtomicBool,
 }
 
 impl EngineEvents {
-    fn lock_pending_changes(&self) -> MutexGuard<'_, PendingChanges> {
-        self.changed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn record_change(&self, change: impl FnOnce(&mut PendingChanges)) {
-        change(&mut self.lock_pending_changes());
-        self.for_agent.notify_one();
+    pub(super) fn record_change(&self, change: impl Fn(&mut PendingChanges)) {
+        for queue in [&self.for_agent, &self.for_tasks] {
+            change(&mut queue.lock());
+            queue.added.notify_one();
+        }
         self.for_status.notify_one();
     }
 
@@ -56,11 +67,19 @@ impl EngineEvents {
     }
 
     pub(super) fn take(&self) -> PendingChanges {
-        std::mem::take(&mut self.lock_pending_changes())
+        std::mem::take(&mut self.for_agent.lock())
     }
 
     pub(super) async fn wait_for_change(&self) {
-        self.for_agent.notified().await;
+        self.for_agent.added.notified().await;
+    }
+
+    pub(super) fn take_task_changes(&self) -> PendingChanges {
+        std::mem::take(&mut self.for_tasks.lock())
+    }
+
+    pub(super) async fn wait_for_task_change(&self) {
+        self.for_tasks.added.notified().await;
     }
 
     fn handle(&self, event: &EventMessage) {

@@ -26,11 +26,26 @@ async fn exists_locally(agent: &AgentState, image: &str) -> Result<bool, Cluster
     Ok(agent.engines.local().image(image).await?.is_some())
 }
 
-/// Fetches a missing image from another host, falling back to an anonymous registry pull.
+/// Fetches the image of a placed container, if it is missing.
 pub(super) async fn fetch(agent: &AgentState, image: &Image, container: &Container) -> Result<(), ClusterError> {
+    let request = container.request.as_deref();
+    let pinned = request.and_then(|request| request.create["Berth"]["ImageHost"].as_str());
+    let holders: Vec<&str> = pinned.into_iter().chain(container.instance_host()).collect();
+    let origin_host = request.map(|request| request.asked.as_str());
+    fetch_from(agent, image, &holders, origin_host).await
+}
+
+/// Fetches a missing image from `holders`, the hosts that report it, `fallback`, or by an anonymous registry pull, in
+/// that order.
+pub(super) async fn fetch_from(
+    agent: &AgentState,
+    image: &Image,
+    holders: &[&str],
+    fallback: Option<&str>,
+) -> Result<(), ClusterError> {
     let _guard = agent.fetching.lock(&image.id).await;
     let mut last_error = "no reachable host has it".to_owned();
-    let mut sources = hosts_with_image(agent, image, container).into_iter();
+    let mut sources = hosts_with_image(agent, image, holders, fallback).into_iter();
     let mut may_pull = !image.digest.is_empty();
     while !exists_locally(agent, &image.id).await? {
         let fetched = match sources.next() {
@@ -72,23 +87,16 @@ pub(super) async fn prefetch(agent: &AgentState, image: &Image, container: &Cont
 }
 
 /// Hosts that should have the image, in the order in which they are tried. Their reports may be stale or missing.
-fn hosts_with_image(agent: &AgentState, image: &Image, container: &Container) -> Vec<String> {
+fn hosts_with_image(agent: &AgentState, image: &Image, holders: &[&str], fallback: Option<&str>) -> Vec<String> {
     let view = agent.store.view.borrow();
-    let origin_host = container.request.as_ref().map(|request| &request.asked);
-    let holder = container.report.as_ref().map(|report| &report.placement.host);
     let reported = view.hosts.keys().filter(|id| view.has_image(id, &image.id));
-    let pinned = container
-        .request
-        .iter()
-        .flat_map(|request| request.create["Berth"]["ImageHost"].as_str());
     let mut sources: Vec<String> = Vec::new();
-    for source in pinned.chain(
-        holder
-            .into_iter()
-            .chain(reported)
-            .chain(origin_host)
-            .map(String::as_str),
-    ) {
+    for source in holders
+        .iter()
+        .copied()
+        .chain(reported.map(String::as_str))
+        .chain(fallback)
+    {
         if source != agent.identity.id && view.is_host_ready(source) && !sources.iter().any(|known| known == source) {
             sources.push(source.to_owned());
         }
@@ -96,9 +104,8 @@ fn hosts_with_image(agent: &AgentState, image: &Image, container: &Container) ->
     sources
 }
 
-/// Tags a fetched image with the name from the container's create request. The newest tag wins cluster-wide,
-/// so tagging is skipped if the name already exists on this host, or was untagged before the container moved
-/// here.
+/// Tags a fetched image with the name from the container's create request, unless it was untagged before the container
+/// moved here.
 pub(super) async fn tag_fetched_image(
     agent: &AgentState,
     image: &Image,
@@ -119,7 +126,17 @@ pub(super) async fn tag_fetched_image(
         .as_ref()
         .filter(|_| container.reported_status().is_some());
     let has_moved = from.is_some_and(|plan| agent.store.snapshot().status.contains_key(&plan.from));
-    if name.contains('@') || has_moved && !is_in_use || exists_locally(agent, &name).await? {
+    if has_moved && !is_in_use {
+        return Ok(());
+    }
+    tag_unless_taken(agent, image).await
+}
+
+/// Gives a fetched image its name. The newest tag wins cluster-wide, so tagging is skipped if the name already
+/// exists on this host, or means another image elsewhere.
+pub(super) async fn tag_unless_taken(agent: &AgentState, image: &Image) -> Result<(), ClusterError> {
+    let name = familiar_name(&image.name);
+    if name.contains('@') || exists_locally(agent, &name).await? {
         return Ok(());
     }
     let here = agent.engines.local().image(&image.id).await?;

@@ -154,8 +154,12 @@ impl EngineObserver {
             return Ok(was_neighbour);
         };
         if agent.records.get(id).is_none() {
-            self.local_containers
-                .insert(id.to_owned(), Self::summarize_local_container(&inspected));
+            let mut container = Self::summarize_local_container(&inspected);
+            if agent.tasks.contains(id) {
+                // The scheduler's ledger counts what a task reserves.
+                container.reserved = Reserved::default();
+            }
+            self.local_containers.insert(id.to_owned(), container);
             return Ok(true);
         }
         for (_, network) in user_defined_networks(&inspected) {

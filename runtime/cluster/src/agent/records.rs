@@ -78,7 +78,15 @@ pub(crate) struct ContainerRecords {
     all: Mutex<BTreeMap<String, ContainerRecord>>,
     /// Containers waiting to be restarted after engine startup.
     starting: Mutex<BTreeSet<String>>,
+    fence_sources: Mutex<FenceSources>,
     fences: watch::Sender<Arc<FencingConditions>>,
+}
+
+/// The fences of the two agent loops, which the announcer gets as one map.
+#[derive(Debug, Default)]
+struct FenceSources {
+    containers: FencingConditions,
+    tasks: FencingConditions,
 }
 
 fn file_name(id: &str) -> String {
@@ -109,6 +117,7 @@ impl ContainerRecords {
             dir,
             all: Mutex::new(all),
             starting: Mutex::default(),
+            fence_sources: Mutex::default(),
             fences: watch::Sender::default(),
         };
         records.publish_fencing_conditions(&State::default());
@@ -262,11 +271,23 @@ impl ContainerRecords {
             )
         };
         let fences: FencingConditions = self.lock_all().iter().map(of).collect();
-        self.fences.send_if_modified(|known| {
-            let is_new = **known != fences;
-            *known = Arc::new(fences);
-            is_new
-        });
+        self.replace_fences(|sources| &mut sources.containers, fences);
+    }
+
+    /// Publishes the conditions under which this host may register its tasks.
+    pub(super) fn publish_task_fences(&self, fences: FencingConditions) {
+        self.replace_fences(|sources| &mut sources.tasks, fences);
+    }
+
+    fn replace_fences(&self, source: fn(&mut FenceSources) -> &mut FencingConditions, fences: FencingConditions) {
+        let mut sources = self.fence_sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = source(&mut sources);
+        if *known != fences {
+            *known = fences;
+            let mut merged = sources.containers.clone();
+            merged.extend(sources.tasks.clone());
+            self.fences.send_replace(Arc::new(merged));
+        }
     }
 
     pub(crate) fn watch_fencing_conditions(&self) -> watch::Receiver<Arc<FencingConditions>> {

@@ -126,11 +126,13 @@ impl AgentState {
     }
 
     /// Whether a cluster container might be stopped only temporarily, because it is moving or waiting to start.
+    /// A task counts until its end is reported.
     pub(crate) fn is_moving_or_starting(&self, id: &str) -> bool {
         let view = self.store.snapshot();
         let placed = view.containers.get(id);
         let is_underway = placed.is_some_and(|entry| entry.is_moving() || entry.current_failure().is_some());
         self.records.get(id).is_some() && (is_underway || !view.is_synced || self.records.is_starting(id))
+            || self.tasks.is_unreleased(id)
     }
 
     /// Whether the container is being stopped in order to move to another host. This becomes true before the

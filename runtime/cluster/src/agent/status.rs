@@ -79,11 +79,7 @@ pub(super) fn build_container_status(
         .filter(|mount| mount.kind == "volume" && is_anonymous_volume(&mount.name));
     ContainerStatus {
         name: inspected.name.trim_start_matches('/').to_owned(),
-        run_state: match inspected.state.status.as_str() {
-            "created" => RunState::Created,
-            _ if inspected.state.running || inspected.state.restarting => RunState::Running,
-            _ => RunState::Ended,
-        },
+        run_state: run_state(inspected),
         restarts: !matches!(inspected.host_config.restart_policy.name.as_str(), "" | "no"),
         is_temporary: inspected.host_config.auto_remove,
         requirements,
@@ -107,7 +103,15 @@ fn remaining_link_aliases(inspected: &ContainerInspect, request: &Request) -> Op
         .then(|| remaining.map(|link| link_alias(link).to_owned()).collect())
 }
 
-fn container_health(inspected: &ContainerInspect) -> Health {
+pub(super) fn run_state(inspected: &ContainerInspect) -> RunState {
+    match inspected.state.status.as_str() {
+        "created" => RunState::Created,
+        _ if inspected.state.running || inspected.state.restarting => RunState::Running,
+        _ => RunState::Ended,
+    }
+}
+
+pub(super) fn container_health(inspected: &ContainerInspect) -> Health {
     let check = inspected.state.health.as_ref().filter(|_| inspected.state.running);
     match check.map(|health| health.status.as_str()) {
         _ if inspected.state.restarting => Health::Unhealthy,

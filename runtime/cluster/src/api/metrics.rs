@@ -9,6 +9,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
+use berth_scheduler::services::constraints::count_slots;
 use berth_wire::cluster::Availability;
 use berth_wire::prometheus::{CONTENT_TYPE, Page};
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use crate::cluster::{Cluster, JoinedHost};
 use crate::error::ClusterError;
 use crate::identity::local_host::CA_CERT_FILE;
 use crate::membership::monitor::{FIRST_BUCKET_MICROS, disk_space};
-use crate::state::view::host_port;
+use crate::state::view::{View, host_port};
 use crate::transport::http::send_request;
 
 /// A further connection closes the oldest one, so that idle clients cannot block a scrape.
@@ -141,6 +142,7 @@ fn write_cluster_metrics(joined: &JoinedHost, page: &mut Page) {
         write_host_states(&overview, page);
         write_host_resources(&overview, page);
         write_containers(&overview, page);
+        write_services(&overview.view, page);
     }
 }
 
@@ -218,6 +220,28 @@ fn write_containers(overview: &Overview, page: &mut Page) {
     );
     let moving = placed().filter(|container| container.is_moving()).count();
     page.gauge("berth_cluster_containers_moving", "Containers that are moving.", moving);
+}
+
+fn write_services(view: &View, page: &mut Page) {
+    let mut tasks = view.services.tasks_by_service();
+    let mut counts = Vec::new();
+    for service in view.services.live() {
+        let tasks = tasks.remove(service.id.as_str()).unwrap_or_default();
+        counts.push(([("service", service.name.as_str())], count_slots(view, service, &tasks)));
+    }
+    if counts.is_empty() {
+        return;
+    }
+    let name = "berth_service_replicas_desired";
+    page.head("gauge", name, "Replicas that a service should have.");
+    for (labels, slots) in &counts {
+        page.sample(name, labels, slots.desired);
+    }
+    let name = "berth_service_replicas_running";
+    page.head("gauge", name, "Replicas of a service that run and are healthy.");
+    for (labels, slots) in &counts {
+        page.sample(name, labels, slots.running);
+    }
 }
 
 /// Lists lost hosts too, so that Prometheus reports them as down.

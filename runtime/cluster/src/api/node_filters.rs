@@ -1,14 +1,28 @@
-//! Filters for `docker node ls`.
+//! Roles and filters for `docker node ls`.
 
 use std::collections::BTreeMap;
 
 use berth_wire::cluster::HostRow;
 
 use crate::error::ClusterError;
+use crate::state::view::View;
+
+pub(super) const MANAGER: &str = "manager";
+pub(super) const WORKER: &str = "worker";
+
+/// A host's Swarm role, which matters only to the constraints of services.
+pub(super) fn role(view: &View, host: &str) -> &'static str {
+    let is_worker = view.settings.get(host).is_some_and(|settings| settings.is_worker);
+    if is_worker { WORKER } else { MANAGER }
+}
 
 /// Applies `docker node ls` filters: a host must have every requested label and match at least one value of
 /// each remaining filter.
-pub(super) fn apply(rows: &mut Vec<HostRow>, filters: &BTreeMap<String, Vec<String>>) -> Result<(), ClusterError> {
+pub(super) fn apply(
+    rows: &mut Vec<HostRow>,
+    view: &View,
+    filters: &BTreeMap<String, Vec<String>>,
+) -> Result<(), ClusterError> {
     for (kind, values) in filters.iter().filter(|(_, values)| !values.is_empty()) {
         let has_prefix = |text: &str| values.iter().any(|prefix| text.starts_with(prefix));
         let has_labels = |labels: &BTreeMap<String, String>| {
@@ -22,7 +36,7 @@ pub(super) fn apply(rows: &mut Vec<HostRow>, filters: &BTreeMap<String, Vec<Stri
             "name" => rows.retain(|row| has_prefix(&row.host.name)),
             "label" => rows.retain(|row| has_labels(&row.host.labels)),
             "node.label" => rows.retain(|row| has_labels(&row.settings.labels)),
-            "role" => rows.retain(|_| values.iter().any(|role| role == "manager")),
+            "role" => rows.retain(|row| values.iter().any(|wanted| wanted == role(view, &row.host.id))),
             "membership" => rows.retain(|_| values.iter().any(|state| state == "accepted")),
             _ => return Err(ClusterError::bad_request(format!("invalid filter '{kind}'"))),
         }

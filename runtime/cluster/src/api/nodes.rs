@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
+use berth_scheduler::StoredHostSettings;
+use berth_wire::clock;
 use berth_wire::cluster::{Availability, HostRow, HostSettings, SettingsChange};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::node_filters::{self, MANAGER, WORKER};
 use super::placement::{LEGACY_NODE_VERSION, host_settings_version};
-use super::{ApiResult, ForceQuery, InCluster, json_response, node_filters, parse};
+use super::{ApiResult, ForceQuery, InCluster, json_response, parse, parse_filters};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
-use crate::router::filters;
 use crate::state::view::{View, host_port};
 
 pub(super) async fn list_hosts(State(cluster): State<Arc<Cluster>>) -> ApiResult {
@@ -27,16 +29,14 @@ pub(super) async fn list_hosts(State(cluster): State<Arc<Cluster>>) -> ApiResult
 
 #[derive(Debug, Deserialize)]
 pub(super) struct ListQuery {
-    filters: Option<String>,
+    #[serde(default)]
+    filters: String,
 }
 
 pub(super) async fn list(InCluster(joined): InCluster, Query(query): Query<ListQuery>) -> ApiResult {
     let mut rows = joined.host_rows_with_voter_status().await;
-    if let Some(text) = query.filters.filter(|text| !text.is_empty()) {
-        let filters = filters::parse(&text).ok_or_else(|| ClusterError::bad_request("invalid filter"))?;
-        node_filters::apply(&mut rows, &filters)?;
-    }
     let view = joined.store.snapshot();
+    node_filters::apply(&mut rows, &view, &parse_filters(&query.filters)?)?;
     json_response(&Value::Array(
         rows.iter().map(|row| to_docker_node(row, &view)).collect(),
     ))
@@ -69,7 +69,8 @@ pub(super) async fn remove(
 
 pub(super) async fn change_host(InCluster(joined): InCluster, Path(host): Path<String>, body: Bytes) -> ApiResult {
     let (row, change): (HostRow, SettingsChange) = (joined.host_row(&host)?, parse(&body)?);
-    let apply = |settings: &mut HostSettings| {
+    let apply = |stored: &mut StoredHostSettings| {
+        let settings = &mut stored.host;
         settings.availability = change.availability.unwrap_or(settings.availability);
         for (name, value) in &change.labels {
             match value {
@@ -95,11 +96,11 @@ pub(super) async fn update(
     body: Bytes,
 ) -> ApiResult {
     let (row, spec): (HostRow, Value) = (joined.host_row(&host)?, parse(&body)?);
-    if spec["Role"].as_str().is_some_and(|role| role != "manager") {
-        return Err(ClusterError::bad_request(
-            "all hosts are managers: Berth chooses the members of the store by itself",
-        ));
-    }
+    let is_worker = match spec["Role"].as_str() {
+        None => None,
+        Some(role @ (MANAGER | WORKER)) => Some(role == WORKER),
+        Some(_) => return Err(ClusterError::bad_request("role must be manager or worker")),
+    };
     let availability: Availability = serde_json::from_value(spec["Availability"].clone())
         .map_err(|_| ClusterError::bad_request("availability must be active, pause or drain"))?;
     let labels = serde_json::from_value::<Option<_>>(spec["Labels"].clone())
@@ -108,11 +109,12 @@ pub(super) async fn update(
         availability,
         labels: labels.unwrap_or_default(),
     };
-    let apply = |settings: &mut HostSettings| {
+    let apply = |settings: &mut StoredHostSettings| {
+        settings.is_worker = is_worker.unwrap_or(settings.is_worker);
         // `docker node update` always sends the availability, so treat it as set only if it changed.
         // Otherwise a no-op update of a drained host would move containers again, which only `berth drain`
         // may do.
-        std::mem::replace(settings, wanted.clone()).availability != wanted.availability
+        std::mem::replace(&mut settings.host, wanted.clone()).availability != wanted.availability
     };
     let version = query.version.filter(|version| *version > LEGACY_NODE_VERSION);
     json_response(&joined.store.change_settings(&row.host.id, version, apply).await?)
@@ -133,19 +135,25 @@ fn to_docker_node(row: &HostRow, view: &View) -> Value {
     // Hosts report `GOARCH` names, while Swarm shows `uname` names.
     let architecture = architecture.replace("amd64", "x86_64").replace("arm64", "aarch64");
     let state = if row.silent.is_none() { "ready" } else { "down" };
-    json!({
+    let role = node_filters::role(view, &host.id);
+    let joined_at = clock::render(host.since.saturating_mul(1_000_000_000));
+    let mut node = json!({
         "ID": host.id, "Version": { "Index": host_settings_version(view, &host.id) },
-        "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
-        "Spec": { "Labels": settings.labels, "Role": "manager", "Availability": settings.availability },
+        "CreatedAt": joined_at, "UpdatedAt": joined_at,
+        "Spec": { "Labels": settings.labels, "Role": role, "Availability": settings.availability },
         "Description": {
             "Hostname": host.name, "Platform": { "Architecture": architecture, "OS": "linux" },
             "Resources": { "NanoCPUs": i64::from(host.cpus) * 1_000_000_000, "MemoryBytes": host.memory },
             "Engine": { "EngineVersion": host.version, "Labels": host.labels, "Plugins": [] }, "TLSInfo": {},
         },
         "Status": { "State": state, "Addr": host.address },
-        "ManagerStatus": {
+    });
+    if role == MANAGER {
+        node["ManagerStatus"] = json!({
+            "Leader": view.scheduler.as_ref().is_some_and(|scheduler| scheduler.host == host.id),
             "Reachability": if row.silent.is_none() { "reachable" } else { "unreachable" },
             "Addr": host_port(&host.address, host.port),
-        },
-    })
+        });
+    }
+    node
 }

@@ -104,6 +104,7 @@ impl Overview {
         let mut rows = Vec::new();
         for host in &self.hosts {
             let listed = self.view.containers_remaining_on(&host.details.row.host.id);
+            let listed = listed.filter(|container| host.state == "ready" || !self.is_past_task(&container.id));
             rows.extend(listed.map(|container| self.listed_container(host, container)));
         }
         let listed: BTreeSet<&str> = rows.iter().map(|row| row.id).collect();
@@ -133,6 +134,12 @@ impl Overview {
             })
         }));
         rows
+    }
+
+    /// Whether a container is a task that has ended or was replaced, and so is neither crashed nor stranded.
+    fn is_past_task(&self, id: &str) -> bool {
+        let task = self.view.services.task(id);
+        task.is_some_and(|one| one.has_ended() || one.task.is_retired())
     }
 
     fn listed_container<'a>(&'a self, host: &'a HostOverview, summary: &'a ContainerSummary) -> ContainerOverview<'a> {
@@ -217,6 +224,7 @@ impl Overview {
                 let placed = self.view.containers.get(&summary.id);
                 placed
                     .is_none_or(|placed| placed.instance_host() == Some(host) || !placed.is_created_on_assigned_host())
+                    && !self.is_past_task(&summary.id)
             };
             for container in self.view.containers_listed_on(host).filter(is_expected) {
                 let names = status.monitoring.services.get(StoredStatus::short_id(&container.id));

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{Path, State};
+use berth_scheduler::services::explain::{explain_service, explain_slots};
 use berth_scheduler::{
     StoredHostSettings, explain_placements, explain_rejection, keys, propose_rebalance, submit_move_order,
 };
 use berth_sdk::{GetOptions, SetOptions};
-use berth_wire::cluster::{Availability, HostRow, HostSettings, MoveRow, Strategy};
+use berth_wire::cluster::{Availability, HostRow, MoveRow, Strategy};
 use berth_wire::transaction::{SetWrite, Transaction, Write};
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -18,9 +19,9 @@ use tokio::time::timeout;
 use super::{ApiResult, InCluster, json_response, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
-use crate::state::ClusterStore;
 use crate::state::commit::{CommitOutcome, unconfirmed_write_error, write_error};
 use crate::state::view::View;
+use crate::state::{ClusterStore, change_rejected_error};
 
 /// How long a rebalance waits for a connection to a host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -30,10 +31,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_UPDATE_ATTEMPTS: usize = 5;
 /// Maximum total size of a host's operator-set labels. Every host keeps them in memory.
 const MAX_LABEL_BYTES: usize = 64 << 10;
-
-fn change_rejected_error() -> ClusterError {
-    ClusterError::unavailable("the cluster's store has rejected the change: repeat the command")
-}
 
 /// Checks that a label name can be used in a placement constraint.
 ///
@@ -78,13 +75,13 @@ impl ClusterStore {
         }
     }
 
-    /// Updates a host's labels or availability if its settings are still at `version`. `change` returns
+    /// Updates a host's labels, role or availability if its settings are still at `version`. `change` returns
     /// whether the client explicitly set the availability.
     pub(super) async fn change_settings(
         &self,
         host: &str,
         version: Option<u64>,
-        change: impl Fn(&mut HostSettings) -> bool,
+        change: impl Fn(&mut StoredHostSettings) -> bool,
     ) -> Result<(), ClusterError> {
         for _ in 0..MAX_UPDATE_ATTEMPTS {
             let view = self.snapshot();
@@ -94,7 +91,7 @@ impl ClusterStore {
             }
             let known = view.settings.get(host);
             let mut settings: StoredHostSettings = known.map(|known| (**known).clone()).unwrap_or_default();
-            let sets_availability = change(&mut settings.host);
+            let sets_availability = change(&mut settings);
             if sets_availability
                 && settings.host.availability == Availability::Drain
                 && view.restored.contains_key(host)
@@ -151,18 +148,19 @@ pub(super) async fn set_strategy(InCluster(joined): InCluster, body: Bytes) -> A
     json_response(&written.map(drop).map_err(|error| write_error(&error))?)
 }
 
-/// Explains why each container, or the one given by name or ID, was placed on its host. If no container has
-/// that name, explains why the scheduler last rejected it.
+/// Explains why each container and slot, or the one given by name or ID, was placed on its host. If none has that
+/// name, explains the service of that name, or why the scheduler last rejected such a container.
 pub(super) async fn get_placements(State(cluster): State<Arc<Cluster>>, name: Option<Path<String>>) -> ApiResult {
     let Some(joined) = cluster.joined() else {
         return json_response(&json!([]));
     };
     let view = joined.store.wait_for_synced_state().await?;
     let mut rows = explain_placements(&view);
+    rows.extend(explain_slots(&view));
     if let Some(Path(name)) = name {
         rows.retain(|row| row.name == name || name.len() >= 12 && row.id.starts_with(&name));
         if rows.is_empty() {
-            rows.extend(explain_rejection(&view, &name));
+            rows.extend(explain_service(&view, &name).or_else(|| explain_rejection(&view, &name)));
         }
         let hosts = joined.host_rows_with_voter_status().await;
         for row in rows.iter_mut().filter(|row| row.fail_over.starts_with("it moves")) {

@@ -4,15 +4,46 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::{Query, State};
-use berth_wire::cluster::{Availability, HostSettings};
+use berth_scheduler::StoredHostSettings;
+use berth_wire::cluster::Availability;
 use berth_wire::network::NetworkSetting;
-use http::{Method, Uri};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::node_filters::{MANAGER, role};
 use super::{ApiResult, BoolQueryParam, ForceQuery, InCluster, json_response, parse};
 use crate::cluster::Cluster;
 use crate::error::ClusterError;
+use crate::state::view::host_port;
+
+impl Cluster {
+    /// The `Swarm` section of `docker info`, from the cached cluster state; `None` outside a cluster.
+    #[must_use]
+    pub fn swarm_info(&self) -> Option<Value> {
+        let joined = self.joined()?;
+        let view = joined.store.snapshot();
+        let managers = view.hosts.values().filter(|host| role(&view, &host.id) == MANAGER);
+        let managers: Vec<Value> = managers
+            .map(|host| json!({ "NodeID": host.id, "Addr": host_port(&host.address, host.port) }))
+            .collect();
+        Some(json!({
+            "NodeID": joined.identity.id, "NodeAddr": joined.identity.local_config().address,
+            // A demoted host still serves the whole API.
+            "LocalNodeState": "active", "ControlAvailable": true, "Error": "",
+            "Nodes": view.hosts.len(), "Managers": managers.len(), "RemoteManagers": managers,
+            "Cluster": cluster_document(),
+        }))
+    }
+}
+
+/// The cluster as Docker describes it, without the join tokens.
+fn cluster_document() -> Value {
+    json!({
+        "ID": "berth", "Version": { "Index": 1 }, "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
+        "Spec": { "Name": "default", "Labels": {}, "Orchestration": {}, "Raft": {}, "Dispatcher": {}, "CAConfig": {},
+            "TaskDefaults": {}, "EncryptionConfig": { "AutoLockManagers": false } },
+    })
+}
 
 pub(super) async fn init(State(cluster): State<Arc<Cluster>>, body: Bytes) -> ApiResult {
     let request: Value = parse(&body)?;
@@ -41,7 +72,8 @@ async fn set_availability(cluster: &Cluster, request: &Value) -> Result<(), Clus
     let Some(joined) = cluster.joined().filter(|_| wanted != Availability::Active) else {
         return Ok(());
     };
-    let change = |settings: &mut HostSettings| std::mem::replace(&mut settings.availability, wanted) != wanted;
+    let change =
+        |settings: &mut StoredHostSettings| std::mem::replace(&mut settings.host.availability, wanted) != wanted;
     let changed = joined.store.change_settings(&joined.identity.id, None, change).await;
     changed
         .map_err(|error| ClusterError::unavailable(format!("the host is in the cluster, but may be active: {error}")))
@@ -53,13 +85,10 @@ pub(super) async fn leave(State(cluster): State<Arc<Cluster>>, Query(query): Que
 
 pub(super) async fn inspect(State(cluster): State<Arc<Cluster>>, _: InCluster) -> ApiResult {
     let token = cluster.issue_join_token(false).await?;
-    json_response(&json!({
-        "ID": "berth", "Version": { "Index": 1 }, "CreatedAt": "0001-01-01T00:00:00Z", "UpdatedAt": "0001-01-01T00:00:00Z",
-        "Spec": { "Name": "default", "Labels": {}, "Orchestration": {}, "Raft": {}, "Dispatcher": {}, "CAConfig": {},
-            "TaskDefaults": {}, "EncryptionConfig": { "AutoLockManagers": false } },
-        // Berth does not distinguish workers from managers.
-        "JoinTokens": { "Worker": token, "Manager": token },
-    }))
+    let mut document = cluster_document();
+    // Every host joins as a manager.
+    document["JoinTokens"] = json!({ "Worker": token, "Manager": token });
+    json_response(&document)
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -87,17 +116,4 @@ pub(super) async fn rotate_ca(State(cluster): State<Arc<Cluster>>, _: InCluster)
 
 pub(super) async fn get_ca_mismatch_advice(InCluster(joined): InCluster) -> ApiResult {
     json_response(&joined.ca_mismatch_advice().await)
-}
-
-/// Handles the unsupported Swarm routes: services, tasks, secrets and configs.
-pub(super) async fn reject_unsupported_route(_: InCluster, method: Method, uri: Uri) -> ClusterError {
-    let segments: Vec<_> = uri.path().split('/').skip(1).collect();
-    match segments[..] {
-        // Return 404 for lookups, because `docker inspect NAME` tries each object type and aborts on any other error.
-        [kind, name] if method == Method::GET => {
-            let name = percent_encoding::percent_decode_str(name).decode_utf8_lossy();
-            ClusterError::NotFound(format!("{} {name} not found", kind.trim_end_matches('s')))
-        }
-        _ => ClusterError::NotImplemented(format!("Swarm's {} are not supported yet", segments[0])),
-    }
 }

@@ -100,10 +100,11 @@ impl Cluster {
             }
             Err(error) => return Err(error),
         };
+        let tasks = self.remove_tasks(&joined).await;
         let alone = self.become_standalone(&joined, was_last).await;
         let kept = self.store_control.take_archived_dirs().into_iter();
         let kept = kept.map(|path| format!("store data that is no longer in use is kept in {}", path.display()));
-        let notes = warning.into_iter().chain(kept);
+        let notes = tasks.into_iter().chain(warning).chain(kept);
         if let Err(error) = alone {
             let lines: Vec<String> = std::iter::once(error.to_string()).chain(notes).collect();
             return Err(ClusterError::unavailable(lines.join("; ")));
@@ -115,6 +116,19 @@ impl Cluster {
         };
         let summary = format!("this host is on its own again; {containers}");
         Ok(std::iter::once(summary).chain(notes).collect())
+    }
+
+    /// Removes this host's tasks, which nothing would update or stop outside the cluster. If there were any, returns a
+    /// note for the operator.
+    async fn remove_tasks(&self, joined: &JoinedHost) -> Option<String> {
+        if joined.agent.tasks.is_empty() {
+            return None;
+        }
+        self.stop_agents().await;
+        Some(match crate::agent::tasks::remove_all(&joined.agent).await {
+            Ok(()) => "the tasks of services were removed here, and their named volumes kept".to_owned(),
+            Err(error) => format!("some tasks of services are left here, to be removed with docker rm -f: {error}"),
+        })
     }
 
     /// Switches to a standalone store. The last host keeps the cluster's keys.

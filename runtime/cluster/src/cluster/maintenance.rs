@@ -15,6 +15,7 @@ use super::addresses::{detect_advertise_address, is_local_address};
 use super::renewal::{renew_host_certificate, sync_ca_certificate};
 use super::{Cluster, JoinedHost};
 use crate::error::ClusterError;
+use crate::identity::local_host::SERVICES_CONFIG_VERSION;
 use crate::membership::roles::StoreRole;
 use crate::state::commit::write_host;
 use crate::transport::http::{BufferedResponse, send};
@@ -54,6 +55,7 @@ pub(super) async fn run(cluster: Weak<Cluster>, joined: Arc<JoinedHost>) {
             return;
         }
         for done in [
+            prevent_downgrade(&joined),
             cluster.refresh_members(&joined),
             cluster.refresh_address(&joined, &mut address).await,
             renew_host_certificate(&joined, &mut is_ca_synced).await,
@@ -143,6 +145,16 @@ impl Cluster {
         self.replace_lost_member(joined).await?;
         self.promote_if_needed(joined).await
     }
+}
+
+/// Keeps a version without services from starting here once the cluster has had one. It would abandon the tasks.
+fn prevent_downgrade(joined: &JoinedHost) -> Result<(), ClusterError> {
+    if joined.store.snapshot().services.guard.is_some() {
+        joined
+            .identity
+            .update_config(|own| own.format = SERVICES_CONFIG_VERSION)?;
+    }
+    Ok(())
 }
 
 /// Updates the host record if it is stale. A missing record means that the host was removed.

@@ -20,8 +20,10 @@ const HOST_CONFIG_FILE: &str = "host.json";
 /// Upper estimate of the disk space that the cluster directory needs.
 const REQUIRED_DISK_BYTES: usize = 256 << 10;
 
-/// The version of `host.json`.
+/// The version of a new `host.json`.
 pub(crate) const HOST_CONFIG_VERSION: u32 = 1;
+/// Its version once the cluster has had a service, secret or config. A binary without them then refuses to start.
+pub(crate) const SERVICES_CONFIG_VERSION: u32 = 2;
 
 /// This host's cluster configuration, stored in `host.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,7 +145,7 @@ impl ClusterDir {
             read => read.map_err(|error| failed(&error))?,
         };
         let host: LocalHostConfig = serde_json::from_slice(&text).map_err(|error| failed(&error))?;
-        if host.format > HOST_CONFIG_VERSION {
+        if host.format > SERVICES_CONFIG_VERSION {
             return Err(ClusterError::bad_request(format!(
                 "{} was written by a newer berth: install that one",
                 path.display()
@@ -220,7 +222,7 @@ mod tests {
         assert_eq!(read_host_config(scratch.path()), Ok(None));
         let dir = ClusterDir::in_data_dir(scratch.path());
         let host = LocalHostConfig {
-            format: HOST_CONFIG_VERSION,
+            format: SERVICES_CONFIG_VERSION,
             id: "a1".to_owned(),
             ..LocalHostConfig::default()
         };
@@ -232,7 +234,7 @@ mod tests {
             .mode();
         assert_eq!(mode & 0o777, 0o600);
         let newer = LocalHostConfig {
-            format: HOST_CONFIG_VERSION + 1,
+            format: SERVICES_CONFIG_VERSION + 1,
             ..host
         };
         dir.write_host_config(&newer).expect("written");

@@ -2,6 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use berth_scheduler::services::SERVICES_ATTRIBUTE;
 use berth_wire::cluster::{FORMAT, HostDocument, SECRETS_FACT};
 
 /// Maximum length of a host name, limited because it is used in URLs and certificates.
@@ -36,8 +37,10 @@ pub(crate) fn build_host_record(id: String, name: &str, version: &str, address: 
         is_member: false,
         since: now(),
         // Declare support for cluster secrets in the initial host record, because backups are encrypted only
-        // while all hosts declare it.
-        facts: [(SECRETS_FACT.to_owned(), "1".to_owned())].into(),
+        // while all hosts declare it. A cluster with services admits only hosts that support them.
+        facts: [SECRETS_FACT, SERVICES_ATTRIBUTE]
+            .map(|fact| (fact.to_owned(), "1".to_owned()))
+            .into(),
         ..HostDocument::default()
     }
 }
@@ -46,6 +49,12 @@ pub(crate) fn build_host_record(id: String, name: &str, version: &str, address: 
 pub(crate) fn now() -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
+}
+
+/// The current Unix time in nanoseconds.
+pub(crate) fn now_nanos() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(now.as_nanos()).unwrap_or(i64::MAX)
 }
 
 /// The load average of the last minute.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::network::NETWORK_ATTRIBUTE;
+use berth_scheduler::services::{self, SERVICES_ATTRIBUTE};
 use berth_sdk::{EtcdClient, GetOptions, SdkError};
 use berth_wire::cluster::{FORMAT, HostDocument};
 use berth_wire::transaction::{Condition, Transaction, Write};
@@ -226,6 +227,7 @@ async fn register(host: &AdmittingHost<'_>, joining: &HostDocument) -> Result<Ho
             ],
         };
         transaction.conditions.extend(check_network_support(&state, joining)?);
+        transaction.conditions.extend(check_services_support(&state, joining)?);
         transaction.writes.extend(stale.into_iter().flat_map(|stale| {
             [
                 Write::set(key("removed", &stale.id), "true"),
@@ -288,6 +290,25 @@ fn check_network_support(state: &QuorumView, joining: &HostDocument) -> Result<O
         prev_exist: index.is_none().then_some(false),
         prev_index: index,
         prev_value: None,
+    }))
+}
+
+/// Rejects a host with an old version once the cluster has had a service, secret or config. The condition fails if
+/// the first one is created meanwhile.
+fn check_services_support(view: &View, joining: &HostDocument) -> Result<Option<Condition>, ClusterError> {
+    if joining.facts.contains_key(SERVICES_ATTRIBUTE) {
+        return Ok(None);
+    }
+    if view.services.guard.is_some() {
+        return Err(ClusterError::bad_request(format!(
+            "this host has berth {}, which cannot run the cluster's services: install the cluster's version",
+            joining.version
+        )));
+    }
+    Ok(Some(Condition {
+        key: services::keys::guard(),
+        prev_exist: Some(false),
+        ..Condition::default()
     }))
 }
 
@@ -416,6 +437,17 @@ mod tests {
             build_host_record("x".to_owned(), "", "1", String::new(), 1).name,
             "host"
         );
+    }
+
+    #[test]
+    fn old_host_joins_only_before_the_first_service() {
+        let (mut view, old) = (View::default(), HostDocument::default());
+        let condition = check_services_support(&view, &old).unwrap().unwrap();
+        assert_eq!(condition.prev_exist, Some(false));
+        view.state.apply(&condition.key, Some("true"), 1);
+        assert!(check_services_support(&view, &old).is_err());
+        let new = build_host_record("x".to_owned(), "x", "1", String::new(), 1);
+        assert_eq!(check_services_support(&view, &new), Ok(None));
     }
 
     #[test]

@@ -35,6 +35,7 @@ use crate::membership::join::{
     ROTATE_PATH,
 };
 use crate::membership::rotation::Rotation;
+use crate::secrets::{KeyRing, SECRET_KEYS_PATH};
 use crate::state::ClusterStore;
 use crate::transport::first_request::{FirstRequest, reject};
 use crate::transport::relay::Upstreams;
@@ -335,6 +336,9 @@ impl PeerServer {
             (CA_KEY_PATH, Some((host, true))) if self.store.has_host(host).await? => {
                 let text = self.identity.dir.read(AUTHORITY_KEY_FILE)?;
                 encode_json(&PemResponse { text })
+            }
+            (SECRET_KEYS_PATH, Some((host, true))) if self.store.has_host(host).await? => {
+                encode_json(&KeyRing::read(&self.identity.dir)?)
             }
             _ => Err(unknown_host_error()),
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use berth_scheduler::{State, network};
 use berth_sdk::KeysCall;
@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::NetworkAgent;
 use super::report::require_unused;
 use crate::error::ClusterError;
+use crate::identity::machine::now_nanos;
 use crate::identity::random_id;
 use crate::state::QUORUM_TIMEOUT;
 use crate::state::commit::{CommitOutcome, unconfirmed_write_error};
@@ -24,6 +25,8 @@ use crate::state::view::QuorumView;
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the removal of an overlay waits for the claims of removed containers. After that it is refused.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long it waits for the tasks of removed services to stop. After that it is refused.
+const TASK_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the lookup of an unknown network waits for the store. After that the cached state decides.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after a conflict or a store error.
@@ -82,8 +85,7 @@ impl NetworkAgent {
             }
         }
         let id = random_id()? + &random_id()?;
-        let created = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let created = i64::try_from(created.as_nanos()).unwrap_or(i64::MAX);
+        let created = now_nanos();
         let decide = |state: &State| {
             let is_missing = !state.network.overlays.contains_key(&id);
             Ok((
@@ -98,7 +100,19 @@ impl NetworkAgent {
         Ok(id)
     }
 
+    /// Waits until removed services have left an overlay: `docker stack rm` removes its networks right after them.
+    async fn wait_for_tasks_to_leave(&self, overlay: &str) {
+        // Another host may have just removed the service.
+        if self.store.snapshot().services.guard.is_some() && self.store.services_view().await.is_ok() {
+            let left = self.store.wait_for_cached_state(TASK_STOP_TIMEOUT, |view| {
+                (!network::is_being_released(view, overlay)).then_some(())
+            });
+            left.await;
+        }
+    }
+
     pub(crate) async fn remove_overlay(&self, id: &str) -> Result<(), ClusterError> {
+        self.wait_for_tasks_to_leave(id).await;
         let released = self.store.wait_for_cached_state(RELEASE_TIMEOUT, |view| {
             let mut claims = view.network.claims.values().filter(|claim| claim.network == id);
             claims

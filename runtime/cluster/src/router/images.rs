@@ -117,10 +117,13 @@ impl Router {
             .any(|(_, response)| response.as_ref().is_ok_and(|entry| entry.status.is_success()))
     }
 
-    /// Whether a placed container needs an image. Confirms with its host, because `docker run --rm` returns
-    /// before the store has recorded the removal.
+    /// Whether a service or placed container needs an image. Confirms with the container's host, because
+    /// `docker run --rm` returns before the store has recorded the removal.
     async fn is_image_in_use(&self, image: &str) -> bool {
         let view = self.store.snapshot();
+        if view.services.revisions.values().any(|one| one.image.id == image) {
+            return true;
+        }
         for (id, entry) in view.containers.iter() {
             if entry.request.as_ref().is_none_or(|request| request.image.id != image) {
                 continue;

@@ -260,6 +260,13 @@ impl Router {
             .map(|(host, info)| (*host, info.as_ref().map_err(Clone::clone)))
             .collect();
         sum["SystemStatus"] = merge::system_status(&self.store.view.borrow(), &hosts);
+        // The engine makes the same exception to spare docker-compose 1 its warning, but has not seen this header.
+        if head
+            .header("user-agent")
+            .is_some_and(|client| client.starts_with(b"docker-compose/1."))
+        {
+            sum["Swarm"]["LocalNodeState"] = json!("inactive");
+        }
         Route::json(&sum)
     }
 

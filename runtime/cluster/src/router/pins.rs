@@ -77,7 +77,7 @@ impl Router {
     }
 
     /// Resolves an image name to the image and a host that has it; `None` if no reachable host does.
-    pub(super) async fn resolve_image_and_host(
+    pub(crate) async fn resolve_image_and_host(
         self: &Arc<Self>,
         name: &str,
     ) -> Result<Option<(Image, String)>, ClusterError> {

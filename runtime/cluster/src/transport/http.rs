@@ -101,7 +101,10 @@ pub(crate) async fn send(
 }
 
 /// Sends a request and reads the response headers. A background task drives the connection while the body is read.
-async fn send_streaming<B>(stream: impl Duplex + 'static, request: Request<B>) -> io::Result<Response<Incoming>>
+pub(crate) async fn send_streaming<B>(
+    stream: impl Duplex + 'static,
+    request: Request<B>,
+) -> io::Result<Response<Incoming>>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
@@ -161,7 +164,8 @@ pub(crate) async fn stream_between(
     buffer_response(send_streaming(target, upload).await?).await
 }
 
-async fn buffer_response(response: Response<Incoming>) -> io::Result<BufferedResponse> {
+/// Reads the whole body of a response.
+pub(crate) async fn buffer_response(response: Response<Incoming>) -> io::Result<BufferedResponse> {
     let status = response.status();
     let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
     let body = body.map_err(io::Error::other)?.to_bytes();

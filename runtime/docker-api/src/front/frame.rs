@@ -4,7 +4,7 @@
 use std::io;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
+use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, UPGRADE, USER_AGENT};
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -65,6 +65,9 @@ pub(super) struct ForwardedRequest {
     /// The `Accept` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     accept: Option<String>,
+    /// The `User-Agent` header.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    user_agent: Option<String>,
     /// Build secrets (`X-Berth-Secrets`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     secrets: Option<String>,
@@ -207,6 +210,7 @@ impl ForwardedRequest {
             credentials: text(REGISTRY_AUTH_HEADER),
             registries: text(REGISTRY_CONFIG_HEADER),
             accept: text(ACCEPT.as_str()),
+            user_agent: text(USER_AGENT.as_str()),
             secrets: text(SECRETS_HEADER),
             session: text(SESSION_ID_HEADER),
             cluster: request.extensions().get::<ForCluster>().is_some(),
@@ -254,6 +258,7 @@ impl ForwardedRequest {
             (SECRETS_HEADER, self.secrets),
             (SESSION_ID_HEADER, self.session),
             (ACCEPT.as_str(), self.accept),
+            (USER_AGENT.as_str(), self.user_agent),
         ];
         for (name, value) in others {
             if let Some(value) = value {

@@ -1,4 +1,4 @@
-//! Delegates the `swarm`, `node` and `/berth` routes to the cluster.
+//! Delegates Docker's Swarm API and the `/berth` routes to the cluster.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ const NO_STORE_MESSAGE: &str = "a host of a cluster has store and engine in one 
 pub(super) const CLUSTER_ROUTE_PREFIXES: [&str; 7] =
     ["swarm", "nodes", "services", "tasks", "secrets", "configs", "berth"];
 
-const MAX_BODY_BYTES: usize = 1 << 20;
+/// A larger body is rejected. This fits the largest config in base64.
+const MAX_BODY_BYTES: usize = 2 << 20;
 
 pub(super) async fn handle(api: &Arc<Api>, path: &[&str], request: Request<Body>) -> ApiResult {
     let method = request.method().clone();
@@ -30,13 +31,13 @@ pub(super) async fn handle(api: &Arc<Api>, path: &[&str], request: Request<Body>
             _ => Err(unhandled_route_error(method.as_str(), path)),
         };
     };
-    let query = request.uri().query().unwrap_or_default().to_owned();
-    let body = to_bytes(request.into_body(), MAX_BODY_BYTES).await;
+    let (mut head, body) = request.into_parts();
+    // The extensions refer to the client's connection, which the cluster's handler may outlive.
+    head.extensions.clear();
+    let body = to_bytes(body, MAX_BODY_BYTES).await;
     let body = body.map_err(|error| Failure::Body(error.to_string()))?;
-    match hosts.handle(method.as_str(), path, &query, &body).await {
-        Some((status, document)) => json(status, &document),
-        None => Err(unhandled_route_error(method.as_str(), path)),
-    }
+    let response = hosts.handle(path, Request::from_parts(head, body)).await;
+    response.ok_or_else(|| unhandled_route_error(method.as_str(), path))
 }
 
 /// The cluster-wide image source, if the build came through the cluster socket.

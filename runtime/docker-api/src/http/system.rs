@@ -9,13 +9,14 @@ use berth_plan::HostFeatures;
 use berth_wire::docker::{
     Plugins, RegistryConfig, Runtime, SwarmInfo, SystemInfo, VersionComponent, VersionInfo, VersionPlatform,
 };
-use http::{HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 
 use super::{Api, ApiResult, json};
 use crate::documents;
+use crate::error::Failure;
 use crate::version::{API_VERSION, MIN_API_VERSION};
 
-pub(crate) fn ping() -> Response<Body> {
+pub(crate) fn ping(api: &Api) -> Response<Body> {
     let mut response = Response::new(Body::from("OK"));
     let headers = response.headers_mut();
     headers.insert(
@@ -27,6 +28,9 @@ pub(crate) fn ping() -> Response<Body> {
         HeaderValue::from_static("no-cache, no-store, must-revalidate"),
     );
     headers.insert(header::PRAGMA, HeaderValue::from_static("no-cache"));
+    if api.hosts.as_ref().is_some_and(|hosts| hosts.host_id().is_some()) {
+        headers.insert("Swarm", HeaderValue::from_static("active/manager"));
+    }
     response
 }
 
@@ -66,7 +70,22 @@ pub(crate) fn version(api: &Arc<Api>) -> ApiResult {
     )
 }
 
-pub(crate) async fn info(api: &Arc<Api>) -> ApiResult {
+pub(crate) async fn info(api: &Arc<Api>, headers: &HeaderMap) -> ApiResult {
+    let info = engine_info(api).await?;
+    let Some(mut swarm) = api.hosts.as_ref().and_then(|hosts| hosts.swarm_info()) else {
+        return json(StatusCode::OK, &info);
+    };
+    // docker-compose 1 warns on an active node that it does not use Swarm.
+    let client = headers.get(header::USER_AGENT);
+    if client.is_some_and(|client| client.as_bytes().starts_with(b"docker-compose/1.")) {
+        swarm["LocalNodeState"] = "inactive".into();
+    }
+    let mut document = serde_json::to_value(info)?;
+    document["Swarm"] = swarm;
+    json(StatusCode::OK, &document)
+}
+
+async fn engine_info(api: &Api) -> Result<SystemInfo, Failure> {
     let containers = api.engine.containers().list().await?;
     let count = |wanted: bool| {
         let found = containers
@@ -79,7 +98,7 @@ pub(crate) async fn info(api: &Arc<Api>) -> ApiResult {
     let images = api.engine.images().count().await?;
     let facts = api.engine.host_info();
     let uname = rustix::system::uname();
-    let document = SystemInfo {
+    Ok(SystemInfo {
         id: api.engine.id().to_owned(),
         containers: count(true) + count(false),
         containers_running: count(true) - paused,
@@ -118,16 +137,13 @@ pub(crate) async fn info(api: &Arc<Api>) -> ApiResult {
         )]),
         default_runtime: "berth".to_owned(),
         swarm: SwarmInfo {
-            node_id: api.hosts.as_ref().and_then(|hosts| hosts.host_id()).unwrap_or_default(),
-            // Always `inactive`: docker-compose v1 warns on an active Swarm node and suggests `docker stack`.
             local_node_state: "inactive".to_owned(),
-            control_available: api.hosts.as_ref().is_some_and(|hosts| hosts.host_id().is_some()),
+            ..SwarmInfo::default()
         },
         live_restore_enabled: true,
         security_options: security_options(facts),
         ..required_features()
-    };
-    json(StatusCode::OK, &document)
+    })
 }
 
 /// The active security features, for `docker info`.

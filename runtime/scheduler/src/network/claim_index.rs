@@ -14,6 +14,7 @@ type Addresses = SharedMap<Ipv4Addr, ()>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ClaimIndex {
     pub(super) virtual_addresses: Addresses,
+    by_service: SharedMap<String, Addresses>,
     by_container: SharedMap<String, Addresses>,
     by_host: SharedMap<String, Addresses>,
     /// The containers that are placed on another host than one of their claims names.
@@ -25,6 +26,7 @@ impl ClaimIndex {
         let set = |addresses: &mut Addresses| addresses.set(address, exists.then_some(()));
         if claim.is_virtual() {
             set(&mut self.virtual_addresses);
+            self.by_service.modify(claim.service.clone(), set);
         } else {
             self.by_container.modify(claim.container.clone(), set);
             self.by_host.modify(claim.host.clone(), set);
@@ -33,8 +35,17 @@ impl ClaimIndex {
 }
 
 impl NetworkState {
+    /// A service's virtual addresses, sorted.
+    #[must_use]
+    pub fn virtual_addresses_of(&self, service: &str) -> Vec<(Ipv4Addr, &Stored<Claim>)> {
+        let addresses = self.index.by_service.get(service).into_iter().flatten();
+        addresses
+            .filter_map(|(address, ())| Some((*address, self.claims.get(address)?)))
+            .collect()
+    }
+
     /// A container's claims.
-    pub(super) fn claims_of(&self, container: &str) -> impl Iterator<Item = (&Ipv4Addr, &Stored<Claim>)> {
+    pub(crate) fn claims_of(&self, container: &str) -> impl Iterator<Item = (&Ipv4Addr, &Stored<Claim>)> {
         let addresses = self.index.by_container.get(container).into_iter().flatten();
         addresses.filter_map(|(address, ())| self.claims.get_key_value(address))
     }
@@ -54,7 +65,7 @@ impl NetworkState {
 
 impl State {
     /// Applies a change of the key `addresses/name`. Returns whether it can affect the scheduler, which reads only
-    /// the claims of running containers without a placement and of hosts that are gone.
+    /// virtual addresses and the claims of running containers without a placement and of hosts that are gone.
     pub(crate) fn apply_claim(&mut self, name: &str, value: Option<&str>, index: u64) -> bool {
         if name.is_empty() {
             (self.network.claims, self.network.index) = Default::default();
@@ -70,7 +81,8 @@ impl State {
             let Some(claim) = claim else { continue };
             self.network.index.set(address, &claim, exists);
             self.index_placement(&claim.container);
-            affects_scheduler |= claim.running && claim.generation == 0 || self.is_host_gone(&claim.host);
+            affects_scheduler |=
+                claim.is_virtual() || claim.running && claim.generation == 0 || self.is_host_gone(&claim.host);
         }
         affects_scheduler
     }

@@ -41,7 +41,7 @@ pub fn claim(
     if let Some((address, _)) = existing.max_by_key(|(_, claim)| (claim.running, claim.index)) {
         return Ok((*address, None));
     }
-    let address = free_address(state, overlay, request)?;
+    let address = free_address(state, overlay, &request.container, request.address)?;
     let claim = Claim {
         network: request.network.clone(),
         container: request.container.clone(),
@@ -54,7 +54,23 @@ pub fn claim(
     Ok((address, Some(transaction)))
 }
 
-fn free_address(state: &State, overlay: &Overlay, request: &ClaimRequest) -> Result<Ipv4Addr, NetworkRejection> {
+/// Completes `writes` with the claim of a free address for a service; `None` if the overlay is missing or full.
+pub(crate) fn claim_virtual_address(
+    state: &State,
+    writes: &mut TransactionBuilder,
+    claim: &Claim,
+) -> Option<Transaction> {
+    let overlay = state.network.overlays.get(&claim.network)?;
+    let address = free_address(state, overlay, &claim.service, None).ok()?;
+    Some(build_new_claim(state, writes, address, claim))
+}
+
+fn free_address(
+    state: &State,
+    overlay: &Overlay,
+    owner: &str,
+    fixed: Option<Ipv4Addr>,
+) -> Result<Ipv4Addr, NetworkRejection> {
     let Overlay { name, id, subnet, .. } = overlay;
     let is_free = |address: &Ipv4Addr| {
         *address != overlay.gateway
@@ -62,14 +78,14 @@ fn free_address(state: &State, overlay: &Overlay, request: &ClaimRequest) -> Res
             && !overlay.auxiliary.values().any(|reserved| reserved == address)
     };
     let pool = overlay.ip_range.unwrap_or(*subnet);
-    match request.address {
+    match fixed {
         Some(address) if !is_assignable(*subnet, address) => Err(not_in_subnet(address)),
         Some(address) if is_free(&address) => Ok(address),
         Some(address) => Err(rejection(
             CONFLICT,
             format!("Address already in use: {address} in network {name}"),
         )),
-        None => offsets_from_hash(&request.container, address_count(pool))
+        None => offsets_from_hash(owner, address_count(pool))
             .map(|offset| pool.nth(offset))
             .find(|address| is_assignable(*subnet, *address) && is_free(address))
             .ok_or_else(|| {
@@ -101,12 +117,21 @@ fn generation_on(state: &State, host: &str, id: &str) -> Option<u64> {
         .map(|placement| placement.generation)
 }
 
+pub(super) fn is_retired_task(state: &State, container: &str) -> bool {
+    state
+        .services
+        .tasks
+        .get(container)
+        .is_some_and(|task| task.is_retired())
+}
+
 /// Whether the address of an attachment on `host` should be routed there.
 pub(super) fn is_owner(state: &State, host: &str, attachment: &LocalAttachment) -> bool {
     let (id, claim) = (&attachment.container, state.network.claims.get(&attachment.address));
     let is_active = match state.containers.get(id) {
         Some(container) => container.active_host() == Some(host),
-        None => claim.is_none_or(|claim| claim.host == host),
+        // A retired task keeps its claim while it drains, but does not get back one that was freed.
+        None => claim.map_or_else(|| !is_retired_task(state, id), |claim| claim.host == host),
     };
     is_active
         && state.eviction(host, id).is_none()

@@ -2,13 +2,14 @@
 
 use berth_wire::transaction::Transaction;
 
+use super::claims::is_retired_task;
 use super::{Claim, TunnelDocument};
 use crate::keys;
 use crate::state::State;
 use crate::writes::TransactionBuilder;
 
-/// Deletes the numbers and unplaced claims of removed hosts, and the claims of containers that were removed while
-/// their host was lost. `begin` starts a transaction of the scheduler.
+/// Deletes the numbers and unplaced claims of removed hosts, and the claims of containers that were removed or
+/// retired while their host was lost. `begin` starts a transaction of the scheduler.
 pub(crate) fn delete_orphans(state: &State, begin: impl Fn() -> TransactionBuilder) -> Vec<Transaction> {
     let mut transactions = Vec::new();
     for (number, tunnel) in &state.network.tunnels {
@@ -24,7 +25,11 @@ pub(crate) fn delete_orphans(state: &State, begin: impl Fn() -> TransactionBuild
         }
     }
     for (address, claim) in state.network.claims_on(|host| state.is_host_gone(host)) {
-        let was_placed = || claim.generation > 0 || state.eviction(&claim.host, &claim.container).is_some();
+        let was_placed = || {
+            claim.generation > 0
+                || state.eviction(&claim.host, &claim.container).is_some()
+                || is_retired_task(state, &claim.container)
+        };
         let missing = if !state.hosts.contains_key(&claim.host) {
             "hosts"
         } else if state.is_host_lost(&claim.host) && was_placed() {

@@ -8,6 +8,7 @@ use super::overlay_request::{address_count, parse_request, requires_encryption};
 use super::setting::{build_guarded, overlapping_route};
 use super::{CONFLICT, FORBIDDEN, NETWORK_ATTRIBUTE, NOT_FOUND, offsets_from_hash, rejection};
 use crate::keys;
+use crate::services::{self, Service};
 use crate::state::State;
 use crate::writes::TransactionBuilder;
 
@@ -148,26 +149,58 @@ fn free_subnet(state: &State, range: Cidr, id: &str) -> Result<Cidr, NetworkReje
         })
 }
 
+/// A service whose spec has this overlay, even if it has no address there.
+fn service_in<'a>(state: &'a State, overlay: &str) -> Option<&'a Service> {
+    state.services.live().map(|service| &*service.value).find(|service| {
+        let revision = state.services.revision(&service.current.revision);
+        revision.is_some_and(|revision| revision.spec.overlays.contains_key(overlay))
+    })
+}
+
+/// Describes a service or container that uses an overlay.
+fn overlay_user(state: &State, id: &str) -> Option<String> {
+    if let Some(service) = service_in(state, id) {
+        return Some(format!("service {:?}", service.name));
+    }
+    let claim = state.network.claims.values().find(|claim| claim.network == id)?;
+    Some(if claim.is_virtual() {
+        format!("service {:?}", claim.names.first().unwrap_or(&claim.service))
+    } else {
+        let container = claim.names.first().unwrap_or(&claim.container);
+        format!("container {container:?} on host {}", state.host_name(&claim.host))
+    })
+}
+
+/// Whether no service needs an overlay any more, but services or their tasks have yet to release addresses in it.
+#[must_use]
+pub fn is_being_released(state: &State, id: &str) -> bool {
+    let services = &state.services;
+    let is_leaving = |container: &str| {
+        services.task(container).is_some_and(|one| {
+            let service = services.all.get(&one.task.service);
+            one.task.is_retired() || one.has_ended() || service.is_some_and(|service| service.is_removed())
+        })
+    };
+    let mut claims = state.network.claims.values().filter(|claim| claim.network == id);
+    service_in(state, id).is_none()
+        && claims.any(|claim| services.all.contains_key(&claim.service) || is_leaving(&claim.container))
+}
+
 /// Builds the transaction that removes an overlay.
 ///
 /// # Errors
 ///
-/// If it does not exist, or a container or service has an address in it.
+/// If it does not exist, or a container or service uses it.
 pub fn remove_overlay(state: &State, id: &str) -> Result<Transaction, NetworkRejection> {
     let (network, name) = (&state.network, &require_overlay(state, id)?.name);
-    if let Some(claim) = network.claims.values().find(|claim| claim.network == id) {
-        let user = if claim.is_virtual() {
-            format!("service {:?}", claim.names.first().unwrap_or(&claim.service))
-        } else {
-            let container = claim.names.first().unwrap_or(&claim.container);
-            format!("container {container:?} on host {}", state.host_name(&claim.host))
-        };
+    if let Some(user) = overlay_user(state, id) {
         let message = format!("error while removing network: network {name} id {id} has active endpoints ({user})");
         return Err(rejection(FORBIDDEN, message));
     }
     let (guard, mut writes) = (network.claim_guards.get(id), TransactionBuilder::default());
     writes
         .if_key_unchanged(keys::claim_guard(id), guard)
+        .if_key_unchanged(services::keys::guard(), state.services.guard.as_ref())
         .delete(keys::overlay(id));
     if guard.is_some() {
         writes.delete(keys::claim_guard(id));

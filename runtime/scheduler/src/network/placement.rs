@@ -47,7 +47,7 @@ fn relations_of(container: &Container) -> impl Iterator<Item = Relation<'_>> {
 struct Member<'a> {
     id: &'a str,
     host: &'a str,
-    /// `None` for a container that was created at its host's own socket.
+    /// `None` for a task, or a container that was created at its host's own socket.
     container: Option<&'a Container>,
 }
 
@@ -112,6 +112,46 @@ impl<'a> Topology<'a> {
                 .or_default()
                 .insert(id, Member { id, host, container });
         }
+    }
+
+    /// Records that `host` gets a task in `overlay`. One member stands for all new tasks of a host.
+    pub(crate) fn assign_task(&mut self, host: &'a str, overlay: &'a str) {
+        let member = Member {
+            id: host,
+            host,
+            container: None,
+        };
+        self.members
+            .entry(Relation::Overlay(overlay))
+            .or_default()
+            .insert(host, member);
+    }
+
+    pub(crate) fn has_working_tunnel(&self, host: &str) -> bool {
+        self.tunnels.contains_key(host)
+    }
+
+    /// The hosts on which a new member would split `overlay`.
+    pub(crate) fn splitting_hosts(&self, state: &State, overlay: &'a str) -> Vec<&'a str> {
+        if !self.has_broken_path(state) {
+            return Vec::new();
+        }
+        let members = self
+            .members
+            .get(&Relation::Overlay(overlay))
+            .into_iter()
+            .flat_map(BTreeMap::values);
+        let mut others: BTreeSet<&str> = members
+            .filter(|member| member.is_active())
+            .map(|member| member.host)
+            .collect();
+        others.retain(|host| {
+            self.has_working_tunnel(host)
+                && !state.is_host_lost(host)
+                && state.availability(host) != Availability::Drain
+        });
+        let hosts = self.tunnels.keys().copied();
+        hosts.filter(|host| !self.adds_no_split(host, &others)).collect()
     }
 
     fn are_linked(&self, one: &str, other: &str) -> bool {

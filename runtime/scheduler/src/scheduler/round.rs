@@ -1,4 +1,4 @@
-//! One scheduling pass over the whole cluster: first moves existing containers where needed, then places new ones.
+//! One scheduling pass over the whole cluster: moves containers where needed, places new ones, then runs services.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -76,7 +76,7 @@ impl<'a, 't> SchedulingRound<'a, 't> {
         }
     }
 
-    pub(super) fn decide(mut self) -> Vec<Transaction> {
+    pub(super) fn decide(mut self, wall_clock: i64) -> Vec<Transaction> {
         self.delete_orphaned_evictions();
         self.unregister_lost_hosts();
         self.unmark_restored_hosts();
@@ -87,6 +87,8 @@ impl<'a, 't> SchedulingRound<'a, 't> {
             }
         }
         self.schedule_requests();
+        let services = self.reconcile_services(wall_clock);
+        self.transactions.extend(services);
         let orphans = delete_orphans(self.state, || self.new_transaction());
         self.transactions.extend(orphans);
         self.transactions.truncate(MAX_TRANSACTIONS);

@@ -32,6 +32,20 @@ pub(super) enum Timer {
     Unclaimed(u64),
     /// Measures the retry delay for a container that failed on its assigned host and fits no other host.
     Failed(u64),
+    /// Measures how long services have waited for hosts to write back their tasks after a restore.
+    WriteBack,
+    /// Measures the restart delay of a task.
+    RestartDelay(u64),
+    /// Measures how long a service's deploy has stayed at the given progress.
+    Stalled(u64, usize),
+    /// Measures how long the first batch of a service's update has served.
+    FirstBatchServes(u64),
+    /// Measures how long all slots of a service have been up to date.
+    Converged(u64),
+    /// Runs while a service replaces a batch of tasks and further ones wait.
+    Batch(u64),
+    /// Measures the pause after such a batch.
+    BatchDelay(u64),
 }
 
 /// Hosts whose lease has expired, but whose containers must not fail over yet.
@@ -71,9 +85,19 @@ impl Timers {
         self.due
     }
 
-    pub(super) fn has_elapsed(&mut self, timer: Timer, duration_ms: u64) -> bool {
+    /// Starts a timer unless it runs already, and returns its start time.
+    pub(super) fn keep_running(&mut self, timer: Timer) -> u64 {
         let since = self.previous.get(&timer).copied().unwrap_or(self.now);
-        let end = *self.running.entry(timer).or_insert(since) + duration_ms;
+        *self.running.entry(timer).or_insert(since)
+    }
+
+    /// Whether the timer ran in the previous scheduling pass.
+    pub(super) fn was_running(&self, timer: &Timer) -> bool {
+        self.previous.contains_key(timer)
+    }
+
+    pub(super) fn has_elapsed(&mut self, timer: Timer, duration_ms: u64) -> bool {
+        let end = self.keep_running(timer).saturating_add(duration_ms);
         if self.now < end {
             self.wake_at(end);
         }

@@ -7,6 +7,7 @@ use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, 
 use berth_wire::transaction::{Transaction, Write};
 use serde::Serialize;
 
+use crate::services::SERVICES_ATTRIBUTE;
 use crate::writes::to_json;
 use crate::{
     Agent, ContainerStatus, HANDOVER_ATTRIBUTE, Health, Instance, LocalResource, LocalState, PlacementFailure,
@@ -21,7 +22,7 @@ pub(super) const HOST_LEASE_VALUE: &str = "1";
 pub(super) struct Cluster {
     pub(super) state: State,
     keys: BTreeMap<String, (String, u64)>,
-    scheduler: Scheduler,
+    pub(super) scheduler: Scheduler,
     pub(super) now: u64,
     pub(super) locals: BTreeMap<String, LocalState>,
     /// Hosts simulated as hung: their agents take no steps, even while their leases are valid.
@@ -150,7 +151,9 @@ impl Cluster {
             cpus: 2,
             memory: 4 * GIB,
             takes_containers: true,
-            facts: [(HANDOVER_ATTRIBUTE.to_owned(), "1".to_owned())].into(),
+            facts: [HANDOVER_ATTRIBUTE, SERVICES_ATTRIBUTE]
+                .map(|name| (name.to_owned(), "1".to_owned()))
+                .into(),
             ..HostDocument::default()
         };
         change(&mut document);

@@ -68,3 +68,44 @@ fn bridge_addresses_are_flagged() {
     assert_eq!((found.network.as_str(), found.ports[0].bridge), ("a:1", false));
     assert_eq!(found.ports[0].direct, "10.0.0.2:80");
 }
+
+#[test]
+fn task_is_registered_under_its_service_instead_of_its_name() {
+    let host_settings = HostSettings {
+        prefix: "",
+        advertised: None,
+        hostname: "h1",
+        engine: "",
+        network: "a:1",
+    };
+    for (name, service, keys, documents) in [
+        (
+            "task",
+            "shop_web",
+            "/shop_web/80-tcp /web/80-tcp",
+            "shop_web:shop web:shop",
+        ),
+        ("task", "web", "/web/80-tcp", "web:shop"),
+        ("task", "../x", "/task/80-tcp /web/80-tcp", "web:shop"),
+        ("committed", "shop_web", "/committed/80-tcp /web/80-tcp", "web:"),
+    ] {
+        let labels = [
+            ("com.docker.swarm.task.name", "task"),
+            ("com.docker.swarm.service.name", service),
+            ("com.docker.stack.namespace", "shop"),
+            ("berth.service", "web"),
+        ];
+        let running = [Registration {
+            labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+            ..test_container(name, "10.0.0.2")
+        }];
+        let instances = desired_instances(&running, "", None).into_iter();
+        assert_eq!(instances.map(|one| one.key).collect::<Vec<_>>().join(" "), keys);
+        let described = instance_documents(&running, host_settings).into_iter().map(|key| {
+            let document: InstanceDocument = serde_json::from_str(&key.value).expect("a document");
+            format!("{}:{}", document.service, document.tags.join(","))
+        });
+        assert_eq!(described.collect::<Vec<_>>().join(" "), documents);
+        assert_eq!(belongs_to_service(&running[0], service), keys.contains(service));
+    }
+}

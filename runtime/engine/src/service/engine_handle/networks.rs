@@ -123,9 +123,8 @@ impl Networks<'_> {
             && network.is_overlay()
         {
             let containers = self.0.handle.list().await?;
-            if containers
-                .iter()
-                .all(|container| container.attachment(&network.id).is_none())
+            // The cluster waits for the tasks of removed services, and refuses for any other.
+if containers.iter().filter(|container| !container.config.labels.contains_key("com.docker.swarm.task.id")).all(|container| container.attachment(&network.id).is_none())
             {
                 return Ok(control.remove_overlay(network.id).await?);
             }

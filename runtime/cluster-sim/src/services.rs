@@ -1,0 +1,56 @@
+//! A second, smaller world for Docker's services. The keyspace, the scheduler, the commands, the task agent's
+//! decisions and Docker's documents are real. Their I/O loops, the engines and the clients are models.
+
+mod bugs;
+mod client_wait;
+mod clients;
+mod daemon;
+mod engine;
+mod final_checks;
+mod invariants;
+mod nemesis;
+mod requests;
+mod rollout_checks;
+mod world;
+
+use crate::run::Outcome;
+pub use bugs::ServiceBug;
+use world::{FAULTS_END_MS, World};
+
+/// By this time every deploy must have ended. It allows for the scheduler's wait after a restore, and for the
+/// deadlines of an update and its rollback.
+const RECOVERY_END_MS: u64 = FAULTS_END_MS + 60_000;
+/// By this time the cluster must be at rest. Removing the crash loops may have freed capacity for other services.
+const REST_START_MS: u64 = RECOVERY_END_MS + 30_000;
+/// Until this time nothing may be written. The period is longer than the deadline of a deploy.
+const REST_END_MS: u64 = REST_START_MS + 12_000;
+
+/// Options of a simulation of services.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ServiceOptions {
+    /// RNG seed, which determines all other parameters.
+    pub seed: u64,
+    /// A bug to inject.
+    pub bug: Option<ServiceBug>,
+    /// Whether [`Outcome::trace`] is written.
+    pub is_traced: bool,
+}
+
+/// Simulates services on 3 to 5 hosts for one seed.
+#[must_use]
+pub fn run_services(options: ServiceOptions) -> Outcome {
+    let mut world = World::new(options);
+    world.run_until(RECOVERY_END_MS);
+    world.record(world.check_clients_ended());
+    world.record(world.check_survivors());
+    world.remove_crash_loops();
+    world.run_until(REST_START_MS);
+    world.check_final_state();
+    world.is_at_rest = true;
+    world.run_until(REST_END_MS);
+    Outcome {
+        violation: world.violation,
+        counts: world.counts,
+        trace: world.trace.unwrap_or_default(),
+    }
+}

@@ -1,0 +1,284 @@
+//! The invariants of services, and their checks at each request, write and start.
+//!
+//! | number | invariant |
+//! |---|---|
+//! | 1 | A slot runs one task, or two with start-first or a lost host. An update adds at most `parallelism` tasks. |
+//! | 2 | Updates and drains stop at most `parallelism` serving slots, and none with start-first unless it fell back. |
+//! | 3 | With timely reports, a broken revision reaches only the first batch. Other slots restart with the old one. |
+//! | 4 | States only move forward. A task is registered only while it desires `running`. |
+//! | 5 | A slot stays with its local volume while that host belongs to the cluster. |
+//! | 7 | A task gets the image and secret versions of its deploy. Only a secret's own key holds its data. |
+//! | 8 | Docker's client never succeeds on a failed deploy, and does not wait for ever for an unfinished one. |
+//! | 9 | Restarts, quorum loss and unchanged specs replace no task. A restore reverts no service that still runs. |
+//! | 10 | At rest each slot runs, has given up or has a reason. Nothing is written, and history is bounded. |
+//!
+//! Number 6 is reserved for jobs. After a restore only 7, 9 and 10 hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use berth_scheduler::State;
+use berth_scheduler::services::{
+    Desired, FailureAction, RestartCondition, Revision, Service, Task, TaskRef, TaskState, keys,
+};
+use berth_wire::transaction::Write;
+
+use super::bugs::ServiceBug;
+use super::clients::{Command, SEALED_PREFIX};
+use super::engine::is_running;
+use super::nemesis::{HARMLESS_START_MS, Scenario};
+use super::requests::{Origin, Request};
+use super::world::World;
+use crate::invariants::{CheckResult, Violation, check_invariant};
+
+/// What the invariants remember of the past.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// Each revision as it was first written.
+    revisions: BTreeMap<String, Arc<Revision>>,
+    /// The host with the volume of each wanted slot, by service and slot.
+    volume_hosts: BTreeMap<(String, u64), String>,
+    /// The tasks that a scheduler has seen on a lost host.
+    pub(super) presumed_lost: BTreeSet<String>,
+    /// The tasks for which a serving task was stopped, with the service's generation at that time.
+    pub(super) successors: BTreeMap<String, u64>,
+    /// The slots that an update has given a broken revision, by service and generation.
+    pub(super) broken_slots: BTreeMap<(String, u64), BTreeSet<String>>,
+    /// The hosts that ran a service at the restore, each with the version on its disk.
+    pub(super) survivors: Vec<(usize, Arc<Service>)>,
+}
+
+pub(super) fn tolerates_failures(service: &Service) -> bool {
+    let policy = service.current.settings.update;
+    policy.failure_action == FailureAction::Continue || policy.max_failure_ppm > 0
+}
+
+/// Whether the restart policy ever gives up on a failing slot.
+pub(super) fn may_give_up(service: &Service) -> bool {
+    let policy = service.current.settings.restart;
+    policy.condition == RestartCondition::Never || policy.max_attempts > 0
+}
+
+/// The tasks of a service by slot name, oldest first.
+pub(super) type Slots<'a> = BTreeMap<String, Vec<TaskRef<'a>>>;
+
+/// Groups the tasks of a service that `is_selected` accepts.
+pub(super) fn slots_of<'a>(state: &'a State, service: &Service, is_selected: impl Fn(&Task) -> bool) -> Slots<'a> {
+    let mut tasks = state
+        .services
+        .tasks_where(|task| task.service == service.id && is_selected(task));
+    tasks.sort_by_key(|one| one.task.sequence);
+    let mut slots = Slots::new();
+    for one in tasks {
+        slots.entry(one.task.slot_name()).or_default().push(one);
+    }
+    slots
+}
+
+/// The revisions of all tasks, and of the services that `is_selected` accepts.
+pub(super) fn used_revisions(state: &State, is_selected: impl Fn(&Service) -> bool) -> BTreeSet<&str> {
+    let services = state
+        .services
+        .all
+        .values()
+        .filter(|service| is_selected(&service.value));
+    let deployments = services.flat_map(|service| service.previous.iter().chain([&service.current]));
+    let of_tasks = state.services.tasks.values().map(|task| task.revision.as_str());
+    deployments.map(|one| one.revision.as_str()).chain(of_tasks).collect()
+}
+
+pub(super) fn check_revision_is_stored(state: &State, id: &str) -> CheckResult {
+    let is_complete = state.services.revision(id).is_some_and(|revision| {
+        revision.spec.files.iter().all(|file| {
+            let data = state.services.secret_data.get(&file.version);
+            data.is_some_and(|data| data.strip_prefix(SEALED_PREFIX) == Some(file.version.as_str()))
+        })
+    });
+    check_invariant(is_complete, 7, || {
+        format!("revision {id} is in use, but it or its data is missing")
+    })
+}
+
+fn check_progress(old: TaskRef<'_>, new: TaskRef<'_>) -> CheckResult {
+    let expected = Task {
+        desired: new.task.desired,
+        ..Task::clone(old.task)
+    };
+    let holds = old.task.desired <= new.task.desired
+        && old.state() <= new.state()
+        && (old.task.host.is_empty() || *new.task.value == expected)
+        && (!old.has_ended() || old.report == new.report);
+    check_invariant(holds, 4, || format!("{old:?} became {new:?}"))
+}
+
+fn check_registration(state: &State, request: &Request, id: &str) -> CheckResult {
+    let is_removal = matches!(request.transaction.writes.as_slice(), [Write::Delete(_)]);
+    let desired = state.services.tasks.get(id).map(|task| task.desired);
+    check_invariant(is_removal || desired == Some(Desired::Running), 4, || {
+        format!("task {id} was registered while it desired {desired:?}")
+    })
+}
+
+/// A deploy of a new image must resolve to that image and the newest data of its secrets.
+fn check_deploy(state: &State, command: &Command) -> CheckResult {
+    let Some(image) = &command.new_image else {
+        return Ok(());
+    };
+    let services = &state.services;
+    let revision = services.revision(&services.all[&command.service].current.revision);
+    let holds = revision.is_some_and(|revision| {
+        let mut files = revision.spec.files.iter();
+        revision.image.id == *image
+            && files.all(|file| {
+                services
+                    .secrets
+                    .get(&file.secret)
+                    .is_some_and(|secret| secret.version == file.version)
+            })
+    });
+    check_invariant(holds, 7, || format!("{command:?} has deployed {revision:?}"))
+}
+
+impl World {
+    /// Keeps the first violation of an invariant that applies to this run.
+    pub(super) fn record(&mut self, result: CheckResult) {
+        if let Err((invariant, description)) = result
+            && (!self.is_restored() || matches!(invariant, 7 | 9 | 10))
+            && self.bug.is_none_or(|bug| ServiceBug::ALL.contains(&(bug, invariant)))
+        {
+            let time = self.now;
+            self.violation.get_or_insert(Violation {
+                invariant,
+                time,
+                description,
+            });
+        }
+    }
+
+    pub(super) fn check_request(&mut self, request: &Request) {
+        self.record(check_invariant(!self.is_at_rest, 10, || {
+            format!("a write at rest: {request}")
+        }));
+        let copies_data = request.transaction.writes.iter().any(|write| match write {
+            Write::Set(set) => set.value.contains(SEALED_PREFIX) && !set.key.starts_with(&keys::secret_data("")),
+            Write::Delete(_) => false,
+        });
+        self.record(check_invariant(!copies_data, 7, || {
+            format!("the data of a secret is copied: {request}")
+        }));
+    }
+
+    pub(super) fn check_write(&mut self, request: &Request, before: &State) {
+        let after = Rc::clone(&self.keyspace.head);
+        match &request.origin {
+            Origin::Host => return,
+            Origin::Announcer(id) => return self.record(check_registration(&after, request, id)),
+            Origin::Agent(id) => return self.check_task(before, &after, id),
+            Origin::Scheduler => self.check_rollouts(&request.view, before, &after),
+            Origin::Client(command) => self.record(check_deploy(&after, command)),
+            Origin::WriteBack => self.record(check_invariant(self.is_restored(), 4, || {
+                format!("a write-back without a restore: {request}")
+            })),
+            Origin::DetachedClient => {}
+        }
+        self.update_history(&after);
+        for task in after.services.tasks.values().filter(|task| task.index > before.index) {
+            self.check_task(before, &after, &task.id);
+        }
+        // After a restore, the data returns later than its revision, so it is checked only at rest.
+        if !self.is_restored() {
+            for id in used_revisions(&after, |service| !service.is_removed()) {
+                self.record(check_revision_is_stored(&after, id));
+            }
+        }
+    }
+
+    fn update_history(&mut self, state: &State) {
+        let (history, services) = (&mut self.history, &state.services);
+        for (id, revision) in &services.revisions {
+            history
+                .revisions
+                .entry(id.clone())
+                .or_insert_with(|| Arc::clone(&revision.value));
+        }
+        history.volume_hosts.retain(|(id, slot), host| {
+            let replicas = services
+                .all
+                .get(id)
+                .and_then(|service| service.current.settings.replicas);
+            Some(*slot) <= replicas && state.hosts.contains_key(host.as_str())
+        });
+        history
+            .survivors
+            .retain(|(_, saved)| services.all.get(&saved.id).is_none_or(|service| !service.is_removed()));
+    }
+
+    /// Checks a task that was just written or reported.
+    fn check_task(&mut self, before: &State, after: &State, id: &str) {
+        let Some(new) = after.services.task(id) else { return };
+        let old = before.services.task(id);
+        if let Some(old) = old {
+            self.record(check_progress(old, new));
+        }
+        if self.scenario == Scenario::Harmless && self.now >= HARMLESS_START_MS {
+            let is_kept = old.is_some() && !new.task.is_retired() && !new.has_ended();
+            self.record(check_invariant(is_kept, 9, || {
+                format!("a replacement without a cause: {new:?}")
+            }));
+        }
+        let result = self.check_volume(after, new);
+        self.record(result);
+    }
+
+    fn check_volume(&mut self, state: &State, one: TaskRef<'_>) -> CheckResult {
+        let (task, services) = (one.task, &state.services);
+        let has_volume = services
+            .revision(&task.revision)
+            .is_some_and(|revision| !revision.spec.volumes.is_empty());
+        let is_stateful = services
+            .all
+            .get(&task.service)
+            .is_some_and(|service| !service.current.settings.is_stateless);
+        if !has_volume || !is_stateful || task.slot == 0 || task.host.is_empty() || task.is_retired() {
+            return Ok(());
+        }
+        let slot = (task.service.clone(), task.slot);
+        if let Some(host) = self.history.volume_hosts.get(&slot) {
+            return check_invariant(*host == task.host, 5, || {
+                format!("{task:?} has left its volume on {host}")
+            });
+        }
+        if matches!(one.state(), TaskState::Starting | TaskState::Running) {
+            self.history.volume_hosts.insert(slot, task.host.clone());
+            self.log("slots with a volume", &task.id);
+        }
+        Ok(())
+    }
+
+    /// Checks a task that is about to start with `revision`.
+    pub(super) fn check_start(&mut self, host: usize, id: &str, revision: &Revision) {
+        let task = &self.hosts[host].engine.tasks[id].record;
+        let may_overlap = |task: &Task| task.starts_first || self.history.presumed_lost.contains(&task.id);
+        let local = self.hosts.iter().flat_map(|host| host.engine.tasks.values());
+        let mut running = local.filter(|other| is_running(other)).map(|other| &other.record);
+        let rival = running.find(|other| {
+            other.service == task.service && other.slot_name() == task.slot_name() && !may_overlap(other)
+        });
+        let deployed = self.history.revisions.get(&task.revision).map(Arc::as_ref);
+        let results = [
+            check_invariant(rival.is_none() || may_overlap(task), 1, || {
+                format!("task {id} starts beside {rival:?}")
+            }),
+            check_invariant(deployed == Some(revision), 7, || {
+                format!("task {id} gets {revision:?} instead of {deployed:?}")
+            }),
+        ];
+        for result in results {
+            self.record(result);
+        }
+        if !revision.spec.files.is_empty() {
+            self.log("starts with a secret", id);
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! The simulation's state and its clock, which advances in fixed ticks.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::rc::Rc;
+
+use berth_scheduler::services::SERVICES_ATTRIBUTE;
+use berth_scheduler::services::restore::SavedServices;
+use berth_scheduler::{HANDOVER_ATTRIBUTE, keys};
+use berth_wire::cluster::HostDocument;
+use berth_wire::transaction::Write;
+use fastrand::Rng;
+use serde_json::json;
+
+use super::ServiceOptions;
+use super::bugs::ServiceBug;
+use super::daemon::Daemon;
+use super::engine::Engine;
+use super::invariants::History;
+use super::nemesis::Scenario;
+use super::requests::Request;
+use crate::invariants::Violation;
+use crate::keyspace::Keyspace;
+use crate::world::GIB;
+
+/// The resolution of the clock, and the latency of a request without faults.
+const TICK_MS: u64 = 50;
+/// When the clients stop, and every fault but the loss of a host is over.
+pub(super) const FAULTS_END_MS: u64 = 45_000;
+/// The wall clock at the start, in Unix milliseconds.
+const START_TIME_MS: u64 = 1_700_000_000_000;
+
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) id: String,
+    /// The running daemon or, until `down_until`, the next one.
+    pub(super) daemon: Daemon,
+    pub(super) engine: Engine,
+    /// The services on the host's disk.
+    pub(super) saved: SavedServices,
+    /// `u64::MAX` for a host that never returns.
+    pub(super) down_until: u64,
+    pub(super) partitioned_until: u64,
+    pub(super) watch_stalled_until: u64,
+}
+
+impl Host {
+    pub(super) fn is_gone(&self) -> bool {
+        self.down_until == u64::MAX
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct World {
+    pub(super) now: u64,
+    pub(super) rng: Rng,
+    pub(super) scenario: Scenario,
+    /// Percentage of requests that are lost; the same rate applies to delays, duplicates and lost responses.
+    pub(super) message_fault_percent: u32,
+    pub(super) bug: Option<ServiceBug>,
+    pub(super) keyspace: Keyspace,
+    pub(super) backup: Option<Keyspace>,
+    /// The store has no quorum before this time.
+    pub(super) quorum_at: u64,
+    pub(super) hosts: Vec<Host>,
+    /// Requests on their way to the store, by time of arrival and serial number.
+    pub(super) in_flight: BTreeMap<(u64, u64), Rc<Request>>,
+    pub(super) history: History,
+    /// Once this is set, any request violates an invariant.
+    pub(super) is_at_rest: bool,
+    pub(super) violation: Option<Violation>,
+    pub(super) counts: BTreeMap<&'static str, u64>,
+    pub(super) trace: Option<Vec<String>>,
+    serial: u64,
+}
+
+impl World {
+    pub(super) fn new(options: ServiceOptions) -> Self {
+        let mut rng = Rng::with_seed(options.seed);
+        let host_count = rng.usize(3..=5);
+        let mut world = Self {
+            now: 0,
+            scenario: Scenario::from_seed(options.seed),
+            message_fault_percent: rng.u32(..8),
+            rng,
+            bug: options.bug,
+            keyspace: Keyspace::default(),
+            backup: None,
+            quorum_at: 0,
+            hosts: Vec::new(),
+            in_flight: BTreeMap::new(),
+            history: History::default(),
+            is_at_rest: false,
+            violation: None,
+            counts: BTreeMap::new(),
+            trace: options.is_traced.then(Vec::new),
+            serial: 0,
+        };
+        (0..host_count).for_each(|number| world.add_host(number));
+        world
+    }
+
+    fn add_host(&mut self, number: usize) {
+        let id = format!("h{number}");
+        let attributes = [HANDOVER_ATTRIBUTE, SERVICES_ATTRIBUTE].map(|name| (name.to_owned(), "1".to_owned()));
+        let document = HostDocument {
+            id: id.clone(),
+            name: id.clone(),
+            cpus: 4,
+            memory: self.rng.u64(2..=4) * GIB,
+            is_member: number < 3,
+            labels: [("disk".to_owned(), ["ssd", "hdd"][number % 2].to_owned())].into(),
+            facts: attributes.into(),
+            takes_containers: true,
+            ..HostDocument::default()
+        };
+        self.write_now(Write::set(
+            keys::document_key("hosts", &id),
+            json!(document).to_string(),
+        ));
+        let daemon = Daemon::new(&id, self.next_serial());
+        self.hosts.push(Host {
+            id,
+            daemon,
+            engine: Engine::default(),
+            saved: SavedServices::new(),
+            down_until: 0,
+            partitioned_until: 0,
+            watch_stalled_until: 0,
+        });
+    }
+
+    pub(super) fn run_until(&mut self, end: u64) {
+        while self.now < end && self.violation.is_none() {
+            self.now += TICK_MS;
+            if self.now >= self.quorum_at {
+                self.keyspace.time += TICK_MS;
+                self.expire_keys();
+            }
+            self.deliver_requests();
+            for host in 0..self.hosts.len() {
+                let machine = &mut self.hosts[host];
+                machine.daemon.is_notified |= machine.engine.advance(self.now);
+                if self.now >= machine.down_until {
+                    self.run_daemon(host);
+                }
+            }
+            if self.now < FAULTS_END_MS {
+                self.generate_load();
+                self.inject_faults();
+            }
+        }
+    }
+
+    /// The time in Unix nanoseconds.
+    pub(super) fn wall_clock(&self) -> i64 {
+        i64::try_from((START_TIME_MS + self.now) * 1_000_000).expect("a time before 2262")
+    }
+
+    pub(super) fn is_restored(&self) -> bool {
+        self.keyspace.epoch > 0
+    }
+
+    pub(super) fn next_serial(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
+    pub(super) fn percent_chance(&mut self, percent: u32) -> bool {
+        self.rng.u32(..100) < percent
+    }
+
+    /// If called once per tick, returns true once per `interval_ms` on average.
+    pub(super) fn happens_every(&mut self, interval_ms: u64) -> bool {
+        self.rng.u64(..interval_ms) < TICK_MS
+    }
+
+    pub(super) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.rng.usize(..choices.len())]
+    }
+
+    /// Counts and traces an event. The trace ends at the first violation.
+    pub(super) fn log(&mut self, label: &'static str, subject: impl Display) {
+        *self.counts.entry(label).or_default() += 1;
+        if let (Some(trace), None) = (&mut self.trace, &self.violation) {
+            trace.push(format!("{:>6} {label}: {subject}", self.now));
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! The task agent's loop. It observes the containers of this host's tasks, and executes the steps that [`plan_steps`]
+//! chooses, one at a time per task. A host without tasks makes no engine calls.
+
+mod drain;
+mod observer;
+mod records;
+mod steps;
+
+use std::collections::{BTreeSet, HashMap};
+use std::mem::{Discriminant, discriminant};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use berth_scheduler::services::agent::{TaskStep, plan_steps, registration_fence};
+use berth_scheduler::services::restore::{services_to_save, write_back};
+use tokio::task::{Id, JoinError, JoinSet};
+use tokio::time::sleep;
+
+use super::{AgentState, MAX_CONCURRENT_STEPS, RETRY_INTERVAL, commit_transaction};
+use crate::error::ClusterError;
+use crate::identity::local_host::ClusterDir;
+use crate::identity::machine::now_nanos;
+use crate::secrets::TaskFiles;
+use crate::state::view::View;
+use observer::TaskObserver;
+use records::{ServiceRecords, TaskRecords};
+
+/// The task agent's state, which outlives a restart of its loop.
+#[derive(Debug)]
+pub(crate) struct Tasks {
+    records: TaskRecords,
+    services: ServiceRecords,
+    files: TaskFiles,
+    /// [`View::reloads`] of the last pass, if that found nothing to write back; otherwise 0.
+    written_back_at: AtomicU64,
+}
+
+impl Tasks {
+    pub(super) fn open(dir: &ClusterDir, files: TaskFiles) -> Result<Self, ClusterError> {
+        Ok(Self {
+            records: TaskRecords::open(dir)?,
+            services: ServiceRecords::open(dir)?,
+            files,
+            written_back_at: AtomicU64::default(),
+        })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.records.lock().is_empty()
+    }
+
+    pub(super) fn contains(&self, id: &str) -> bool {
+        self.records.lock().contains_key(id)
+    }
+
+    /// Whether the agent still needs this container: to start it, or to report how it ended.
+    pub(super) fn is_unreleased(&self, id: &str) -> bool {
+        self.records
+            .lock()
+            .get(id)
+            .is_some_and(|local| !local.record.is_retired())
+    }
+
+    /// Whether a restored store has everything again that this host's tasks need.
+    pub(super) fn are_written_back(&self, view: &View) -> bool {
+        self.is_empty() || self.written_back_at.load(Ordering::Relaxed) == view.reloads
+    }
+}
+
+/// Publishes the condition under which each task may be registered.
+pub(super) fn publish_fences(agent: &AgentState) {
+    // Hold the lock throughout, so that a concurrent call cannot publish an older state afterwards.
+    let local = agent.tasks.records.lock();
+    let view = agent.store.snapshot();
+    let fences = local
+        .iter()
+        .map(|(id, task)| (id.clone(), registration_fence(&view, &task.record)));
+    agent.records.publish_task_fences(fences.collect());
+}
+
+/// Runs this host's tasks until it leaves or the daemon exits.
+pub(crate) async fn run(agent: Arc<AgentState>) {
+    let mut views = agent.store.view.clone();
+    let (mut observer, mut running) = (TaskObserver::default(), RunningSteps::default());
+    // The version of the view that the last pass used; `None` forces another pass.
+    let mut version = None;
+    loop {
+        let view = Arc::clone(&views.borrow_and_update());
+        let has_changes = observer.collect_changes(&agent);
+        if version != Some(view.version) || has_changes {
+            let is_complete = reconcile(&agent, &view, &mut observer, &mut running).await;
+            version = is_complete.then_some(view.version);
+            if !is_complete {
+                continue;
+            }
+        }
+        drop(view);
+        tokio::select! {
+            changed = views.changed() => if changed.is_err() { return },
+            () = agent.events.wait_for_task_change() => {}
+            Some(result) = running.set.join_next_with_id() => {
+                running.finish(result, &mut observer);
+                while let Some(result) = running.set.try_join_next_with_id() {
+                    running.finish(result, &mut observer);
+                }
+                version = None;
+            }
+        }
+    }
+}
+
+/// Makes one pass over this host's tasks. Returns false if it must be repeated.
+async fn reconcile(
+    agent: &Arc<AgentState>,
+    view: &View,
+    observer: &mut TaskObserver,
+    running: &mut RunningSteps,
+) -> bool {
+    // First, because a retired task must lose its registration even if the engine is slow.
+    publish_fences(agent);
+    let local = match observer.observe(agent, view).await {
+        Ok(local) => local,
+        Err(error) => {
+            tracing::debug!(reason = %error, "cannot inspect the containers of tasks");
+            sleep(RETRY_INTERVAL).await;
+            return false;
+        }
+    };
+    let (own, tasks) = (agent.identity.as_agent(), &agent.tasks);
+    if !own.sees_own_lease(view) {
+        return true;
+    }
+    let saved = tasks.services.snapshot();
+    if let Some(transaction) = write_back(view, own, &local, &saved) {
+        tasks.written_back_at.store(0, Ordering::Relaxed);
+        commit_transaction(agent, "", &transaction, false).await;
+        return false;
+    }
+    tasks.written_back_at.store(view.reloads, Ordering::Relaxed);
+    tasks
+        .services
+        .replace(services_to_save(view, own.host, &local, &saved))
+        .await;
+    running.spawn(agent, plan_steps(view, own, &local, now_nanos()));
+    true
+}
+
+/// The steps in progress.
+#[derive(Debug, Default)]
+struct RunningSteps {
+    set: JoinSet<()>,
+    steps: HashMap<Id, RunningStep>,
+}
+
+#[derive(Debug)]
+struct RunningStep {
+    task: String,
+    kind: Discriminant<TaskStep>,
+    changes_container: bool,
+}
+
+impl RunningSteps {
+    /// Starts the steps of the tasks that have none in progress. The limit applies to each kind of step, so that slow
+    /// image fetches and drains delay no report.
+    fn spawn(&mut self, agent: &Arc<AgentState>, planned: Vec<(String, TaskStep)>) {
+        let (mut busy, mut counts) = (BTreeSet::new(), HashMap::<_, usize>::new());
+        for step in self.steps.values() {
+            busy.insert(step.task.clone());
+            *counts.entry(step.kind).or_default() += 1;
+        }
+        for (task, step) in planned {
+            let kind = discriminant(&step);
+            let count = counts.entry(kind).or_default();
+            if *count < MAX_CONCURRENT_STEPS && !busy.contains(&task) {
+                *count += 1;
+                let changes_container = !matches!(step, TaskStep::Write(_));
+                let handle = self.set.spawn(steps::execute(Arc::clone(agent), task.clone(), step));
+                self.steps.insert(
+                    handle.id(),
+                    RunningStep {
+                        task,
+                        kind,
+                        changes_container,
+                    },
+                );
+            }
+        }
+    }
+
+    fn finish(&mut self, result: Result<(Id, ()), JoinError>, observer: &mut TaskObserver) {
+        let id = result.map_or_else(|error| error.id(), |(id, ())| id);
+        if let Some(step) = self.steps.remove(&id).filter(|step| step.changes_container) {
+            observer.mark_changed(step.task);
+        }
+    }
+}
+
+/// Removes all tasks of a host that leaves its cluster. The loop must have stopped. Tries every task, and returns the
+/// first error.
+pub(crate) async fn remove_all(agent: &Arc<AgentState>) -> Result<(), ClusterError> {
+    let ids: Vec<String> = agent.tasks.records.lock().keys().cloned().collect();
+    let mut results = Vec::new();
+    for batch in ids.chunks(MAX_CONCURRENT_STEPS) {
+        let mut removals = JoinSet::new();
+        for id in batch {
+            let (agent, id) = (Arc::clone(agent), id.clone());
+            removals.spawn(async move { steps::remove(&agent, &id).await });
+        }
+        results.extend(removals.join_all().await);
+    }
+    results.into_iter().collect()
+}

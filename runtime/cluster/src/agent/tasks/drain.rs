@@ -1,0 +1,160 @@
+//! Drains a retired task: it keeps serving until no client is sent to it any more, and its connections have closed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use berth_discovery::announce::SHORT_ID_LEN;
+use berth_scheduler::RunState;
+use berth_scheduler::network::BalancerTask;
+use berth_scheduler::services::{Task, TaskRef, TaskReport};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::agent::AgentState;
+
+/// How long a task may take to leave the balancer and its registration. After that it drains regardless, so that an
+/// unavailable store or scheduler does not block the stop.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Short, because each batch of an update waits for its drains.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The number of LISTEN in `/proc/net/tcp`.
+const LISTEN_STATE: &str = "0A";
+/// The states in which a response may be unsent: ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT.
+const OPEN_STATES: [&str; 4] = ["01", "03", "04", "08"];
+
+/// Returns when the task may get its stop signal.
+pub(super) async fn drain(agent: &AgentState, id: &str) {
+    let view = agent.store.snapshot();
+    let Some(TaskRef {
+        task,
+        report: Some(report),
+    }) = view.services.task(id)
+    else {
+        return;
+    };
+    let Some(service) = view.services.all.get(&task.service) else {
+        return;
+    };
+    let revision = view.services.revision(&task.revision);
+    // In the host's network, the task's connections cannot be told from those of other processes.
+    let has_own_network = revision.is_some_and(|revision| revision.spec.network_mode != "host");
+    let settings = &service.current.settings;
+    let [min, max] = [settings.min_drain_ms, settings.max_drain_ms].map(Duration::from_millis);
+    wait_until_withdrawn(agent, task, report).await;
+    let started = Instant::now();
+    while started.elapsed() < max && is_worth_draining(agent, task) {
+        let is_busy = started.elapsed() < min || has_own_network && has_clients(&read_sockets(report.pid).await);
+        if !is_busy {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// A drain can take minutes, in which the container may exit or the service be removed.
+fn is_worth_draining(agent: &AgentState, task: &Task) -> bool {
+    let (view, local) = (agent.store.snapshot(), agent.tasks.records.lock());
+    let container = local.get(&task.id).and_then(|local| local.container.as_ref());
+    container.is_some_and(|container| container.run_state == RunState::Running)
+        && view
+            .services
+            .all
+            .get(&task.service)
+            .is_some_and(|service| !service.is_removed())
+}
+
+/// Waits until neither the balancer nor a registration leads to the task.
+async fn wait_until_withdrawn(agent: &AgentState, task: &Task, report: &TaskReport) {
+    let deadline = Instant::now() + WITHDRAWAL_TIMEOUT;
+    let unbalanced = agent.store.wait_for_cached_state(WITHDRAWAL_TIMEOUT, |view| {
+        let balancer = view.network.balancers.get(&task.service);
+        let mut entries = balancer.into_iter().flat_map(|balancer| &balancer.value.tasks);
+        (!entries.any(|entry| leads_to(entry, &task.host, report))).then_some(())
+    });
+    unbalanced.await;
+    let (mut registered, short_id) = (
+        agent.registered.subscribe(),
+        task.id.get(..SHORT_ID_LEN).unwrap_or(&task.id),
+    );
+    let deregistered = registered.wait_for(|all| all.as_ref().is_none_or(|all| !all.contains_key(short_id)));
+    drop(timeout_at(deadline, deregistered).await);
+}
+
+/// Whether a balancer's entry sends new connections to the reported task. Entries have no task ID.
+fn leads_to(entry: &BalancerTask, host: &str, report: &TaskReport) -> bool {
+    let shares_address = !entry.addresses.is_empty() && entry.addresses == report.addresses
+        || entry.mesh_address.is_some() && entry.mesh_address == report.mesh_address;
+    entry.is_endpoint && entry.host == host && shares_address
+}
+
+/// The TCP socket tables of a process's network namespace. One is missing without IPv6, and both after an exit.
+async fn read_sockets(pid: i64) -> String {
+    let read = move |table: &str| std::fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default();
+    let tables = tokio::task::spawn_blocking(move || read("tcp") + &read("tcp6"));
+    tables.await.unwrap_or_default()
+}
+
+/// Whether the socket tables have an open connection on a listening port. In an overlay, a task need not declare
+/// its ports.
+fn has_clients(tables: &str) -> bool {
+    let sockets = tables.lines().filter_map(|line| {
+        let mut columns = line.split_whitespace();
+        let (_, port) = columns.nth(1)?.rsplit_once(':')?;
+        Some((port, columns.nth(1)?))
+    });
+    let (mut listening, mut open) = (BTreeSet::new(), BTreeSet::new());
+    for (port, state) in sockets {
+        if state == LISTEN_STATE {
+            listening.insert(port);
+        } else if OPEN_STATES.contains(&state) {
+            open.insert(port);
+        }
+    }
+    !listening.is_disjoint(&open)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn only_open_inbound_connections_delay_a_stop() {
+        let listener = "  sl  local_address rem_address   st\n   0: 00000000:0050 00000000:0000 0A\n";
+        for (socket, expected) in [
+            ("", false),
+            ("1: 0200000A:0050 0100000A:D5A2 01", true),
+            ("1: 0200000A:0050 0100000A:D5A2 08", true),
+            ("1: 0200000A:0050 0100000A:D5A2 06", false),
+            ("1: 0200000A:D5A2 0100000A:0050 01", false),
+            ("1: 0200000A:0050", false),
+        ] {
+            assert_eq!(has_clients(&format!("{listener}{socket}")), expected, "{socket}");
+        }
+    }
+
+    #[test]
+    fn tasks_without_overlays_are_told_apart_by_their_mesh_address() {
+        let address = |last| Some(Ipv4Addr::new(10, 0, 0, last));
+        let report = TaskReport {
+            mesh_address: address(2),
+            ..TaskReport::default()
+        };
+        for (host, mesh_address, is_endpoint, expected) in [
+            ("a", address(2), true, true),
+            ("a", address(2), false, false),
+            ("a", address(3), true, false),
+            ("a", None, true, false),
+            ("b", address(2), true, false),
+        ] {
+            let entry = BalancerTask {
+                host: host.to_owned(),
+                mesh_address,
+                is_endpoint,
+                ..BalancerTask::default()
+            };
+            assert_eq!(leads_to(&entry, "a", &report), expected, "{entry:?}");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Inspects the containers of this host's tasks when they change.
+
+use std::collections::BTreeSet;
+
+use berth_scheduler::services::agent::{LocalTasks, Observed};
+use berth_scheduler::services::{Desired, Port, Task, TaskSpec};
+use berth_scheduler::{Health, RunState, State};
+use berth_wire::docker::ContainerInspect;
+use berth_wire::network::{Cidr, Transport};
+
+use super::publish_fences;
+use crate::agent::AgentState;
+use crate::agent::documents::fixed_host_ports;
+use crate::agent::status::{container_health, run_state};
+use crate::error::ClusterError;
+
+/// Tracks which tasks must be inspected.
+#[derive(Debug, Default)]
+pub(super) struct TaskObserver {
+    has_started: bool,
+    /// The tasks whose last observation may be outdated.
+    changed: BTreeSet<String>,
+    /// The assigned tasks without a record that are known to have no container either.
+    absent: BTreeSet<String>,
+}
+
+impl TaskObserver {
+    pub(super) fn mark_changed(&mut self, id: String) {
+        self.changed.insert(id);
+    }
+
+    /// Takes the engine's pending changes, and returns whether any task must be inspected.
+    pub(super) fn collect_changes(&mut self, agent: &AgentState) -> bool {
+        let mut pending = agent.events.take_task_changes();
+        pending.everything |= !std::mem::replace(&mut self.has_started, true);
+        let local = agent.tasks.records.lock();
+        let changed = local
+            .keys()
+            .filter(|id| pending.everything || pending.containers.contains(*id));
+        self.changed.extend(changed.cloned());
+        !self.changed.is_empty()
+    }
+
+    /// Inspects the changed tasks, and returns all. After an error, the next call continues with the same task.
+    pub(super) async fn observe(&mut self, agent: &AgentState, state: &State) -> Result<LocalTasks, ClusterError> {
+        self.recover_records(agent, state).await?;
+        while let Some(id) = self.changed.first() {
+            let container = agent.engines.local().container(id).await?.as_ref().map(summarize);
+            let has_exited = container
+                .as_ref()
+                .is_some_and(|container| container.run_state == RunState::Ended);
+            agent.tasks.records.update(id, |local| {
+                local.was_interrupted |= has_exited && local.container.is_none();
+                local.container = container;
+            });
+            self.changed.pop_first();
+        }
+        let mut all = agent.tasks.records.lock().clone();
+        for local in all.values_mut() {
+            if let Some(container) = &mut local.container
+                && let Some(revision) = state.services.revision(&local.record.revision)
+            {
+                check_addresses(container, &revision.spec, state.network.active_range());
+            }
+        }
+        Ok(all)
+    }
+
+    /// Records the assigned tasks that have a container but no record, as after damage to its file.
+    async fn recover_records(&mut self, agent: &AgentState, state: &State) -> Result<(), ClusterError> {
+        self.absent.retain(|id| state.services.tasks.contains_key(id));
+        let unknown = state.services.tasks_where(|task| {
+            task.host == agent.identity.id && !self.absent.contains(&task.id) && !agent.tasks.contains(&task.id)
+        });
+        for stored in unknown {
+            let id = &stored.task.id;
+            if agent.engines.local().container(id).await?.is_none() {
+                self.absent.insert(id.clone());
+                continue;
+            }
+            // A retired record would mean that the container's addresses and files are already released.
+            let record = Task {
+                desired: Desired::Ready,
+                ..Task::clone(stored.task)
+            };
+            agent.tasks.records.save_or_warn(&record).await;
+            publish_fences(agent);
+            // The host's status must stop counting the container's resources.
+            agent.events.mark_container_changed(id);
+            self.changed.insert(id.clone());
+        }
+        Ok(())
+    }
+}
+
+/// Summarizes inspect output, with the container's addresses in all of its networks.
+fn summarize(inspected: &ContainerInspect) -> Observed {
+    let health = container_health(inspected);
+    let ports = fixed_host_ports(&inspected.network_settings.ports);
+    // A port has a binding for each address family.
+    let ports: BTreeSet<Port> = ports
+        .filter_map(|(target, published)| parse_port(target, &published))
+        .collect();
+    let mut observed = Observed {
+        run_state: run_state(inspected),
+        is_starting: health == Health::Starting,
+        pid: inspected.state.pid,
+        exit_code: inspected.state.exit_code,
+        ports: ports.into_iter().collect(),
+        ..Observed::default()
+    };
+    if health == Health::Unhealthy {
+        observed.problem = "unhealthy container".to_owned();
+    }
+    for (name, endpoint) in &inspected.network_settings.networks {
+        let Ok(address) = endpoint.ip_address.parse() else {
+            continue;
+        };
+        observed.addresses.insert(endpoint.network_id.clone(), address);
+        if [name, &endpoint.network_id].contains(&&inspected.host_config.network_mode) {
+            observed.mesh_address = Some(address);
+        }
+    }
+    observed
+}
+
+/// Parses two ports of the form `80/tcp`.
+fn parse_port(target: &str, published: &str) -> Option<Port> {
+    let (target, protocol) = match target.split_once('/')? {
+        (number, "tcp") => (number, Transport::Tcp),
+        (number, "udp") => (number, Transport::Udp),
+        _ => return None,
+    };
+    Some(Port {
+        protocol,
+        published: published.split_once('/')?.0.parse().ok()?,
+        target: target.parse().ok()?,
+    })
+}
+
+/// Keeps only the addresses in the spec's overlays, and sets a problem if the routing mesh cannot reach the container.
+fn check_addresses(container: &mut Observed, spec: &TaskSpec, range: Option<Cidr>) {
+    container
+        .addresses
+        .retain(|network, _| spec.overlays.contains_key(network));
+    if spec.network_mode == "bridge"
+        && !spec.ingress_targets.is_empty()
+        && let Some((address, range)) = container.mesh_address.zip(range)
+        && !range.contains(address)
+    {
+        container.problem = format!(
+            "ingress ports cannot reach {address}, which is outside the cluster's range {range}: on a host with \
+             --subnet, the service needs an overlay network"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn inspected(network_mode: &str, is_running: bool, health: &str) -> ContainerInspect {
+        let document = json!({
+            "State": { "Running": is_running, "Health": { "Status": health } },
+            "HostConfig": { "NetworkMode": network_mode },
+            "NetworkSettings": {
+                "Ports": { "53/udp": [{ "HostPort": "5353" }, { "HostIp": "::", "HostPort": "5353" }], "80/tcp": null },
+                "Networks": {
+                    "bridge": { "NetworkID": "b1", "IPAddress": "172.20.0.2" },
+                    "shop": { "NetworkID": "o1", "IPAddress": "10.1.0.2" },
+                },
+            },
+        });
+        serde_json::from_value(document).unwrap()
+    }
+
+    #[test]
+    fn health_counts_only_while_the_container_runs() {
+        for (is_running, health, expected) in [
+            (true, "starting", (true, "")),
+            (true, "healthy", (false, "")),
+            (true, "unhealthy", (false, "unhealthy container")),
+            (false, "unhealthy", (false, "")),
+        ] {
+            let observed = summarize(&inspected("bridge", is_running, health));
+            assert_eq!((observed.is_starting, observed.problem.as_str()), expected);
+        }
+    }
+
+    #[test]
+    fn each_published_port_is_reported_once() {
+        let expected = Port {
+            protocol: Transport::Udp,
+            published: 5353,
+            target: 53,
+        };
+        assert_eq!(summarize(&inspected("bridge", true, "")).ports, [expected]);
+    }
+
+    #[test]
+    fn ingress_needs_an_overlay_or_an_address_in_the_range() {
+        for (network_mode, range, mesh_address, is_reachable) in [
+            ("o1", "10.9.0.0/16", "10.1.0.2", true),
+            ("bridge", "172.20.0.0/16", "172.20.0.2", true),
+            ("bridge", "10.9.0.0/16", "172.20.0.2", false),
+        ] {
+            let spec = TaskSpec {
+                overlays: [("o1".to_owned(), Vec::new())].into(),
+                network_mode: network_mode.to_owned(),
+                ingress_targets: [(80, Transport::Tcp)].into(),
+                ..TaskSpec::default()
+            };
+            let mut observed = summarize(&inspected(network_mode, true, ""));
+            check_addresses(&mut observed, &spec, range.parse().ok());
+            assert_eq!(observed.addresses.keys().collect::<Vec<_>>(), ["o1"]);
+            assert_eq!(observed.mesh_address, mesh_address.parse().ok());
+            assert_eq!(observed.problem.is_empty(), is_reachable, "{}", observed.problem);
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Executes the task agent's steps. Each can be repeated, and is planned again if it had no effect.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::State;
+use berth_scheduler::services::agent::TaskStep;
+use berth_scheduler::services::render::create_body;
+use berth_scheduler::services::{Desired, Revision, Task};
+use http::StatusCode;
+use tokio::time::{Instant, sleep};
+
+use super::drain::drain;
+use super::publish_fences;
+use crate::agent::documents::user_defined_networks;
+use crate::agent::{AgentState, RETRY_INTERVAL, commit_transaction, images};
+use crate::error::ClusterError;
+use crate::transport::engine_api::CreateOptions;
+
+/// How long the engine may take to learn of new overlays. After that, the task is rejected.
+const OVERLAY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Short, because the first tasks of a stack follow its networks at once.
+const OVERLAY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) async fn execute(agent: Arc<AgentState>, id: String, step: TaskStep) {
+    let result = match &step {
+        TaskStep::Write(transaction) => {
+            commit_transaction(&agent, &id, transaction, false).await;
+            return;
+        }
+        TaskStep::Create => create(&agent, &id).await,
+        TaskStep::Start => start(&agent, &id).await,
+        TaskStep::Stop { drains } => stop(&agent, &id, *drains).await,
+        TaskStep::Release => release(&agent, &id).await,
+        TaskStep::Remove => remove(&agent, &id).await,
+    };
+    let Err(error) = result else { return };
+    // The engine refuses a disconnect while it still cleans up after the exit.
+    let is_expected = matches!(step, TaskStep::Release) && error.status() == StatusCode::CONFLICT;
+    if !is_expected {
+        tracing::warn!(task = id, ?step, reason = %error, "a step of a task has failed");
+    }
+    // Without a majority no address can be claimed, which must not use up a restart attempt.
+    if matches!(step, TaskStep::Create | TaskStep::Start) && agent.store.has_majority_now().await {
+        agent
+            .tasks
+            .records
+            .update(&id, |local| local.failure = Some(error.to_string()));
+    } else {
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// A task with its revision, if it is still assigned to this host and not retired.
+fn active_task<'a>(agent: &AgentState, state: &'a State, id: &str) -> Option<(&'a Task, &'a Revision)> {
+    let task: &Task = state.services.tasks.get(id)?;
+    let revision = state.services.revision(&task.revision)?;
+    (task.host == agent.identity.id && !task.is_retired()).then_some((task, revision))
+}
+
+async fn create(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
+    let (view, tasks) = (agent.store.snapshot(), &agent.tasks);
+    let Some((task, revision)) = active_task(agent, &view, id) else {
+        return Ok(());
+    };
+    let Some(service) = view.services.all.get(&task.service) else {
+        return Ok(());
+    };
+    tasks.records.save(task).await?;
+    tasks.services.require_saved(&task.service)?;
+    publish_fences(agent);
+    let retired = agent.store.wait_for_cached_state(Duration::MAX, |view| {
+        active_task(agent, view, id).is_none().then_some(())
+    });
+    let holders = [revision.image_host.as_str()];
+    tokio::select! {
+        fetched = images::fetch_from(agent, &revision.image, &holders, None) => fetched?,
+        _ = retired => return Ok(()),
+    }
+    images::tag_unless_taken(agent, &revision.image).await?;
+    wait_for_overlays(agent, &view, revision).await?;
+    tasks.files.write(&view, id, &revision.spec.files).await?;
+    let body = create_body(&view, service, revision, task, &tasks.files.directory(id));
+    let options = CreateOptions {
+        id,
+        name: &task.name(&service.name),
+        image_id: &revision.image.id,
+        platform: "",
+    };
+    for warning in agent.engines.local().create_container(&options, &body).await? {
+        tracing::warn!(task = options.name, "{warning}");
+    }
+    Ok(())
+}
+
+async fn wait_for_overlays(agent: &AgentState, state: &State, revision: &Revision) -> Result<(), ClusterError> {
+    let deadline = Instant::now() + OVERLAY_TIMEOUT;
+    for id in revision.spec.overlays.keys() {
+        while agent.engines.local().network(id).await?.is_none() {
+            if Instant::now() >= deadline {
+                let name = state.network.overlays.get(id).map_or(id, |overlay| &overlay.name);
+                return Err(ClusterError::unavailable(format!(
+                    "{} does not have the overlay network {name}: run berth network check",
+                    agent.identity.name()
+                )));
+            }
+            sleep(OVERLAY_POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
+async fn start(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
+    let view = agent.store.snapshot();
+    let Some((_, revision)) = active_task(agent, &view, id) else {
+        return Ok(());
+    };
+    // A reboot since the create has emptied the tmpfs.
+    agent.tasks.files.write(&view, id, &revision.spec.files).await?;
+    // After a partition, the view may still show a task that has long been replaced.
+    if !agent.fencing.rules_out_failover(&agent.store.snapshot()) {
+        sleep(RETRY_INTERVAL).await;
+    } else if active_task(agent, &agent.store.snapshot(), id).is_some() {
+        agent.engines.local().start(id).await?;
+    }
+    Ok(())
+}
+
+async fn stop(agent: &AgentState, id: &str, drains: bool) -> Result<(), ClusterError> {
+    if drains {
+        drain(agent, id).await;
+    }
+    ignore_not_found(agent.engines.local().stop(id).await)
+}
+
+async fn release(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
+    let (engine, tasks) = (agent.engines.local(), &agent.tasks);
+    tasks.files.remove(id).await;
+    if let Some(inspected) = engine.container(id).await? {
+        // A stopped container keeps its claims for as long as it is connected.
+        for (_, network) in user_defined_networks(&inspected) {
+            ignore_not_found(engine.disconnect(network, id).await)?;
+        }
+    }
+    let record = tasks.records.lock().get(id).map(|local| local.record.clone());
+    if let Some(mut record) = record {
+        record.desired = Desired::Shutdown;
+        tasks.records.save_or_warn(&record).await;
+    }
+    Ok(())
+}
+
+/// Removes a task's container with its anonymous volumes, its files, and last its record.
+pub(super) async fn remove(agent: &AgentState, id: &str) -> Result<(), ClusterError> {
+    let engine = agent.engines.local();
+    // Ignore a failed stop: removing the container kills it anyway.
+    drop(engine.stop(id).await);
+    engine.remove_container(id, true).await?;
+    agent.tasks.files.remove(id).await;
+    agent.tasks.records.remove(id).await;
+    Ok(())
+}
+
+/// A client may remove a task's container at any time.
+fn ignore_not_found(result: Result<(), ClusterError>) -> Result<(), ClusterError> {
+    match result {
+        Err(error) if error.status() == StatusCode::NOT_FOUND => Ok(()),
+        result => result,
+    }
+}

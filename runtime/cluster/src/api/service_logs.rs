@@ -1,0 +1,223 @@
+//! `docker service logs`: merges the logs of tasks, which it reads from their hosts' engines.
+
+mod lines;
+mod reader;
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::Router;
+use axum::body::{Body, Bytes};
+use axum::extract::{Path, Query};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use berth_scheduler::State;
+use berth_scheduler::services::docker::find_task;
+use berth_scheduler::services::{Desired, TaskRef, TaskState};
+use berth_wire::clock;
+use berth_wire::docker::Stream;
+use http::header;
+use hyper::body::Frame;
+use serde::Deserialize;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
+
+use super::{BoolQueryParam, InCluster};
+use crate::cluster::{Cluster, JoinedHost};
+use crate::error::ClusterError;
+use lines::Format;
+use reader::{Session, TaskReader};
+
+/// Enough for all replicas, and half of an engine's connections. The logs of older tasks wait until a stream ends.
+const MAX_STREAMS: usize = 512;
+/// Further streams wait to connect, so that a burst of TLS handshakes does not make hosts seem silent.
+const MAX_CONNECTING: usize = 32;
+/// Reading pauses when this many batches of lines wait for a slow client.
+const MAX_QUEUED_BATCHES: usize = 16;
+
+pub(super) fn routes() -> Router<Arc<Cluster>> {
+    Router::new()
+        .route("/services/{id}/logs", get(service_logs))
+        .route("/tasks/{id}/logs", get(task_logs))
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct LogQuery {
+    stdout: BoolQueryParam,
+    stderr: BoolQueryParam,
+    follow: BoolQueryParam,
+    timestamps: BoolQueryParam,
+    details: BoolQueryParam,
+    since: String,
+    tail: String,
+}
+
+/// Whose logs a client has requested, by ID.
+#[derive(Debug)]
+enum Subject {
+    Service(String),
+    Task(String),
+}
+
+impl Subject {
+    /// The tasks that can have a log, oldest first.
+    fn started_tasks<'a>(&self, state: &'a State) -> Vec<TaskRef<'a>> {
+        let mut tasks = match self {
+            // Docker's client inspects the task of each line, and aborts if that has been removed.
+            Self::Service(id) => state
+                .services
+                .tasks_where(|task| task.service == *id && task.desired != Desired::Remove),
+            Self::Task(id) => state.services.task(id).into_iter().collect(),
+        };
+        tasks.retain(|one| {
+            (TaskState::Starting..TaskState::Rejected).contains(&one.state())
+                && state.hosts.contains_key(&one.task.host)
+        });
+        tasks.sort_by_key(|one| one.task.created);
+        tasks
+    }
+
+    /// Whether a task may still start.
+    fn expects_tasks(&self, state: &State) -> bool {
+        match self {
+            Self::Service(id) => state.services.all.get(id).is_some_and(|service| !service.is_removed()),
+            Self::Task(id) => {
+                let task = state.services.task(id);
+                task.is_some_and(|one| one.state() < TaskState::Starting && !one.task.is_retired())
+            }
+        }
+    }
+}
+
+async fn service_logs(
+    InCluster(joined): InCluster,
+    Path(reference): Path<String>,
+    Query(query): Query<LogQuery>,
+) -> Result<Response, ClusterError> {
+    let view = joined.store.services_view().await?;
+    let service = view.services.find(&reference)?;
+    let is_raw = has_tty(&view, &service.current.revision);
+    respond(&joined, Subject::Service(service.id.clone()), &query, is_raw)
+}
+
+async fn task_logs(
+    InCluster(joined): InCluster,
+    Path(reference): Path<String>,
+    Query(query): Query<LogQuery>,
+) -> Result<Response, ClusterError> {
+    let view = joined.store.services_view().await?;
+    let task = find_task(&view, &reference)?.task;
+    let is_raw = has_tty(&view, &task.revision);
+    respond(&joined, Subject::Task(task.id.clone()), &query, is_raw)
+}
+
+fn has_tty(state: &State, revision: &str) -> bool {
+    let revision = state.services.revision(revision);
+    revision.is_some_and(|revision| revision.spec.template["ContainerSpec"]["TTY"] == true)
+}
+
+fn respond(joined: &JoinedHost, subject: Subject, query: &LogQuery, is_raw: bool) -> Result<Response, ClusterError> {
+    if !query.stdout.0 && !query.stderr.0 {
+        return Err(ClusterError::bad_request(
+            "Bad parameters: you must choose at least one stream",
+        ));
+    }
+    if !query.since.is_empty() && clock::parse_moment(&query.since).is_none() {
+        return Err(ClusterError::bad_request(format!(
+            "invalid value for since: {}",
+            query.since
+        )));
+    }
+    let (output, batches) = mpsc::channel(MAX_QUEUED_BATCHES);
+    let session = Session {
+        store: Arc::clone(&joined.store),
+        engines: Arc::clone(&joined.engines),
+        stdout: query.stdout.0,
+        stderr: query.stderr.0,
+        follows: query.follow.0,
+        since: query.since.clone(),
+        format: Format {
+            is_raw,
+            timestamps: query.timestamps.0,
+            details: query.details.0,
+        },
+        connecting: Semaphore::new(MAX_CONNECTING),
+        output,
+    };
+    tokio::spawn(merge_logs(Arc::new(session), subject, query.tail.parse().ok()));
+    let content_type = if is_raw {
+        "application/vnd.docker.raw-stream"
+    } else {
+        "application/vnd.docker.multiplexed-stream"
+    };
+    Ok(([(header::CONTENT_TYPE, content_type)], Body::new(ChannelBody(batches))).into_response())
+}
+
+/// Runs a reader for each task, until the logs end, the client disconnects or this host leaves the cluster.
+async fn merge_logs(session: Arc<Session>, subject: Subject, mut tail: Option<u64>) {
+    let mut views = session.store.view.clone();
+    let (mut seen, mut errors) = (BTreeSet::<String>::new(), BTreeSet::<String>::new());
+    let (mut waiting, mut readers) = (Vec::<TaskReader>::new(), JoinSet::new());
+    let mut expects_tasks = true;
+    loop {
+        if expects_tasks {
+            let view = Arc::clone(&views.borrow_and_update());
+            seen.retain(|id| view.services.tasks.contains_key(id));
+            for TaskRef { task, .. } in subject.started_tasks(&view) {
+                if seen.insert(task.id.clone()) {
+                    waiting.push(TaskReader::new(
+                        &session,
+                        &task.value,
+                        has_tty(&view, &task.revision),
+                        tail,
+                    ));
+                }
+            }
+            // All lines of a task that starts later are new.
+            tail = None;
+            expects_tasks = session.follows && subject.expects_tasks(&view);
+        }
+        while readers.len() < MAX_STREAMS
+            && let Some(reader) = waiting.pop()
+        {
+            readers.spawn(reader.run());
+        }
+        if readers.is_empty() && !expects_tasks {
+            break;
+        }
+        tokio::select! {
+            Some(result) = readers.join_next() => if let Ok(Err(error)) = result {
+                errors.insert(error);
+            },
+            changed = views.changed() => if changed.is_err() { return },
+            () = session.output.closed() => return,
+        }
+    }
+    if !errors.is_empty() {
+        // Clients stop reading at this frame, so it comes last.
+        let text = format!("incomplete log stream: {}\n", Vec::from_iter(errors).join("; "));
+        let mut batch = Vec::new();
+        session.format.encode(Stream::System, text.as_bytes(), &mut batch);
+        session.send(batch).await;
+    }
+}
+
+/// A response body that ends when the channel closes.
+#[derive(Debug)]
+struct ChannelBody(mpsc::Receiver<Bytes>);
+
+impl hyper::body::Body for ChannelBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        self.0.poll_recv(context).map(|batch| batch.map(Frame::data).map(Ok))
+    }
+}

@@ -1,0 +1,165 @@
+//! Converts an engine's log stream into whole lines of a service's log, which can be merged with other tasks'.
+
+use berth_wire::clock;
+use berth_wire::docker::{FrameDecoder, FrameError, Stream, encode_frame};
+
+/// A line of a TTY is buffered until its end, so a longer one is truncated.
+const MAX_LINE_BYTES: usize = 256 << 10;
+
+/// The output that a client expects.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Format {
+    /// Whether lines have no frames, as for a TTY.
+    pub(super) is_raw: bool,
+    pub(super) timestamps: bool,
+    pub(super) details: bool,
+}
+
+impl Format {
+    pub(super) fn encode(self, stream: Stream, line: &[u8], batch: &mut Vec<u8>) {
+        if self.is_raw {
+            batch.extend_from_slice(line);
+        } else {
+            encode_frame(stream, line, batch);
+        }
+    }
+}
+
+/// Takes lines of the form `TIMESTAMP DETAILS TEXT`, where the details may be empty.
+#[derive(Debug)]
+pub(super) struct LineConverter {
+    format: Format,
+    /// The details that identify the task.
+    attributes: String,
+    /// Whether the input has no frames. After an update, that can differ from the output.
+    has_tty: bool,
+    frames: FrameDecoder,
+    partial_line: Vec<u8>,
+    /// The timestamp of the last converted line, in Unix nanoseconds.
+    pub(super) last_time: Option<i64>,
+}
+
+impl LineConverter {
+    pub(super) fn new(format: Format, attributes: String, has_tty: bool) -> Self {
+        Self {
+            format,
+            attributes,
+            has_tty,
+            frames: FrameDecoder::new(),
+            partial_line: Vec::new(),
+            last_time: None,
+        }
+    }
+
+    /// Returns the lines that `data` completes.
+    pub(super) fn push(&mut self, data: &[u8]) -> Result<Vec<u8>, FrameError> {
+        let mut batch = Vec::new();
+        if self.has_tty {
+            for part in data.split_inclusive(|byte| *byte == b'\n') {
+                self.partial_line.extend_from_slice(part);
+                self.partial_line.truncate(MAX_LINE_BYTES);
+                if part.ends_with(b"\n") {
+                    batch.extend(self.finish());
+                }
+            }
+        } else {
+            self.frames.push(data);
+            while let Some(frame) = self.frames.next_frame()? {
+                self.convert(frame.stream, &frame.payload, &mut batch);
+            }
+        }
+        Ok(batch)
+    }
+
+    /// Ends and returns the buffered line of a TTY, if any.
+    pub(super) fn finish(&mut self) -> Vec<u8> {
+        let (mut line, mut batch) = (std::mem::take(&mut self.partial_line), Vec::new());
+        if !line.is_empty() {
+            if !line.ends_with(b"\n") {
+                line.push(b'\n');
+            }
+            self.convert(Stream::Stdout, &line, &mut batch);
+        }
+        batch
+    }
+
+    /// Prepares for a new stream, which repeats the line that the last one broke off in.
+    pub(super) fn discard_partial_line(&mut self) {
+        self.frames = FrameDecoder::new();
+        self.partial_line.clear();
+    }
+
+    fn convert(&mut self, stream: Stream, input: &[u8], batch: &mut Vec<u8>) {
+        let mut fields = input.splitn(3, |byte| *byte == b' ');
+        let [time, details, text]: [&[u8]; 3] = std::array::from_fn(|_| fields.next().unwrap_or_default());
+        self.last_time = str::from_utf8(time)
+            .ok()
+            .and_then(clock::parse_rfc3339)
+            .or(self.last_time);
+        let mut line = Vec::new();
+        if self.format.timestamps {
+            line.extend_from_slice(time);
+            line.push(b' ');
+        }
+        if self.format.details {
+            line.extend_from_slice(self.attributes.as_bytes());
+            if !details.is_empty() {
+                line.push(b',');
+                line.extend_from_slice(details);
+            }
+            line.push(b' ');
+        }
+        line.extend_from_slice(text);
+        self.format.encode(stream, &line, batch);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIME: &str = "1970-01-01T00:00:00.000000007Z";
+
+    #[test]
+    fn only_whole_lines_are_passed_on() {
+        for (input, timestamps, details, wanted) in [
+            ("T  a b\n", false, false, "a b\n"),
+            ("T tag=x  a\n", true, false, "T  a\n"),
+            ("T  a b\n", false, true, "task=1 a b\n"),
+            ("T tag=x a\n", true, true, "T task=1,tag=x a\n"),
+        ] {
+            for (has_tty, is_raw) in [(false, false), (false, true), (true, false), (true, true)] {
+                let format = Format {
+                    is_raw,
+                    timestamps,
+                    details,
+                };
+                let encode = |is_raw, text: &str| {
+                    let mut bytes = Vec::new();
+                    Format { is_raw, ..format }.encode(Stream::Stdout, text.replace('T', TIME).as_bytes(), &mut bytes);
+                    bytes
+                };
+                let mut lines = LineConverter::new(format, "task=1".to_owned(), has_tty);
+                let input = encode(has_tty, input);
+                let mut batches: Vec<_> = input.chunks(1).map(|byte| lines.push(byte).unwrap()).collect();
+                batches.retain(|batch| !batch.is_empty());
+                assert_eq!(batches, [encode(is_raw, wanted)], "{wanted}");
+                assert_eq!(lines.last_time, Some(7));
+            }
+        }
+    }
+
+    #[test]
+    fn an_endless_line_is_truncated_and_ended() {
+        let format = Format {
+            is_raw: true,
+            timestamps: false,
+            details: false,
+        };
+        let mut lines = LineConverter::new(format, String::new(), true);
+        let input = format!("{TIME}  {}", "x".repeat(2 * MAX_LINE_BYTES));
+        assert!(lines.push(input.as_bytes()).unwrap().is_empty());
+        let line = lines.finish();
+        assert!(line.len() <= MAX_LINE_BYTES && line.ends_with(b"x\n"));
+    }
+}

@@ -1,0 +1,174 @@
+//! Copies the log of one task from its host's engine to a client.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::services::{Task, swarm_id};
+use bytes::Bytes;
+use http::{Request, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, Empty};
+use hyper::body::Incoming;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::timeout;
+
+use super::lines::{Format, LineConverter};
+use crate::state::ClusterStore;
+use crate::state::view::View;
+use crate::transport::engine_api::RESPONSE_TIMEOUT;
+use crate::transport::engines::Engines;
+use crate::transport::http::{buffer_response, send_streaming, url_encode};
+
+/// A stream without data for this long is broken, unless it follows a task on a host that has a lease.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay before the stream of a followed task is opened again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the readers of one request share.
+#[derive(Debug)]
+pub(super) struct Session {
+    pub(super) store: Arc<ClusterStore>,
+    pub(super) engines: Arc<Engines>,
+    pub(super) stdout: bool,
+    pub(super) stderr: bool,
+    pub(super) follows: bool,
+    pub(super) since: String,
+    pub(super) format: Format,
+    pub(super) connecting: Semaphore,
+    /// Takes batches of whole lines.
+    pub(super) output: mpsc::Sender<Bytes>,
+}
+
+impl Session {
+    pub(super) async fn send(&self, batch: Vec<u8>) {
+        if !batch.is_empty() {
+            // This fails once the client has disconnected, which also aborts the readers.
+            drop(self.output.send(batch.into()).await);
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct TaskReader {
+    session: Arc<Session>,
+    task: Arc<Task>,
+    tail: Option<u64>,
+    lines: LineConverter,
+}
+
+impl TaskReader {
+    pub(super) fn new(session: &Arc<Session>, task: &Arc<Task>, has_tty: bool, tail: Option<u64>) -> Self {
+        let attributes = format!(
+            "com.docker.swarm.node.id={},com.docker.swarm.service.id={},com.docker.swarm.task.id={}",
+            task.host,
+            task.service,
+            swarm_id(&task.id)
+        );
+        Self {
+            session: Arc::clone(session),
+            task: Arc::clone(task),
+            tail,
+            lines: LineConverter::new(session.format, attributes, has_tty),
+        }
+    }
+
+    /// Copies the log to its end. The error is a message for the client, which names the host.
+    pub(super) async fn run(mut self) -> Result<(), String> {
+        let mut result = self.copy().await;
+        // A task outlives a partition or a restart of its engine, which both end the stream.
+        while self.session.follows
+            && !result
+                .as_ref()
+                .is_err_and(|error| error.kind() == io::ErrorKind::Unsupported)
+            && !self.ends_soon().await
+        {
+            result = self.copy().await;
+        }
+        let view = self.session.store.snapshot();
+        result.map_err(|error| format!("host {}: {error}", view.host_name(&self.task.host)))
+    }
+
+    /// Waits for one retry interval, unless the task ends or is replaced on a lost host.
+    async fn ends_soon(&self) -> bool {
+        let has_ended = |view: &View| {
+            let task = view.services.task(&self.task.id);
+            task.is_none_or(|one| one.has_ended() || one.task.is_retired() && one.is_on_lost_host(view))
+                .then_some(())
+        };
+        self.session
+            .store
+            .wait_for_cached_state(RETRY_INTERVAL, has_ended)
+            .await
+            .is_some()
+    }
+
+    /// Copies one stream. An error response of the engine has the kind `Unsupported`.
+    async fn copy(&mut self) -> io::Result<()> {
+        let response = self.open().await?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return Ok(());
+        }
+        if !response.status().is_success() {
+            let response = timeout(RESPONSE_TIMEOUT, buffer_response(response)).await??;
+            let result = response.error_for_status().map(drop);
+            return result.map_err(|error| io::Error::new(io::ErrorKind::Unsupported, error));
+        }
+        let mut body = response.into_body();
+        self.lines.discard_partial_line();
+        loop {
+            let frame = match timeout(IDLE_TIMEOUT, body.frame()).await {
+                Ok(Some(frame)) => frame.map_err(io::Error::other)?,
+                Ok(None) => break,
+                Err(_) if self.session.follows && !self.is_host_lost() => continue,
+                Err(elapsed) => return Err(elapsed.into()),
+            };
+            if let Some(data) = frame.data_ref() {
+                let batch = self.lines.push(data).map_err(io::Error::other)?;
+                self.session.send(batch).await;
+            }
+        }
+        self.session.send(self.lines.finish()).await;
+        Ok(())
+    }
+
+    async fn open(&self) -> io::Result<Response<Incoming>> {
+        let _permit = self.session.connecting.acquire().await;
+        if self.is_host_lost() {
+            return Err(io::Error::other("it is silent"));
+        }
+        let engine = self
+            .session
+            .engines
+            .connect(&self.task.host)
+            .await
+            .map_err(io::Error::other)?;
+        let request = Request::get(self.target()).header(header::HOST, "berth");
+        let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
+        timeout(RESPONSE_TIMEOUT, send_streaming(engine, request)).await?
+    }
+
+    /// The request for the lines that the client has not received yet.
+    fn target(&self) -> String {
+        let Session {
+            stdout,
+            stderr,
+            follows,
+            since,
+            ..
+        } = &*self.session;
+        let range = match (self.lines.last_time, self.tail) {
+            (Some(last), _) => {
+                let next = Duration::from_nanos(last.unsigned_abs() + 1);
+                format!("since={}.{:09}", next.as_secs(), next.subsec_nanos())
+            }
+            (None, Some(tail)) => format!("since={}&tail={tail}", url_encode(since)),
+            (None, None) => format!("since={}", url_encode(since)),
+        };
+        let id = &self.task.id;
+        format!("/containers/{id}/logs?timestamps=1&details=1&stdout={stdout}&stderr={stderr}&follow={follows}&{range}")
+    }
+
+    fn is_host_lost(&self) -> bool {
+        self.session.store.snapshot().is_host_lost(&self.task.host)
+    }
+}

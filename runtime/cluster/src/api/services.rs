@@ -1,0 +1,194 @@
+//! API handlers for Docker's services and tasks.
+
+mod image;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::{Path, Query};
+use axum::routing::{get, post};
+use berth_scheduler::services::commands::{self, Deploy};
+use berth_scheduler::services::parse::parse_spec;
+use berth_scheduler::services::{ServiceError, docker, guard, swarm_id};
+use berth_scheduler::{Image, State};
+use berth_wire::transaction::Transaction;
+use http::{HeaderMap, StatusCode, header};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{ApiResult, BoolQueryParam, InCluster, json_response, parse, parse_filters};
+use crate::cluster::{Cluster, JoinedHost};
+use crate::error::ClusterError;
+use crate::identity::machine::now_nanos;
+use crate::identity::random_id;
+use crate::state::view::View;
+
+pub(super) fn routes() -> Router<Arc<Cluster>> {
+    Router::new()
+        .route("/services", get(list))
+        // A route of its own for `/services/create` would hide a service of that name.
+        .route("/services/{id}", get(inspect).post(create).delete(remove))
+        .route("/services/{id}/update", post(update))
+        .route("/tasks", get(list_tasks))
+        .route("/tasks/{id}", get(inspect_task))
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct ReadQuery {
+    filters: String,
+    status: BoolQueryParam,
+    insert_defaults: BoolQueryParam,
+}
+
+async fn list(InCluster(joined): InCluster, Query(query): Query<ReadQuery>) -> ApiResult {
+    let view = joined.store.services_view().await?;
+    json_response(&docker::list_services(
+        &view,
+        &parse_filters(&query.filters)?,
+        query.status.0,
+    )?)
+}
+
+async fn inspect(
+    InCluster(joined): InCluster,
+    Path(reference): Path<String>,
+    Query(query): Query<ReadQuery>,
+) -> ApiResult {
+    let view = view_for_lookup(&joined, "service", &reference).await?;
+    let service = view.services.find(&reference)?;
+    json_response(&docker::service_document(&view, service, query.insert_defaults.0))
+}
+
+async fn list_tasks(InCluster(joined): InCluster, Query(query): Query<ReadQuery>, headers: HeaderMap) -> ApiResult {
+    let view = joined.store.services_view().await?;
+    let client = headers.get(header::USER_AGENT);
+    let is_docker_cli = client.is_some_and(|client| client.as_bytes().starts_with(b"Docker-Client/"));
+    json_response(&docker::list_tasks(
+        &view,
+        &parse_filters(&query.filters)?,
+        is_docker_cli,
+    )?)
+}
+
+async fn inspect_task(InCluster(joined): InCluster, Path(reference): Path<String>) -> ApiResult {
+    let view = view_for_lookup(&joined, "task", &reference).await?;
+    json_response(&docker::task_document(&view, docker::find_task(&view, &reference)?))
+}
+
+/// Fails with 404, because `docker inspect NAME` tries each object type and aborts on any other error.
+async fn view_for_lookup(joined: &JoinedHost, kind: &str, reference: &str) -> Result<Arc<View>, ClusterError> {
+    let view = joined.store.services_view().await;
+    view.map_err(|error| ClusterError::NotFound(format!("{kind} {reference} not found: {error}")))
+}
+
+async fn create(
+    InCluster(joined): InCluster,
+    Path(action): Path<String>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<(StatusCode, String), ClusterError> {
+    if action != "create" {
+        return Err(ClusterError::NotFound("page not found".to_owned()));
+    }
+    let view = joined.store.services_view().await?;
+    guard::check_supported(&view)?;
+    let id = new_id()?;
+    let command = |state: &State, deploy: &Deploy| commands::create_service(state, &id, deploy);
+    deploy_spec(&joined, &id, &headers, &body, &command).await?;
+    Ok((StatusCode::CREATED, json!({ "ID": id }).to_string()))
+}
+
+#[derive(Debug, Deserialize)]
+struct UpdateQuery {
+    version: u64,
+    #[serde(default)]
+    rollback: String,
+}
+
+async fn update(
+    InCluster(joined): InCluster,
+    Path(reference): Path<String>,
+    Query(UpdateQuery { version, rollback }): Query<UpdateQuery>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> ApiResult {
+    let id = find_id(&joined, &reference).await?;
+    match rollback.as_str() {
+        "" | "none" => {
+            let command = |state: &State, deploy: &Deploy| commands::update_service(state, &id, version, deploy);
+            deploy_spec(&joined, &id, &headers, &body, &command).await?;
+        }
+        "previous" => {
+            let decide = |state: &State| commands::roll_back_service(state, &id, version, "", now_nanos());
+            joined.store.commit_guarded(&decide).await?;
+        }
+        other => {
+            return Err(ClusterError::bad_request(format!(
+                "unrecognized rollback option {other}"
+            )));
+        }
+    }
+    json_response(&json!({ "Warnings": [] }))
+}
+
+async fn remove(InCluster(joined): InCluster, Path(reference): Path<String>) -> Result<(), ClusterError> {
+    let id = find_id(&joined, &reference).await?;
+    let decide = |state: &State| commands::remove_service(state, &id, now_nanos());
+    joined.store.commit_guarded(&decide).await
+}
+
+async fn find_id(joined: &JoinedHost, reference: &str) -> Result<String, ClusterError> {
+    let view = joined.store.services_view().await?;
+    Ok(view.services.find(reference)?.id.clone())
+}
+
+fn new_id() -> Result<String, ClusterError> {
+    Ok(swarm_id(&random_id()?).to_owned())
+}
+
+type DeployCommand<'a> = dyn Fn(&State, &Deploy) -> Result<Transaction, ServiceError> + Sync + 'a;
+
+/// Validates a spec for the service `id`, resolves its image and commits `command`.
+async fn deploy_spec(
+    joined: &JoinedHost,
+    id: &str,
+    headers: &HeaderMap,
+    body: &Bytes,
+    command: &DeployCommand<'_>,
+) -> Result<(), ClusterError> {
+    let (spec, revision_id) = (parse::<Value>(body)?, new_id()?);
+    let builtin = builtin_networks(joined).await?;
+    // Each attempt parses the spec again, since the networks and secrets that it names may have changed.
+    let prepare = |state: &State, image: Option<(Image, String)>| {
+        parse_spec(state, &spec, &builtin).map(|parsed| Deploy {
+            parsed,
+            image,
+            revision_id: revision_id.clone(),
+            now: now_nanos(),
+        })
+    };
+    if parse_spec(&joined.store.snapshot(), &spec, &builtin).is_err_and(|error| error.status == 404) {
+        // Another host may just have created the overlay.
+        joined.network.refresh().await;
+    }
+    // A dry run reports conflicts before the pull, which can take minutes.
+    let view = joined.store.snapshot();
+    let dry_run = prepare(&view.state, Some((Image::default(), String::new())))?;
+    command(&view.state, &dry_run)?;
+    let image = match view.services.all.get(id) {
+        Some(service) if commands::only_scales(&view, service, &dry_run.parsed) => None,
+        service => image::resolve(joined, &dry_run.parsed.image, service.map(|one| &*one.value), headers).await?,
+    };
+    let decide = |state: &State| command(state, &prepare(state, image.clone())?);
+    joined.store.commit_guarded(&decide).await
+}
+
+/// The names `host` and `bridge` by their IDs on this host, which Docker's client sends in their place.
+async fn builtin_networks(joined: &JoinedHost) -> Result<BTreeMap<String, String>, ClusterError> {
+    let networks = joined.engines.local().networks().await?.into_iter();
+    let builtin = networks.filter(|network| matches!(network.name.as_str(), "host" | "bridge"));
+    Ok(builtin.map(|network| (network.id, network.name)).collect())
+}

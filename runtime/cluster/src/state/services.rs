@@ -1,0 +1,56 @@
+//! Reads and writes of services, secrets and configs, which one guard key puts in order.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_scheduler::State;
+use berth_scheduler::services::{ServiceError, keys};
+use berth_sdk::KeysCall;
+use berth_wire::transaction::Transaction;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::commit::{CommitOutcome, unconfirmed_write_error};
+use super::view::View;
+use super::{ClusterStore, change_rejected_error};
+use crate::error::ClusterError;
+
+/// After this time a read uses the view as it is, so that it works without a majority.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+/// A write that keeps conflicting with others fails after this time.
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(10);
+const CONFLICT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+impl ClusterStore {
+    /// The view, which has every acknowledged change of a service, secret or config if a majority responds promptly.
+    /// Fails only if the state has never been loaded.
+    pub(crate) async fn services_view(&self) -> Result<Arc<View>, ClusterError> {
+        self.wait_for_initial_sync().await;
+        self.require_synced()?;
+        let catch_up = async {
+            let call = KeysCall::get(&keys::guard(), false, false, true);
+            let index = self.writer.send(&call).await.ok()?.event.node.modified_index;
+            self.wait_for_cached_state(CATCH_UP_TIMEOUT, |view| (view.index >= index).then_some(()))
+                .await
+        };
+        drop(timeout(CATCH_UP_TIMEOUT, catch_up).await);
+        Ok(self.snapshot())
+    }
+
+    /// Commits the transaction that `decide` makes of the current state, and calls it again after a conflict.
+    pub(crate) async fn commit_guarded(
+        &self,
+        decide: &(dyn Fn(&State) -> Result<Transaction, ServiceError> + Send + Sync),
+    ) -> Result<(), ClusterError> {
+        let deadline = Instant::now() + CONFLICT_TIMEOUT;
+        while Instant::now() < deadline {
+            let view = self.services_view().await?;
+            let transaction = decide(&view.state)?;
+            match self.write_for_client(&transaction).await {
+                CommitOutcome::Applied => return Ok(()),
+                CommitOutcome::Rejected => sleep(CONFLICT_RETRY_INTERVAL).await,
+                CommitOutcome::Unknown => return Err(unconfirmed_write_error()),
+            }
+        }
+        Err(change_rejected_error())
+    }
+}

@@ -1,0 +1,178 @@
+//! The orchestrator: creates, places and retires the tasks of services.
+//!
+//! ```text
+//!   slots ──► rollout ──────────────► replacement ────────► placement ──► one transaction
+//!   (read)    (status, next batch)    (retire, create)      (hosts)
+//! ```
+//!
+//! The status and the next batch follow from the stored tasks alone, never from changes of the same round. So a full
+//! transaction can leave any slot to the next round.
+
+mod placement;
+mod replacement;
+mod rollout;
+mod slots;
+
+use std::collections::BTreeSet;
+
+use berth_wire::transaction::{Transaction, Write};
+
+use super::round::SchedulingRound;
+use super::timers::Timer;
+use crate::services::constraints::SlotId;
+use crate::services::endpoints::reconcile_endpoints;
+use crate::services::{Service, ServiceState, TaskRef, keys};
+use crate::state::Stored;
+use crate::writes::TransactionBuilder;
+use rollout::Rollout;
+use slots::{Demand, Slot};
+
+/// The store allows 100 conditions and writes per transaction. Further writes wait for the next round.
+const MAX_WRITES: usize = 90;
+/// Milliseconds that hosts get to write back their tasks after a restore. Then the restored state counts.
+const WRITE_BACK_TIMEOUT_MS: u64 = 30_000;
+
+impl<'a> SchedulingRound<'a, '_> {
+    /// `wall_clock` is the time for timestamps, in Unix nanoseconds.
+    pub(super) fn reconcile_services(&mut self, wall_clock: i64) -> Vec<Transaction> {
+        let state = self.state;
+        let mut transactions = Vec::new();
+        if state.services.guard.is_none() {
+            return transactions;
+        }
+        let is_current = state.restored.is_empty() || self.timers.has_elapsed(Timer::WriteBack, WRITE_BACK_TIMEOUT_MS);
+        let begin = self.new_transaction();
+        let mut tasks_by_service = state.services.tasks_by_service();
+        for service in state.services.all.values() {
+            let tasks = tasks_by_service.remove(service.id.as_str()).unwrap_or_default();
+            transactions.extend(reconcile_endpoints(state, service, &tasks, &begin));
+            if is_current {
+                transactions.extend(self.reconcile_service(service, tasks, wall_clock));
+            }
+        }
+        if is_current {
+            transactions.extend(self.delete_unused_documents());
+        }
+        transactions
+    }
+
+    fn reconcile_service(
+        &mut self,
+        service: &'a Stored<Service>,
+        tasks: Vec<TaskRef<'a>>,
+        wall_clock: i64,
+    ) -> Option<Transaction> {
+        let state = self.state;
+        if service.is_removed() && tasks.is_empty() {
+            return self.delete_service(service);
+        }
+        if !service.is_removed() && !state.services.revisions.contains_key(&service.current.revision) {
+            return None;
+        }
+        let mut slots = self.read_slots(service, tasks);
+        let mut rollout = Rollout::new(state, service, wall_clock);
+        if let Some(mut rollback) = rollout.advance(&slots, self.timers) {
+            rollback.conditions.extend(self.new_transaction().build().conditions);
+            return Some(rollback);
+        }
+        let batch = rollout.next_batch(&slots, self.timers);
+        let task_writes = self.reconcile_slots(&rollout, &mut slots, &batch);
+        if task_writes.is_empty() && state.services.status(service) == Some(&rollout.status) {
+            return None;
+        }
+        // Rewriting the status makes a duplicate of the transaction fail, without a condition for each task.
+        let mut transaction = self
+            .new_transaction()
+            .if_key_unchanged(keys::service(&service.id), Some(service))
+            .if_key_unchanged(keys::status(&service.id), state.services.statuses.get(&service.id))
+            .set(keys::status(&service.id), &rollout.status)
+            .build();
+        transaction.writes.extend(task_writes);
+        Some(transaction)
+    }
+
+    /// Returns the writes of as many slots as fit into a transaction.
+    fn reconcile_slots(
+        &mut self,
+        rollout: &Rollout<'a>,
+        slots: &mut [Slot<'a>],
+        batch: &BTreeSet<SlotId<'a>>,
+    ) -> Vec<Write> {
+        let mut writes = Vec::new();
+        for index in 0..slots.len() {
+            let slot = &mut slots[index];
+            match slot.demand {
+                Demand::AwaitsVolume => continue,
+                Demand::Unwanted => slot.remove_tasks(),
+                Demand::Wanted => {
+                    slot.replace_tasks(rollout, batch.contains(&slot.id));
+                    slot.trim_history();
+                    self.place_task(rollout.service, slots, index);
+                    slots[index].promote_task();
+                }
+            }
+            let of_slot = slots[index].writes(self.state);
+            if !writes.is_empty() && writes.len() + of_slot.len() > MAX_WRITES {
+                break;
+            }
+            // Only a slot that exceeds a transaction by itself is split; it would otherwise block the service.
+            writes.extend(of_slot.into_iter().take(MAX_WRITES));
+        }
+        writes
+    }
+
+    /// Deletes a removed service without tasks, once its endpoints are gone too.
+    fn delete_service(&self, service: &Service) -> Option<Transaction> {
+        let (state, id) = (self.state, service.id.as_str());
+        if state.network.balancers.contains_key(id) || !state.network.virtual_addresses_of(id).is_empty() {
+            return None;
+        }
+        let mut writes = self.new_cleanup_transaction();
+        if state.services.statuses.contains_key(id) {
+            writes.delete(keys::status(id));
+        }
+        Some(writes.delete(keys::service(id)).build())
+    }
+
+    fn delete_unused_documents(&self) -> Option<Transaction> {
+        let services = &self.state.services;
+        let revisions = unused_revisions(services).into_iter().map(keys::revision);
+        let data = unused_secret_data(services).into_iter().map(keys::secret_data);
+        let mut writes = self.new_cleanup_transaction();
+        for key in revisions.chain(data).take(MAX_WRITES) {
+            writes.delete(key);
+        }
+        Some(writes.build()).filter(|transaction| !transaction.writes.is_empty())
+    }
+
+    /// Starts a transaction that fails if a document may have gained a user that the view does not show yet.
+    fn new_cleanup_transaction(&self) -> TransactionBuilder {
+        let mut writes = self.new_transaction();
+        writes.if_key_unchanged(keys::guard(), self.state.services.guard.as_ref());
+        writes
+    }
+}
+
+fn unused_revisions(services: &ServiceState) -> BTreeSet<&str> {
+    let mut unused: BTreeSet<&str> = services.revisions.keys().map(String::as_str).collect();
+    for service in services.all.values() {
+        for deployment in service.previous.iter().chain([&service.current]) {
+            unused.remove(deployment.revision.as_str());
+        }
+    }
+    for task in services.tasks.values() {
+        unused.remove(task.revision.as_str());
+    }
+    unused
+}
+
+fn unused_secret_data(services: &ServiceState) -> BTreeSet<&str> {
+    let mut unused: BTreeSet<&str> = services.secret_data.keys().map(String::as_str).collect();
+    for secret in services.secrets.values() {
+        unused.remove(secret.version.as_str());
+    }
+    for file in services.revisions.values().flat_map(|revision| &revision.spec.files) {
+        unused.remove(file.version.as_str());
+    }
+    unused
+}

@@ -1,0 +1,266 @@
+//! Host selection for tasks: filters exclude hosts and record why, and a ranking picks one of the rest.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::cluster::{Availability, Reserved, Strategy};
+
+use super::slots::Slot;
+use crate::host_selection::{HostCheck, host_names};
+use crate::ledger::{HostUsage, ResourceLedger, TaskResources};
+use crate::scheduler::round::SchedulingRound;
+use crate::services::constraints::restart::run_time_ms;
+use crate::services::constraints::{has_architecture, meets_constraints, pinning_volumes};
+use crate::services::template::expand;
+use crate::services::{Revision, SERVICES_ATTRIBUTE, Service, Task};
+
+impl<'a> SchedulingRound<'a, '_> {
+    /// Gives the pending task of `slots[index]`, if there is one, a host or the reason why none fits.
+    pub(super) fn place_task(&mut self, service: &Service, slots: &mut [Slot<'a>], index: usize) {
+        let (state, slot) = (self.state, &mut slots[index]);
+        let Some(newest) = slot.newest_index().filter(|newest| slot.tasks[*newest].host.is_empty()) else {
+            return;
+        };
+        let task = &mut slot.tasks[newest];
+        let Some(revision) = state.services.revision(&task.revision) else {
+            return;
+        };
+        let is_released = service.current.settings.is_stateless || !state.hosts.contains_key(&task.home);
+        if task.slot != 0 && !task.home.is_empty() && is_released {
+            task.edit().home.clear();
+        }
+        let slot = &slots[index];
+        let mut query = TaskQuery {
+            ledger: self.ledger(),
+            service,
+            revision,
+            slot,
+            task: &slot.tasks[newest],
+            starts_first: slot.tasks[newest].starts_first,
+            other_slots: count_other_slots(slots, slot),
+        };
+        let mut selection = query.select_host();
+        if selection.is_err() && query.starts_first {
+            // The predecessor may be all that is in the way, and it would never stop.
+            query.starts_first = false;
+            selection = query.select_host();
+        }
+        let starts_first = query.starts_first;
+        let task = &mut slots[index].tasks[newest];
+        match selection {
+            Ok(host) => {
+                let task = task.edit();
+                host.clone_into(&mut task.host);
+                task.starts_first = starts_first;
+                task.pending_reason.clear();
+                self.ledger_mut().add_task(host, &revision.spec);
+            }
+            Err(reason) if reason != task.pending_reason => task.edit().pending_reason = reason,
+            Err(_) => {}
+        }
+    }
+}
+
+/// Counts the other slots by host. A host has the count 0 if a slot belongs there but occupies no capacity.
+fn count_other_slots<'q, 'a>(slots: &'q [Slot<'a>], own: &Slot<'a>) -> BTreeMap<&'q str, u64> {
+    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    for slot in slots.iter().filter(|slot| slot.id != own.id && slot.is_wanted()) {
+        let mut counted = "";
+        for task in slot.active() {
+            let host = if task.host.is_empty() {
+                task.home.as_str()
+            } else {
+                task.host.as_str()
+            };
+            if !host.is_empty() && host != counted {
+                *counts.entry(host).or_default() += u64::from(task.occupies_host());
+                counted = host;
+            }
+        }
+    }
+    counts
+}
+
+/// The hosts that have passed all filters so far.
+struct Candidates<'q, 'a> {
+    hosts: Vec<&'q HostUsage<'a>>,
+    /// Each filter that excluded hosts, with the names of those hosts.
+    reasons: Vec<String>,
+}
+
+impl<'a> Candidates<'_, 'a> {
+    fn require(&mut self, description: &str, passes: impl Fn(&HostUsage<'a>) -> bool) {
+        let (kept, excluded): (Vec<_>, Vec<_>) = self.hosts.iter().copied().partition(|usage| passes(usage));
+        if !excluded.is_empty() {
+            self.reasons
+                .push(format!("{description}: not {}", host_names(&excluded)));
+        }
+        self.hosts = kept;
+    }
+}
+
+/// A task that needs a host.
+struct TaskQuery<'q, 'a> {
+    ledger: &'q ResourceLedger<'a>,
+    service: &'q Service,
+    revision: &'a Revision,
+    slot: &'q Slot<'a>,
+    task: &'q Task,
+    /// Whether the task must fit beside the other tasks of its slot.
+    starts_first: bool,
+    other_slots: BTreeMap<&'q str, u64>,
+}
+
+impl<'a> TaskQuery<'_, 'a> {
+    /// Returns the best host's ID, or why no host fits.
+    fn select_host(&self) -> Result<&'a str, String> {
+        let mut candidates = Candidates {
+            hosts: self.ledger.accounts.iter().collect(),
+            reasons: Vec::new(),
+        };
+        if self.task.slot == 0 {
+            candidates.hosts.retain(|usage| usage.host.id == self.task.home);
+        } else {
+            self.filter_by_volumes(&mut candidates);
+        }
+        self.filter_by_attributes(&mut candidates);
+        self.filter_by_capacity(&mut candidates);
+        self.best_host(&candidates.hosts)
+            .ok_or_else(|| format!("no suitable node ({})", candidates.reasons.join("; ")))
+    }
+
+    /// This comes first, so that a task waits for a host with its data instead of starting with an empty volume.
+    fn filter_by_volumes(&self, candidates: &mut Candidates<'_, 'a>) {
+        let (state, service, task) = (self.ledger.state, self.service, self.task);
+        for volume in pinning_volumes(state, service, task).into_iter().flatten() {
+            let name_on = |host: &str| expand(volume, state, service, task, host);
+            let has_data = |usage: &HostUsage<'a>| {
+                let host = usage.host.id.as_str();
+                if !task.home.is_empty() {
+                    return host == task.home;
+                }
+                !self.other_slots.contains_key(host)
+                    && usage
+                        .status
+                        .is_some_and(|status| status.inventory.volumes.contains(&name_on(host)))
+                    && meets_constraints(state, service, host)
+            };
+            let holder = candidates.hosts.iter().copied().find(|usage| has_data(usage));
+            if let Some(holder) = holder {
+                candidates.require(&format!("has volume {}", name_on(&holder.host.id)), has_data);
+            }
+        }
+    }
+
+    fn filter_by_attributes(&self, candidates: &mut Candidates<'_, 'a>) {
+        let (ledger, revision) = (self.ledger, self.revision);
+        candidates.require(&HostCheck::Ready.description(), |usage| usage.is_ready);
+        candidates.require("a version of berth that runs services", |usage| {
+            usage.host.facts.contains_key(SERVICES_ATTRIBUTE)
+        });
+        if self.task.home.is_empty() {
+            candidates.require(&HostCheck::Active.description(), |usage| {
+                usage.availability() == Availability::Active
+            });
+        }
+        for constraint in &self.service.current.settings.constraints {
+            candidates.require(&constraint.to_string(), |usage| {
+                constraint.holds_on(ledger.state, usage.host)
+            });
+        }
+        let architecture = HostCheck::Architecture(&revision.image.architecture).description();
+        candidates.require(&architecture, |usage| has_architecture(usage.host, revision));
+        if !revision.spec.overlays.is_empty() || !revision.spec.ingress_targets.is_empty() {
+            candidates.require("in the cluster network", |usage| {
+                ledger.topology.has_working_tunnel(&usage.host.id)
+            });
+        }
+    }
+
+    fn filter_by_capacity(&self, candidates: &mut Candidates<'_, 'a>) {
+        let Reserved {
+            memory,
+            nano_cpus,
+            ref ports,
+        } = self.revision.spec.reserved;
+        if memory > 0 {
+            candidates.require(&HostCheck::Memory(memory).description(), |usage| {
+                let freed = self.freed_on(usage).map(|own| own.reserved.memory);
+                freed.fold(usage.memory, u64::saturating_sub).saturating_add(memory) <= usage.host.memory
+            });
+        }
+        if nano_cpus > 0 {
+            candidates.require(&HostCheck::Cpus(nano_cpus).description(), |usage| {
+                let freed = self.freed_on(usage).map(|own| own.reserved.nano_cpus);
+                let used = freed.fold(usage.nano_cpus, u64::saturating_sub);
+                used.saturating_add(nano_cpus) <= usage.total_nano_cpus()
+            });
+        }
+        if !ports.is_empty() {
+            let check = HostCheck::Ports(ports.iter().map(String::as_str).collect());
+            candidates.require(&check.description(), |usage| {
+                ports.iter().all(|port| self.is_port_free(usage, port))
+            });
+        }
+        let limit = self.service.current.settings.max_per_host;
+        if limit > 0 {
+            candidates.require(&format!("max replicas per node {limit}"), |usage| {
+                let overlaps = self.starts_first && self.held_on(usage).next().is_some();
+                self.other_slots_on(usage) + u64::from(overlaps) < limit
+            });
+        }
+    }
+
+    fn is_port_free(&self, usage: &HostUsage<'a>, port: &str) -> bool {
+        usage.ports.get(port).is_none_or(|holders| {
+            let freed = self.freed_on(usage).flat_map(TaskResources::ports);
+            *holders <= freed.filter(|own| own == port).count()
+        })
+    }
+
+    /// What the other tasks of the slot hold on a host.
+    fn held_on(&self, usage: &HostUsage<'a>) -> impl Iterator<Item = TaskResources<'a>> {
+        let (state, host) = (self.ledger.state, usage.host.id.as_str());
+        let there = self.slot.tasks.iter().filter(move |task| task.host == host);
+        there.filter_map(move |task| TaskResources::of(state, task.stored?))
+    }
+
+    /// What will be free on a host by the time the task starts.
+    fn freed_on(&self, usage: &HostUsage<'a>) -> impl Iterator<Item = TaskResources<'a>> {
+        let stops_first = !self.starts_first;
+        self.held_on(usage).filter(move |_| stops_first)
+    }
+
+    fn other_slots_on(&self, usage: &HostUsage<'a>) -> u64 {
+        self.other_slots.get(usage.host.id.as_str()).copied().unwrap_or(0)
+    }
+
+    fn best_host(&self, hosts: &[&HostUsage<'a>]) -> Option<&'a str> {
+        let (state, topology) = (self.ledger.state, &self.ledger.topology);
+        let overlays = self.revision.spec.overlays.keys();
+        let splitting: BTreeSet<&str> = overlays
+            .flat_map(|overlay| topology.splitting_hosts(state, overlay))
+            .collect();
+        let history = self.slot.tasks.iter().filter_map(|task| task.stored);
+        let failed: BTreeSet<&str> = history
+            .filter(|one| !one.error().is_empty() && run_time_ms(*one).is_none())
+            .map(|one| one.task.host.as_str())
+            .collect();
+        let best = hosts.iter().min_by_key(|usage| {
+            let host = usage.host;
+            let risks = (splitting.contains(host.id.as_str()), failed.contains(host.id.as_str()));
+            let load = match state.strategy {
+                Strategy::Spread => (usage.utilization(), Reverse(0)),
+                Strategy::Binpack => (0, Reverse(usage.utilization())),
+            };
+            (
+                risks,
+                self.other_slots_on(usage),
+                load,
+                usage.task_count,
+                host.name.as_str(),
+            )
+        })?;
+        Some(best.host.id.as_str())
+    }
+}

@@ -1,0 +1,196 @@
+//! The decisions within one slot: which task retires, which one is created, and when it may start.
+//!
+//! ```text
+//!   stop-first    new is created ──► new is ready ──► old retires ──► old has ended ──► new starts
+//!   start-first   new is created and starts ──► new serves (the first batch: for `monitor`) ──► old retires
+//! ```
+
+use super::rollout::Rollout;
+use super::slots::{Slot, SlotTask};
+use crate::services::constraints::restart::{Restart, run_time_ms};
+use crate::services::constraints::{SlotId, pinning_volumes};
+use crate::services::{Desired, Task, TaskState};
+
+/// The retired tasks that a slot keeps for their logs, as in Swarm. Older ones are removed.
+const MAX_RETIRED_TASKS: usize = 4;
+
+impl Slot<'_> {
+    /// Retires and creates tasks. `is_in_batch` gives the slot's only active task a planned replacement.
+    pub(super) fn replace_tasks(&mut self, rollout: &Rollout<'_>, is_in_batch: bool) {
+        while let Some(index) = self.superfluous_task(rollout) {
+            self.tasks[index].desire(Desired::Shutdown);
+        }
+        match self.newest_index() {
+            Some(index) if is_in_batch => self.plan_replacement(rollout, index),
+            Some(index) => self.restart_if_due(rollout, index),
+            None => {
+                let task = self.new_task(rollout, &rollout.service.current.revision, self.tasks.last());
+                self.push(task);
+            }
+        }
+    }
+
+    /// Of several active tasks, the index of one that should retire now.
+    fn superfluous_task(&self, rollout: &Rollout<'_>) -> Option<usize> {
+        let mut active = self.tasks.iter().enumerate().filter(|(_, task)| !task.is_retired());
+        let ((old_index, old), (new_index, new)) = (active.next()?, active.next()?);
+        if active.next().is_some() {
+            // Only the write-back after a restore leads to more than two.
+            let ended = self
+                .tasks
+                .iter()
+                .position(|task| !task.is_retired() && task.has_ended());
+            Some(ended.unwrap_or(old_index))
+        } else if old.is_gone() || old.host.is_empty() {
+            Some(old_index)
+        } else if is_cancelled(rollout, old, new) {
+            Some(new_index)
+        } else {
+            can_take_over(rollout, old, new).then_some(old_index)
+        }
+    }
+
+    fn plan_replacement(&mut self, rollout: &Rollout<'_>, index: usize) {
+        let old = &self.tasks[index];
+        let may_run = old.desired == Desired::Running && !old.is_gone();
+        let task = Task {
+            is_planned: true,
+            starts_first: may_run && rollout.policy().starts_first,
+            ..self.new_task(rollout, rollout.target_revision(old), Some(old))
+        };
+        if !may_run {
+            self.tasks[index].desire(Desired::Shutdown);
+        }
+        self.push(task);
+    }
+
+    /// A restart keeps the revision, so that only planned replacements spread a new one.
+    fn restart_if_due(&mut self, rollout: &Rollout<'_>, index: usize) {
+        let old = &self.tasks[index];
+        let Some(Restart { attempts, failures }) = due_restart(old) else {
+            return;
+        };
+        let has_pair = self.has_pair();
+        let is_unfinished = has_pair || !rollout.status.is_proven || old.stored.and_then(run_time_ms).is_none();
+        let task = Task {
+            is_planned: old.is_planned && is_unfinished,
+            starts_first: old.starts_first && has_pair,
+            attempts,
+            failures,
+            ..self.new_task(rollout, &old.revision, Some(old))
+        };
+        self.tasks[index].desire(Desired::Shutdown);
+        self.push(task);
+    }
+
+    fn new_task(&self, rollout: &Rollout<'_>, revision: &str, predecessor: Option<&SlotTask<'_>>) -> Task {
+        let (state, service) = (rollout.state, rollout.service);
+        let sequence = self.tasks.last().map_or(1, |last| last.sequence + 1);
+        let lease = state
+            .scheduler
+            .as_ref()
+            .map_or("", |scheduler| scheduler.lease.as_str());
+        let (slot, home) = match self.id {
+            SlotId::Replica(number) => (number, predecessor.and_then(|old| volume_host(rollout, revision, old))),
+            SlotId::Global(host) => (0, Some(host)),
+        };
+        Task {
+            id: task_id(&format!(
+                "{lease}/{}/{}/{}/{sequence}",
+                state.index, service.id, self.id
+            )),
+            service: service.id.clone(),
+            slot,
+            sequence,
+            revision: revision.to_owned(),
+            generation: service.generation,
+            home: home.unwrap_or_default().to_owned(),
+            created: rollout.wall_clock,
+            ..Task::default()
+        }
+    }
+
+    /// Lets the newest task start once nothing holds it back.
+    pub(super) fn promote_task(&mut self) {
+        let is_alone = !self.is_in_transition();
+        let Some(index) = self.newest_index() else {
+            return;
+        };
+        let task = &mut self.tasks[index];
+        if (is_alone || task.starts_first) && !task.host.is_empty() && !task.is_delayed && !task.is_gone() {
+            task.desire(Desired::Running);
+        }
+    }
+
+    pub(super) fn trim_history(&mut self) {
+        let is_kept = |task: &SlotTask<'_>| task.desired == Desired::Shutdown && !task.host.is_empty();
+        let kept = self.tasks.iter().filter(|task| is_kept(task)).count();
+        let removable = self.tasks.iter_mut().filter(|task| is_kept(task) && task.is_gone());
+        for task in removable.take(kept.saturating_sub(MAX_RETIRED_TASKS)) {
+            task.desire(Desired::Remove);
+        }
+    }
+
+    pub(super) fn remove_tasks(&mut self) {
+        for task in &mut self.tasks {
+            task.desire(Desired::Remove);
+        }
+    }
+}
+
+/// Whether `new` should no longer replace `old`.
+fn is_cancelled(rollout: &Rollout<'_>, old: &SlotTask<'_>, new: &SlotTask<'_>) -> bool {
+    let has_target_revision = new.revision == rollout.target_revision(old);
+    let is_useful = if new.serves {
+        has_target_revision || new.revision == old.revision
+    } else {
+        has_target_revision && (old.is_misplaced || rollout.is_outdated(old))
+    };
+    new.is_lost || new.is_misplaced || !is_useful
+}
+
+fn can_take_over(rollout: &Rollout<'_>, old: &SlotTask<'_>, new: &SlotTask<'_>) -> bool {
+    if new.starts_first {
+        new.serves && (rollout.status.is_proven || new.revision == old.revision)
+    } else {
+        new.state() >= TaskState::Ready && !new.has_ended() && !new.is_delayed && rollout.state.is_host_ready(&new.host)
+    }
+}
+
+fn due_restart(task: &SlotTask<'_>) -> Option<Restart> {
+    if task.has_given_up() {
+        None
+    } else if task.is_lost || task.is_misplaced && !task.serves {
+        Some(Restart::blameless(task.attempts))
+    } else {
+        task.restart.filter(|_| !task.is_delayed)
+    }
+}
+
+/// The host on which a task of `revision` finds the data of its predecessor `old`; `None` or empty if there is none.
+fn volume_host<'t>(rollout: &Rollout<'_>, revision: &str, old: &'t SlotTask<'_>) -> Option<&'t str> {
+    let volumes = &rollout.state.services.revision(revision)?.spec.volumes;
+    if pinning_volumes(rollout.state, rollout.service, old)?.is_disjoint(volumes) {
+        None
+    } else if old.host.is_empty() || old.state() == TaskState::Rejected {
+        Some(&old.home)
+    } else {
+        Some(&old.host)
+    }
+}
+
+/// Hashes `seed` to 64 hexadecimal digits. Each quarter is FNV-1a, continued from the previous quarter, with the
+/// finalizer of splitmix64 so that short prefixes differ too.
+fn task_id(seed: &str) -> String {
+    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+    let quarters: [String; 4] = std::array::from_fn(|_| {
+        for byte in seed.bytes() {
+            hash = (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
+        }
+        hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        hash ^= hash >> 31;
+        format!("{hash:016x}")
+    });
+    quarters.concat()
+}

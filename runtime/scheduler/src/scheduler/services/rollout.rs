@@ -1,0 +1,303 @@
+//! The decisions that concern a whole service: whether its deploy has failed or is complete, and which slots an
+//! update or drain takes next.
+
+use std::collections::BTreeSet;
+
+use berth_wire::transaction::Transaction;
+
+use super::slots::{Demand, Slot, SlotTask};
+use crate::scheduler::timers::{Timer, Timers};
+use crate::services::commands::roll_back_service;
+use crate::services::constraints::restart::{ended_before_deploy, exit_reason, run_time_ms};
+use crate::services::constraints::{SlotId, is_up_to_date};
+use crate::services::explain::wait_reason;
+use crate::services::{Change, FailureAction, Phase, Service, ServiceStatus, Task, TaskRef, UpdatePolicy, swarm_id};
+use crate::state::{State, Stored};
+
+const PARTS_PER_MILLION: u64 = 1_000_000;
+
+/// A service's current generation.
+#[derive(Debug)]
+pub(super) struct Rollout<'a> {
+    pub(super) state: &'a State,
+    pub(super) service: &'a Stored<Service>,
+    /// The status that the round writes.
+    pub(super) status: ServiceStatus,
+    /// The time for timestamps, in Unix nanoseconds.
+    pub(super) wall_clock: i64,
+}
+
+impl<'a> Rollout<'a> {
+    pub(super) fn new(state: &'a State, service: &'a Stored<Service>, wall_clock: i64) -> Self {
+        let stored = state.services.status(service);
+        let status = stored.cloned().unwrap_or_else(|| ServiceStatus {
+            generation: service.generation,
+            is_proven: service.change != Change::Update,
+            ..ServiceStatus::default()
+        });
+        let mut rollout = Self {
+            state,
+            service,
+            status,
+            wall_clock,
+        };
+        if stored.is_none() && service.change == Change::Unchanged {
+            rollout.complete();
+        }
+        rollout
+    }
+
+    fn is_deploying(&self) -> bool {
+        self.status.phase == Phase::Deploying
+    }
+
+    /// Whether a deploy is under way that a failure would end. A create or scale keeps trying instead.
+    fn is_updating(&self) -> bool {
+        self.is_deploying() && matches!(self.service.change, Change::Update | Change::Rollback)
+    }
+
+    pub(super) fn policy(&self) -> UpdatePolicy {
+        if self.is_deploying() {
+            self.service.rollout_policy()
+        } else {
+            self.service.current.settings.update
+        }
+    }
+
+    /// The revision that a planned replacement of `task` gets.
+    pub(super) fn target_revision<'r>(&'r self, task: &'r Task) -> &'r str {
+        if self.status.phase == Phase::Paused {
+            &task.revision
+        } else {
+            &self.service.current.revision
+        }
+    }
+
+    pub(super) fn is_outdated(&self, task: &Task) -> bool {
+        task.revision != self.target_revision(task)
+    }
+
+    /// Whether this generation made the task from its own spec.
+    fn is_own(&self, task: &Task) -> bool {
+        task.generation == self.service.generation && task.revision == self.service.current.revision
+    }
+
+    fn has_failed(&self, slot: &Slot<'_>) -> bool {
+        self.is_updating() && self.status.failed_slots.contains(&slot.id.to_string())
+    }
+
+    /// Whether the slot is in the first batch of an unproven update. A pair from an earlier generation counts too,
+    /// since it waits for the proof and keeps other slots from giving it.
+    fn is_on_trial(&self, slot: &Slot<'_>) -> bool {
+        let is_trial =
+            |task: &SlotTask<'_>| task.is_planned && self.is_own(task) || slot.has_pair() && !self.is_outdated(task);
+        self.is_deploying() && !self.status.is_proven && slot.newest().is_some_and(is_trial)
+    }
+
+    /// Whether the slot's newest task is what the deploy asks for.
+    fn has_converged(&self, slot: &Slot<'_>) -> bool {
+        slot.newest().is_some_and(|task| {
+            // A one-off task that has done its work must not fail each later update that leaves it alone.
+            let was_finished = self.service.change == Change::Update
+                && task.has_given_up()
+                && task.stored.is_some_and(|task| ended_before_deploy(self.service, task));
+            (task.serves || was_finished) && is_up_to_date(self.state, self.service, task)
+        })
+    }
+
+    /// Updates the status. Returns the automatic rollback if one is due, which replaces all other writes.
+    pub(super) fn advance(&mut self, slots: &[Slot<'_>], timers: &mut Timers) -> Option<Transaction> {
+        if !self.is_deploying() {
+            return None;
+        }
+        let mut slots: Vec<&Slot<'_>> = slots.iter().filter(|slot| slot.is_wanted()).collect();
+        let progress = slots.iter().filter(|slot| self.has_converged(slot)).count();
+        self.status.progress = self.status.progress.max(progress);
+        if self.status.failure.is_empty()
+            && let Some(cause) = self.check_tasks(&slots).or_else(|| self.check_deadline(&slots, timers))
+        {
+            return self.fail(cause);
+        }
+        self.status.is_proven |= self.has_first_batch_lasted(&slots, timers);
+        slots.retain(|slot| !self.has_failed(slot));
+        if self.is_complete(&slots, timers) {
+            self.complete();
+        }
+        None
+    }
+
+    /// Records the slots whose new task has failed. Returns the cause if that fails the deploy.
+    fn check_tasks(&mut self, slots: &[&Slot<'_>]) -> Option<String> {
+        let active = slots.iter().flat_map(|slot| slot.active());
+        if !self.is_updating() {
+            return active
+                .filter(|task| task.has_given_up())
+                .find_map(|task| describe_failure(task.stored?));
+        }
+        let policy = self.policy();
+        let mut cause = None;
+        for task in active.filter_map(|task| task.stored) {
+            if self.is_own(task.task)
+                && run_time_ms(task).is_none_or(|run_ms| run_ms < policy.monitor_ms)
+                && let Some(failure) = describe_failure(task)
+            {
+                self.status.failed_slots.insert(task.task.slot_name());
+                cause = Some(failure);
+            }
+        }
+        let tolerated = policy.max_failure_ppm.saturating_mul(slots.len() as u64) / PARTS_PER_MILLION;
+        let is_exceeded = self.status.failed_slots.len() as u64 > tolerated;
+        cause.filter(|_| is_exceeded && policy.failure_action != FailureAction::Continue)
+    }
+
+    /// Returns the cause if the deploy has made no progress for too long.
+    fn check_deadline(&self, slots: &[&Slot<'_>], timers: &mut Timers) -> Option<String> {
+        let (policy, deadline_ms) = (self.policy(), self.service.current.settings.deadline_ms);
+        let timeout = deadline_ms
+            .saturating_add(policy.delay_ms)
+            .saturating_add(policy.monitor_ms);
+        if !timers.has_elapsed(Timer::Stalled(self.service.index, self.status.progress), timeout) {
+            return None;
+        }
+        let mut behind = slots.to_vec();
+        behind.retain(|slot| !self.has_converged(slot) && !self.has_failed(slot));
+        if behind.is_empty() {
+            // Old tasks that are slow to stop are no reason to undo a deploy.
+            return None;
+        }
+        let tasks = || {
+            behind
+                .iter()
+                .flat_map(|slot| slot.tasks.iter().rev())
+                .filter_map(|task| task.stored)
+        };
+        let waits = tasks()
+            .map(|task| wait_reason(self.state, task))
+            .find(|reason| !reason.is_empty());
+        let reason = waits.or_else(|| tasks().filter(|task| self.is_own(task.task)).find_map(describe_failure));
+        let detail = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+        Some(format!("no progress for {}s{detail}", deadline_ms.div_ceil(1_000)))
+    }
+
+    fn fail(&mut self, mut cause: String) -> Option<Transaction> {
+        let service = self.service;
+        if service.change == Change::Update && self.policy().failure_action == FailureAction::Rollback {
+            match roll_back_service(self.state, &service.id, service.generation, &cause, self.wall_clock) {
+                Ok(rollback) => return Some(rollback),
+                Err(error) => cause = format!("{cause}; cannot roll back: {}", error.message),
+            }
+        }
+        if self.is_updating() {
+            self.status.phase = Phase::Paused;
+        }
+        self.status.failure = cause;
+        None
+    }
+
+    fn has_first_batch_lasted(&self, slots: &[&Slot<'_>], timers: &mut Timers) -> bool {
+        let mut trials = slots.to_vec();
+        trials.retain(|slot| self.is_on_trial(slot));
+        if trials.is_empty() {
+            return false;
+        }
+        trials.retain(|slot| !self.has_failed(slot));
+        // A host whose daemon is stopped would not report a crash.
+        let is_confirmed = |task: &SlotTask<'_>| task.serves && self.state.is_host_ready(&task.host);
+        let all_serve = trials.iter().all(|slot| slot.newest().is_some_and(is_confirmed));
+        let timer = Timer::FirstBatchServes(self.service.index);
+        trials.is_empty() || all_serve && timers.has_elapsed(timer, self.policy().monitor_ms)
+    }
+
+    fn is_complete(&self, slots: &[&Slot<'_>], timers: &mut Timers) -> bool {
+        let has_new_tasks = slots
+            .iter()
+            .flat_map(|slot| slot.active())
+            .any(|task| self.is_own(task));
+        let monitor_ms = if has_new_tasks { self.policy().monitor_ms } else { 0 };
+        // The monitor period runs while the last old tasks stop.
+        slots.iter().all(|slot| self.has_converged(slot))
+            && timers.has_elapsed(Timer::Converged(self.service.index), monitor_ms)
+            && !slots.iter().any(|slot| slot.is_in_transition())
+    }
+
+    fn complete(&mut self) {
+        self.status.phase = Phase::Completed;
+        self.status.is_proven = true;
+        self.status.failure.clear();
+        self.status.completed = self.wall_clock;
+    }
+
+    /// The slots whose task gets a planned replacement now.
+    pub(super) fn next_batch(&self, slots: &[Slot<'a>], timers: &mut Timers) -> BTreeSet<SlotId<'a>> {
+        let mut due = Vec::new();
+        for slot in slots
+            .iter()
+            .filter(|slot| slot.demand == Demand::Wanted && !slot.has_pair())
+        {
+            if let Some(task) = slot.newest()
+                && (self.is_outdated(task) || task.is_misplaced && task.serves)
+            {
+                due.push((task.serves, slot.id));
+            }
+        }
+        if due.is_empty() {
+            return BTreeSet::new();
+        }
+        // Slots that do not serve come first: replacing them costs no capacity.
+        due.sort_unstable();
+        due.into_iter()
+            .take(self.budget(slots, timers))
+            .map(|(_, id)| id)
+            .collect()
+    }
+
+    /// How many further slots may begin a planned replacement.
+    fn budget(&self, slots: &[Slot<'_>], timers: &mut Timers) -> usize {
+        let policy = self.policy();
+        if policy.parallelism == 0 {
+            return usize::MAX;
+        }
+        let busy = slots.iter().filter(|slot| self.is_busy(slot)).count();
+        if policy.delay_ms > 0 && self.awaits_batch_delay(slots, busy > 0, timers) {
+            return 0;
+        }
+        usize::try_from(policy.parallelism)
+            .unwrap_or(usize::MAX)
+            .saturating_sub(busy)
+    }
+
+    fn awaits_batch_delay(&self, slots: &[Slot<'_>], is_busy: bool, timers: &mut Timers) -> bool {
+        let (batch, delay) = (Timer::Batch(self.service.index), Timer::BatchDelay(self.service.index));
+        let has_begun = if self.is_updating() {
+            slots
+                .iter()
+                .flat_map(|slot| &slot.tasks)
+                .any(|task| task.is_planned && self.is_own(task))
+        } else {
+            // The stored tasks do not distinguish this drain from an earlier one.
+            is_busy || timers.was_running(&batch) || timers.was_running(&delay)
+        };
+        if is_busy {
+            timers.keep_running(batch);
+        }
+        has_begun && (is_busy || !timers.has_elapsed(delay, self.policy().delay_ms))
+    }
+
+    /// Whether the slot counts against `parallelism`.
+    fn is_busy(&self, slot: &Slot<'_>) -> bool {
+        let counts = match slot.demand {
+            Demand::Wanted => true,
+            // An update has a deadline, but a drain would wait for that host for ever.
+            Demand::AwaitsVolume => self.is_updating(),
+            Demand::Unwanted => false,
+        };
+        let is_starting = slot
+            .newest()
+            .is_some_and(|task| task.is_planned && !task.serves && !task.has_given_up() && !self.is_outdated(task));
+        counts && (is_starting || slot.is_in_transition() || self.is_on_trial(slot)) && !self.has_failed(slot)
+    }
+}
+
+fn describe_failure(task: TaskRef<'_>) -> Option<String> {
+    exit_reason(task).map(|reason| format!("task {} failed: {reason}", swarm_id(&task.task.id)))
+}

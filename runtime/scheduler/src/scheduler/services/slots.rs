@@ -1,0 +1,270 @@
+//! A round's working copy of a service's slots. A task is cloned only when the round changes it.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
+
+use berth_wire::cluster::Availability;
+use berth_wire::transaction::Write;
+
+use crate::scheduler::round::SchedulingRound;
+use crate::scheduler::timers::Timer;
+use crate::services::constraints::restart::{Restart, next_restart, restart_delay_ms};
+use crate::services::constraints::{SlotId, is_bound, meets_constraints, sort_by_slot, wanted_slots};
+use crate::services::{Desired, Service, Task, TaskRef, TaskState, keys};
+use crate::state::{State, Stored};
+use crate::writes::TransactionBuilder;
+
+/// A task, with what held for it at the start of the round.
+#[derive(Debug, Default)]
+pub(super) struct SlotTask<'a> {
+    task: Cow<'a, Task>,
+    /// `None` for a task that this round creates.
+    pub(super) stored: Option<TaskRef<'a>>,
+    /// It should get requests, and its host has a lease.
+    pub(super) serves: bool,
+    /// Its host has left the cluster, or has been without a lease for long enough to fail over.
+    pub(super) is_lost: bool,
+    /// It can and should leave its host, which is drained, fails a constraint or has too many tasks of the service.
+    pub(super) is_misplaced: bool,
+    /// The restart delay holds back its start or, if it was rejected, its replacement.
+    pub(super) is_delayed: bool,
+    /// What the restart policy grants it, if it has ended.
+    pub(super) restart: Option<Restart>,
+}
+
+impl Deref for SlotTask<'_> {
+    type Target = Task;
+
+    fn deref(&self) -> &Task {
+        &self.task
+    }
+}
+
+impl SlotTask<'_> {
+    /// Makes the round write the task.
+    pub(super) fn edit(&mut self) -> &mut Task {
+        self.task.to_mut()
+    }
+
+    /// Only ever raises the desired state. Rewriting a `Remove` task could undo its host's deletion.
+    pub(super) fn desire(&mut self, desired: Desired) {
+        if self.desired < desired {
+            self.edit().desired = desired;
+        }
+    }
+
+    pub(super) fn state(&self) -> TaskState {
+        self.stored.map_or(TaskState::Pending, TaskRef::state)
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.stored.is_some_and(TaskRef::has_ended)
+    }
+
+    pub(super) fn has_given_up(&self) -> bool {
+        self.has_ended() && self.restart.is_none()
+    }
+
+    /// Whether a successor need not wait for the task to stop.
+    pub(super) fn is_gone(&self) -> bool {
+        self.has_ended() || self.is_lost || self.is_retired() && self.host.is_empty()
+    }
+
+    /// Whether the task counts as one of the service's tasks on its host.
+    pub(super) fn occupies_host(&self) -> bool {
+        !self.is_retired() && !self.host.is_empty() && !self.has_given_up()
+    }
+}
+
+/// What a service needs from a slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Demand {
+    /// It should have a running task.
+    Wanted,
+    /// It is wanted, but left alone until the host with its volume is back.
+    AwaitsVolume,
+    /// Its tasks should be removed.
+    Unwanted,
+}
+
+#[derive(Debug)]
+pub(super) struct Slot<'a> {
+    pub(super) id: SlotId<'a>,
+    pub(super) demand: Demand,
+    /// Oldest first.
+    pub(super) tasks: Vec<SlotTask<'a>>,
+}
+
+impl<'a> Slot<'a> {
+    fn new(id: SlotId<'a>, demand: Demand) -> Self {
+        Self {
+            id,
+            demand,
+            tasks: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_wanted(&self) -> bool {
+        self.demand != Demand::Unwanted
+    }
+
+    /// The tasks that are not retired, oldest first.
+    pub(super) fn active(&self) -> impl DoubleEndedIterator<Item = &SlotTask<'a>> {
+        self.tasks.iter().filter(|task| !task.is_retired())
+    }
+
+    /// The newest active task.
+    pub(super) fn newest(&self) -> Option<&SlotTask<'a>> {
+        self.active().next_back()
+    }
+
+    pub(super) fn newest_index(&self) -> Option<usize> {
+        self.tasks.iter().rposition(|task| !task.is_retired())
+    }
+
+    /// Whether a task and its replacement are both active.
+    pub(super) fn has_pair(&self) -> bool {
+        self.active().count() > 1
+    }
+
+    /// Whether a task other than the newest may still run.
+    pub(super) fn is_in_transition(&self) -> bool {
+        self.has_pair() || self.tasks.iter().any(|task| task.is_retired() && !task.is_gone())
+    }
+
+    /// Adds a task that this round creates.
+    pub(super) fn push(&mut self, task: Task) {
+        self.tasks.push(SlotTask {
+            // The next round starts its timer.
+            is_delayed: task.failures > 0,
+            task: Cow::Owned(task),
+            ..SlotTask::default()
+        });
+    }
+
+    /// The round's changes. A retired task is deleted here if it has no host that could do so.
+    pub(super) fn writes(&self, state: &State) -> Vec<Write> {
+        let mut writes = TransactionBuilder::default();
+        for task in &self.tasks {
+            if task.is_retired() && !state.hosts.contains_key(&task.host) {
+                writes.delete_directory(keys::task_directory(&task.id));
+            } else if let Cow::Owned(changed) = &task.task {
+                writes.set(keys::task(&task.id), changed);
+            }
+        }
+        writes.build().writes
+    }
+}
+
+impl<'a> SchedulingRound<'a, '_> {
+    /// The slots that are wanted or have tasks, in order. This queries all restart delays, so that they keep running
+    /// for the slots that the round does not get to.
+    pub(super) fn read_slots(&mut self, service: &Stored<Service>, mut tasks: Vec<TaskRef<'a>>) -> Vec<Slot<'a>> {
+        let state = self.state;
+        let mut vacant = wanted_slots(state, service, &tasks);
+        let mut slots = Vec::with_capacity(vacant.len());
+        sort_by_slot(&mut tasks);
+        for tasks in tasks.chunk_by(|one, next| SlotId::of(one.task) == SlotId::of(next.task)) {
+            let id = SlotId::of(tasks[0].task);
+            // Nothing could replace the global task of a lost host, so it is neither changed nor counted.
+            if matches!(id, SlotId::Global(host) if is_awaited(state, host)) && !service.is_removed() {
+                continue;
+            }
+            let demand = if vacant.remove(&id) {
+                Demand::Wanted
+            } else {
+                Demand::Unwanted
+            };
+            let mut slot = Slot::new(id, demand);
+            for &task in tasks {
+                let task = self.read_task(service, task, slot.tasks.last());
+                slot.tasks.push(task);
+            }
+            if slot.is_wanted() && awaits_volume(state, service, &slot) {
+                slot.demand = Demand::AwaitsVolume;
+            }
+            slots.push(slot);
+        }
+        slots.extend(vacant.into_iter().map(|id| Slot::new(id, Demand::Wanted)));
+        slots.sort_by_key(|slot| slot.id);
+        mark_excess_tasks(state, service, &mut slots);
+        slots
+    }
+
+    fn read_task(
+        &mut self,
+        service: &Stored<Service>,
+        stored: TaskRef<'a>,
+        predecessor: Option<&SlotTask<'a>>,
+    ) -> SlotTask<'a> {
+        let state = self.state;
+        let task: &'a Task = stored.task;
+        let mut read = SlotTask {
+            task: Cow::Borrowed(task),
+            stored: Some(stored),
+            ..SlotTask::default()
+        };
+        if task.is_retired() && stored.has_ended() {
+            return read;
+        }
+        let host = task.host.as_str();
+        if !host.is_empty() {
+            let has_lease = !state.is_host_lost(host);
+            let may_be_up = has_lease || self.losses.recent.contains(host) || self.losses.mass_loss.contains(host);
+            let should_leave =
+                state.availability(host) == Availability::Drain || !meets_constraints(state, service, host);
+            read.is_lost = !may_be_up || !state.hosts.contains_key(host);
+            read.serves = stored.is_serving() && has_lease && !read.is_lost;
+            // A global slot cannot move; it becomes unwanted instead.
+            read.is_misplaced = should_leave && task.slot != 0 && !is_bound(state, service, task);
+        }
+        read.restart = next_restart(service, stored);
+        // After a rejection the delay comes before the next task, or creates would fail in a hot loop.
+        let follows_rejection = predecessor.is_some_and(|task| task.state() == TaskState::Rejected);
+        let (failures, index) = match read.restart.zip(stored.report) {
+            Some((restart, report)) if report.state == TaskState::Rejected => (restart.failures, report.index),
+            None if task.desired == Desired::Ready && !follows_rejection => (task.failures, stored.task.index),
+            Some(_) | None => return read,
+        };
+        let delay = restart_delay_ms(service, failures);
+        read.is_delayed = delay > 0 && !self.timers.has_elapsed(Timer::RestartDelay(index), delay);
+        read
+    }
+}
+
+/// Whether a host has no lease, but may come back.
+fn is_awaited(state: &State, host: &str) -> bool {
+    state.is_host_lost(host) && state.hosts.contains_key(host)
+}
+
+fn awaits_volume(state: &State, service: &Service, slot: &Slot<'_>) -> bool {
+    let mut placed = slot.active().filter(|task| !task.host.is_empty()).peekable();
+    placed.peek().is_some()
+        && placed.all(|task| !task.serves && is_awaited(state, &task.host) && is_bound(state, service, task))
+}
+
+/// Marks the tasks beyond `max_per_host` as misplaced. Slots that cannot move stay, and then the lowest.
+fn mark_excess_tasks(state: &State, service: &Service, slots: &mut [Slot<'_>]) {
+    let limit = service.current.settings.max_per_host;
+    if limit == 0 {
+        return;
+    }
+    let mut staying = BTreeMap::new();
+    for takes_bound in [true, false] {
+        for slot in slots.iter_mut().filter(|slot| slot.is_wanted()) {
+            for task in &mut slot.tasks {
+                if let Some(stored) = task.stored
+                    && task.occupies_host()
+                    && is_bound(state, service, stored.task) == takes_bound
+                {
+                    let on_host: &mut BTreeSet<SlotId<'_>> = staying.entry(stored.task.host.as_str()).or_default();
+                    if takes_bound || (on_host.len() as u64) < limit {
+                        on_host.insert(slot.id);
+                    }
+                    task.is_misplaced |= !on_host.contains(&slot.id);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,488 @@
+//! The task agent's decisions: compares a host's tasks with its containers, and chooses the next step of each.
+//!
+//! ```text
+//!   Create ─► Start ─► Stop, or exit ─► Release ─► Remove ─► delete the task
+//! ```
+//!
+//! The agent reports each change in between. It never stops a task because its key is missing, since the store may have
+//! been restored from a backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use berth_wire::transaction::{Condition, Transaction};
+
+use super::{Desired, Port, Task, TaskRef, TaskReport, TaskState, keys};
+use crate::documents::RunState;
+use crate::reconcile::Agent;
+use crate::state::State;
+use crate::writes::{TransactionBuilder, to_json};
+
+/// A task's container, as the engine shows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Observed {
+    /// Whether it is created, runs or has exited.
+    pub run_state: RunState,
+    /// Whether it has a health check without a result yet.
+    pub is_starting: bool,
+    /// Why it cannot serve although it runs, such as `unhealthy container`; otherwise empty.
+    pub problem: String,
+    /// Its process ID while it runs.
+    pub pid: i64,
+    /// Its exit code.
+    pub exit_code: i64,
+    /// Its addresses, by overlay ID.
+    pub addresses: BTreeMap<String, Ipv4Addr>,
+    /// Its address in its first network.
+    pub mesh_address: Option<Ipv4Addr>,
+    /// Its ports on the host.
+    pub ports: Vec<Port>,
+}
+
+/// What a host has of a task.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LocalTask {
+    /// The task as [`TaskStep::Create`] saved it on disk. [`TaskStep::Release`] retires it.
+    pub record: Task,
+    /// Its container, if that exists.
+    pub container: Option<Observed>,
+    /// Why the container could not be created or started. Kept in memory only.
+    pub failure: Option<String>,
+    /// Whether the container had already exited when this process first observed it.
+    pub was_interrupted: bool,
+}
+
+/// A host's tasks, by container ID.
+pub type LocalTasks = BTreeMap<String, LocalTask>;
+
+/// The agent's next action for a task.
+#[derive(Debug, Clone)]
+pub enum TaskStep {
+    /// Send this transaction to the store.
+    Write(Transaction),
+    /// Save the record, fetch the image and create the container. An error becomes [`LocalTask::failure`].
+    Create,
+    /// Start the container. An error becomes [`LocalTask::failure`].
+    Start,
+    /// Stop the container.
+    Stop {
+        /// Whether to wait first until clients have moved to other tasks.
+        drains: bool,
+    },
+    /// Free the ended task's addresses and files, and retire its record. The container stays for its log.
+    Release,
+    /// Stop and remove the container, and delete the record.
+    Remove,
+}
+
+/// The next step of each task that needs one. The caller runs one step per task at a time, and observes the container
+/// again after it. `now` is in Unix nanoseconds.
+#[must_use]
+pub fn plan_steps(state: &State, agent: Agent<'_>, local: &LocalTasks, now: i64) -> Vec<(String, TaskStep)> {
+    if !agent.sees_own_lease(state) {
+        return Vec::new();
+    }
+    let assigned = state.services.tasks.iter().filter(|(_, task)| task.host == agent.host);
+    let ids: BTreeSet<&String> = assigned.map(|(id, _)| id).chain(local.keys()).collect();
+    let next_step = |id: &str| {
+        let local = local.get(id);
+        match state.services.task(id).filter(|stored| !stored.task.host.is_empty()) {
+            None => running_container(local).is_none().then_some(TaskStep::Remove),
+            Some(stored) if stored.task.host != agent.host => Some(TaskStep::Remove),
+            Some(stored) => AssignedTask {
+                state,
+                agent,
+                stored,
+                local,
+                now,
+            }
+            .next_step(),
+        }
+    };
+    ids.into_iter()
+        .filter_map(|id| Some((id.clone(), next_step(id)?)))
+        .collect()
+}
+
+/// The condition for registering a task: that the store wants it to run on its host. `None` if the task has ended
+/// or the condition is known to fail, as it would take other containers' registrations with it. Also works before
+/// the first view.
+#[must_use]
+pub fn registration_fence(state: &State, record: &Task) -> Option<Condition> {
+    let may_run = |task: &Task| task.desired == Desired::Running && task.host == record.host;
+    let expected = match state.services.task(&record.id) {
+        _ if record.is_retired() => return None,
+        Some(stored) if may_run(stored.task) && !stored.has_ended() => to_json(&*stored.task.value),
+        None if state.hosts.is_empty() => to_json(&Task {
+            desired: Desired::Running,
+            ..record.clone()
+        }),
+        Some(_) | None => return None,
+    };
+    Some(Condition {
+        key: keys::task(&record.id),
+        prev_value: Some(expected),
+        ..Condition::default()
+    })
+}
+
+fn running_container(local: Option<&LocalTask>) -> Option<&Observed> {
+    let container = local?.container.as_ref()?;
+    (container.run_state == RunState::Running).then_some(container)
+}
+
+/// A task that the store assigns to the agent's host.
+struct AssignedTask<'a> {
+    state: &'a State,
+    agent: Agent<'a>,
+    stored: TaskRef<'a>,
+    local: Option<&'a LocalTask>,
+    now: i64,
+}
+
+impl AssignedTask<'_> {
+    fn next_step(&self) -> Option<TaskStep> {
+        if let Some(container) = running_container(self.local) {
+            return self.supervise(container);
+        }
+        if self.stored.task.desired == Desired::Remove {
+            return self.remove();
+        }
+        if self.stored.has_ended() {
+            return (self.local.is_some() && !self.is_released()).then_some(TaskStep::Release);
+        }
+        let Some((state, error)) = self.final_state() else {
+            return self.prepare();
+        };
+        let exit_code = self.container().map_or(0, |container| container.exit_code);
+        self.report(TaskReport {
+            state,
+            error,
+            exit_code,
+            ..TaskReport::default()
+        })
+    }
+
+    fn container(&self) -> Option<&Observed> {
+        self.local?.container.as_ref()
+    }
+
+    fn is_released(&self) -> bool {
+        self.local.is_some_and(|local| local.record.is_retired())
+    }
+
+    /// A restore can make a released task active again, but its container has lost its networks.
+    fn is_retired(&self) -> bool {
+        self.stored.task.is_retired() || self.is_released()
+    }
+
+    /// The step for a container that runs. A problem is reported before the stop, so that it outlives this process.
+    fn supervise(&self, container: &Observed) -> Option<TaskStep> {
+        if self.stored.has_ended() || !self.stored.error().is_empty() {
+            return Some(TaskStep::Stop { drains: false });
+        }
+        if self.is_retired() {
+            return Some(TaskStep::Stop {
+                drains: self.needs_drain(),
+            });
+        }
+        let is_healthy = !container.is_starting && container.problem.is_empty();
+        let state = if is_healthy {
+            TaskState::Running
+        } else {
+            TaskState::Starting
+        };
+        self.report(TaskReport {
+            state: state.max(self.stored.state()),
+            error: container.problem.clone(),
+            pid: container.pid,
+            addresses: container.addresses.clone(),
+            mesh_address: container.mesh_address,
+            ports: container.ports.clone(),
+            ..TaskReport::default()
+        })
+    }
+
+    /// Whether the task may have clients, and they have another task to go to.
+    fn needs_drain(&self) -> bool {
+        let (services, id) = (&self.state.services, &self.stored.task.service);
+        let mut siblings = services
+            .tasks
+            .values()
+            .filter(|task| task.service == *id && task.id != self.stored.task.id);
+        self.stored.state() == TaskState::Running
+            && services.all.get(id).is_some_and(|service| !service.is_removed())
+            && siblings.any(|task| services.task(&task.id).is_some_and(TaskRef::is_serving))
+    }
+
+    /// The key goes last, so that whoever waits for it finds the task's networks unused.
+    fn remove(&self) -> Option<TaskStep> {
+        if self.local.is_some() {
+            return Some(TaskStep::Remove);
+        }
+        let task = self.stored.task;
+        let has_claims = self.state.network.claims_of(&task.id).next().is_some();
+        (!has_claims).then(|| {
+            let mut writes = TransactionBuilder::default();
+            writes.if_key_unchanged(keys::task(&task.id), Some(task));
+            TaskStep::Write(writes.delete_directory(keys::task_directory(&task.id)).build())
+        })
+    }
+
+    /// The state and error with which a task that does not run has ended; `None` if it is yet to start.
+    fn final_state(&self) -> Option<(TaskState, String)> {
+        let shutdown = Some((TaskState::Shutdown, String::new()));
+        if !self.stored.error().is_empty() {
+            return Some((TaskState::Failed, self.stored.error().to_owned()));
+        }
+        if self.is_retired() {
+            return shutdown;
+        }
+        match (self.local.and_then(|local| local.failure.clone()), self.container()) {
+            (Some(error), None) => Some((TaskState::Rejected, error)),
+            (Some(error), Some(_)) => Some((TaskState::Failed, error)),
+            (None, None) => self.stored.report.and(shutdown),
+            // A power loss can make the engine forget a start, and a task starts only once.
+            (None, Some(container)) if container.run_state == RunState::Created => {
+                shutdown.filter(|_| self.stored.state() > TaskState::Ready)
+            }
+            (None, Some(_)) if self.local.is_some_and(|local| local.was_interrupted) => shutdown,
+            (None, Some(Observed { exit_code: 0, .. })) => Some((TaskState::Complete, String::new())),
+            (None, Some(Observed { exit_code, .. })) => {
+                Some((TaskState::Failed, format!("task: non-zero exit ({exit_code})")))
+            }
+        }
+    }
+
+    /// The step for a task that is yet to start.
+    fn prepare(&self) -> Option<TaskStep> {
+        let (services, task) = (&self.state.services, self.stored.task);
+        let has_spec = services.all.contains_key(&task.service) && services.revisions.contains_key(&task.revision);
+        if !has_spec || self.state.restored.contains_key(self.agent.host) {
+            None
+        } else if self.container().is_none() {
+            Some(TaskStep::Create)
+        } else if task.desired == Desired::Running {
+            Some(TaskStep::Start)
+        } else {
+            self.report(TaskReport {
+                state: TaskState::Ready,
+                ..TaskReport::default()
+            })
+        }
+    }
+
+    /// Fills in the report's times and writes it, unless the store has it already.
+    fn report(&self, mut report: TaskReport) -> Option<TaskStep> {
+        if let Some(last) = self.stored.report {
+            (report.time, report.running_since) = (last.time, last.running_since);
+            if report == **last {
+                return None;
+            }
+        }
+        if self.stored.error().is_empty() {
+            report.time = self.now;
+        }
+        if report.state == TaskState::Running && report.running_since == 0 {
+            report.running_since = self.now;
+        }
+        let (id, mut writes) = (&self.stored.task.id, TransactionBuilder::default());
+        writes
+            .if_lease(self.agent.host, self.agent.lease)
+            .if_exists(keys::task(id))
+            .if_key_unchanged(keys::report(id), self.stored.report);
+        Some(TaskStep::Write(writes.set(keys::report(id), &report).build()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_wire::cluster::HostDocument;
+    use berth_wire::transaction::Write;
+    use serde::Serialize;
+
+    use super::*;
+    use crate::keys::document_key;
+    use crate::network::Claim;
+    use crate::services::{Change, Revision, Service};
+
+    const AGENT: Agent<'_> = Agent { host: "a", lease: "1" };
+
+    fn put(state: &mut State, key: &str, document: &impl Serialize) {
+        state.apply(key, Some(&to_json(document)), state.index + 1);
+    }
+
+    fn task(id: &str, host: &str, desired: Desired) -> Task {
+        Task {
+            id: id.to_owned(),
+            service: "s".to_owned(),
+            revision: "r".to_owned(),
+            host: host.to_owned(),
+            desired,
+            ..Task::default()
+        }
+    }
+
+    fn report(state: TaskState) -> TaskReport {
+        TaskReport {
+            state,
+            ..TaskReport::default()
+        }
+    }
+
+    /// A cluster with the task `t`, as the adjectives in `description` modify it.
+    fn cluster(description: &str) -> State {
+        let mut cluster = State::default();
+        let (state, key) = (&mut cluster, &keys::task("t"));
+        put(state, &document_key("hosts", "a"), &HostDocument::default());
+        put(state, &document_key("leases", "a"), &1);
+        put(state, &keys::revision("r"), &Revision::default());
+        put(state, &keys::service("s"), &Service::default());
+        put(state, key, &task("t", "a", Desired::Running));
+        for adjective in description.split_whitespace() {
+            match adjective {
+                "waiting" => put(state, key, &task("t", "a", Desired::Ready)),
+                "retired" => put(state, key, &task("t", "a", Desired::Shutdown)),
+                "evicted" => put(state, key, &task("t", "a", Desired::Remove)),
+                "elsewhere" => put(state, key, &task("t", "b", Desired::Running)),
+                "unplaced" => put(state, key, &task("t", "", Desired::Ready)),
+                "missing" => state.apply(key, None, 0),
+                "ready" => put(state, &keys::report("t"), &report(TaskState::Ready)),
+                "running" => put(state, &keys::report("t"), &report(TaskState::Running)),
+                "ended" => put(state, &keys::report("t"), &report(TaskState::Complete)),
+                "restored" => put(state, &document_key("restored", "a"), &true),
+                "stale" => put(state, &document_key("leases", "a"), &0),
+                "replaced" => {
+                    put(state, &keys::task("u"), &task("u", "b", Desired::Running));
+                    put(state, &keys::report("u"), &report(TaskState::Running));
+                }
+                "removed" => {
+                    let service = Service {
+                        change: Change::Remove,
+                        ..Service::default()
+                    };
+                    put(state, &keys::service("s"), &service);
+                }
+                "claimed" => {
+                    let claim = Claim {
+                        container: "t".to_owned(),
+                        ..Claim::default()
+                    };
+                    put(state, &crate::keys::claim(Ipv4Addr::new(10, 0, 0, 2)), &claim);
+                }
+                other => panic!("unknown adjective {other}"),
+            }
+        }
+        cluster
+    }
+
+    /// What the host has of `t`: nothing if `description` is empty.
+    fn host(description: &str) -> LocalTasks {
+        let mut all = LocalTasks::new();
+        for adjective in description.split_whitespace() {
+            let local = all.entry("t".to_owned()).or_default();
+            let container = local.container.get_or_insert_default();
+            match adjective {
+                "created" => {}
+                "running" => container.run_state = RunState::Running,
+                "exited" => container.run_state = RunState::Ended,
+                "crashed" => (container.run_state, container.exit_code) = (RunState::Ended, 3),
+                "starting" => container.is_starting = true,
+                "unhealthy" => container.problem = "unhealthy container".to_owned(),
+                "absent" => local.container = None,
+                "failed" => local.failure = Some("no space".to_owned()),
+                "interrupted" => local.was_interrupted = true,
+                "released" => local.record.desired = Desired::Shutdown,
+                other => panic!("unknown adjective {other}"),
+            }
+        }
+        all
+    }
+
+    /// Describes the next step, and applies it if it is a report.
+    fn step(state: &mut State, local: &str, now: i64) -> String {
+        let Some((_, step)) = plan_steps(state, AGENT, &host(local), now).pop() else {
+            return String::new();
+        };
+        let TaskStep::Write(transaction) = &step else {
+            return format!("{step:?}");
+        };
+        let Write::Set(set) = &transaction.writes[0] else {
+            return "delete".to_owned();
+        };
+        state.apply(&set.key, Some(&set.value), state.index + 1);
+        let stored = state.services.task("t").unwrap();
+        format!("report {:?} {}", stored.state(), stored.error())
+            .trim_end()
+            .to_owned()
+    }
+
+    #[test]
+    fn chooses_the_next_step() {
+        for (stored, local, expected) in [
+            ("", "", "Create"),
+            ("stale", "", ""),
+            ("restored", "", ""),
+            ("waiting", "created", "report Ready"),
+            ("waiting ready", "created", ""),
+            ("ready", "created", "Start"),
+            ("", "failed absent", "report Rejected no space"),
+            ("", "failed", "report Failed no space"),
+            ("", "running starting", "report Starting"),
+            ("", "running unhealthy", "report Starting unhealthy container"),
+            ("running", "running starting", ""),
+            ("running", "exited", "report Complete"),
+            ("running", "crashed", "report Failed task: non-zero exit (3)"),
+            ("running", "crashed interrupted", "report Shutdown"),
+            ("running", "absent", "report Shutdown"),
+            ("running", "created", "report Shutdown"),
+            ("ready", "created released", "report Shutdown"),
+            ("retired running replaced", "running", "Stop { drains: true }"),
+            ("retired running", "running", "Stop { drains: false }"),
+            ("retired ready replaced", "running", "Stop { drains: false }"),
+            ("evicted running replaced removed", "running", "Stop { drains: false }"),
+            ("retired running", "crashed", "report Shutdown"),
+            ("ended", "running", "Stop { drains: false }"),
+            ("ended", "exited", "Release"),
+            ("ended", "exited released", ""),
+            ("evicted", "exited", "Remove"),
+            ("evicted claimed", "", ""),
+            ("evicted", "", "delete"),
+            ("missing", "running", ""),
+            ("unplaced", "running", ""),
+            ("missing", "exited", "Remove"),
+            ("elsewhere", "running", "Remove"),
+        ] {
+            assert_eq!(step(&mut cluster(stored), local, 1), expected, "{stored}; {local}");
+        }
+    }
+
+    #[test]
+    fn unhealthy_task_fails_at_the_time_of_its_problem_whatever_its_exit_code() {
+        let mut state = cluster("");
+        for (now, local, expected) in [
+            (1, "running", "report Running"),
+            (2, "running", ""),
+            (3, "running unhealthy", "report Running unhealthy container"),
+            (4, "running", "Stop { drains: false }"),
+            (5, "exited", "report Failed unhealthy container"),
+        ] {
+            assert_eq!(step(&mut state, local, now), expected);
+        }
+        let report = state.services.reports.get("t").unwrap();
+        assert_eq!((report.running_since, report.time), (1, 3));
+    }
+
+    #[test]
+    fn only_a_task_that_should_run_may_register() {
+        let record = task("t", "a", Desired::Ready);
+        for state in [State::default(), cluster(""), cluster("running")] {
+            let fence = registration_fence(&state, &record).unwrap();
+            assert_eq!(fence.prev_value, Some(to_json(&task("t", "a", Desired::Running))));
+            assert_eq!(registration_fence(&state, &task("t", "a", Desired::Shutdown)), None);
+        }
+        for stored in ["waiting", "retired", "ended", "elsewhere", "missing"] {
+            assert_eq!(registration_fence(&cluster(stored), &record), None, "{stored}");
+        }
+    }
+}

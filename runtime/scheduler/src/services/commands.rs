@@ -1,0 +1,458 @@
+//! The transactions that create, update, roll back and remove a service.
+
+mod ports;
+
+use berth_wire::transaction::Transaction;
+use serde_json::{Map, Value};
+
+use super::constraints::count_slots;
+use super::parse::ParsedSpec;
+use super::{Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskSpec, error, guard, keys};
+use crate::documents::Image;
+use crate::state::State;
+use crate::writes::TransactionBuilder;
+
+/// Further services are rejected, because every host keeps all specs in memory.
+const MAX_SERVICES: usize = 1_000;
+/// Further slots are rejected, because each scheduling round visits all of them. A global service has one per host.
+const MAX_SLOTS: u64 = 5_000;
+
+/// A client's request to run a spec.
+#[derive(Debug, Clone)]
+pub struct Deploy {
+    /// The spec.
+    pub parsed: ParsedSpec,
+    /// Its image, with a host that has it; `None` keeps the service's current one.
+    pub image: Option<(Image, String)>,
+    /// The ID of the new revision, if one is needed.
+    pub revision_id: String,
+    /// The time, in Unix nanoseconds.
+    pub now: i64,
+}
+
+/// Creates a service.
+///
+/// # Errors
+/// If a host does not support services, the name or a port is in use, or a limit is reached.
+pub fn create_service(state: &State, id: &str, deploy: &Deploy) -> Result<Transaction, ServiceError> {
+    guard::check_supported(state)?;
+    let name = match deploy.parsed.name.as_str() {
+        "" => format!("service-{id:.8}"),
+        name => name.to_owned(),
+    };
+    if state
+        .services
+        .live()
+        .any(|other| other.name.eq_ignore_ascii_case(&name))
+    {
+        let message = format!("name conflicts with an existing object: service {name} already exists");
+        return Err(error(409, message));
+    }
+    if state.services.live().count() >= MAX_SERVICES {
+        return Err(error(400, format!("a cluster has at most {MAX_SERVICES} services")));
+    }
+    let mut service = Service {
+        id: id.to_owned(),
+        name,
+        generation: 1,
+        created: deploy.now,
+        updated: deploy.now,
+        ..Service::default()
+    };
+    service.current = Deployment {
+        revision: deploy.revision_id.clone(),
+        ..build_deployment(state, &service, &deploy.parsed)?
+    };
+    write_service(state, &service, &build_revision(deploy, None)?)
+}
+
+/// Replaces the spec of the service whose generation is `version`.
+///
+/// # Errors
+/// If the service has changed, the spec has another name or mode, a port is in use, or a limit is reached.
+pub fn update_service(state: &State, id: &str, version: u64, deploy: &Deploy) -> Result<Transaction, ServiceError> {
+    let (old, parsed) = (service_at(state, id, version)?, &deploy.parsed);
+    if !parsed.name.is_empty() && parsed.name != old.name {
+        return Err(error(501, "renaming services is not supported"));
+    }
+    if parsed.settings.replicas.is_some() != old.current.settings.replicas.is_some() {
+        return Err(error(501, "service mode change is not allowed"));
+    }
+    let mut current = build_deployment(state, old, parsed)?;
+    let is_scaling = only_scales(state, old, parsed);
+    let revision = if is_scaling {
+        revision_of(state, old)?.clone()
+    } else {
+        let revision = build_revision(deploy, state.services.revision(&old.current.revision))?;
+        let reused = find_equal_revision(state, old, &revision);
+        current.revision = reused.unwrap_or(&deploy.revision_id).clone();
+        revision
+    };
+    let (change, previous) = classify_update(state, old, &current, is_scaling);
+    let service = Service {
+        current,
+        previous: previous.cloned(),
+        ..next_generation(old, change, deploy.now)
+    };
+    write_service(state, &service, &revision)
+}
+
+/// Returns a service to its previous spec. `cause` is why the update failed, or empty for a manual rollback.
+///
+/// # Errors
+/// If the service has changed or has no previous spec, or a port or network of that spec is not available.
+pub fn roll_back_service(
+    state: &State,
+    id: &str,
+    version: u64,
+    cause: &str,
+    now: i64,
+) -> Result<Transaction, ServiceError> {
+    let old = service_at(state, id, version)?;
+    let Some(previous) = &old.previous else {
+        return Err(error(
+            400,
+            format!("service {} does not have a previous spec", old.name),
+        ));
+    };
+    if !previous.settings.ingress.is_empty() && state.network.active_range().is_none() {
+        let message =
+            "the previous spec has ingress ports, which need the cluster network: berth up --network encrypted";
+        return Err(error(409, message));
+    }
+    let service = Service {
+        current: previous.clone(),
+        // A second rollback must not return to a spec that has failed.
+        previous: cause.is_empty().then(|| old.current.clone()),
+        rollback_cause: cause.to_owned(),
+        ..next_generation(old, Change::Rollback, now)
+    };
+    write_service(state, &service, revision_of(state, &service)?)
+}
+
+/// Marks a service as removed, which frees its name, ports and secrets. The scheduler deletes it after its tasks.
+///
+/// # Errors
+/// If there is no such service.
+pub fn remove_service(state: &State, id: &str, now: i64) -> Result<Transaction, ServiceError> {
+    let service = next_generation(live_service(state, id)?, Change::Remove, now);
+    let mut writes = TransactionBuilder::default();
+    writes.set(keys::service(id), &service);
+    Ok(guard::finish(state, &mut writes))
+}
+
+/// Whether a spec changes the number of replicas and nothing else. Such an update keeps the image and the
+/// versions of the secrets.
+#[must_use]
+pub fn only_scales(state: &State, service: &Service, parsed: &ParsedSpec) -> bool {
+    let current = &service.current;
+    let unscaled = |ingress| Settings {
+        replicas: current.settings.replicas,
+        ingress,
+        ..parsed.settings.clone()
+    };
+    parsed.settings.replicas != current.settings.replicas
+        && labels(&parsed.spec) == labels(&current.spec)
+        && ports::assign(state, service, parsed).is_ok_and(|ingress| unscaled(ingress) == current.settings)
+        && revision_of(state, service).is_ok_and(|old| without_versions(&old.spec) == without_versions(&parsed.task))
+}
+
+fn labels(spec: &Value) -> Option<&Map<String, Value>> {
+    spec["Labels"].as_object().filter(|labels| !labels.is_empty())
+}
+
+fn without_versions(spec: &TaskSpec) -> TaskSpec {
+    let mut spec = spec.clone();
+    spec.files.iter_mut().for_each(|file| file.version.clear());
+    spec
+}
+
+fn live_service<'a>(state: &'a State, id: &str) -> Result<&'a Service, ServiceError> {
+    let service = state.services.all.get(id).map(|service| &*service.value);
+    service
+        .filter(|service| !service.is_removed())
+        .ok_or_else(|| error(404, format!("service {id} not found")))
+}
+
+fn service_at<'a>(state: &'a State, id: &str, version: u64) -> Result<&'a Service, ServiceError> {
+    let service = live_service(state, id)?;
+    if service.generation != version {
+        // Clients match on Docker's message, and then retry.
+        return Err(error(500, "update out of sequence"));
+    }
+    Ok(service)
+}
+
+fn revision_of<'a>(state: &'a State, service: &Service) -> Result<&'a Revision, ServiceError> {
+    let revision = state.services.revision(&service.current.revision);
+    revision.ok_or_else(|| error(409, format!("service {}: the store lacks its revision", service.name)))
+}
+
+fn next_generation(old: &Service, change: Change, now: i64) -> Service {
+    Service {
+        generation: old.generation + 1,
+        change,
+        rollback_cause: String::new(),
+        updated: now,
+        ..old.clone()
+    }
+}
+
+/// Completes a spec with the service's name and port numbers. The revision is still the current one.
+fn build_deployment(state: &State, service: &Service, parsed: &ParsedSpec) -> Result<Deployment, ServiceError> {
+    let mut spec = parsed.spec.clone();
+    spec["Name"] = service.name.as_str().into();
+    Ok(Deployment {
+        spec,
+        settings: Settings {
+            ingress: ports::assign(state, service, parsed)?,
+            ..parsed.settings.clone()
+        },
+        revision: service.current.revision.clone(),
+    })
+}
+
+fn build_revision(deploy: &Deploy, current: Option<&Revision>) -> Result<Revision, ServiceError> {
+    let kept = current.map(|current| (current.image.clone(), current.image_host.clone()));
+    let Some((image, image_host)) = deploy.image.clone().or(kept) else {
+        return Err(error(404, format!("No such image: {}", deploy.parsed.image)));
+    };
+    let spec = deploy.parsed.task.clone();
+    Ok(Revision {
+        spec,
+        image,
+        image_host,
+    })
+}
+
+/// The ID of the current or previous revision if it equals `wanted`, so that its tasks keep running.
+fn find_equal_revision<'a>(state: &State, service: &'a Service, wanted: &Revision) -> Option<&'a String> {
+    let deployments = std::iter::once(&service.current).chain(&service.previous);
+    deployments.map(|deployment| &deployment.revision).find(|id| {
+        let known = state.services.revision(id);
+        known.is_some_and(|known| known.spec == wanted.spec && known.image.id == wanted.image.id)
+    })
+}
+
+/// The kind of an update, and what a rollback of it returns to.
+fn classify_update<'a>(
+    state: &State,
+    old: &'a Service,
+    new: &Deployment,
+    is_scaling: bool,
+) -> (Change, Option<&'a Deployment>) {
+    let is_completed = state
+        .services
+        .status(old)
+        .is_some_and(|status| status.phase == Phase::Completed);
+    let is_updating = old.change == Change::Update && !is_completed;
+    let is_rolling_back = old.change == Change::Rollback && !is_completed;
+    if new.revision == old.current.revision
+        && new.settings == old.current.settings
+        && labels(&new.spec) == labels(&old.current.spec)
+    {
+        let slots = count_slots(state, old, &state.services.tasks_where(|task| task.service == old.id));
+        let is_converged = slots.up_to_date == slots.desired && !is_updating;
+        let change = if is_converged {
+            Change::Unchanged
+        } else {
+            Change::Update
+        };
+        return (change, old.previous.as_ref());
+    }
+    // The spec of an unfinished update is not known to work.
+    let last_good = old.previous.as_ref().filter(|_| is_updating).unwrap_or(&old.current);
+    if is_scaling && !is_updating && !is_rolling_back {
+        (Change::Scale, Some(last_good))
+    } else {
+        (Change::Update, Some(last_good))
+    }
+}
+
+/// Checks a service against the rest of the cluster and writes it, with its current `revision` if that is new.
+fn write_service(state: &State, service: &Service, revision: &Revision) -> Result<Transaction, ServiceError> {
+    check_slots(state, service)?;
+    ports::check(state, service, &revision.spec)?;
+    let mut writes = TransactionBuilder::default();
+    for overlay in revision.spec.overlays.keys() {
+        if !state.network.overlays.contains_key(overlay) {
+            return Err(error(404, format!("network {overlay} not found")));
+        }
+        writes.if_exists(crate::keys::overlay(overlay));
+    }
+    for file in &revision.spec.files {
+        if !state.services.secret_data.contains_key(&file.version) {
+            let message = format!(
+                "the store lacks the data of {}: set the secret or config again",
+                file.path
+            );
+            return Err(error(409, message));
+        }
+        writes.if_exists(keys::secret_data(&file.version));
+    }
+    if !state.services.revisions.contains_key(&service.current.revision) {
+        writes.set(keys::revision(&service.current.revision), revision);
+    }
+    writes.set(keys::service(&service.id), service);
+    Ok(guard::finish(state, &mut writes))
+}
+
+/// Rejects only growth, since hosts that join can take global services beyond the limit.
+fn check_slots(state: &State, service: &Service) -> Result<(), ServiceError> {
+    let slots = |service: &Service| service.current.settings.replicas.unwrap_or(state.hosts.len() as u64);
+    let before: u64 = state.services.live().map(|other| slots(&other.value)).sum();
+    let after = before - live_service(state, &service.id).map_or(0, slots) + slots(service);
+    if after > before.max(MAX_SLOTS) {
+        let message = format!("the services of a cluster have at most {MAX_SLOTS} replicas in all, not {after}");
+        return Err(error(400, message));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_wire::network::Transport;
+    use berth_wire::transaction::Write;
+    use serde_json::json;
+
+    use super::*;
+    use crate::keys::document_key;
+    use crate::services::{Port, SERVICES_ATTRIBUTE, ServiceStatus};
+    use crate::writes::to_json;
+
+    /// A deploy of one tag that means `image`, with a fresh revision ID for each image.
+    fn deploy(image: &str, replicas: u64, published: &[u16]) -> Deploy {
+        let port = |&published: &u16| Port {
+            protocol: Transport::Tcp,
+            published,
+            target: 80,
+        };
+        let settings = Settings {
+            replicas: Some(replicas),
+            ingress: published.iter().map(port).collect(),
+            ..Settings::default()
+        };
+        Deploy {
+            parsed: ParsedSpec {
+                name: String::new(),
+                image: "app".to_owned(),
+                spec: json!({}),
+                settings,
+                task: TaskSpec::default(),
+            },
+            image: Some((
+                Image {
+                    id: image.to_owned(),
+                    ..Image::default()
+                },
+                "a".to_owned(),
+            )),
+            revision_id: image.to_owned(),
+            now: 1,
+        }
+    }
+
+    fn commit(state: &mut State, command: impl Fn(&State) -> Result<Transaction, ServiceError>) {
+        for write in command(state).unwrap().writes {
+            let Write::Set(write) = write else {
+                panic!("commands delete nothing")
+            };
+            state.apply(&write.key, Some(&write.value), state.index + 1);
+        }
+    }
+
+    /// One host, on which a container publishes port 30001, and the service `web`.
+    fn cluster_with(web: &Deploy) -> State {
+        let mut state = State::default();
+        let host = json!({ "id": "a", "name": "a", "port": 2377, "facts": { SERVICES_ATTRIBUTE: "1" } });
+        let status = json!({ "inventory": { "reserved": { "ports": ["30001/tcp"] } } });
+        state.apply(&document_key("hosts", "a"), Some(&host.to_string()), 1);
+        state.apply(&document_key("status", "a"), Some(&status.to_string()), 2);
+        commit(&mut state, |state| create_service(state, "web", web));
+        state
+    }
+
+    fn summary(state: &State) -> (Change, &str, Option<&str>) {
+        let web = live_service(state, "web").unwrap();
+        let previous = web.previous.as_ref().map(|previous| previous.revision.as_str());
+        (web.change, &web.current.revision, previous)
+    }
+
+    #[test]
+    fn updates_keep_the_last_good_spec() {
+        let mut state = cluster_with(&deploy("1", 0, &[]));
+        let steps = [
+            (Phase::Completed, "1", 0, (Change::Unchanged, "1", None)),
+            (Phase::Completed, "2", 1, (Change::Scale, "1", Some("1"))),
+            (Phase::Completed, "2", 1, (Change::Update, "2", Some("1"))),
+            (Phase::Paused, "3", 1, (Change::Update, "3", Some("1"))),
+            (Phase::Deploying, "3", 2, (Change::Update, "3", Some("1"))),
+            (Phase::Completed, "3", 2, (Change::Update, "3", Some("1"))),
+            (Phase::Completed, "1", 2, (Change::Update, "1", Some("3"))),
+        ];
+        for (generation, (phase, image, replicas, wanted)) in (1..).zip(steps) {
+            let status = ServiceStatus {
+                generation,
+                phase,
+                ..ServiceStatus::default()
+            };
+            state.apply(&keys::status("web"), Some(&to_json(&status)), state.index + 1);
+            let mut deploy = deploy(image, replicas, &[]);
+            if state.services.revisions.contains_key(image) {
+                deploy.revision_id = "duplicate".to_owned();
+            }
+            commit(&mut state, |state| update_service(state, "web", generation, &deploy));
+            assert_eq!(summary(&state), wanted, "generation {generation}");
+        }
+    }
+
+    #[test]
+    fn only_a_manual_rollback_can_be_undone() {
+        for (cause, previous) in [("", Some("2")), ("it failed", None)] {
+            let mut state = cluster_with(&deploy("1", 1, &[]));
+            assert_eq!(roll_back_service(&state, "web", 1, cause, 1).unwrap_err().status, 400);
+            commit(&mut state, |state| {
+                update_service(state, "web", 1, &deploy("2", 1, &[]))
+            });
+            assert_eq!(roll_back_service(&state, "web", 1, cause, 1).unwrap_err().status, 500);
+            commit(&mut state, |state| roll_back_service(state, "web", 2, cause, 1));
+            assert_eq!(summary(&state), (Change::Rollback, "1", previous));
+        }
+    }
+
+    #[test]
+    fn an_assigned_port_is_free_and_stays() {
+        let mut state = cluster_with(&deploy("1", 1, &[0, 30_000]));
+        commit(&mut state, |state| {
+            update_service(state, "web", 1, &deploy("1", 2, &[30_000, 0]))
+        });
+        let web = live_service(&state, "web").unwrap();
+        let numbers: Vec<u16> = web.current.settings.ingress.iter().map(|port| port.published).collect();
+        assert_eq!((web.change, numbers), (Change::Scale, vec![30_000, 30_002]));
+    }
+
+    #[test]
+    fn conflicts_are_rejected_while_their_cause_exists() {
+        let (mut same_name, mut host_port) = (deploy("2", 1, &[]), deploy("2", 1, &[80]));
+        same_name.parsed.name = "SERVICE-web".to_owned();
+        host_port.parsed.task.host_ports = std::mem::take(&mut host_port.parsed.settings.ingress);
+        for (new, wanted, is_caused_by_web) in [
+            (same_name, "already exists", true),
+            (host_port, "in use by service 'service-web'", true),
+            (deploy("2", 1, &[80]), "in use by service 'service-web'", true),
+            (deploy("2", MAX_SLOTS, &[]), "at most 5000", true),
+            (deploy("2", 1, &[30_001]), "a container on host a", false),
+            (deploy("2", 1, &[2377]), "cluster port", false),
+        ] {
+            let mut state = cluster_with(&deploy("1", 1, &[80]));
+            let message = create_service(&state, "new", &new).unwrap_err().message;
+            assert!(message.contains(wanted), "{message}");
+            commit(&mut state, |state| remove_service(state, "web", 2));
+            assert_eq!(
+                create_service(&state, "new", &new).is_ok(),
+                is_caused_by_web,
+                "{wanted}"
+            );
+        }
+    }
+}

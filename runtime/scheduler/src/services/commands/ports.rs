@@ -1,0 +1,123 @@
+//! Assigns ingress ports and finds conflicts. An ingress port occupies its number on every host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use berth_wire::network::Transport;
+
+use crate::ledger::reserved_resources;
+use crate::services::parse::ParsedSpec;
+use crate::services::{Port, Service, ServiceError, TaskSpec, error};
+use crate::state::State;
+
+/// Swarm's range for ingress ports without a number. It ends below Linux's ephemeral ports.
+const DYNAMIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
+
+type PortKey = (u16, Transport);
+
+/// What occupies a port. Hosts and containers are given by name.
+#[derive(Debug, Clone, Copy)]
+enum Owner<'a> {
+    Ingress(&'a Service),
+    Tasks(&'a Service),
+    PlacedContainer(&'a str),
+    ContainerOnHost(&'a str),
+    Host(&'a str),
+}
+
+impl Owner<'_> {
+    fn conflict(self, port: &Port) -> ServiceError {
+        let owner = match self {
+            Self::Ingress(Service { name, id, .. }) => format!("service '{name}' ({id}) as an ingress port"),
+            Self::Tasks(Service { name, id, .. }) => format!("service '{name}' ({id}) as a host-published port"),
+            Self::PlacedContainer(name) => format!("container '{name}'"),
+            Self::ContainerOnHost(host) => format!("a container on host {host}"),
+            Self::Host(host) => format!("host {host} as its cluster port"),
+        };
+        error(400, format!("port '{}' is already in use by {owner}", port.published))
+    }
+}
+
+/// The ingress ports of a new spec for `service`, sorted, each with a number.
+pub(super) fn assign(state: &State, service: &Service, parsed: &ParsedSpec) -> Result<Vec<Port>, ServiceError> {
+    let mut ports = parsed.settings.ingress.clone();
+    let mut taken: BTreeSet<PortKey> = ports.iter().chain(&parsed.task.host_ports).map(key).collect();
+    // Known ports come first, so that a new one cannot take their number.
+    for port in ports.iter_mut().filter(|port| port.published == 0) {
+        let mut known = service.current.settings.ingress.iter();
+        let kept =
+            known.find(|old| old.protocol == port.protocol && old.target == port.target && taken.insert(key(old)));
+        port.published = kept.map_or(0, |old| old.published);
+    }
+    taken.extend(owners(state, &service.id).into_keys());
+    for port in ports.iter_mut().filter(|port| port.published == 0) {
+        let mut numbers = DYNAMIC_PORTS;
+        let Some(free) = numbers.find(|number| taken.insert((*number, port.protocol))) else {
+            let (first, last) = DYNAMIC_PORTS.into_inner();
+            return Err(error(400, format!("no ingress port from {first} to {last} is free")));
+        };
+        port.published = free;
+    }
+    ports.sort();
+    Ok(ports)
+}
+
+/// Checks the ports of a service's next generation. Ingress ports that it already has stay its own.
+pub(super) fn check(state: &State, service: &Service, task: &TaskSpec) -> Result<(), ServiceError> {
+    let mut owners = owners(state, &service.id);
+    if let Some(stored) = state.services.all.get(&service.id) {
+        for port in &stored.current.settings.ingress {
+            owners.remove(&key(port));
+        }
+    }
+    for port in &service.current.settings.ingress {
+        if let Some(owner) = owners.get(&key(port)) {
+            return Err(owner.conflict(port));
+        }
+    }
+    // Other owners occupy only some hosts, which placement avoids.
+    for port in &task.host_ports {
+        if let Some(owner @ Owner::Ingress(_)) = owners.get(&key(port)) {
+            return Err(owner.conflict(port));
+        }
+    }
+    Ok(())
+}
+
+/// The ports that are occupied on any host, except by the service `own`.
+fn owners<'a>(state: &'a State, own: &str) -> BTreeMap<PortKey, Owner<'a>> {
+    let mut owners = BTreeMap::new();
+    for host in state.hosts.values() {
+        let status = state.status.get(&host.id).into_iter();
+        let ports = status.flat_map(|status| &status.inventory.reserved.ports);
+        owners.extend(ports.filter_map(|port| Some((parse_key(port)?, Owner::ContainerOnHost(&host.name)))));
+        for protocol in [Transport::Tcp, Transport::Udp] {
+            owners.insert((host.port, protocol), Owner::Host(&host.name));
+        }
+    }
+    for container in state.containers.values() {
+        let ports = reserved_resources(container).into_iter().flat_map(|(_, ports)| ports);
+        owners.extend(ports.filter_map(|port| Some((parse_key(port)?, Owner::PlacedContainer(container.name())))));
+    }
+    for service in state.services.live().filter(|service| service.id != own) {
+        let revision = state.services.revision(&service.current.revision).into_iter();
+        let host_ports = revision.flat_map(|revision| &revision.spec.host_ports);
+        owners.extend(host_ports.map(|port| (key(port), Owner::Tasks(&service.value))));
+        let ingress = service.current.settings.ingress.iter();
+        owners.extend(ingress.map(|port| (key(port), Owner::Ingress(&service.value))));
+    }
+    owners
+}
+
+fn key(port: &Port) -> PortKey {
+    (port.published, port.protocol)
+}
+
+/// Parses a reserved port, such as `80/tcp`.
+fn parse_key(text: &str) -> Option<PortKey> {
+    match text.split_once('/')? {
+        (number, "tcp") => Some((number.parse().ok()?, Transport::Tcp)),
+        (number, "udp") => Some((number.parse().ok()?, Transport::Udp)),
+        _ => None,
+    }
+}

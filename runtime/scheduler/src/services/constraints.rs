@@ -1,0 +1,277 @@
+//! What a service's spec demands of hosts and tasks. The orchestrator and the API share these rules.
+
+pub(crate) mod restart;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
+
+use berth_wire::cluster::{Availability, HostDocument};
+
+use super::{Constraint, Revision, Service, ServiceError, Task, TaskRef, error};
+use crate::ledger::host_label;
+use crate::state::State;
+
+/// The `GOARCH` names that hosts report, with the `uname` names that Swarm uses.
+const ARCHITECTURE_ALIASES: [(&str, &str); 2] = [("amd64", "x86_64"), ("arm64", "aarch64")];
+
+/// What a constraint's key refers to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Attribute<'a> {
+    Id,
+    Hostname,
+    Ip,
+    Role,
+    Os,
+    Architecture,
+    Label(&'a str),
+}
+
+impl<'a> Attribute<'a> {
+    fn parse(key: &'a str) -> Option<Self> {
+        for prefix in ["node.labels.", "engine.labels."] {
+            if let Some((start, name)) = key.split_at_checked(prefix.len())
+                && start.eq_ignore_ascii_case(prefix)
+            {
+                return (!name.is_empty()).then_some(Self::Label(name));
+            }
+        }
+        let known = [
+            ("node.id", Self::Id),
+            ("node.hostname", Self::Hostname),
+            ("node.ip", Self::Ip),
+            ("node.role", Self::Role),
+            ("node.platform.os", Self::Os),
+            ("node.platform.arch", Self::Architecture),
+        ];
+        let (_, attribute) = known.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(key))?;
+        Some(attribute)
+    }
+}
+
+/// Parses `KEY==VALUE` or `KEY!=VALUE`.
+///
+/// # Errors
+/// 400 for any other form, an unknown key, or a value that the key cannot have.
+pub fn parse_constraint(text: &str) -> Result<Constraint, ServiceError> {
+    let invalid = |reason: &str| error(400, format!("invalid constraint {text:?}: {reason}"));
+    let (key, value) = text
+        .split_once("==")
+        .or_else(|| text.split_once("!="))
+        .unwrap_or_default();
+    let (key, value) = (key.trim(), value.trim());
+    if value.is_empty() || value.starts_with('=') || key.contains(['=', '!']) {
+        return Err(invalid("expected KEY==VALUE or KEY!=VALUE"));
+    }
+    let is_role = ["manager", "worker"]
+        .iter()
+        .any(|role| role.eq_ignore_ascii_case(value));
+    match Attribute::parse(key) {
+        None => Err(invalid(
+            "the key must be node.id, node.hostname, node.ip, node.role, node.platform.os, node.platform.arch, \
+             node.labels.NAME or engine.labels.NAME",
+        )),
+        Some(Attribute::Ip) if parse_subnet(value).is_none() => Err(invalid("expected an IP address or subnet")),
+        Some(Attribute::Role) if !is_role => Err(invalid("the role must be manager or worker")),
+        Some(_) => Ok(Constraint {
+            key: key.to_owned(),
+            value: value.to_owned(),
+            is_negated: !text.contains("=="),
+        }),
+    }
+}
+
+/// Parses `ADDRESS[/LENGTH]` into the address, mapped to IPv6, and the number of bits after the prefix.
+fn parse_subnet(text: &str) -> Option<(u128, u32)> {
+    let (address, length) = text.split_once('/').unzip();
+    let (address, width) = match address.unwrap_or(text).parse::<IpAddr>().ok()? {
+        IpAddr::V4(address) => (address.to_ipv6_mapped(), u32::BITS),
+        IpAddr::V6(address) => (address, u128::BITS),
+    };
+    let length = length.map_or(Ok(width), str::parse::<u32>).ok()?;
+    Some((address.to_bits(), width.checked_sub(length)?))
+}
+
+fn is_in_subnet(address: &str, subnet: &str) -> bool {
+    let parsed = parse_subnet(address).zip(parse_subnet(subnet));
+    parsed.is_some_and(|((address, _), (subnet, bits))| address.checked_shr(bits) == subnet.checked_shr(bits))
+}
+
+impl Constraint {
+    /// As in Swarm, a missing label differs from every value.
+    pub(crate) fn holds_on(&self, state: &State, host: &HostDocument) -> bool {
+        let settings = state.settings.get(&host.id);
+        let equals = |actual: &str| actual.eq_ignore_ascii_case(&self.value);
+        let is_equal = match Attribute::parse(&self.key) {
+            None => return false,
+            Some(Attribute::Id) => equals(&host.id),
+            Some(Attribute::Hostname) => equals(&host.name),
+            Some(Attribute::Ip) => is_in_subnet(&host.address, &self.value),
+            Some(Attribute::Role) if settings.is_some_and(|settings| settings.is_worker) => equals("worker"),
+            // Stack files that ask for workers must run in a cluster whose operator has assigned no roles.
+            Some(Attribute::Role) => return equals("manager") != self.is_negated || !has_workers(state),
+            Some(Attribute::Os) => equals("linux"),
+            Some(Attribute::Architecture) => host.facts.get("architecture").is_some_and(|own| {
+                equals(own)
+                    || ARCHITECTURE_ALIASES
+                        .iter()
+                        .any(|&(name, alias)| own == name && equals(alias))
+            }),
+            Some(Attribute::Label(name)) => {
+                host_label(host, settings.map(|settings| &settings.value.host), name).is_some_and(equals)
+            }
+        };
+        is_equal != self.is_negated
+    }
+}
+
+impl fmt::Display for Constraint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let operator = if self.is_negated { "!=" } else { "==" };
+        write!(f, "{}{operator}{}", self.key, self.value)
+    }
+}
+
+fn has_workers(state: &State) -> bool {
+    state
+        .settings
+        .iter()
+        .any(|(host, settings)| settings.is_worker && state.hosts.contains_key(host))
+}
+
+/// Whether `host` belongs to the cluster and meets all constraints of the service.
+pub(crate) fn meets_constraints(state: &State, service: &Service, host: &str) -> bool {
+    let constraints = &service.current.settings.constraints;
+    let host = state.hosts.get(host);
+    host.is_some_and(|host| constraints.iter().all(|constraint| constraint.holds_on(state, host)))
+}
+
+/// Whether `host` can run the revision's image, as far as both architectures are known.
+pub(crate) fn has_architecture(host: &HostDocument, revision: &Revision) -> bool {
+    let wanted = &revision.image.architecture;
+    wanted.is_empty() || host.facts.get("architecture").is_none_or(|own| own == wanted)
+}
+
+/// The local volumes that a task must stay with. Their names may contain templates.
+pub(crate) fn pinning_volumes<'a>(state: &'a State, service: &Service, task: &Task) -> Option<&'a BTreeSet<String>> {
+    let volumes = &state.services.revision(&task.revision)?.spec.volumes;
+    (!volumes.is_empty() && !service.current.settings.is_stateless).then_some(volumes)
+}
+
+/// Whether a local volume keeps the task's slot on its host.
+pub(crate) fn is_bound(state: &State, service: &Service, task: &Task) -> bool {
+    pinning_volumes(state, service, task).is_some() && state.hosts.contains_key(&task.host)
+}
+
+/// The hosts that should run a global service, sorted by ID. A paused host keeps the slot that it has, and a drained
+/// host does so if the slot has a local volume.
+#[must_use]
+pub fn global_hosts<'a>(state: &'a State, service: &Service, tasks: &[TaskRef<'_>]) -> Vec<&'a str> {
+    let revision = state.services.revision(&service.current.revision);
+    let is_available = |host: &str| {
+        let is_there = |task: &Task| !task.is_retired() && task.home == host;
+        match state.availability(host) {
+            Availability::Active => true,
+            Availability::Pause => tasks.iter().any(|one| is_there(one.task)),
+            Availability::Drain => tasks
+                .iter()
+                .any(|one| is_there(one.task) && pinning_volumes(state, service, one.task).is_some()),
+        }
+    };
+    let eligible = state.hosts.values().filter(|host| {
+        !state.is_host_lost(&host.id)
+            && meets_constraints(state, service, &host.id)
+            && revision.is_none_or(|revision| has_architecture(host, revision))
+            && is_available(&host.id)
+    });
+    eligible.map(|host| host.id.as_str()).collect()
+}
+
+/// Whether a task has the current revision, and is unplaced, bound to its volume, or on a host that meets the
+/// constraints.
+#[must_use]
+pub fn is_up_to_date(state: &State, service: &Service, task: &Task) -> bool {
+    task.revision == service.current.revision
+        && (task.host.is_empty() || meets_constraints(state, service, &task.host) || is_bound(state, service, task))
+}
+
+/// Identifies a slot within its service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SlotId<'a> {
+    /// A replica's number, from 1.
+    Replica(u64),
+    /// The ID of a global service's host.
+    Global(&'a str),
+}
+
+impl<'a> SlotId<'a> {
+    pub(crate) fn of(task: &'a Task) -> Self {
+        if task.slot == 0 {
+            Self::Global(&task.home)
+        } else {
+            Self::Replica(task.slot)
+        }
+    }
+}
+
+/// Agrees with [`Task::slot_name`].
+impl fmt::Display for SlotId<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Replica(number) => write!(f, "{number}"),
+            Self::Global(host) => f.write_str(host),
+        }
+    }
+}
+
+/// Sorts a service's tasks by slot, and those of a slot oldest first.
+pub(crate) fn sort_by_slot(tasks: &mut [TaskRef<'_>]) {
+    // After a restore, two tasks of a slot may have the same sequence number.
+    tasks.sort_by_key(|one| (SlotId::of(one.task), one.task.sequence, one.task.generation));
+}
+
+/// The slots that should have a running task.
+pub(crate) fn wanted_slots<'a>(state: &'a State, service: &Service, tasks: &[TaskRef<'_>]) -> BTreeSet<SlotId<'a>> {
+    if service.is_removed() {
+        return BTreeSet::new();
+    }
+    match service.current.settings.replicas {
+        Some(replicas) => (1..=replicas).map(SlotId::Replica).collect(),
+        None => global_hosts(state, service, tasks)
+            .into_iter()
+            .map(SlotId::Global)
+            .collect(),
+    }
+}
+
+/// How close a service is to its spec.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SlotCounts {
+    /// The slots that should have a running task.
+    pub desired: usize,
+    /// Those with a serving task on a host that is not lost.
+    pub running: usize,
+    /// Those where such a task is up to date.
+    pub up_to_date: usize,
+}
+
+/// Counts a service's slots, given all its tasks.
+#[must_use]
+pub fn count_slots(state: &State, service: &Service, tasks: &[TaskRef<'_>]) -> SlotCounts {
+    let wanted = wanted_slots(state, service, tasks);
+    let (mut running, mut up_to_date) = (BTreeSet::new(), BTreeSet::new());
+    for one in tasks {
+        let slot = SlotId::of(one.task);
+        if one.is_serving() && !one.is_on_lost_host(state) && wanted.contains(&slot) {
+            running.insert(slot);
+            if is_up_to_date(state, service, one.task) {
+                up_to_date.insert(slot);
+            }
+        }
+    }
+    SlotCounts {
+        desired: wanted.len(),
+        running: running.len(),
+        up_to_date: up_to_date.len(),
+    }
+}

@@ -1,0 +1,101 @@
+//! The restart policy: whether an ended task is replaced, and after which delay.
+
+use crate::services::{RestartCondition, Service, TaskRef, TaskState};
+use crate::state::Stored;
+
+/// A run of this many milliseconds ends a crash loop.
+const STABLE_RUN_MS: u64 = 60_000;
+/// The failures in a row that get the configured delay. Each further one doubles it.
+const FAILURES_BEFORE_BACKOFF: u32 = 3;
+/// The least delay to double, so that a crash loop without a configured delay slows down too.
+const MIN_BACKOFF_MS: u64 = 100;
+/// Where the doubling stops, so that a task recovers soon after its cause of failure is gone.
+const MAX_BACKOFF_MS: u64 = 60_000;
+const NANOS_PER_MILLI: u64 = 1_000_000;
+
+/// The counters of a replacement, as in [`crate::services::Task`].
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Restart {
+    pub(crate) attempts: u64,
+    pub(crate) failures: u32,
+}
+
+impl Restart {
+    /// For a task that is replaced through no fault of its own, after `attempts`.
+    pub(crate) fn blameless(attempts: u64) -> Self {
+        Self { attempts, failures: 0 }
+    }
+}
+
+/// The restart that an active task gets; `None` if it has not ended or has given up.
+pub(crate) fn next_restart(service: &Stored<Service>, task: TaskRef<'_>) -> Option<Restart> {
+    let report = task.report.filter(|_| task.has_ended())?;
+    if report.state == TaskState::Shutdown {
+        return Some(Restart::blameless(task.task.attempts));
+    }
+    let policy = service.current.settings.restart;
+    let run_ms = run_time_ms(task).unwrap_or(0);
+    let outlasted_window = policy.window_ms > 0 && run_ms >= policy.window_ms;
+    let attempts = if outlasted_window {
+        1
+    } else {
+        task.task.attempts.saturating_add(1)
+    };
+    let failures = if run_ms >= STABLE_RUN_MS {
+        1
+    } else {
+        task.task.failures.saturating_add(1)
+    };
+    let has_failed = report.state != TaskState::Complete;
+    let is_covered = match policy.condition {
+        RestartCondition::Any => true,
+        RestartCondition::OnFailure => has_failed,
+        RestartCondition::Never => false,
+    };
+    if is_covered && (policy.max_attempts == 0 || attempts <= policy.max_attempts) {
+        return Some(Restart { attempts, failures });
+    }
+    (has_failed && ended_before_deploy(service, task)).then(Restart::default)
+}
+
+/// Whether a task had already ended when the service's current generation was written.
+pub(crate) fn ended_before_deploy(service: &Stored<Service>, task: TaskRef<'_>) -> bool {
+    task.has_ended()
+        && task.task.generation < service.generation
+        && task.report.is_some_and(|report| report.index < service.index)
+}
+
+/// Whether an active task has ended and gets no restart.
+pub(crate) fn has_given_up(service: &Stored<Service>, task: TaskRef<'_>) -> bool {
+    task.has_ended() && next_restart(service, task).is_none()
+}
+
+/// How long a task had served at its last report; `None` if it never did.
+pub(crate) fn run_time_ms(task: TaskRef<'_>) -> Option<u64> {
+    let report = task.report.filter(|report| report.running_since != 0)?;
+    let nanos = report.time.saturating_sub(report.running_since);
+    Some(u64::try_from(nanos).unwrap_or(0) / NANOS_PER_MILLI)
+}
+
+/// Why a task stops or has stopped by itself.
+pub(crate) fn exit_reason(task: TaskRef<'_>) -> Option<&str> {
+    if task.error().is_empty() {
+        (task.state() == TaskState::Complete).then_some("task: exited with code 0")
+    } else {
+        Some(task.error())
+    }
+}
+
+/// How long a slot waits for its next start after `failures` short runs in a row.
+pub(crate) fn restart_delay_ms(service: &Service, failures: u32) -> u64 {
+    let delay = service.current.settings.restart.delay_ms;
+    match failures {
+        0 => 0,
+        1..=FAILURES_BEFORE_BACKOFF => delay,
+        _ => {
+            let factor = 2_u64.saturating_pow(failures - FAILURES_BEFORE_BACKOFF);
+            let backoff = delay.max(MIN_BACKOFF_MS).saturating_mul(factor);
+            backoff.min(delay.max(MAX_BACKOFF_MS))
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Shows services and tasks as the documents of Docker's API.
+
+mod endpoint;
+mod filters;
+mod progress;
+mod services;
+mod task_status;
+mod tasks;
+#[cfg(test)]
+mod tests;
+
+pub use filters::Filters;
+pub use services::{list_services, service_document};
+pub use tasks::{find_task, list_tasks, task_document};

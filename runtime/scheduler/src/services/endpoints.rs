@@ -1,0 +1,235 @@
+//! Keeps a service's balancer and virtual addresses in step with its spec and tasks.
+
+use std::collections::BTreeSet;
+
+use berth_wire::transaction::Transaction;
+
+use super::{Service, TaskRef, TaskSpec, TaskState, keys};
+use crate::network::{Balancer, BalancerTask, Claim, claim_virtual_address};
+use crate::state::State;
+use crate::writes::TransactionBuilder;
+
+/// Returns independent transactions for the keys that differ. `begin` has the scheduler's term.
+pub(crate) fn reconcile_endpoints(
+    state: &State,
+    service: &Service,
+    tasks: &[TaskRef<'_>],
+    begin: &TransactionBuilder,
+) -> Vec<Transaction> {
+    let spec = spec_of(state, &service.current.revision).filter(|_| !service.is_removed());
+    if spec.is_none() && !service.is_removed() {
+        return Vec::new();
+    }
+    let mut transactions = reconcile_addresses(state, service, spec.filter(|spec| !spec.is_dnsrr), tasks, begin);
+    let wanted = spec.and_then(|spec| wanted_balancer(state, service, spec, tasks));
+    let stored = state.network.balancers.get(&service.id);
+    if stored.map(|stored| &*stored.value) != wanted.as_ref() {
+        let (key, mut writes) = (keys::balancer(&service.id), begin.clone());
+        writes.if_key_unchanged(key.clone(), stored);
+        transactions.push(match wanted {
+            Some(balancer) => writes.set(key, &balancer).build(),
+            None => writes.delete(key).build(),
+        });
+    }
+    transactions
+}
+
+fn spec_of<'a>(state: &'a State, revision: &str) -> Option<&'a TaskSpec> {
+    state.services.revision(revision).map(|revision| &revision.spec)
+}
+
+fn wanted_balancer(state: &State, service: &Service, spec: &TaskSpec, tasks: &[TaskRef<'_>]) -> Option<Balancer> {
+    let tasks: Vec<_> = tasks.iter().filter_map(|task| balancer_task(state, *task)).collect();
+    let ports = &service.current.settings.ingress;
+    let is_unused = spec.overlays.is_empty() && ports.is_empty() && tasks.is_empty();
+    (!is_unused).then(|| Balancer {
+        name: service.name.clone(),
+        ports: ports.clone(),
+        tasks,
+    })
+}
+
+/// The entry of a running task with an overlay or ingress port. An active one on a lost host stays an endpoint:
+/// each host's own probes decide whether it still reaches it.
+fn balancer_task(state: &State, task: TaskRef<'_>) -> Option<BalancerTask> {
+    let is_running = matches!(task.state(), TaskState::Starting | TaskState::Running);
+    if !is_running || task.task.is_retired() && task.is_on_lost_host(state) {
+        return None;
+    }
+    let (report, spec) = (task.report?, spec_of(state, &task.task.revision)?);
+    let has_ingress = !spec.ingress_targets.is_empty();
+    (has_ingress || !spec.overlays.is_empty()).then(|| BalancerTask {
+        host: task.task.host.clone(),
+        addresses: report.addresses.clone(),
+        mesh_address: report.mesh_address.filter(|_| has_ingress),
+        is_endpoint: task.is_serving(),
+    })
+}
+
+/// `spec` is `None` if the service should have no virtual address.
+fn reconcile_addresses(
+    state: &State,
+    service: &Service,
+    spec: Option<&TaskSpec>,
+    tasks: &[TaskRef<'_>],
+    begin: &TransactionBuilder,
+) -> Vec<Transaction> {
+    let (mut transactions, mut claimed) = (Vec::new(), BTreeSet::new());
+    let mut claims = state.network.virtual_addresses_of(&service.id);
+    // Of two addresses in one overlay, clients know the older one.
+    claims.sort_by_key(|(_, claim)| claim.index);
+    for (address, stored) in claims {
+        let overlay = &stored.network;
+        let may_stay = claimed.insert(overlay) && state.network.overlays.contains_key(overlay);
+        let wanted = match spec.filter(|_| may_stay).map(|spec| spec.overlays.get(overlay)) {
+            Some(Some(aliases)) => Some(virtual_claim(service, overlay, aliases)),
+            Some(None) if has_active_task_in(state, tasks, overlay) => continue,
+            Some(None) | None => None,
+        };
+        if wanted.as_ref() != Some(&*stored.value) {
+            let (key, mut writes) = (crate::keys::claim(address), begin.clone());
+            writes.if_key_unchanged(key.clone(), Some(stored));
+            transactions.push(match wanted {
+                Some(claim) => writes.set(key, &claim).build(),
+                None => writes.delete(key).build(),
+            });
+        }
+    }
+    for (overlay, aliases) in spec.into_iter().flat_map(|spec| &spec.overlays) {
+        if !claimed.contains(overlay) {
+            let claim = virtual_claim(service, overlay, aliases);
+            transactions.extend(claim_virtual_address(state, &mut begin.clone(), &claim));
+        }
+    }
+    transactions
+}
+
+fn has_active_task_in(state: &State, tasks: &[TaskRef<'_>], overlay: &str) -> bool {
+    let active = tasks.iter().filter(|one| !one.task.is_retired());
+    let mut specs = active.filter_map(|one| spec_of(state, &one.task.revision));
+    specs.any(|spec| spec.overlays.contains_key(overlay))
+}
+
+fn virtual_claim(service: &Service, overlay: &str, aliases: &[String]) -> Claim {
+    let aliases = aliases.iter().filter(|alias| **alias != service.name);
+    Claim {
+        network: overlay.to_owned(),
+        service: service.id.clone(),
+        names: std::iter::once(&service.name).chain(aliases).cloned().collect(),
+        ..Claim::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_wire::network::{Mode, NetworkSetting};
+
+    use super::*;
+    use crate::network::{create_overlay, delete_orphans, is_being_released, remove_overlay};
+    use crate::services::guard::tests::Store;
+    use crate::services::{Change, Desired, Revision, Task, TaskReport};
+
+    /// A service in the overlay `n`, and the host `a`.
+    fn service_in_overlay() -> (Store, Service) {
+        let mut store = Store::default();
+        let (mode, range) = (Mode::Plain, "10.56.0.0/13".parse().ok());
+        store.put("network", &NetworkSetting { mode, range });
+        let request = serde_json::from_str(r#"{"Name": "red"}"#).unwrap();
+        assert!(store.write(&create_overlay(&store.state, "n", 1, &request).unwrap()));
+        store.add_host("a");
+        let (service, mut revision) = (store.add_service(), Revision::default());
+        revision.spec.overlays.insert("n".to_owned(), vec!["www".to_owned()]);
+        store.put("service-revisions/r", &revision);
+        (store, service)
+    }
+
+    fn put_task(store: &mut Store, host: &str, desired: Desired, state: TaskState) {
+        let [id, service, revision, host] = ["t", "s", "r", host].map(str::to_owned);
+        let task = Task {
+            id,
+            service,
+            revision,
+            host,
+            desired,
+            ..Task::default()
+        };
+        let report = TaskReport {
+            state,
+            ..TaskReport::default()
+        };
+        store.put("tasks/t/task", &task);
+        store.put("tasks/t/report", &report);
+    }
+
+    /// Runs a round, checks that a second one writes nothing, and returns the names of the virtual addresses.
+    fn settle(store: &mut Store, service: &Service) -> Vec<String> {
+        let begin = TransactionBuilder::default();
+        let round = |state: &State| reconcile_endpoints(state, service, &state.services.tasks_where(|_| true), &begin);
+        for transaction in round(&store.state) {
+            assert!(store.write(&transaction));
+        }
+        assert!(round(&store.state).is_empty());
+        let claims = store.state.network.virtual_addresses_of("s");
+        claims.iter().flat_map(|(_, claim)| claim.names.clone()).collect()
+    }
+
+    #[test]
+    fn balancer_lists_running_tasks_and_only_serving_ones_are_endpoints() {
+        let (mut store, service) = service_in_overlay();
+        for (host, desired, state, is_endpoint) in [
+            ("a", Desired::Running, TaskState::Ready, None),
+            ("a", Desired::Running, TaskState::Starting, Some(false)),
+            ("a", Desired::Running, TaskState::Running, Some(true)),
+            ("a", Desired::Shutdown, TaskState::Running, Some(false)),
+            ("a", Desired::Running, TaskState::Failed, None),
+            ("lost", Desired::Running, TaskState::Running, Some(true)),
+            ("lost", Desired::Shutdown, TaskState::Running, None),
+        ] {
+            put_task(&mut store, host, desired, state);
+            settle(&mut store, &service);
+            let tasks = &store.state.network.balancers.get("s").unwrap().tasks;
+            let found = tasks.first().map(|task| task.is_endpoint);
+            assert_eq!(found, is_endpoint, "{host} {desired:?} {state:?}");
+        }
+    }
+
+    #[test]
+    fn virtual_address_stays_until_the_last_active_task_leaves_its_overlay() {
+        let (mut store, mut service) = service_in_overlay();
+        put_task(&mut store, "a", Desired::Running, TaskState::Running);
+        settle(&mut store, &service);
+        store.put("service-revisions/next", &Revision::default());
+        service.current.revision = "next".to_owned();
+        assert_eq!(settle(&mut store, &service), ["web", "www"]);
+        put_task(&mut store, "a", Desired::Shutdown, TaskState::Shutdown);
+        assert!(settle(&mut store, &service).is_empty());
+        assert!(store.state.network.balancers.is_empty());
+    }
+
+    #[test]
+    fn removed_service_frees_its_overlay_even_on_a_lost_host() {
+        let (mut store, mut service) = service_in_overlay();
+        assert!(remove_overlay(&store.state, "n").is_err(), "even without an address");
+        let [network, container, host] = ["n", "t", "a"].map(str::to_owned);
+        let claim = Claim {
+            network,
+            container,
+            host,
+            ..Claim::default()
+        };
+        store.put("addresses/10.60.0.9", &claim);
+        put_task(&mut store, "a", Desired::Running, TaskState::Running);
+        store.delete("leases/a");
+        settle(&mut store, &service);
+        assert!(!is_being_released(&store.state, "n"));
+        assert!(delete_orphans(&store.state, TransactionBuilder::default).is_empty());
+
+        service.change = Change::Remove;
+        store.put("services/s", &service);
+        assert!(settle(&mut store, &service).is_empty());
+        assert!(is_being_released(&store.state, "n"));
+        put_task(&mut store, "a", Desired::Remove, TaskState::Running);
+        assert!(store.write(&delete_orphans(&store.state, TransactionBuilder::default)[0]));
+        assert!(store.write(&remove_overlay(&store.state, "n").unwrap()));
+    }
+}

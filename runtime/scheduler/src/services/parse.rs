@@ -1,0 +1,158 @@
+//! Validates Docker's `ServiceSpec`, and extracts what the scheduler and the agents need.
+//!
+//! What depends on a host, such as its capabilities and sysctls, is left to the engine, which rejects the task.
+
+mod container;
+mod field;
+pub(super) mod json;
+mod log;
+mod mounts;
+mod networks;
+mod schema;
+mod settings;
+#[cfg(test)]
+pub(super) mod tests;
+
+use std::collections::BTreeMap;
+
+use berth_wire::cluster::Reserved;
+use serde_json::Value;
+
+use self::field::{check_limit, invalid_value};
+use self::json::{number, remove, text};
+pub(super) use self::networks::port_key;
+pub(super) use self::settings::{DEFAULT_MONITOR_NANOS, DEFAULT_RESTART_DELAY_NANOS, DRAIN_LABEL};
+use super::template::Context;
+use super::{Port, ServiceError, Settings, TaskSpec, error};
+use crate::state::State;
+
+/// One transaction holds the current spec, the previous one and a revision. A larger spec is refused.
+const MAX_SPEC_BYTES: usize = 128 * 1024;
+/// A service's name is a DNS label. A longer one is refused.
+const MAX_NAME_BYTES: usize = 63;
+
+/// Swarm's time between the stop signal and SIGKILL.
+pub(super) const DEFAULT_GRACE_NANOS: u64 = 10_000_000_000;
+/// The fields of Docker's `TaskTemplate` that [`TaskSpec::template`] leaves to the service.
+pub(super) const SERVICE_FIELDS: [&str; 3] = ["Placement", "RestartPolicy", "Networks"];
+
+/// A valid spec.
+#[derive(Debug, Clone)]
+pub struct ParsedSpec {
+    /// The service's name; empty if the client gave none.
+    pub name: String,
+    /// The image's name.
+    pub image: String,
+    /// The spec to show to clients. Parsing it again gives the same result.
+    pub spec: Value,
+    /// Its settings. An ingress port's `published` is still 0 if any number will do.
+    pub settings: Settings,
+    /// What its tasks run, with the newest versions of their secrets and configs.
+    pub task: TaskSpec,
+}
+
+/// Parses a spec. `builtin` maps the engine's IDs of the networks `host` and `bridge` to those names.
+///
+/// # Errors
+/// 400 for an invalid field, 501 for an unsupported one, 404 for an unknown network, and 409 for ingress ports while
+/// the cluster network is off.
+pub fn parse_spec(state: &State, spec: &Value, builtin: &BTreeMap<String, String>) -> Result<ParsedSpec, ServiceError> {
+    if !spec.is_object() {
+        return Err(error(400, "a service spec must be a JSON object"));
+    }
+    let mut spec = schema::SERVICE.normalize("", spec)?;
+    let name = text(&spec["Name"]).to_owned();
+    check_name(&name)?;
+    let image = container::parse_image(&spec["TaskTemplate"]["ContainerSpec"])?;
+    settings::fill_in_mode(&mut spec)?;
+    let endpoint = networks::parse_endpoint(&spec["EndpointSpec"])?;
+    let settings = settings::parse_settings(&spec, endpoint.ingress.clone())?;
+    let networks = networks::resolve_networks(state, &mut spec, builtin)?;
+    let files = mounts::resolve_files(state, &mut spec["TaskTemplate"]["ContainerSpec"])?;
+    check_limit("bytes in a service spec", spec.to_string().len(), MAX_SPEC_BYTES)?;
+
+    let template = canonical_template(&spec["TaskTemplate"]);
+    let mut sample = template["ContainerSpec"].clone();
+    if let Some(invalid) = Context::sample(&name, &spec["Labels"]).expand_container(&mut sample) {
+        return Err(invalid);
+    }
+    container::check_container(&sample)?;
+    container::check_resource_limits(&template["Resources"]["Limits"])?;
+    mounts::check_mounts(&sample["Mounts"], &files)?;
+    log::check_log_options(&template["LogDriver"])?;
+    networks.check_ingress(state, &endpoint)?;
+
+    let task = TaskSpec {
+        network_mode: networks.mode(state, &endpoint),
+        overlays: networks.overlays,
+        is_dnsrr: endpoint.is_dnsrr,
+        ingress_targets: endpoint
+            .ingress
+            .iter()
+            .map(|port| (port.target, port.protocol))
+            .collect(),
+        reserved: reserved(&template["Resources"]["Reservations"], &endpoint.host_ports),
+        host_ports: endpoint.host_ports,
+        volumes: mounts::local_volumes(&template["ContainerSpec"]["Mounts"]),
+        files,
+        template,
+    };
+    Ok(ParsedSpec {
+        name,
+        image,
+        spec,
+        settings,
+        task,
+    })
+}
+
+fn check_name(name: &str) -> Result<(), ServiceError> {
+    check_limit("characters in a service name", name.len(), MAX_NAME_BYTES)?;
+    let separators = ['-', '_'];
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || separators.contains(&letter);
+    if name.chars().all(is_allowed) && name.trim_matches(separators) == name {
+        return Ok(());
+    }
+    Err(invalid_value(
+        "Name",
+        name,
+        "name must be valid as a DNS name component",
+    ))
+}
+
+/// The one form of all task templates that mean the same. A client that sends a spec back adds and omits empty
+/// fields, inserts defaults and sorts lists, none of which may replace the tasks.
+fn canonical_template(sent: &Value) -> Value {
+    let mut template = sent.clone();
+    for name in SERVICE_FIELDS.into_iter().chain(["Runtime"]) {
+        remove(&mut template, name);
+    }
+    schema::TASK_TEMPLATE.prune(&mut template);
+    let container = &mut template["ContainerSpec"];
+    remove(container, "Isolation");
+    remove(container, "StopGracePeriod");
+    let grace = sent["ContainerSpec"]["StopGracePeriod"].as_u64();
+    if let Some(grace) = grace.filter(|grace| *grace != DEFAULT_GRACE_NANOS) {
+        container["StopGracePeriod"] = grace.into();
+    }
+    for (list, key) in [
+        ("Mounts", "/Target"),
+        ("Ulimits", "/Name"),
+        ("Secrets", "/File/Name"),
+        ("Configs", "/File/Name"),
+    ] {
+        if let Some(Value::Array(entries)) = container.get_mut(list) {
+            entries.sort_by(|one, other| one.pointer(key).map(text).cmp(&other.pointer(key).map(text)));
+        }
+    }
+    template
+}
+
+fn reserved(reservations: &Value, host_ports: &[Port]) -> Reserved {
+    let fixed = host_ports.iter().filter(|port| port.published != 0);
+    Reserved {
+        memory: number(&reservations["MemoryBytes"]),
+        nano_cpus: number(&reservations["NanoCPUs"]),
+        ports: fixed.map(|port| port_key(port.published, port.protocol)).collect(),
+    }
+}

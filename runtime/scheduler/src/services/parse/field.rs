@@ -1,0 +1,204 @@
+//! Checks JSON against the type of a field, and reports errors by the field's path.
+
+use serde_json::{Map, Value};
+
+use crate::services::{ServiceError, error};
+
+/// The type of a field. It admits only what Docker's clients can decode, since one spec that they cannot decode
+/// would break every list of services.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Field {
+    Flag,
+    Text,
+    /// An integer from 0 to this maximum.
+    Unsigned(u64),
+    /// An integer in this inclusive range.
+    Signed(i64, i64),
+    /// An unsigned integer whose default is filled in, because Go would send an absent one back as 0.
+    Defaulted {
+        default: u64,
+        max: u64,
+    },
+    /// A number from 0 to 1.
+    Ratio,
+    /// The supported values, and those that only Swarm has. The first is the default, which is filled in unless empty.
+    Choice(&'static [&'static str], &'static [&'static str]),
+    /// The name of a plugin, of which only these are supported.
+    Plugin(&'static [&'static str]),
+    /// Strings under keys of the user's choice.
+    TextMap,
+    List(&'static Field),
+    /// Other fields than these are unsupported, unless they are empty.
+    Object(&'static [(&'static str, Field)]),
+    /// Unsupported even if it is empty.
+    Refused,
+}
+
+impl Field {
+    /// Checks a value, and returns it in the table's spelling, without null and unknown fields.
+    pub(super) fn normalize(self, path: &str, value: &Value) -> Result<Value, ServiceError> {
+        let expected = |what: &str| invalid(path, &format!("expected {what}"));
+        let require = |is_valid: bool, what: &str| {
+            if is_valid {
+                Ok(value.clone())
+            } else {
+                Err(expected(what))
+            }
+        };
+        let string = || value.as_str().ok_or_else(|| expected("a string"));
+        let object = || value.as_object().ok_or_else(|| expected("an object"));
+        match self {
+            Self::Flag => require(value.is_boolean(), "true or false"),
+            Self::Text => require(!string()?.contains('\0'), "a string without NUL bytes"),
+            Self::Unsigned(max) | Self::Defaulted { max, .. } => {
+                let is_valid = value.as_u64().is_some_and(|number| number <= max);
+                require(is_valid, &format!("an integer from 0 to {max}"))
+            }
+            Self::Signed(min, max) => {
+                let is_valid = value.as_i64().is_some_and(|number| (min..=max).contains(&number));
+                require(is_valid, &format!("an integer from {min} to {max}"))
+            }
+            Self::Ratio => {
+                let is_valid = value.as_f64().is_some_and(|ratio| (0.0..=1.0).contains(&ratio));
+                require(is_valid, "a number from 0 to 1")
+            }
+            Self::Choice(supported, others) => normalize_choice(path, string()?, supported, others),
+            Self::Plugin(supported) => match string()? {
+                name if name.is_empty() || supported.contains(&name) => Ok(value.clone()),
+                name => Err(unsupported_value(path, name, supported)),
+            },
+            Self::TextMap => normalize_text_map(path, object()?),
+            Self::List(item) => {
+                let list = value.as_array().ok_or_else(|| expected("an array"))?;
+                list.iter().map(|value| item.normalize(path, value)).collect()
+            }
+            Self::Object(fields) => normalize_object(path, object()?, fields),
+            Self::Refused => Err(unsupported(path)),
+        }
+    }
+
+    /// Removes the fields of a normalized value that mean the same when they are absent.
+    pub(super) fn prune(self, value: &mut Value) {
+        match (self, value) {
+            (Self::List(item), Value::Array(list)) => list.iter_mut().for_each(|value| item.prune(value)),
+            (Self::Object(fields), Value::Object(object)) => {
+                for (name, field) in fields {
+                    let Some(value) = object.get_mut(*name) else { continue };
+                    field.prune(value);
+                    if is_zero(value) && field.default_value().is_none() {
+                        object.remove(*name);
+                    }
+                }
+            }
+            (_, _) => {}
+        }
+    }
+
+    fn default_value(self) -> Option<Value> {
+        if let Self::Defaulted { default, .. } = self {
+            Some(default.into())
+        } else if let Self::Choice(&[first, ..], _) = self {
+            (!first.is_empty()).then(|| first.into())
+        } else {
+            None
+        }
+    }
+}
+
+/// Matches keys ignoring case, as Go does: docker-py sends `replicated` for `Replicated`.
+fn normalize_object(path: &str, sent: &Map<String, Value>, fields: &[(&str, Field)]) -> Result<Value, ServiceError> {
+    let separator = if path.is_empty() { "" } else { "." };
+    let mut object = Map::new();
+    for (key, value) in sent.iter().filter(|(_, value)| !value.is_null()) {
+        match fields.iter().find(|(name, _)| name.eq_ignore_ascii_case(key)) {
+            Some(&(name, field)) => {
+                let path = format!("{path}{separator}{name}");
+                if object.insert(name.to_owned(), field.normalize(&path, value)?).is_some() {
+                    return Err(invalid(&path, "it is given twice"));
+                }
+            }
+            None if is_empty(value) => {}
+            None => return Err(unsupported(&format!("{path}{separator}{key}"))),
+        }
+    }
+    for &(name, field) in fields {
+        if let Some(default) = field.default_value() {
+            object.entry(name).or_insert(default);
+        }
+    }
+    Ok(Value::Object(object))
+}
+
+fn normalize_text_map(path: &str, sent: &Map<String, Value>) -> Result<Value, ServiceError> {
+    let mut map = sent.clone();
+    for (key, value) in &mut map {
+        if value.is_null() {
+            *value = "".into();
+        } else if !value.is_string() {
+            return Err(invalid(&format!("{path}.{key}"), "expected a string"));
+        }
+    }
+    Ok(Value::Object(map))
+}
+
+fn normalize_choice(path: &str, sent: &str, supported: &[&str], others: &[&str]) -> Result<Value, ServiceError> {
+    let is_meant = |choice: &str| sent.is_empty() || choice.eq_ignore_ascii_case(sent);
+    match supported.iter().find(|choice| is_meant(choice)) {
+        Some(choice) => Ok(Value::from(*choice)),
+        None if others.iter().copied().any(is_meant) => Err(unsupported_value(path, sent, supported)),
+        None => Err(invalid_value(path, sent, &expected_one_of(supported))),
+    }
+}
+
+/// Whether Go's `omitempty` omits the value.
+fn is_zero(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(flag) => !flag,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(list) => list.is_empty(),
+        Value::Object(object) => object.is_empty(),
+    }
+}
+
+/// Whether the value consists of zero values only.
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Array(list) => list.iter().all(is_empty),
+        Value::Object(object) => object.values().all(is_empty),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => is_zero(value),
+    }
+}
+
+fn expected_one_of(choices: &[&str]) -> String {
+    let named: Vec<&str> = choices.iter().copied().filter(|choice| !choice.is_empty()).collect();
+    format!("expected {}", named.join(" or "))
+}
+
+pub(super) fn invalid(path: &str, reason: &str) -> ServiceError {
+    error(400, format!("invalid {path}: {reason}"))
+}
+
+pub(super) fn invalid_value(path: &str, value: &str, reason: &str) -> ServiceError {
+    error(400, format!("invalid {path} {value:?}: {reason}"))
+}
+
+pub(super) fn unsupported(path: &str) -> ServiceError {
+    error(501, format!("{path} is not supported"))
+}
+
+fn unsupported_value(path: &str, value: &str, supported: &[&str]) -> ServiceError {
+    let expected = expected_one_of(supported);
+    error(
+        501,
+        format!("{path} is not supported with the value {value:?}: {expected}"),
+    )
+}
+
+pub(super) fn check_limit(what: &str, count: usize, max: usize) -> Result<(), ServiceError> {
+    if count > max {
+        return Err(error(400, format!("too many {what}: the limit is {max}")));
+    }
+    Ok(())
+}

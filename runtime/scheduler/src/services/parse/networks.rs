@@ -1,0 +1,190 @@
+//! Reads a spec's networks and published ports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_wire::network::Transport;
+use serde_json::Value;
+
+use super::field::{check_limit, invalid, invalid_value};
+use super::json::{items, items_mut, number, remove, text, texts};
+use crate::services::{Port, ServiceError, error};
+use crate::state::State;
+
+/// Each overlay is a condition of the deploy's transaction. More are refused.
+const MAX_NETWORKS: usize = 16;
+/// Each ingress port needs rules on every host. More are refused.
+const MAX_PORTS: usize = 256;
+/// The engine's limit per network, less one for the service's name. More are refused.
+const MAX_ALIASES: usize = 63;
+/// The length of a DNS name. A longer alias is refused.
+const MAX_ALIAS_BYTES: usize = 253;
+
+const HOST: &str = "host";
+const BRIDGE: &str = "bridge";
+
+/// A spec's `EndpointSpec`, with sorted ports.
+#[derive(Debug)]
+pub(super) struct Endpoint {
+    pub(super) is_dnsrr: bool,
+    pub(super) ingress: Vec<Port>,
+    pub(super) host_ports: Vec<Port>,
+}
+
+/// The networks that a spec asks for.
+#[derive(Debug, Default)]
+pub(super) struct Networks {
+    /// Sorted aliases, by overlay ID.
+    pub(super) overlays: BTreeMap<String, Vec<String>>,
+    builtin: Option<&'static str>,
+}
+
+/// Formats a port as the engine does: `80/tcp`.
+pub(crate) fn port_key(port: u16, protocol: Transport) -> String {
+    match protocol {
+        Transport::Tcp => format!("{port}/tcp"),
+        Transport::Udp => format!("{port}/udp"),
+    }
+}
+
+pub(super) fn parse_endpoint(spec: &Value) -> Result<Endpoint, ServiceError> {
+    check_limit("ports", items(&spec["Ports"]).len(), MAX_PORTS)?;
+    let (mut ingress, mut host_ports, mut published) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for entry in items(&spec["Ports"]) {
+        let port = parse_port(entry)?;
+        let is_fixed = port.published != 0;
+        let key = port_key(if is_fixed { port.published } else { port.target }, port.protocol);
+        let ports = if entry["PublishMode"] == "host" {
+            &mut host_ports
+        } else {
+            &mut ingress
+        };
+        if !ports.insert(port) || (is_fixed && !published.insert(key.clone())) {
+            return Err(invalid_value(
+                "EndpointSpec.Ports",
+                &key,
+                "duplicate published ports provided",
+            ));
+        }
+    }
+    Ok(Endpoint {
+        is_dnsrr: spec["Mode"] == "dnsrr",
+        ingress: ingress.into_iter().collect(),
+        host_ports: host_ports.into_iter().collect(),
+    })
+}
+
+fn parse_port(entry: &Value) -> Result<Port, ServiceError> {
+    let [published, target] =
+        ["PublishedPort", "TargetPort"].map(|name| u16::try_from(number(&entry[name])).unwrap_or(0));
+    if target == 0 {
+        return Err(invalid(
+            "EndpointSpec.Ports.TargetPort",
+            "expected a port from 1 to 65535",
+        ));
+    }
+    let protocol = if entry["Protocol"] == "udp" {
+        Transport::Udp
+    } else {
+        Transport::Tcp
+    };
+    Ok(Port {
+        protocol,
+        published,
+        target,
+    })
+}
+
+/// Rewrites each network in the spec to what identifies it on every host: an overlay's ID, `host` or `bridge`.
+pub(super) fn resolve_networks(
+    state: &State,
+    spec: &mut Value,
+    builtin: &BTreeMap<String, String>,
+) -> Result<Networks, ServiceError> {
+    // Before API 1.25, the networks were at the top level.
+    if let Some(legacy) = remove(spec, "Networks")
+        && items(&spec["TaskTemplate"]["Networks"]).is_empty()
+    {
+        spec["TaskTemplate"]["Networks"] = legacy;
+    }
+    let attachments = items_mut(&mut spec["TaskTemplate"], "Networks");
+    let count = attachments.len();
+    check_limit("networks", count, MAX_NETWORKS)?;
+    let mut networks = Networks::default();
+    for attachment in attachments {
+        let reference = text(&attachment["Target"]);
+        let reference = builtin.get(reference).map_or(reference, String::as_str);
+        let refuse = |reason: &str| invalid_value("TaskTemplate.Networks.Target", reference, reason);
+        let (target, is_duplicate) = match reference {
+            "" => return Err(refuse("expected a network's name or ID")),
+            HOST if count > 1 => return Err(refuse("the host network cannot be combined with other networks")),
+            HOST => (HOST, networks.builtin.replace(HOST).is_some()),
+            BRIDGE => (BRIDGE, networks.builtin.replace(BRIDGE).is_some()),
+            _ => {
+                let (id, aliases) = (overlay_id(state, reference)?, parse_aliases(&attachment["Aliases"])?);
+                (id, networks.overlays.insert(id.to_owned(), aliases).is_some())
+            }
+        };
+        if is_duplicate {
+            return Err(refuse("duplicate network"));
+        }
+        attachment["Target"] = target.into();
+    }
+    Ok(networks)
+}
+
+fn overlay_id<'a>(state: &'a State, reference: &str) -> Result<&'a str, ServiceError> {
+    let Some(overlay) = state.network.find_overlay(reference) else {
+        let message = format!("network {reference} not found: a service's network must be an overlay, host or bridge");
+        return Err(error(404, message));
+    };
+    Ok(&overlay.id)
+}
+
+fn parse_aliases(list: &Value) -> Result<Vec<String>, ServiceError> {
+    let aliases: BTreeSet<&str> = texts(list).collect();
+    check_limit("aliases in a network", aliases.len(), MAX_ALIASES)?;
+    let is_forbidden = |letter: char| letter.is_whitespace() || letter.is_control() || "#/:".contains(letter);
+    for alias in &aliases {
+        if !(1..=MAX_ALIAS_BYTES).contains(&alias.len()) || alias.contains(is_forbidden) {
+            return Err(invalid_value(
+                "TaskTemplate.Networks.Aliases",
+                alias,
+                "expected a DNS name",
+            ));
+        }
+    }
+    Ok(aliases.into_iter().map(str::to_owned).collect())
+}
+
+impl Networks {
+    /// Checks that the routing mesh can reach the tasks, if it has to.
+    pub(super) fn check_ingress(&self, state: &State, endpoint: &Endpoint) -> Result<(), ServiceError> {
+        let conflict = |other: &str| {
+            let reason = format!("port published with ingress mode can't be used with {other}");
+            invalid("EndpointSpec", &reason)
+        };
+        if endpoint.ingress.is_empty() {
+            return Ok(());
+        }
+        if endpoint.is_dnsrr {
+            return Err(conflict("dnsrr mode"));
+        }
+        if self.builtin == Some(HOST) {
+            return Err(conflict("the host network"));
+        }
+        if state.network.active_range().is_none() {
+            let message = "ingress ports need the cluster network, which is off: run berth up --network encrypted";
+            return Err(error(409, message));
+        }
+        Ok(())
+    }
+
+    /// The network that gets the default route. Published ports need one that is not internal.
+    pub(super) fn mode(&self, state: &State, endpoint: &Endpoint) -> String {
+        let ids = || self.overlays.keys().map(String::as_str);
+        let external = ids().find(|id| state.network.overlays.get(*id).is_some_and(|overlay| !overlay.internal));
+        let is_unpublished = endpoint.ingress.is_empty() && endpoint.host_ports.is_empty();
+        let internal = ids().next().filter(|_| is_unpublished);
+        self.builtin.or(external).or(internal).unwrap_or(BRIDGE).to_owned()
+    }
+}

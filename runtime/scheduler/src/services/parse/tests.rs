@@ -1,0 +1,289 @@
+//! Tests of spec validation, and the small cluster on which specs are also rendered and shown.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::json::{items, text};
+use super::{ParsedSpec, parse_spec};
+use crate::keys::document_key;
+use crate::services::docker::service_document;
+use crate::services::{
+    Deployment, Desired, Revision, SERVICES_ATTRIBUTE, Secret, SecretKind, Service, ServiceError, Task, keys,
+};
+use crate::state::State;
+
+pub(crate) fn put(state: &mut State, key: &str, document: &Value) {
+    state.apply(key, Some(&document.to_string()), state.index + 1);
+}
+
+/// The hosts `a` and `b`, the overlays `back` (internal) and `front`, the secret `key` and the config `site`.
+pub(crate) fn cluster() -> State {
+    let mut state = State::default();
+    for (id, name) in [("id-a", "a"), ("id-b", "b")] {
+        let host = json!({ "id": id, "name": name, "facts": { "architecture": "amd64", SERVICES_ATTRIBUTE: "1" } });
+        put(&mut state, &document_key("hosts", id), &host);
+        put(&mut state, &document_key("leases", id), &json!(1));
+    }
+    let setting = json!({ "mode": "encrypted", "range": "10.56.0.0/13" });
+    put(&mut state, &crate::keys::network(), &setting);
+    for (id, name, prefix) in [("n1", "back", "10.58.1"), ("n2", "front", "10.58.2")] {
+        let overlay = json!({
+            "id": id, "name": name, "created": 0, "subnet": format!("{prefix}.0/24"), "gateway": format!("{prefix}.1"),
+            "auxiliary": {}, "has_chosen_subnet": true, "internal": name == "back", "options": {}, "labels": {},
+        });
+        put(&mut state, &crate::keys::overlay(id), &overlay);
+    }
+    for (kind, name) in [(SecretKind::Secret, "key"), (SecretKind::Config, "site")] {
+        let secret = Secret {
+            id: format!("id-{name}"),
+            kind,
+            name: name.to_owned(),
+            version: format!("{name}-1"),
+            ..Secret::default()
+        };
+        put(&mut state, &keys::secret(&secret.id), &json!(secret));
+    }
+    state
+}
+
+/// Sets the field at a dotted path.
+pub(crate) fn set(spec: &mut Value, path: &str, value: Value) {
+    *path.split('.').fold(spec, |parent, name| &mut parent[name]) = value;
+}
+
+/// The smallest spec of the service `web`, with one more field.
+pub(crate) fn spec_with(path: &str, value: Value) -> Value {
+    let mut spec = json!({ "Name": "web", "TaskTemplate": { "ContainerSpec": { "Image": "app" } } });
+    set(&mut spec, path, value);
+    spec
+}
+
+/// Stores a spec as the service `s1` with the revision `r1`.
+pub(crate) fn deploy(state: &mut State, spec: &Value) -> Service {
+    let parsed = parse_spec(state, spec, &BTreeMap::new()).unwrap();
+    let revision = Revision {
+        spec: parsed.task,
+        ..Revision::default()
+    };
+    let service = Service {
+        id: "s1".to_owned(),
+        name: parsed.name,
+        generation: 2,
+        current: Deployment {
+            spec: parsed.spec,
+            settings: parsed.settings,
+            revision: "r1".to_owned(),
+        },
+        ..Service::default()
+    };
+    put(state, &keys::revision("r1"), &json!(revision));
+    put(state, &keys::service("s1"), &json!(service));
+    service
+}
+
+/// A task of that service, whose ID repeats `digit`.
+pub(crate) fn task(digit: char, slot: u64, host: &str) -> Task {
+    Task {
+        id: digit.to_string().repeat(64),
+        service: "s1".to_owned(),
+        revision: "r1".to_owned(),
+        slot,
+        home: if slot == 0 { host.to_owned() } else { String::new() },
+        host: host.to_owned(),
+        desired: Desired::Running,
+        ..Task::default()
+    }
+}
+
+fn parse(spec: &Value) -> Result<ParsedSpec, ServiceError> {
+    let builtin = BTreeMap::from([("id-host".to_owned(), "host".to_owned())]);
+    parse_spec(&cluster(), spec, &builtin)
+}
+
+/// Each case has a path below `prefix`, its value, the status and a part of the message.
+fn assert_refused(prefix: &str, cases: &Value) {
+    for case in items(cases) {
+        let spec = spec_with(&format!("{prefix}{}", text(&case[0])), case[1].clone());
+        let error = parse(&spec).expect_err(&case.to_string());
+        assert!(
+            case[2] == error.status && error.message.contains(text(&case[3])),
+            "{case}: {error:?}"
+        );
+    }
+}
+
+#[test]
+fn refuses_service_fields_by_name() {
+    let cases = json!([
+        ["Name", "web_", 400, "DNS name"],
+        ["name", "other", 400, "Name: it is given twice"],
+        ["Color", { "Red": 1 }, 501, "Color is not supported"],
+        ["TaskTemplate", [], 400, "TaskTemplate: expected an object"],
+        ["TaskTemplate", null, 400, "image reference must be provided"],
+        ["Mode.GlobalJob", {}, 501, "Mode.GlobalJob is not supported"],
+        ["Mode", { "Global": {}, "Replicated": {} }, 400, "only one"],
+        ["Mode.Replicated.Replicas", -1, 400, "Mode.Replicated.Replicas"],
+        ["Labels.a", 1, 400, "Labels.a"],
+        ["Labels", { "berth.cron": "" }, 501, "berth.cron is not supported"],
+        ["Labels", { "berth.drain": "11m" }, 400, "berth.drain"],
+        ["Labels", { "berth.deadline": "0" }, 400, "berth.deadline"],
+        ["Labels", { "berth.stateless": "maybe" }, 400, "berth.stateless"],
+        ["UpdateConfig.Order", "random", 400, "stop-first or start-first"],
+        ["UpdateConfig.MaxFailureRatio", 1.5, 400, "MaxFailureRatio"],
+        ["RollbackConfig.FailureAction", "rollback", 400, "RollbackConfig.FailureAction"],
+        ["Networks", [{ "Target": "other" }], 404, "network other not found"],
+        ["Networks", [{ "Target": "front" }, { "Target": "n2" }], 400, "duplicate"],
+        ["Networks", [{ "Target": "front" }, { "Target": "id-host" }], 400, "host network"],
+        ["EndpointSpec.Ports", [{ "PublishedPort": 80 }], 400, "TargetPort"],
+        ["EndpointSpec.Ports", [{ "TargetPort": 80, "Protocol": "sctp" }], 501, "sctp"],
+        ["EndpointSpec.Ports", [{ "TargetPort": 1, "PublishedPort": 8 }, { "TargetPort": 2, "PublishedPort": 8 }],
+            400, "8/tcp"],
+        ["EndpointSpec", { "Mode": "dnsrr", "Ports": [{ "TargetPort": 80 }] }, 400, "dnsrr"],
+        ["TaskTemplate.Placement.Preferences", [{ "Spread": { "SpreadDescriptor": "a" } }], 501, "Preferences"],
+        ["TaskTemplate.Resources.Limits.MemoryBytes", 1, 400, "6 MiB"],
+        ["TaskTemplate.LogDriver.Name", "gelf", 501, "LogDriver.Name is not supported"],
+        ["TaskTemplate.LogDriver.Options.max-size", "big", 400, "max-size"],
+    ]);
+    assert_refused("", &cases);
+}
+
+#[test]
+fn refuses_container_fields_by_name() {
+    let key = json!({ "SecretID": "id-key", "File": { "Name": "k" } });
+    let cases = json!([
+        ["Image", "a b", 400, "Image"],
+        ["Dir", "here", 400, "absolute"],
+        ["Env", ["A={{.Task.Color}}"], 400, "Env: can't evaluate field .Task.Color"],
+        ["Hosts", ["db:10.0.0.1"], 400, "Hosts"],
+        ["DNSConfig.Nameservers", ["dns"], 400, "Nameservers"],
+        ["Healthcheck.Interval", 5, 400, "1ms"],
+        ["Labels", { "berth.single": "true" }, 501, "berth.single"],
+        ["Privileges.CredentialSpec.File", "f", 501, "CredentialSpec"],
+        ["Mounts", [{ "Type": "cluster" }], 501, "Mounts.Type"],
+        ["Mounts", [{ "Source": "data", "Target": "/d" }], 400, "Mounts.Source"],
+        ["Mounts", [{ "Type": "tmpfs", "Target": "/d/../proc" }], 400, "system path"],
+        ["Mounts", [{ "Type": "tmpfs", "Target": "/d", "VolumeOptions": { "NoCopy": true } }], 400, "VolumeOptions"],
+        ["Mounts", [{ "VolumeOptions": { "Subpath": "a" } }], 501, "Subpath"],
+        ["Mounts", [{ "VolumeOptions": { "DriverConfig": { "Name": "ebs" } } }], 501, "ebs"],
+        ["Secrets", [{ "SecretID": "id-site" }], 400, "secret not found"],
+        ["Secrets", [{ "SecretID": "id-key", "File": { "Name": "k", "UID": "www" } }], 400, "UID"],
+        ["Secrets", [key, key], 400, "duplicate"],
+    ]);
+    assert_refused("TaskTemplate.ContainerSpec.", &cases);
+}
+
+#[test]
+fn names_the_exceeded_limit() {
+    let objects = |count: usize| vec![json!({}); count];
+    let cases = json!([
+        ["Name", "a".repeat(64), 400, "limit is 63"],
+        ["Labels.a", "a".repeat(128 * 1024), 400, "limit is 131072"],
+        ["Mode.Replicated.Replicas", 501, 400, "limit is 500"],
+        ["Networks", objects(17), 400, "limit is 16"],
+        ["EndpointSpec.Ports", objects(257), 400, "limit is 256"],
+        ["TaskTemplate.ContainerSpec.Configs", objects(65), 400, "limit is 64"],
+        [
+            "TaskTemplate.Placement.Constraints",
+            vec!["node.id==a"; 101],
+            400,
+            "limit is 100"
+        ],
+    ]);
+    assert_refused("", &cases);
+}
+
+#[test]
+fn ingress_needs_the_cluster_network() {
+    let spec = spec_with("EndpointSpec.Ports", json!([{ "TargetPort": 80 }]));
+    let error = parse_spec(&State::default(), &spec, &BTreeMap::new()).unwrap_err();
+    assert_eq!(error.status, 409);
+}
+
+#[test]
+fn reads_settings_with_swarms_defaults() {
+    let cases = json!([
+        ["Mode", null, "/replicas", 1],
+        ["mode.replicated.replicas", 0, "/replicas", 0],
+        ["Mode.global", {}, "/replicas", null],
+        ["UpdateConfig", {}, "/update/parallelism", 1],
+        ["UpdateConfig.Parallelism", 0, "/update/parallelism", 0],
+        ["UpdateConfig.Monitor", 0, "/update/monitor_ms", 5000],
+        ["RollbackConfig.MaxFailureRatio", 0.29, "/rollback/max_failure_ppm", 290_000],
+        ["TaskTemplate.RestartPolicy.Condition", "", "/restart/delay_ms", 5000],
+        ["TaskTemplate.RestartPolicy.Delay", 0, "/restart/delay_ms", 0],
+        ["Labels", {}, "/min_drain_ms", 300],
+        ["Labels", { "traefik.enable": "true" }, "/min_drain_ms", 20_000],
+        ["Labels", { "traefik.enable": "true", "berth.drain": "2s" }, "/min_drain_ms", 2000],
+        ["TaskTemplate.ContainerSpec.Labels", { "berth.drain": "0.1s" }, "/min_drain_ms", 100],
+    ]);
+    for case in items(&cases) {
+        let parsed = parse(&spec_with(text(&case[0]), case[1].clone())).unwrap();
+        assert_eq!(json!(parsed.settings).pointer(text(&case[2])), Some(&case[3]), "{case}");
+    }
+}
+
+#[test]
+fn chooses_the_network_with_the_default_route() {
+    for (networks, has_port, expected) in [
+        ("", false, "bridge"),
+        ("id-host", false, "host"),
+        ("front bridge", false, "bridge"),
+        ("back front", true, "n2"),
+        ("back", true, "bridge"),
+        ("back", false, "n1"),
+    ] {
+        let attachments = networks.split_whitespace().map(|name| json!({ "Target": name }));
+        let mut spec = spec_with("TaskTemplate.Networks", attachments.collect());
+        if has_port {
+            set(&mut spec, "EndpointSpec.Ports", json!([{ "TargetPort": 80 }]));
+        }
+        assert_eq!(parse(&spec).unwrap().task.network_mode, expected, "{networks}");
+    }
+}
+
+fn spec_with_storage() -> Value {
+    let nfs = json!({ "DriverConfig": { "Options": { "type": "nfs" } } });
+    let container = json!({
+        "Image": "app", "TTY": false, "Labels": { "empty": "" },
+        "Mounts": [
+            { "Type": "volume", "Source": "data-{{.Task.Slot}}", "Target": "/data" },
+            { "Type": "volume", "Source": "shared", "Target": "/shared", "VolumeOptions": nfs },
+            { "Type": "volume", "Source": "", "Target": "/cache" },
+        ],
+        "Secrets": [{ "SecretName": "key", "File": { "Name": "key", "UID": "33", "Mode": 0 } }],
+        "Configs": [{ "ConfigID": "id-site", "File": { "Name": "etc/./site" } }],
+    });
+    spec_with("TaskTemplate.ContainerSpec", container)
+}
+
+#[test]
+fn finds_local_volumes_and_files() {
+    let task = parse(&spec_with_storage()).unwrap().task;
+    assert_eq!(task.volumes, BTreeSet::from(["data-{{.Task.Slot}}".to_owned()]));
+    let files = json!([
+        { "secret": "id-site", "version": "site-1", "path": "/etc/site", "uid": 0, "gid": 0, "mode": 0o444 },
+        { "secret": "id-key", "version": "key-1", "path": "/run/secrets/key", "uid": 33, "gid": 0, "mode": 0 },
+    ]);
+    assert_eq!(json!(task.files), files);
+}
+
+/// moby/moby#31115
+#[test]
+fn a_round_trip_through_a_client_changes_nothing() {
+    let (mut state, sent) = (cluster(), spec_with_storage());
+    let service = deploy(&mut state, &sent);
+    let mut returned = service_document(&state, &service, true)["Spec"].clone();
+    let template = &mut returned["TaskTemplate"];
+    set(template, "Runtime", json!("container"));
+    set(template, "Resources", json!({ "Limits": {}, "Reservations": {} }));
+    set(template, "ContainerSpec.TTY", Value::Null);
+    set(template, "ContainerSpec.Isolation", json!("default"));
+    set(template, "ContainerSpec.Privileges.CredentialSpec.File", json!(""));
+    template["ContainerSpec"]["Mounts"].as_array_mut().unwrap().reverse();
+    let (before, after) = (parse(&sent).unwrap(), parse(&returned).unwrap());
+    assert_eq!(before.task, after.task);
+    assert_eq!(before.settings, after.settings);
+    assert_eq!(after.task.template["ContainerSpec"]["Labels"], json!({ "empty": "" }));
+    assert_eq!(parse(&before.spec).unwrap().spec, before.spec);
+}

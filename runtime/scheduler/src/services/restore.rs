@@ -1,0 +1,428 @@
+//! Each host keeps the services of its tasks on disk, and writes back what the restore of a backup has lost.
+//!
+//! The agent does nothing else while there is something to write back. So each transaction must be one that can apply,
+//! and must include what keeps the scheduler from deleting its documents as unused.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use berth_wire::transaction::Transaction;
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use super::agent::{LocalTask, LocalTasks};
+use super::secrets::with_same_name;
+use super::{Change, Desired, Revision, Secret, Service, Task, guard, keys};
+use crate::documents::RunState;
+use crate::reconcile::Agent;
+use crate::state::{State, Stored};
+use crate::writes::TransactionBuilder;
+
+/// Each task takes two of a transaction's 100 conditions and writes. The others follow in the next one.
+const MAX_TASKS_PER_WRITE: usize = 40;
+
+/// A service and the documents that it needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedService {
+    /// The service.
+    pub service: Arc<Service>,
+    /// Its current and previous revision and those of the host's active tasks, by ID.
+    pub revisions: BTreeMap<String, Arc<Revision>>,
+    /// The secrets and configs of its current revision.
+    pub secrets: Vec<Arc<Secret>>,
+    /// The encrypted data of those revisions and secrets, by version.
+    pub data: BTreeMap<String, Arc<String>>,
+}
+
+/// The services on a host's disk, by ID.
+pub type SavedServices = BTreeMap<String, SavedService>;
+
+/// Whether the store has lost changes. A change since the restore wins, although its generation may be lower.
+fn is_newer_service(saved: &Service, stored: &Service) -> bool {
+    !stored.is_removed() && stored.generation < saved.generation && stored.updated <= saved.updated
+}
+
+fn is_newer_secret(saved: &Secret, stored: &Secret) -> bool {
+    stored.generation < saved.generation && stored.updated <= saved.updated
+}
+
+fn deployed_revisions(service: &Service) -> impl Iterator<Item = &str> {
+    let deployments = service.previous.iter().chain([&service.current]);
+    deployments.map(|deployment| deployment.revision.as_str())
+}
+
+/// What the disk should hold: the services of `local` and of the host's active tasks. Keeps from `saved` what the view
+/// lacks or has older. Call it only while the view shows the host's own lease and [`write_back`] returns `None`.
+#[must_use]
+pub fn services_to_save(state: &State, host: &str, local: &LocalTasks, saved: &SavedServices) -> SavedServices {
+    let stored = state.services.tasks.values().map(|task| &*task.value);
+    let assigned = stored.filter(|task| task.host == host && !task.is_retired());
+    let mut used: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for task in local.values().map(|task| &task.record).chain(assigned) {
+        let revisions = used.entry(task.service.as_str()).or_default();
+        if !task.is_retired() {
+            revisions.insert(task.revision.as_str());
+        }
+    }
+    used.into_iter()
+        .filter_map(|(id, revisions)| Some((id.to_owned(), service_to_save(state, id, &revisions, saved.get(id))?)))
+        .collect()
+}
+
+fn service_to_save(
+    state: &State,
+    id: &str,
+    used: &BTreeSet<&str>,
+    saved: Option<&SavedService>,
+) -> Option<SavedService> {
+    let stored = &state.services;
+    let service = newest(stored.all.get(id), saved.map(|saved| &saved.service), is_newer_service)?;
+    let revision_ids = deployed_revisions(&service).chain(used.iter().copied()).collect();
+    let revisions = select(revision_ids, &stored.revisions, saved.map(|saved| &saved.revisions));
+    let current = revisions.get(&service.current.revision)?;
+    let secret_ids: BTreeSet<&str> = current.spec.files.iter().map(|file| file.secret.as_str()).collect();
+    let newest_secret = |id: &str| {
+        let saved = saved.and_then(|saved| saved.secrets.iter().find(|secret| secret.id == id));
+        newest(stored.secrets.get(id), saved, is_newer_secret)
+    };
+    let secrets: Vec<_> = secret_ids.into_iter().filter_map(newest_secret).collect();
+    let files = revisions.values().flat_map(|revision| &revision.spec.files);
+    let mut versions: BTreeSet<&str> = files.map(|file| file.version.as_str()).collect();
+    versions.extend(secrets.iter().map(|secret| secret.version.as_str()));
+    let data = select(versions, &stored.secret_data, saved.map(|saved| &saved.data));
+    Some(SavedService {
+        service,
+        revisions,
+        secrets,
+        data,
+    })
+}
+
+fn newest<T>(stored: Option<&Stored<T>>, saved: Option<&Arc<T>>, is_newer: fn(&T, &T) -> bool) -> Option<Arc<T>> {
+    let stored = stored.map(|stored| &stored.value);
+    let newer = saved.filter(|saved| stored.is_none_or(|stored| is_newer(saved, stored)));
+    newer.or(stored).cloned()
+}
+
+/// The immutable documents with these IDs, from the store or else from the disk.
+fn select<T>(
+    ids: BTreeSet<&str>,
+    stored: &OrdMap<String, Stored<T>>,
+    saved: Option<&BTreeMap<String, Arc<T>>>,
+) -> BTreeMap<String, Arc<T>> {
+    let entry = |id: &str| {
+        let document = stored.get(id).map(|stored| &stored.value).or_else(|| saved?.get(id))?;
+        Some((id.to_owned(), Arc::clone(document)))
+    };
+    ids.into_iter().filter_map(entry).collect()
+}
+
+/// The next transaction that writes back what the host's tasks need; `None` without the host's own lease. While there
+/// is one, commit it instead of calling [`super::agent::plan_steps`].
+#[must_use]
+pub fn write_back(state: &State, agent: Agent<'_>, local: &LocalTasks, saved: &SavedServices) -> Option<Transaction> {
+    if !agent.sees_own_lease(state) {
+        return None;
+    }
+    let mut survivors: BTreeMap<&str, Vec<&LocalTask>> = BTreeMap::new();
+    for task in local.values().filter(|task| is_survivor(state, agent.host, task)) {
+        survivors.entry(task.record.service.as_str()).or_default().push(task);
+    }
+    let needed = || survivors.keys().filter_map(|id| saved.get(*id));
+    // At any other time, a missing secret is one that a user has removed.
+    let is_restored = state.restored.contains_key(agent.host);
+    let mut writes = survivors
+        .iter()
+        .find_map(|(id, tasks)| restore_service(state, id, saved.get(*id), tasks))
+        .or_else(|| needed().find_map(|saved| restore_data(state, saved)))
+        .or_else(|| {
+            needed()
+                .filter(|_| is_restored)
+                .find_map(|saved| restore_secrets(state, saved))
+        })?;
+    writes
+        .if_lease(agent.host, agent.lease)
+        .if_exists(crate::keys::document_key("hosts", agent.host));
+    Some(guard::finish(state, &mut writes))
+}
+
+/// Whether the store should have this task. After a restore that includes a stopped one, as the host may have rebooted.
+fn is_survivor(state: &State, host: &str, task: &LocalTask) -> bool {
+    let Some(container) = &task.container else { return false };
+    let stored = state.services.tasks.get(&task.record.id);
+    !task.record.is_retired()
+        && (container.run_state == RunState::Running || state.restored.contains_key(host))
+        && stored.is_none_or(|stored| !stored.is_retired() && (stored.host.is_empty() || stored.host == host))
+}
+
+/// Writes back a service together with its first tasks: the scheduler would delete a removed service that has none,
+/// and fill the slots of any other.
+fn restore_service(
+    state: &State,
+    id: &str,
+    saved: Option<&SavedService>,
+    survivors: &[&LocalTask],
+) -> Option<TransactionBuilder> {
+    let services = &state.services;
+    let stored = services.all.get(id);
+    let saved_revision = |id: &str| saved?.revisions.get(id);
+    let tasks = lost_tasks(state, survivors, |id| {
+        services.revisions.contains_key(id) || saved_revision(id).is_some()
+    });
+    let mut lost = saved
+        .map(|saved| &*saved.service)
+        .filter(|saved| stored.is_none_or(|stored| is_newer_service(saved, stored)))
+        .cloned();
+    let mut writes = TransactionBuilder::default();
+    if let Some(service) = lost.as_mut().filter(|service| !service.is_removed())
+        && let Some(rival) = services
+            .live()
+            .find(|other| other.id != id && other.name.eq_ignore_ascii_case(&service.name))
+    {
+        // The name was free when the later service was created.
+        if (rival.created, &rival.id) < (service.created, &service.id) {
+            writes.if_key_unchanged(keys::service(&rival.id), Some(rival));
+            writes.set(keys::service(&rival.id), &as_removed(rival));
+            return Some(writes);
+        }
+        *service = as_removed(service);
+    }
+    let is_lasting = match &lost {
+        Some(service) => !service.is_removed() || stored.is_some() || !tasks.is_empty(),
+        None => stored.is_some() && !tasks.is_empty(),
+    };
+    if !is_lasting {
+        return None;
+    }
+    let mut revisions: BTreeSet<&str> = lost.iter().flat_map(deployed_revisions).collect();
+    revisions.extend(tasks.iter().map(|task| task.revision.as_str()));
+    for id in revisions {
+        set_if_missing(
+            &mut writes,
+            keys::revision(id),
+            services.revisions.get(id),
+            saved_revision(id),
+        );
+    }
+    writes.if_key_unchanged(keys::service(id), stored);
+    if let Some(service) = &lost {
+        writes.set(keys::service(id), service);
+    }
+    set_tasks(state, &mut writes, id, &tasks);
+    Some(writes)
+}
+
+fn as_removed(service: &Service) -> Service {
+    Service {
+        change: Change::Remove,
+        generation: service.generation + 1,
+        ..service.clone()
+    }
+}
+
+/// The next survivors that are missing or unplaced in the store. They have one revision, which bounds the size of
+/// their transaction.
+fn lost_tasks(state: &State, survivors: &[&LocalTask], has_revision: impl Fn(&str) -> bool) -> Vec<Task> {
+    let mut tasks: Vec<Task> = Vec::new();
+    for LocalTask { record, container, .. } in survivors {
+        let stored = state.services.tasks.get(&record.id);
+        if stored.is_none_or(|stored| stored.host.is_empty())
+            && has_revision(&record.revision)
+            && tasks.first().is_none_or(|first| first.revision == record.revision)
+            && tasks.len() < MAX_TASKS_PER_WRITE
+        {
+            let was_started = container.as_ref().is_some_and(|one| one.run_state != RunState::Created);
+            let desired = if was_started { Desired::Running } else { record.desired };
+            tasks.push(Task {
+                desired,
+                ..record.clone()
+            });
+        }
+    }
+    tasks
+}
+
+fn set_tasks(state: &State, writes: &mut TransactionBuilder, service: &str, tasks: &[Task]) {
+    let stored = &state.services.tasks;
+    for task in tasks {
+        writes.if_key_unchanged(keys::task(&task.id), stored.get(&task.id));
+        writes.set(keys::task(&task.id), task);
+    }
+    // The scheduler may be placing one of them on another host. Its write compares the status, not the task.
+    if let Some(status) = state.services.statuses.get(service)
+        && tasks.iter().any(|task| stored.contains_key(&task.id))
+    {
+        writes.if_key_unchanged(keys::status(service), Some(status));
+        writes.set(keys::status(service), &status.value);
+    }
+}
+
+/// A stored document is compared too, since the scheduler deletes unused ones without changing the guard.
+fn set_if_missing<T: Serialize>(
+    writes: &mut TransactionBuilder,
+    key: String,
+    stored: Option<&Stored<T>>,
+    saved: Option<&Arc<T>>,
+) {
+    writes.if_key_unchanged(key.clone(), stored);
+    if let (None, Some(document)) = (stored, saved) {
+        writes.set(key, document);
+    }
+}
+
+/// Writes back one version of data that a stored revision names. Two might not fit in a transaction.
+fn restore_data(state: &State, saved: &SavedService) -> Option<TransactionBuilder> {
+    saved.revisions.keys().find_map(|id| {
+        let revision = state.services.revisions.get(id)?;
+        let versions = revision.spec.files.iter().map(|file| file.version.as_str());
+        let mut missing = versions.filter(|version| !state.services.secret_data.contains_key(*version));
+        let (version, data) = missing.find_map(|version| saved.data.get_key_value(version))?;
+        let mut writes = TransactionBuilder::default();
+        writes.if_key_unchanged(keys::revision(id), Some(revision));
+        set_if_missing(&mut writes, keys::secret_data(version), None, Some(data));
+        Some(writes)
+    })
+}
+
+/// Writes back one of the secrets that the stored service uses.
+fn restore_secrets(state: &State, saved: &SavedService) -> Option<TransactionBuilder> {
+    let service = state
+        .services
+        .all
+        .get(&saved.service.id)
+        .filter(|service| !service.is_removed())?;
+    let files = &state.services.revision(&service.current.revision)?.spec.files;
+    let secrets = saved.secrets.iter();
+    let mut used = secrets.filter(|secret| files.iter().any(|file| file.secret == secret.id));
+    used.find_map(|secret| restore_secret(state, secret, saved.data.get(&secret.version)?))
+}
+
+fn restore_secret(state: &State, secret: &Secret, data: &Arc<String>) -> Option<TransactionBuilder> {
+    let stored = state.services.secrets.get(&secret.id);
+    if stored.is_some_and(|stored| !is_newer_secret(secret, stored)) {
+        return None;
+    }
+    let mut writes = TransactionBuilder::default();
+    if let Some(rival) = with_same_name(state, secret) {
+        if (rival.created, &rival.id) > (secret.created, &secret.id) {
+            return None;
+        }
+        writes.delete(keys::secret(&rival.id));
+    }
+    let stored_data = state.services.secret_data.get(&secret.version);
+    set_if_missing(&mut writes, keys::secret_data(&secret.version), stored_data, Some(data));
+    writes.if_key_unchanged(keys::secret(&secret.id), stored);
+    writes.set(keys::secret(&secret.id), secret);
+    Some(writes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::agent::Observed;
+    use crate::services::guard::tests::Store;
+
+    const AGENT: Agent<'static> = Agent { host: "a", lease: "1" };
+
+    fn secret(id: &str, created: i64) -> Secret {
+        Secret {
+            id: id.to_owned(),
+            version: "v2".to_owned(),
+            created,
+            ..Secret::default()
+        }
+    }
+
+    /// A restored store without services, and the running tasks and the disk of its host.
+    fn after_restore(count: usize) -> (Store, LocalTasks, SavedServices) {
+        let (mut before, mut local) = (Store::default(), LocalTasks::new());
+        before.add_service();
+        before.put("secrets/x", &secret("x", 0));
+        before.put("secret-data/v1", &"one");
+        before.put("secret-data/v2", &"two");
+        for number in 0..count {
+            let task = local.entry(number.to_string()).or_default();
+            task.record.id = number.to_string();
+            [task.record.service, task.record.revision, task.record.host] = ["s", "r", "a"].map(str::to_owned);
+            task.container = Some(Observed {
+                run_state: RunState::Running,
+                ..Observed::default()
+            });
+        }
+        let saved = services_to_save(&before.state, "a", &local, &SavedServices::new());
+        let mut store = Store::default();
+        store.add_host("a");
+        store.put("restored/a", &true);
+        (store, local, saved)
+    }
+
+    fn settle(store: &mut Store, local: &LocalTasks, saved: &SavedServices) {
+        while let Some(transaction) = write_back(&store.state, AGENT, local, saved) {
+            assert!(store.write(&transaction));
+            assert!(!store.write(&transaction), "a duplicate has no effect");
+            assert!(store.state.index < 1_000, "the writes do not end");
+            let services = &store.state.services;
+            let is_removed = services.all.get("s").is_some_and(|service| service.is_removed());
+            assert!(
+                !is_removed || !services.tasks.is_empty(),
+                "the scheduler would delete it"
+            );
+        }
+    }
+
+    #[test]
+    fn everything_on_disk_is_kept_and_written_back() {
+        let (mut store, local, saved) = after_restore(100);
+        assert_eq!(services_to_save(&store.state, "a", &local, &saved), saved);
+        settle(&mut store, &local, &saved);
+        assert_eq!(
+            services_to_save(&store.state, "a", &local, &SavedServices::new()),
+            saved
+        );
+        let services = &store.state.services;
+        let tasks = services.tasks_where(|task| task.desired == Desired::Running).len();
+        assert_eq!((tasks, services.secrets.len(), services.secret_data.len()), (100, 1, 2));
+    }
+
+    #[test]
+    fn change_since_the_restore_wins() {
+        for (change, updated, generation) in [(Change::Update, -1, 2), (Change::Update, 1, 1), (Change::Remove, -1, 1)]
+        {
+            let (mut store, local, saved) = after_restore(1);
+            let mut service = store.add_service();
+            (service.generation, service.change, service.updated) = (1, change, updated);
+            store.put("services/s", &service);
+            settle(&mut store, &local, &saved);
+            assert_eq!(store.state.services.all.get("s").unwrap().generation, generation);
+        }
+    }
+
+    #[test]
+    fn later_service_or_secret_keeps_a_name() {
+        for (service_created, secret_created, winners) in
+            [(-1, -1, ["s", "x"]), (-1, 1, ["s", "y"]), (1, -1, ["t", "y"])]
+        {
+            let (mut store, local, saved) = after_restore(1);
+            let mut rival = Service::clone(&saved["s"].service);
+            (rival.id, rival.created) = ("t".to_owned(), service_created);
+            store.put("services/t", &rival);
+            store.put("secrets/y", &secret("y", secret_created));
+            settle(&mut store, &local, &saved);
+            let services = &store.state.services;
+            let ids = services
+                .live()
+                .map(|service| &service.id)
+                .chain(services.secrets.keys());
+            assert_eq!(ids.map(String::as_str).collect::<Vec<_>>(), winners);
+        }
+    }
+
+    #[test]
+    fn stopped_task_is_written_back_only_after_a_restore() {
+        let (mut store, mut local, saved) = after_restore(1);
+        local.get_mut("0").unwrap().container = Some(Observed::default());
+        assert!(write_back(&store.state, AGENT, &local, &saved).is_some());
+        store.delete("restored/a");
+        assert_eq!(write_back(&store.state, AGENT, &local, &saved), None);
+    }
+}

@@ -1,0 +1,229 @@
+//! Creates, changes and removes secrets and configs. Their data arrives here already encrypted.
+
+use std::collections::BTreeSet;
+
+use berth_wire::transaction::Transaction;
+
+use super::{Secret, SecretKind, ServiceError, error, guard, keys};
+use crate::state::State;
+use crate::writes::TransactionBuilder;
+
+/// Swarm's limit for a secret. Data of this size or more is refused.
+const MAX_SECRET_KIB: usize = 500;
+/// Swarm's limit for a config, which still fits in a transaction as base64. Data of this size or more is refused.
+const MAX_CONFIG_KIB: usize = 1_000;
+/// Swarm's limit for a name. Longer ones are refused.
+const MAX_NAME_BYTES: usize = 64;
+/// Every host holds all secrets and configs in memory. Further ones are refused.
+const MAX_SECRETS: usize = 1_000;
+/// Every listing of the cluster's keys carries all encrypted data. More is refused.
+const MAX_TOTAL_MIB: usize = 8;
+/// The labels share a transaction with the data. More are refused.
+const MAX_LABELS_KIB: usize = 16;
+
+/// Checks the size of data before its encryption.
+///
+/// # Errors
+/// If it is empty or too large.
+pub fn check_size(kind: SecretKind, bytes: usize) -> Result<(), ServiceError> {
+    let kib = match kind {
+        SecretKind::Secret => MAX_SECRET_KIB,
+        SecretKind::Config => MAX_CONFIG_KIB,
+    };
+    let (kind, limit) = (kind.as_str(), kib << 10);
+    if (1..limit).contains(&bytes) {
+        return Ok(());
+    }
+    let message = format!("{kind} data must be larger than 0 and less than {limit} bytes ({kib} KiB)");
+    Err(error(400, message))
+}
+
+/// Builds the transaction that creates a secret or config of generation 1, or else replaces the previous generation.
+/// `sealed` is the encrypted data of a new `version`.
+///
+/// # Errors
+/// If the name is invalid, taken or changed, the previous generation is not the stored one, or a limit is exceeded.
+pub fn put_secret(state: &State, secret: &Secret, sealed: Option<&str>) -> Result<Transaction, ServiceError> {
+    let (kind, name) = (secret.kind.as_str(), &secret.name);
+    let stored = state.services.secrets.get(&secret.id);
+    match stored {
+        None if secret.generation == 1 => check_new(state, secret)?,
+        None => return Err(error(404, format!("{kind} {name} not found"))),
+        Some(old) if old.generation + 1 != secret.generation => return Err(error(500, "update out of sequence")),
+        Some(old) if old.name != *name => return Err(error(400, format!("{kind} {:?} cannot be renamed", old.name))),
+        Some(_) => {}
+    }
+    let label_bytes: usize = secret.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
+    if label_bytes > MAX_LABELS_KIB << 10 {
+        let message = format!("{kind} {name:?}: the labels exceed the limit of {MAX_LABELS_KIB} KiB");
+        return Err(error(400, message));
+    }
+    let mut writes = TransactionBuilder::default();
+    if let Some(sealed) = sealed {
+        check_total_size(state, secret, sealed)?;
+        writes.set(keys::secret_data(&secret.version), &sealed);
+    } else if stored.is_none_or(|old| old.version != secret.version) {
+        return Err(error(400, format!("{kind} {name:?} has no data")));
+    }
+    Ok(guard::finish(state, writes.set(keys::secret(&secret.id), secret)))
+}
+
+fn check_new(state: &State, secret: &Secret) -> Result<(), ServiceError> {
+    guard::check_supported(state)?;
+    let (kind, name) = (secret.kind.as_str(), &secret.name);
+    if !is_valid_name(name) {
+        let message = format!(
+            "invalid name, only {MAX_NAME_BYTES} [a-zA-Z0-9-_.] characters allowed, and the start and end character \
+             must be [a-zA-Z0-9]"
+        );
+        return Err(error(400, message));
+    }
+    if with_same_name(state, secret).is_some() {
+        return Err(error(409, format!("{kind} {name} already exists")));
+    }
+    if state.services.secrets.len() >= MAX_SECRETS {
+        let message = format!("too many secrets and configs, the limit is {MAX_SECRETS}");
+        return Err(error(400, message));
+    }
+    Ok(())
+}
+
+fn is_valid_name(name: &str) -> bool {
+    let is_alphanumeric = |letter: char| letter.is_ascii_alphanumeric();
+    name.len() <= MAX_NAME_BYTES
+        && name.starts_with(is_alphanumeric)
+        && name.ends_with(is_alphanumeric)
+        && name
+            .chars()
+            .all(|letter| is_alphanumeric(letter) || "-_.".contains(letter))
+}
+
+/// Another secret of the same kind and name, ignoring case.
+pub(super) fn with_same_name<'a>(state: &'a State, secret: &Secret) -> Option<&'a Secret> {
+    let mut all = state.services.secrets.values().map(|other| &*other.value);
+    all.find(|other| {
+        other.id != secret.id && other.kind == secret.kind && other.name.eq_ignore_ascii_case(&secret.name)
+    })
+}
+
+/// Data that the scheduler is about to delete does not count, so a secret can be replaced at the limit.
+fn check_total_size(state: &State, secret: &Secret, sealed: &str) -> Result<(), ServiceError> {
+    let services = &state.services;
+    let others = services.secrets.values().filter(|other| other.id != secret.id);
+    let files = services.revisions.values().flat_map(|revision| &revision.spec.files);
+    let mut versions: BTreeSet<&str> = others.map(|other| other.version.as_str()).collect();
+    versions.extend(files.map(|file| file.version.as_str()));
+    let kept = versions
+        .into_iter()
+        .filter_map(|version| services.secret_data.get(version));
+    if kept.map(|data| data.len()).sum::<usize>() + sealed.len() <= MAX_TOTAL_MIB << 20 {
+        return Ok(());
+    }
+    let message = format!(
+        "the encrypted secrets and configs, with the earlier versions that services use, would exceed the limit of \
+         {MAX_TOTAL_MIB} MiB"
+    );
+    Err(error(400, message))
+}
+
+/// Builds the transaction that removes a secret or config. Its data stays for as long as a revision names it.
+///
+/// # Errors
+/// If it does not exist, or a service uses it.
+pub fn remove_secret(state: &State, id: &str) -> Result<Transaction, ServiceError> {
+    let services = &state.services;
+    let Some(secret) = services.secrets.get(id) else {
+        return Err(error(404, format!("secret or config {id} not found")));
+    };
+    let users = services.live().filter(|service| {
+        let revision = services.revision(&service.current.revision);
+        revision.is_some_and(|revision| revision.spec.files.iter().any(|file| file.secret == id))
+    });
+    let mut users: Vec<&str> = users.map(|service| service.name.as_str()).collect();
+    if users.is_empty() {
+        return Ok(guard::finish(
+            state,
+            TransactionBuilder::default().delete(keys::secret(id)),
+        ));
+    }
+    users.sort_unstable();
+    let noun = if users.len() == 1 { "service" } else { "services" };
+    let (kind, name, users) = (secret.kind.as_str(), &secret.name, users.join(", "));
+    let message = format!("{kind} '{name}' is in use by the following {noun}: {users}");
+    Err(error(400, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::Change;
+    use crate::services::guard::tests::Store;
+
+    fn secret(id: &str, name: &str, generation: u64) -> Secret {
+        Secret {
+            id: id.to_owned(),
+            name: name.to_owned(),
+            generation,
+            version: format!("v{generation}"),
+            ..Secret::default()
+        }
+    }
+
+    fn store_with(sealed: &str) -> Store {
+        let mut store = Store::default();
+        assert!(store.write(&put_secret(&store.state, &secret("x", "key", 1), Some(sealed)).unwrap()));
+        store
+    }
+
+    #[test]
+    fn names_generations_and_labels_are_checked() {
+        let store = store_with("data");
+        let (mut config, mut labelled) = (secret("y", "key", 1), secret("x", "key", 2));
+        config.kind = SecretKind::Config;
+        labelled.labels.insert("k".to_owned(), "v".repeat(MAX_LABELS_KIB << 10));
+        for (secret, status) in [
+            (secret("y", "site_1.pem", 1), None),
+            (secret("y", "", 1), Some(400)),
+            (secret("y", "a/b", 1), Some(400)),
+            (secret("y", "KEY", 1), Some(409)),
+            (config, None),
+            (secret("y", "key", 2), Some(404)),
+            (secret("x", "key", 2), None),
+            (secret("x", "key", 1), Some(500)),
+            (secret("x", "new", 2), Some(400)),
+            (labelled, Some(400)),
+        ] {
+            let result = put_secret(&store.state, &secret, Some("data"));
+            assert_eq!(result.err().map(|error| error.status), status, "{secret:?}");
+        }
+    }
+
+    #[test]
+    fn sizes_have_swarms_limits() {
+        for (kind, limit) in [(SecretKind::Secret, 512_000), (SecretKind::Config, 1_024_000)] {
+            let accepted = [0, 1, limit - 1, limit].map(|bytes| check_size(kind, bytes).is_ok());
+            assert_eq!(accepted, [false, true, true, false]);
+        }
+    }
+
+    #[test]
+    fn replaced_data_counts_only_while_a_revision_has_it() {
+        let mut store = store_with(&"a".repeat(MAX_TOTAL_MIB << 20));
+        assert!(put_secret(&store.state, &secret("y", "other", 1), Some("b")).is_err());
+        assert!(put_secret(&store.state, &secret("x", "key", 2), Some("b")).is_ok());
+        store.add_service();
+        assert!(put_secret(&store.state, &secret("x", "key", 2), Some("b")).is_err());
+    }
+
+    #[test]
+    fn removing_a_service_frees_its_secrets_at_once() {
+        let mut store = store_with("data");
+        let mut service = store.add_service();
+        let message = remove_secret(&store.state, "x").unwrap_err().message;
+        assert_eq!(message, "secret 'key' is in use by the following service: web");
+        service.change = Change::Remove;
+        store.put("services/s", &service);
+        assert!(store.write(&remove_secret(&store.state, "x").unwrap()));
+        assert!(store.state.services.secrets.is_empty());
+    }
+}

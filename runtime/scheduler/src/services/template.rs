@@ -1,0 +1,212 @@
+//! Swarm's placeholders, such as `{{.Task.Slot}}`. Of Go's templates, only fields and label lookups are supported.
+
+use serde_json::Value;
+
+use super::{ID_LEN, Service, ServiceError, Task, error, swarm_id};
+use crate::state::State;
+
+/// Bounds how far a spec can grow by repeating a label. A template that uses a longer one is refused.
+const MAX_LABEL_BYTES: usize = 4096;
+
+/// The values of the placeholders for one task.
+#[derive(Debug)]
+pub(super) struct Context<'a> {
+    service_id: &'a str,
+    service_name: &'a str,
+    labels: &'a Value,
+    host_id: &'a str,
+    host_name: &'a str,
+    architecture: &'a str,
+    task_id: &'a str,
+    task_name: String,
+    slot: String,
+}
+
+/// Expands `text` for a task on the host with the ID `host`, where it need not be placed yet.
+pub(crate) fn expand(text: &str, state: &State, service: &Service, task: &Task, host: &str) -> String {
+    let expanded = Context::new(state, service, task, host).expand(text);
+    expanded.unwrap_or_else(|_| text.to_owned())
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn new(state: &'a State, service: &'a Service, task: &'a Task, host: &'a str) -> Self {
+        let architecture = state.hosts.get(host).and_then(|host| host.facts.get("architecture"));
+        Self {
+            service_id: &service.id,
+            service_name: &service.name,
+            labels: &service.current.spec["Labels"],
+            host_id: host,
+            host_name: state.host_name(host),
+            // Hosts report `GOARCH` names, while Swarm shows `uname` names.
+            architecture: match architecture.map_or("", String::as_str) {
+                "amd64" => "x86_64",
+                "arm64" => "aarch64",
+                other => other,
+            },
+            task_id: swarm_id(&task.id),
+            task_name: task.name(&service.name),
+            slot: task.slot_name(),
+        }
+    }
+
+    /// A typical task of a service that may not exist yet, to validate its spec.
+    pub(super) fn sample(name: &'a str, labels: &'a Value) -> Self {
+        let id = &"0123456789abcdef0123456789abcdef"[..ID_LEN];
+        let service_name = if name.is_empty() { "service" } else { name };
+        Self {
+            service_id: id,
+            service_name,
+            labels,
+            host_id: "node",
+            host_name: "node",
+            architecture: "x86_64",
+            task_id: id,
+            task_name: format!("{service_name}.1.{id}"),
+            slot: "1".to_owned(),
+        }
+    }
+
+    /// Expands all templates of a `ContainerSpec`. Leaves invalid ones as they are, and returns the first error.
+    pub(super) fn expand_container(&self, container: &mut Value) -> Option<ServiceError> {
+        let mut first_error = None;
+        for_each_template(container, &mut |field, value| {
+            let Value::String(text) = value else { return };
+            // A variable's name is not a template.
+            let start = if field == "Env" {
+                text.find('=').unwrap_or(text.len())
+            } else {
+                0
+            };
+            match self.expand(&text[start..]) {
+                Ok(expanded) => text.replace_range(start.., &expanded),
+                Err(reason) => {
+                    let message = format!("invalid template in TaskTemplate.ContainerSpec.{field}: {reason}");
+                    first_error.get_or_insert(error(400, message));
+                }
+            }
+        });
+        first_error
+    }
+
+    fn expand(&self, text: &str) -> Result<String, String> {
+        let (mut expanded, mut rest) = (String::new(), text);
+        while let Some((literal, opened)) = rest.split_once("{{") {
+            let (action, after) = opened.split_once("}}").ok_or("unclosed action")?;
+            expanded.push_str(literal);
+            expanded.push_str(self.evaluate(action.trim())?);
+            rest = after;
+        }
+        expanded.push_str(rest);
+        Ok(expanded)
+    }
+
+    fn evaluate(&self, action: &str) -> Result<&str, String> {
+        Ok(match action {
+            ".Service.ID" => self.service_id,
+            ".Service.Name" => self.service_name,
+            ".Node.ID" => self.host_id,
+            ".Node.Hostname" => self.host_name,
+            ".Node.Platform.Architecture" => self.architecture,
+            ".Node.Platform.OS" => "linux",
+            ".Task.ID" => self.task_id,
+            ".Task.Name" => self.task_name.as_str(),
+            ".Task.Slot" => self.slot.as_str(),
+            _ => self.label(label_name(action).ok_or_else(|| format!("can't evaluate field {action}"))?)?,
+        })
+    }
+
+    fn label(&self, name: &str) -> Result<&str, String> {
+        let value = self.labels[name].as_str().unwrap_or_default();
+        if value.len() > MAX_LABEL_BYTES {
+            return Err(format!("label {name:?} is longer than {MAX_LABEL_BYTES} bytes"));
+        }
+        Ok(value)
+    }
+}
+
+/// The name in `.Service.Labels.NAME` or `index .Service.Labels "NAME"`.
+fn label_name(action: &str) -> Option<&str> {
+    if let Some(name) = action.strip_prefix(".Service.Labels.") {
+        let is_identifier = !name.is_empty() && name.chars().all(|letter| letter.is_alphanumeric() || letter == '_');
+        return is_identifier.then_some(name);
+    }
+    let arguments = action.strip_prefix("index ")?.trim_start();
+    let quoted = arguments.strip_prefix(".Service.Labels ")?.trim_start();
+    ['"', '`'].into_iter().find_map(|quote| {
+        let name = quoted.strip_prefix(quote)?.strip_suffix(quote)?;
+        (!name.contains([quote, '\\'])).then_some(name)
+    })
+}
+
+/// Visits each value of a `ContainerSpec` that Swarm expands, with the name of its top-level field.
+fn for_each_template(container: &mut Value, visit: &mut dyn FnMut(&str, &mut Value)) {
+    let mut visit_at = |field: &str, parent: &mut Value, pointer: &str| match parent.pointer_mut(pointer) {
+        Some(Value::Array(list)) => list.iter_mut().for_each(|value| visit(field, value)),
+        Some(Value::Object(map)) => map.values_mut().for_each(|value| visit(field, value)),
+        Some(value) => visit(field, value),
+        None => {}
+    };
+    visit_at("Hostname", container, "/Hostname");
+    visit_at("Env", container, "/Env");
+    if let Some(Value::Array(mounts)) = container.get_mut("Mounts") {
+        for mount in mounts {
+            for pointer in [
+                "/Source",
+                "/Target",
+                "/VolumeOptions/Labels",
+                "/VolumeOptions/DriverConfig/Options",
+            ] {
+                visit_at("Mounts", mount, pointer);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::services::parse::tests::{cluster, deploy, spec_with, task};
+
+    #[test]
+    fn expands_every_placeholder() {
+        let mut state = cluster();
+        let service = deploy(
+            &mut state,
+            &spec_with("Labels", json!({ "tier": "{{.Task.ID}}", "a.b": "c" })),
+        );
+        let (task, id) = (task('1', 2, ""), "1".repeat(ID_LEN));
+        for (text, expected) in [
+            ("{plain}}", "{plain}}"),
+            ("{{.Service.ID}}/{{ .Service.Name }}-{{.Task.Slot}}!", "s1/web-2!"),
+            ("{{.Node.ID}} {{.Node.Hostname}}", "id-a a"),
+            ("{{.Node.Platform.OS}}/{{.Node.Platform.Architecture}}", "linux/x86_64"),
+            ("{{.Task.ID}}", id.as_str()),
+            ("{{.Task.Name}}", format!("web.2.{id}").as_str()),
+            ("{{.Service.Labels.tier}}", "{{.Task.ID}}"),
+            (
+                r#"{{index .Service.Labels "a.b"}}{{index .Service.Labels `none`}}"#,
+                "c",
+            ),
+        ] {
+            assert_eq!(expand(text, &state, &service, &task, "id-a"), expected);
+        }
+    }
+
+    #[test]
+    fn refuses_other_actions() {
+        let labels = json!({ "long": "x".repeat(MAX_LABEL_BYTES + 1) });
+        for text in [
+            "{{}}",
+            "{{.Task.Slot",
+            "{{.Task.Color}}",
+            "{{.Task.Slot | print}}",
+            "{{.Service.Labels.a.b}}",
+            "{{.Service.Labels.long}}",
+            r#"{{index .Service.Labels "a" "b"}}"#,
+        ] {
+            assert!(Context::sample("web", &labels).expand(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Services on hosts that fail, restart or leave, and in a store that is restored.
+
+use std::path::Path;
+
+use berth_harness::{request, request_unix};
+
+use super::*;
+use crate::recovery::restore_backup_on_members;
+use crate::{put_key, schedule_only_on};
+
+fn power_on(cluster: &mut Fixture, index: u8) {
+    cluster.swarm.lan().heal();
+    cluster.swarm.hosts().start_host(index, &format!("host{index}"));
+}
+
+/// Waits until three tasks of `web` run without the last host.
+#[track_caller]
+fn expect_failover(cluster: &Fixture) -> Vec<Task> {
+    cluster.expect_serving("web", |tasks| tasks.len() == 3 && !hosts_of(tasks).contains(&2))
+}
+
+#[test]
+fn replicas_of_a_lost_host_run_elsewhere_and_its_global_task_returns_after_the_reboot() {
+    let mut cluster = Fixture::start();
+    cluster.swarm.build_app("web:1", "one");
+    cluster.create_data("secret", "token", "sesame").ok();
+    let port = if cluster.is_berth() { "-p 8080:80" } else { "" };
+    let before = cluster.run_service("web", 3, &format!("--replicas 3 {port} web:1"));
+    let agents = cluster.run_service("agent", 3, &format!("--mode global --secret token {IDLE}"));
+
+    cluster.swarm.power_off(2);
+    let after = expect_failover(&cluster);
+    assert_eq!(count_kept(&before, &after), 2);
+    if cluster.is_berth() {
+        // Swarm still counts the lost host's tasks.
+        cluster.expect_lines(
+            "service ls --format '{{.Name}} {{.Replicas}}'",
+            &["agent 2/2", "web 3/3"],
+        );
+        expect_eq(
+            || {
+                (0..20)
+                    .map(|round| cluster.fetch(round % 2, 8080))
+                    .find(|page| page != "one")
+            },
+            None::<String>,
+        );
+
+        power_on(&mut cluster, 2);
+        let rebooted = cluster.expect_serving("agent", |tasks| tasks.len() == 3 && count_kept(&agents, tasks) == 2);
+        assert_eq!(rebooted[2].read("/run/secrets/token"), "sesame");
+        cluster.expect_page(8080, "one");
+        cluster.expect_kept("web", &after);
+        assert_eq!(containers_running_on(cluster.hosts(), 2).len(), 1);
+    }
+}
+
+#[test]
+fn partition_uses_no_restart_attempt_and_keeps_the_global_task() {
+    let cluster = Fixture::start_berth();
+    cluster.swarm.build_app("web:1", "one");
+    let before = cluster.run_service("web", 3, "--replicas 3 --restart-max-attempts 1 web:1");
+    let agents = cluster.run_service("agent", 3, &format!("--mode global {IDLE}"));
+    let cut_off = before.iter().position(|task| task.host == Some(2)).unwrap();
+
+    cluster.swarm.lan().isolate(2);
+    let after = expect_failover(&cluster);
+    assert!(before[cut_off].is_alive());
+    assert_eq!(
+        sorted_lines(cluster.docker_on(2, "service ls --format {{.Name}}").ok()),
+        ["agent", "web"],
+        "reads need no majority"
+    );
+    cluster.swarm.lan().heal();
+    expect_eq(|| before[cut_off].is_alive(), false);
+    cluster.expect_kept("agent", &agents);
+    cluster.expect_registered("web", 3);
+
+    // moby/moby#32416: the partition used up the slot's only attempt.
+    cluster.kill(&after[cut_off]);
+    let restarted = cluster.expect_serving("web", |tasks| tasks.len() == 3 && count_kept(&after, tasks) == 2);
+    cluster.kill(&restarted[cut_off]);
+    cluster.expect_kept("web", &cluster.expect_running("web", 2));
+}
+
+#[test]
+fn task_stays_with_its_volume_unless_it_is_stateless() {
+    let mut cluster = Fixture::start_berth();
+    let arguments = "--mount src=data,dst=/data --stop-signal KILL app sh -c 'echo -n x >> /data/starts; sleep 10000'";
+    let mut tasks = schedule_only_on(cluster.hosts(), 2, || cluster.run_service("db", 1, arguments));
+    expect_eq(|| tasks[0].read("/data/starts"), "x");
+    let drain = cluster.hosts().run_berth(0, &["drain", "host2"]);
+    assert_prints(&drain, 1, &["db.1 stays: volume data"]);
+    assert!(tasks[0].is_alive());
+    let mut expect_next_start = |cluster: &Fixture, starts: &str| {
+        tasks = cluster.expect_replaced("db", &tasks);
+        expect_eq(|| tasks[0].read("/data/starts"), starts);
+        tasks[0].clone()
+    };
+
+    cluster.update("db", "--force").ok();
+    let updated = expect_next_start(&cluster, "xx");
+    cluster.expect_update_state("db", "completed");
+    // moby/swarmkit#2373: a restarted task got an empty volume on another host.
+    cluster.kill(&updated);
+    expect_next_start(&cluster, "xxx");
+
+    cluster.swarm.power_off(2);
+    let reason = "waits for host host2, which has its volume data";
+    cluster.expect_tasks("db", |tasks| tasks.iter().any(|task| task.error == reason));
+    cluster.expect_kept("db", &[]);
+    power_on(&mut cluster, 2);
+    expect_next_start(&cluster, "xxxx");
+
+    cluster.update("db", "-d --label-add berth.stateless=true").ok();
+    assert_ne!(expect_next_start(&cluster, "x").host, Some(2));
+}
+
+#[test]
+fn tasks_outlive_their_daemon_and_end_when_their_host_leaves() {
+    const METRICS_ADDRESS: &str = "127.0.0.1:9323";
+    let mut cluster = Fixture::start_berth();
+    cluster.swarm.build_app("web:1", "one");
+    cluster.create_data("secret", "token", "sesame").ok();
+    let web = cluster.run_service("web", 3, "--replicas 3 --secret token -p 8080:80 web:1");
+    let addresses = cluster.expect_registered("web", 3);
+    let mount = format!(
+        "--mount type=bind,src={},dst=/docker.sock",
+        cluster.swarm.socket(1).display()
+    );
+    let proxy = cluster.run_service("proxy", 1, &format!("{mount} --constraint node.hostname==host1 {IDLE}"));
+
+    // One of these hosts runs the scheduler.
+    for index in 0..3 {
+        let hosts = cluster.swarm.hosts();
+        assert!(hosts.process(index).stop().success());
+        hosts.start_host_with(index, &format!("host{index}"), &["--metrics-addr", METRICS_ADDRESS]);
+        put_key(hosts, index, "restarted", "yes");
+    }
+    cluster.expect_kept("web", &web);
+    cluster.expect_page(8080, "one");
+    assert_eq!(cluster.expect_registered("web", 3), addresses);
+    assert!(web.iter().all(|task| task.read("/run/secrets/token") == "sesame"));
+    let socket = proxy[0].path("/docker.sock");
+    until("the API at the mounted socket", TIMEOUT, || {
+        let response = request_unix(Path::new(&socket), "GET", "/services/web", &[], b"").ok()?;
+        (response.status == 200).then_some(())
+    });
+    let scrape = || request(METRICS_ADDRESS.parse().unwrap(), "GET", "/metrics", &[], b"");
+    for kind in ["desired", "running"] {
+        let sample = format!("berth_service_replicas_{kind}{{service=\"web\"}} 3");
+        until(&sample, TIMEOUT, || {
+            cluster
+                .swarm
+                .lan()
+                .on_host(0, scrape)
+                .ok()?
+                .text()
+                .contains(&sample)
+                .then_some(())
+        });
+    }
+
+    cluster.hosts().run_berth(2, &["leave"]).ok();
+    assert_eq!(cluster.docker_on(2, "ps -aq").ok(), "");
+    cluster.docker_on(2, "service ls").assert_fails("not a swarm manager");
+    assert_eq!(
+        cluster.docker_on(2, "info -f {{.Swarm.LocalNodeState}}").ok(),
+        "inactive"
+    );
+    assert_eq!(count_kept(&web, &expect_failover(&cluster)), 2);
+}
+
+#[test]
+fn restored_backup_keeps_later_updates_services_and_secrets() {
+    let mut cluster = Fixture::start_berth();
+    cluster.create_data("secret", "early", "in the backup").ok();
+    let old = cluster.run_service("web", 3, &format!("--replicas 3 --secret early --hostname old {IDLE}"));
+    let backup = cluster.swarm.path(0, "backup").display().to_string();
+    cluster.hosts().run_berth(0, &["backup", &backup]).ok();
+    cluster.update("web", "--update-parallelism 0 --hostname new").ok();
+    let web = cluster.expect_replaced("web", &old);
+    cluster.create_data("secret", "late", "not in the backup").ok();
+    let db = cluster.run_service("db", 1, &format!("--secret late {IDLE}"));
+
+    restore_backup_on_members(cluster.swarm.hosts(), &backup);
+    (0..3).for_each(|index| power_on(&mut cluster, index));
+    cluster.expect_kept("web", &web);
+    cluster.expect_kept("db", &db);
+    cluster.expect_lines("secret ls --format {{.Name}}", &["early", "late"]);
+
+    // New tasks show that the store has the specs and the data again.
+    cluster.docker("service scale -d web=4 db=2").ok();
+    let scaled = cluster.expect_running("web", 4);
+    assert_eq!(scaled[..3], web);
+    assert_eq!(scaled[3].read("/etc/hostname").trim(), "new");
+    assert_eq!(scaled[3].read("/run/secrets/early"), "in the backup");
+    assert_eq!(
+        cluster.expect_running("db", 2)[1].read("/run/secrets/late"),
+        "not in the backup"
+    );
+}
