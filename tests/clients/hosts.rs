@@ -134,6 +134,26 @@ services:
     project.compose(&hosts, 1, 2, &["down"]);
 }
 
+#[test]
+fn compose_services_that_share_a_host_path_start_on_one_host() {
+    const FILE: &str = "
+x-app: &app
+  {image: app, command: sleep 600, stop_signal: SIGKILL, volumes: ['./data:/data'], environment: ['constraint:node!=host0']}
+services: {one: *app, two: *app, three: *app}
+";
+    need_root();
+    let hosts = Hosts::start(&Berth::new(env!("CARGO_BIN_EXE_berth")), 3);
+    hosts.join_all();
+    let project = Project::new(FILE);
+    project.compose(&hosts, 1, 0, &["up", "-d"]);
+    for at in [1, 2] {
+        project.compose(&hosts, 1, at, &["run", "-d", "one"]);
+        project.compose(&hosts, 1, at, &["up", "-d", "--scale", &format!("two={}", at + 1)]);
+    }
+    let counts = [0, 1, 2].map(|at| hosts.docker(at)[0].ok(&["ps", "-q"]).lines().count());
+    assert!(counts.contains(&7), "{counts:?}");
+}
+
 fn check_projects_from_every_host(network_mode: &str) {
     let hosts = start_cluster(network_mode);
     // Remove the image from host 0 so that only one host has it, as it would after a build.

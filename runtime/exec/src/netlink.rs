@@ -33,7 +33,7 @@ pub(crate) use message::{Message, attributes, find_attribute, read_string};
 use route::Link;
 pub(crate) use socket::{Family, InterfaceMonitor, Socket};
 pub(crate) use subnets::HostSubnets;
-pub use subnets::{UsedSubnet, subnet_of_bridge, taken_subnets};
+pub use subnets::{UsedSubnet, has_specific_route, subnet_of_bridge, taken_subnets};
 use sysctl::Sysctls;
 pub(crate) use sysctl::{get as get_setting, set as set_setting};
 pub(crate) use topology::{LinkSnapshot, PortState};

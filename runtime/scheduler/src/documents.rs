@@ -58,6 +58,9 @@ pub struct Request {
     /// Identifies which replica of a Compose service the container is. Needed because Compose creates a
     /// replica's replacement while the old container still holds the host ports.
     pub slot: String,
+    /// The sources of a Compose container's bind mounts, if the cluster network was on.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub host_paths: BTreeSet<String>,
     /// The body of the Docker create request.
     pub create: Value,
     /// Create request bodies for the container's networks, by id.

@@ -11,6 +11,7 @@
 //! or can never apply. When a transaction's outcome is unknown, the scheduler rewrites the key to find out.
 
 mod handover;
+mod host_paths;
 mod moves;
 mod requests;
 mod round;

@@ -130,6 +130,8 @@ fn measure_starts(hosts: &Hosts, network: &str) -> anyhow::Result<(f64, f64)> {
     let names = Vec::from_iter((0..configured_rounds(50)).map(|round| format!("start{round}")));
     // The first start in an overlay also creates its bridge.
     start_container(&socket, "first", network)?;
+    // Let the announcer, when it is idle, delete the empty directories of the previous batch.
+    std::thread::sleep(std::time::Duration::from_secs(2));
     let (before, mut times) = (counters()?.0, Vec::new());
     for name in &names {
         let started = Instant::now();

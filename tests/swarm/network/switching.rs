@@ -82,8 +82,35 @@ fn new_cluster_takes_its_range_and_reports_an_address_that_is_taken_during_a_lea
             |output| output.code == 1 && format!("{output:?}").contains("another owner"),
         );
     }
+    let client = run_on(&hosts, 1, "client", "--network red");
+    expect_that(|| client.resolve("new"), |addresses| addresses.len() == 1);
+    assert!(client.resolve("old").is_empty());
     docker_on(&hosts, 1, "rm -f old").ok();
     expect_healthy(&hosts);
+    assert_why_knows_network_options(&hosts);
+}
+
+fn assert_why_knows_network_options(hosts: &Hosts) {
+    docker_on(
+        hosts,
+        0,
+        "network create --internal -o com.docker.network.bridge.enable_icc=false closed",
+    )
+    .ok();
+    for (index, name, network) in [(0, "one", "closed"), (0, "two", "closed"), (1, "outer", "host")] {
+        docker_on(
+            hosts,
+            index,
+            &format!("run -d --name {name} --network {network} app sleep 600"),
+        )
+        .ok();
+    }
+    assert_prints(&berth_line(hosts, 0, "why two --from one"), 1, &["enable_icc=false"]);
+    assert_prints(
+        &berth_line(hosts, 0, "why outer --from one"),
+        1,
+        &["only internal networks"],
+    );
 }
 
 #[test]
@@ -98,6 +125,8 @@ fn range_never_takes_the_address_of_a_machine_that_a_host_uses() {
     assert_prints(&created, 0, &["encrypted, range 10.64.0.0/13"]);
     docker_on(&hosts, 0, "network create -d overlay --subnet 10.56.0.0/24 red").assert_fails("contains 10.56.0.7");
     run_shell_on_host(&hosts, 0, "ip route add 10.0.0.0/8 dev eth0 table 52");
+    expect_healthy(&hosts);
+    run_shell_on_host(&hosts, 0, "ip rule add lookup 52");
     assert_prints(
         &berth_line(&hosts, 0, "network check"),
         1,

@@ -113,6 +113,18 @@ async fn inspect_end(joined: &JoinedHost, reference: &str) -> Result<PathEnd, Cl
         inspected = engine.container(owner).await?.unwrap_or_default();
     }
     end.networks = inspected.network_settings.networks;
+    for name in end.networks.keys() {
+        let network = engine.network(name).await?.unwrap_or_default();
+        if network["Internal"] == true {
+            end.internal.insert(name.clone());
+        }
+        if matches!(
+            network["Options"]["com.docker.network.bridge.enable_icc"].as_str(),
+            Some("false" | "0")
+        ) {
+            end.without_icc.insert(name.clone());
+        }
+    }
     Ok(end)
 }
 

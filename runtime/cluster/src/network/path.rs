@@ -1,6 +1,6 @@
 //! Explains whether one container reaches another, for `berth why --from`. No I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use berth_scheduler::State;
@@ -19,6 +19,10 @@ pub(crate) struct PathEnd {
     pub(crate) state: String,
     /// The networks of its network namespace, by name.
     pub(crate) networks: BTreeMap<String, EndpointSettings>,
+    /// The names of those that are internal.
+    pub(crate) internal: BTreeSet<String>,
+    /// The names of those with `enable_icc=false`.
+    pub(crate) without_icc: BTreeSet<String>,
 }
 
 pub(crate) fn explain_path(state: &State, report: &NetworkReport, from: &PathEnd, to: &PathEnd) -> PathReport {
@@ -62,8 +66,19 @@ fn find_route(state: &State, report: &NetworkReport, from: &PathEnd, to: &PathEn
         }
     });
     let (network, endpoint) = shared
-        .min_by_key(|(name, _)| *name == "bridge")
+        .min_by_key(|(name, _)| (to.without_icc.contains(*name), *name == "bridge"))
         .ok_or("they share no network")?;
+    if to.without_icc.contains(network)
+        && from
+            .networks
+            .get(network)
+            .is_some_and(|own| own.ip_address != endpoint.ip_address)
+    {
+        return Err(format!("the network {network} has enable_icc=false"));
+    }
+    if network == "host" && !is_local && from.networks.keys().all(|name| from.internal.contains(name)) {
+        return Err(format!("{} has only internal networks", from.name));
+    }
     for end in [to, from] {
         match end.state.as_str() {
             "running" => {}
@@ -163,6 +178,7 @@ mod tests {
                 host: host.to_owned(),
                 state: state.to_owned(),
                 networks: [(network.to_owned(), endpoint)].into(),
+                ..PathEnd::default()
             }
         };
         let from = end(["a", "running", "bridge", "172.17.0.2"]);

@@ -10,7 +10,7 @@ use berth_wire::network::Mode;
 use serde_json::Value;
 
 use super::networks::network_id_in;
-use super::request::{describe_first_host_path, first_specific_host_ip, named_volumes};
+use super::request::{describe_first_host_path, first_specific_host_ip, host_paths, named_volumes};
 use super::{RESPONSE_TIMEOUT, Router};
 use crate::agent::documents::{
     COMPOSE_PROJECT_LABEL, is_overlay, is_user_network, network_create_body, referenced_containers,
@@ -151,6 +151,16 @@ impl Router {
                 false,
             );
         }
+        self.pin_to_path_host(request, parsed);
+        Ok(pinned)
+    }
+
+    fn pin_to_path_host(&self, request: &mut Request, parsed: &CreateRequest) {
+        let config = &parsed.host_config;
+        if parsed.config.labels.contains_key(COMPOSE_PROJECT_LABEL) && self.store.snapshot().network.mode() != Mode::Off
+        {
+            request.host_paths = host_paths(config, true).map(str::to_owned).collect();
+        }
         if let Some(description) = self.pinning_host_path(config) {
             // If the container has a hard placement constraint, its host path (such as a bind mount) refers
             // to the host that the constraint selects, not to this one.
@@ -165,7 +175,6 @@ impl Router {
                 is_chosen,
             );
         }
-        Ok(pinned)
     }
 
     /// Whether a new container must run on this host because it uses a local path, address, volume or container.

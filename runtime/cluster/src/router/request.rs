@@ -149,12 +149,19 @@ pub(super) fn named_volumes(host: &HostConfig) -> impl Iterator<Item = &str> {
         .filter(|source| !source.starts_with('/'))
 }
 
+/// The sources of a request's bind mounts.
+pub(super) fn host_paths(host: &HostConfig, skips_system_files: bool) -> impl Iterator<Item = &str> {
+    mount_sources(host)
+        .filter(move |(source, is_read_only)| !(skips_system_files && *is_read_only && is_system_file(source)))
+        .map(|(source, _)| source)
+        .filter(|source| source.starts_with('/'))
+}
+
 /// Describes the first host path or device that a request uses.
 pub(super) fn describe_first_host_path(host: &HostConfig, skips_system_files: bool) -> Option<String> {
-    let path = mount_sources(host)
-        .filter(|(source, is_read_only)| !(skips_system_files && *is_read_only && is_system_file(source)))
-        .find(|(source, _)| source.starts_with('/'))
-        .map(|(path, _)| format!("path {path}"));
+    let path = host_paths(host, skips_system_files)
+        .next()
+        .map(|path| format!("path {path}"));
     let mut devices = host.devices.iter().flatten().map(|device| device.path_on_host.as_str());
     path.or_else(|| {
         devices

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::host_paths::path_filters;
 use super::round::SchedulingRound;
 use super::timers::Timer;
 use crate::documents::{LocalResource, Placement, Plan, Rejection, Request, ResourceLocation};
-use crate::host_selection::{HostCheck, PlacementQuery, meets_constraints};
+use crate::host_selection::{HostCheck, PlacementQuery};
 use crate::keys;
 use crate::state::{Container, Stored};
 
@@ -30,10 +31,16 @@ struct PendingContainer<'a> {
     request: &'a Stored<Request>,
 }
 
-/// The containers that use each network, container or volume, with their hosts.
-type ResourceUsers<'a> = BTreeMap<&'a LocalResource, Vec<(&'a str, &'a str)>>;
+/// The placed containers that use host-local resources, with their hosts.
+#[derive(Debug, Default)]
+struct ResourceUsers<'a> {
+    /// The IDs of those that use each network, container or volume.
+    by_resource: BTreeMap<&'a LocalResource, Vec<(&'a str, &'a str)>>,
+    /// Those with host paths, by ID.
+    host_paths: BTreeMap<&'a str, (&'a Request, &'a str)>,
+}
 
-/// Adds the container to `users` under each network, container and volume that it depends on.
+/// Adds the container to `users` under each resource that it depends on.
 fn record_resource_use<'a>(users: &mut ResourceUsers<'a>, id: &'a str, container: &'a Container, host: &'a str) {
     let pins = container.request.iter().flat_map(|request| &request.value.pins);
     let volumes = pins
@@ -45,7 +52,14 @@ fn record_resource_use<'a>(users: &mut ResourceUsers<'a>, id: &'a str, container
         .flat_map(|requirements| &requirements.ties)
         .chain(volumes)
     {
-        users.entry(tie).or_default().push((id, host));
+        users.by_resource.entry(tie).or_default().push((id, host));
+    }
+    if let Some(request) = container
+        .request
+        .as_ref()
+        .filter(|request| !request.host_paths.is_empty())
+    {
+        users.host_paths.insert(id, (&request.value, host));
     }
 }
 
@@ -69,7 +83,7 @@ impl<'a> SchedulingRound<'a, '_> {
             return;
         }
         waiting.sort_by_key(|pending| pending.request.index);
-        let (mut names, mut users) = (BTreeMap::new(), ResourceUsers::new());
+        let (mut names, mut users) = (BTreeMap::new(), ResourceUsers::default());
         for (id, container) in &state.containers {
             if let Some(host) = container.host() {
                 names.insert(container.name(), id.as_str());
@@ -206,10 +220,15 @@ impl<'a> SchedulingRound<'a, '_> {
     /// host are moving.
     fn placement_query(&self, pending: PendingContainer<'a>, users: &ResourceUsers<'a>) -> Option<PlacementQuery<'a>> {
         let mut query = PlacementQuery::new(self.ledger(), [(pending.id, pending.container)].into_iter());
+        let others = users
+            .host_paths
+            .iter()
+            .filter(|(id, _)| **id != pending.id)
+            .map(|(_, placed)| *placed);
+        query
+            .filters
+            .extend(path_filters(self.state, &pending.request.value, others));
         for pin in &pending.request.value.pins {
-            if is_host_path(pin) && (pin.is_soft || !pending.request.requirements.overlays.is_empty()) {
-                self.stay_with_path(&mut query, &pending.request.value);
-            }
             let mut resource_users = self.containers_using_resource(pin, users);
             resource_users.retain(|(id, _)| *id != pending.id);
             if resource_users.iter().any(|(id, _)| self.moving.contains(id)) {
@@ -241,34 +260,6 @@ impl<'a> SchedulingRound<'a, '_> {
         Some(query)
     }
 
-    /// Keeps a Compose container with the files in its host path, even if no bridge network holds the project together.
-    fn stay_with_path(&self, query: &mut PlacementQuery<'a>, request: &Request) {
-        if request.slot.is_empty() {
-            return;
-        }
-        let (mut replaced, mut project) = (Vec::new(), Vec::new());
-        for container in self.state.containers.values() {
-            if let (Some(other), Some(host)) = (&container.request, container.host())
-                && container.reported_status().is_some()
-                && other.pins.iter().any(is_host_path)
-                && meets_constraints(self.state, host, request)
-            {
-                let shares_overlay = !other.requirements.overlays.is_disjoint(&request.requirements.overlays);
-                project.extend(shares_overlay.then_some(host));
-                replaced.extend((other.slot == request.slot).then_some(host));
-            }
-        }
-        if !replaced.is_empty() {
-            query.filters.push(HostCheck::OneOf(
-                "has the host path of the container that it replaces".to_owned(),
-                replaced,
-            ));
-        }
-        query
-            .preferences
-            .push(HostCheck::OneOf("has the project's host paths".to_owned(), project));
-    }
-
     /// The containers, with their hosts, that determine where the resource `pin` is now, since it moves with
     /// them. Empty for a volume with data, which never moves.
     fn containers_using_resource(
@@ -284,6 +275,7 @@ impl<'a> SchedulingRound<'a, '_> {
             .container()
             .and_then(|id| Some((id, self.state.containers.get(id)?.host()?)));
         users
+            .by_resource
             .get(&pin.tie)
             .into_iter()
             .flatten()
@@ -319,10 +311,6 @@ impl<'a> SchedulingRound<'a, '_> {
         writes.set_with_ttl(keys::document_key("refusals", pending.id), &rejection, REJECTION_TTL);
         self.queue_transaction(writes.evict_and_delete(pending.id, pending.container));
     }
-}
-
-fn is_host_path(pin: &ResourceLocation) -> bool {
-    pin.tie == LocalResource::Host && pin.description.starts_with("path ")
 }
 
 impl Rejection {

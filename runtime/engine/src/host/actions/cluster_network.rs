@@ -11,6 +11,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use berth_exec::netlink::has_specific_route;
 use berth_exec::nft::forwarding_obstacle;
 use berth_exec::tunnel::{Tunnel, TunnelConfig, device_name, host_addresses};
 use berth_exec::{ClusterRules, ExecError};
@@ -373,9 +374,9 @@ impl ClusterHost {
                 let mut routes = policy.iter().map(|used| Cidr::new(used.address, used.prefix_len));
                 let route =
                     routes.find(|route| (8..=range.prefix_len).contains(&route.prefix_len) && route.overlaps(range))?;
-                Some(format!(
-                    "its policy route to {route} covers the cluster's range {range}"
-                ))
+                // The main table has only an `unreachable` route to the first address.
+                has_specific_route(range.address)
+                    .then(|| format!("its policy route to {route} covers the cluster's range {range}"))
             });
             let taken = shared.launcher.taken_subnets()?.into_iter().chain(policy);
             let mut routes: BTreeSet<Cidr> = taken.map(|used| Cidr::new(used.address, used.prefix_len)).collect();

@@ -145,7 +145,12 @@ impl NameTable {
             return Some(linked);
         }
         if let Some(own) = view.aliases.get(&name) {
-            return Some(own.clone());
+            return Some(
+                own.iter()
+                    .copied()
+                    .filter(|address| !self.is_in_conflict(*address))
+                    .collect(),
+            );
         }
         let mut found = BTreeSet::new();
         for (id, network) in &view.networks {
@@ -153,11 +158,18 @@ impl NameTable {
             let suffix = format!(".{}", network.to_lowercase());
             let short = name.strip_suffix(&suffix);
             for spelling in std::iter::once(name.as_str()).chain(short) {
-                found.extend(names.and_then(|names| names.get(spelling)).into_iter().flatten());
+                let local = names.and_then(|names| names.get(spelling)).into_iter().flatten();
+                found.extend(local.filter(|address| !self.is_in_conflict(**address)));
                 found.extend(self.remote_addresses(id, spelling));
             }
         }
         Some(found).filter(|found| !found.is_empty())
+    }
+
+    /// Whether a local container has this address, but packets to it reach another owner.
+    fn is_in_conflict(&self, address: IpAddr) -> bool {
+        let mut conflicts = self.cluster.iter().flat_map(|cluster| &cluster.conflicts);
+        conflicts.any(|(_, taken)| address == *taken)
     }
 
     fn remote_addresses(&self, network: &str, name: &str) -> impl Iterator<Item = IpAddr> {

@@ -30,6 +30,13 @@ fn default_route_does_not_count_as_specific_route() {
         let gateway = Ipv4Addr::new(172, 29, 0, 9);
         socket.request(route::default_route_message(gateway, index)).unwrap();
         assert_eq!(routes_to(&addresses).unwrap(), before);
+        // A VPN's 128.0.0.0/1 stands for the default route.
+        let half = Message::new(route::RTM_NEWROUTE, route::NLM_F_CREATE)
+            .fixed_header(&[2, 1, 0, 0, 254, 3, 0, 1, 0, 0, 0, 0])
+            .attribute(RTA_DST, &[128, 0, 0, 0])
+            .attribute(RTA_GATEWAY, &gateway.octets());
+        socket.request(half).unwrap();
+        assert_eq!(routes_to(&addresses).unwrap(), before);
         // Equivalent to `ip route add 172.24.0.0/16 via 172.29.0.9`.
         let fixed = [2, 16, 0, 0, 254, 3, 0, 1, 0, 0, 0, 0];
         let route = Message::new(route::RTM_NEWROUTE, route::NLM_F_CREATE)

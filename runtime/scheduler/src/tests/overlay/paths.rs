@@ -13,33 +13,36 @@ fn member(name: &str, overlays: &[&str], constraints: &[&str]) -> Request {
 }
 
 #[test]
-fn compose_containers_stay_with_a_host_path_that_constraints_chose() {
+fn compose_containers_stay_with_the_host_paths_of_their_project() {
     let mut cluster = Cluster::with_network(&["abcd"]);
-    for (name, service, rule, host) in [
-        ("db", "db", "node!=a", "b"),
-        ("backup", "backup", "node!=a", "b"),
-        ("logs", "logs", "node==c", "c"),
-        ("new_db", "db", "node!=a", "b"),
-        ("moved_db", "db", "node==d", "d"),
+    for (name, project, service, path, rule, outcome) in [
+        ("db", "shop", "db", "/srv/db", Some("node!=a"), "b"),
+        ("backup", "shop", "backup", "/srv", Some("node!=a"), "b"),
+        ("logs", "shop", "logs", "/srv/db/", Some("node==c"), "c"),
+        ("new_logs", "shop", "logs", "/srv/db", Some("node!=a"), "c"),
+        ("new_db", "shop", "db", "/srv/db", Some("node!=d"), "b"),
+        ("shell", "shop", "shell", "/srv/x", None, "add constraint:node==b"),
+        ("other_path", "shop", "web", "/srv2", None, "a"),
+        ("other_project", "blog", "db", "/srv/db", None, "a"),
+        ("agent", "shop", "agent", "/run/docker.sock", Some("node==d"), "d"),
+        ("proxy", "shop", "proxy", "/run/docker.sock", None, "a"),
+        ("exporter", "shop", "exporter", "/", None, "a"),
     ] {
-        let mut request = member(name, &[if name == "new_db" { "blue" } else { "red" }], &[rule]);
-        (request.service, request.slot) = (service.to_owned(), service.to_owned());
+        let mut request = member(name, &[name], rule.as_slice());
+        request.create = json!({ "Labels": {
+            "com.docker.compose.project": project, "com.docker.compose.service": service } });
+        request.host_paths.insert(path.to_owned());
         request.pins.push(ResourceLocation {
             tie: LocalResource::Host,
-            description: "path /srv".to_owned(),
+            description: format!("path {path}"),
             hosts: vec!["a".to_owned()],
-            is_soft: true,
+            is_soft: rule.is_some(),
         });
-        assert_eq!(cluster.run_container(&request), host, "{name}");
-        if name == "logs" {
-            // Without a constraint the path means the client's host, which does not have the files.
-            (request.name, request.constraints, request.pins[0].is_soft) = ("new_logs".to_owned(), Vec::new(), false);
-            assert!(
-                cluster
-                    .run_container(&request)
-                    .contains("the container that it replaces")
-            );
-        }
+        let result = cluster.run_container(&request);
+        assert!(
+            result == outcome || outcome.len() > 1 && result.contains(outcome),
+            "{name}: {result}"
+        );
     }
 }
 

@@ -1,0 +1,113 @@
+//! Keeps the containers of a Compose project with the host paths that they share. Unlike a bridge network, an
+//! overlay would let them spread, and see an empty directory.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use crate::documents::Request;
+use crate::host_selection::{HostCheck, meets_constraints};
+use crate::state::State;
+
+/// The labels that identify a Compose container, from the widest to the narrowest.
+const IDENTITY_LABELS: [&str; 3] = [
+    "com.docker.compose.project",
+    "com.docker.compose.service",
+    "com.docker.compose.container-number",
+];
+/// Paths that describe a host and hold no project's files.
+const SYSTEM_PATHS: [&str; 8] = [
+    "/dev",
+    "/proc",
+    "/sys",
+    "/run/docker.sock",
+    "/var/run/docker.sock",
+    "/run/berth",
+    "/etc/timezone",
+    "/lib/modules",
+];
+
+/// A bind mount of an existing container.
+struct PathUse<'a> {
+    host: &'a str,
+    path: &'a str,
+    /// How many leading [`IDENTITY_LABELS`] the container shares with the new one.
+    shared_labels: usize,
+}
+
+/// One filter for each path of `request` that its project already uses on a host that meets its constraints.
+/// `placed` has the other containers that were requested with host paths, with their hosts.
+pub(super) fn path_filters<'a>(
+    state: &'a State,
+    request: &'a Request,
+    placed: impl Iterator<Item = (&'a Request, &'a str)>,
+) -> Vec<HostCheck<'a>> {
+    if request.host_paths.is_empty() {
+        return Vec::new();
+    }
+    let mut uses = project_uses(state, request, placed);
+    uses.retain(|used| holds_files(used.path) && meets_constraints(state, used.host, request));
+    let paths = request.host_paths.iter().filter(|path| holds_files(path));
+    let filters = paths.filter_map(|path| {
+        let overlaps =
+            |used: &&PathUse<'a>| Path::new(path).starts_with(used.path) || Path::new(used.path).starts_with(path);
+        let closest = uses.iter().filter(overlaps).map(|used| used.shared_labels).max()?;
+        let users = uses
+            .iter()
+            .filter(overlaps)
+            .filter(|used| used.shared_labels == closest);
+        let hosts: BTreeSet<&str> = users.map(|used| used.host).collect();
+        let name = state.host_name(hosts.first()?);
+        let description =
+            format!("the project has {path} on {name} (run Compose there, or add constraint:node=={name})");
+        Some(HostCheck::OneOf(description, hosts.into_iter().collect()))
+    });
+    filters.collect()
+}
+
+fn project_uses<'a>(
+    state: &'a State,
+    request: &'a Request,
+    placed: impl Iterator<Item = (&'a Request, &'a str)>,
+) -> Vec<PathUse<'a>> {
+    let identity = |request: &'a Request| IDENTITY_LABELS.map(|label| request.create["Labels"][label].as_str());
+    let own = identity(request);
+    let mut uses = Vec::new();
+    let mut add = |host: &'a str, other: [Option<&str>; 3], path: &'a str| {
+        let shared_labels = own
+            .iter()
+            .zip(other)
+            .take_while(|(own, other)| own.is_some() && *own == other)
+            .count();
+        uses.extend((shared_labels > 0).then_some(PathUse {
+            host,
+            path,
+            shared_labels,
+        }));
+    };
+    for (other, host) in placed {
+        for path in &other.host_paths {
+            add(host, identity(other), path);
+        }
+    }
+    // Containers that were created at a host's own socket, or while the network was off.
+    for host in state.hosts.keys() {
+        for listed in state.containers_listed_on(host) {
+            for mount in listed.mounts.iter().filter(|mount| mount.kind == "bind") {
+                add(
+                    host,
+                    IDENTITY_LABELS.map(|label| listed.labels.get(label).map(String::as_str)),
+                    &mount.source,
+                );
+            }
+        }
+    }
+    uses
+}
+
+fn holds_files(path: &str) -> bool {
+    let path = Path::new(path);
+    path.starts_with("/dev/shm")
+        || !SYSTEM_PATHS
+            .iter()
+            .any(|system| path.starts_with(system) || Path::new(system).starts_with(path))
+}
