@@ -110,6 +110,7 @@ async fn collect_evidence(
     }
     changes.sort_by(|one, other| other.time.cmp(&one.time));
     Ok(DiscoveryEvidence {
+        is_placed: placed.is_some(),
         container,
         silent_hosts,
         now: berth_engine::clock::render(berth_engine::clock::now()),

@@ -279,7 +279,7 @@ fn services_keep_the_invariants() {
 }
 
 /// Like [`KNOWN_SEEDS`], in the order of [`ServiceBug::ALL`].
-const KNOWN_SERVICE_SEEDS: [u64; 12] = [0, 0, 0, 1, 1, 0, 0, 0, 0, 3, 2, 0];
+const KNOWN_SERVICE_SEEDS: [u64; 12] = [0, 0, 0, 1, 1, 2, 2, 2, 7, 3, 6, 0];
 
 #[test]
 fn services_detect_each_injected_bug() {

@@ -190,6 +190,9 @@ impl Cluster {
         self.stop_agents().await;
         if !keeps_containers {
             joined.agent.record_shutdown().await;
+            if let Err(error) = crate::secrets::detach_task_files(&self.settings.run_dir) {
+                tracing::warn!(%error, "cannot unmount the secrets of tasks");
+            }
         } else if !joined.identity.is_cloned_host() {
             joined.heartbeat.extend_lease().await;
         }

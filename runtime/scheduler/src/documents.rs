@@ -81,6 +81,9 @@ pub struct Image {
     pub digest: String,
     /// The CPU architecture, as a `GOARCH` name.
     pub architecture: String,
+    /// When it got that name, in Unix nanoseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tagged: Option<i64>,
 }
 
 /// The resources that a container reserves on its host, and its colocation requirements.

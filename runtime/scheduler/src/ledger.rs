@@ -2,7 +2,7 @@
 //! and by assignments made in the current scheduling pass.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::cluster::{Availability, HostDocument, HostSettings, HostStatus, Reserved};
 use berth_wire::network::Transport;
@@ -36,6 +36,8 @@ pub(crate) struct HostUsage<'a> {
     pub(crate) standby_count: usize,
     /// The number of tasks on this host that have not ended.
     pub(crate) task_count: usize,
+    /// The local volumes of those tasks, which the host may not have created or reported yet.
+    pub(crate) task_volumes: BTreeSet<&'a String>,
 }
 
 /// A container's reservations and all its host ports; `None` if it has exited.
@@ -65,6 +67,7 @@ pub(crate) fn accounted_hosts(container: &Container) -> impl Iterator<Item = &st
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TaskResources<'a> {
     pub(crate) reserved: &'a Reserved,
+    volumes: &'a BTreeSet<String>,
     reported_ports: &'a [Port],
 }
 
@@ -74,8 +77,10 @@ impl<'a> TaskResources<'a> {
         if task.has_ended() {
             return None;
         }
+        let spec = &state.services.revision(&task.task.revision)?.spec;
         Some(Self {
-            reserved: &state.services.revision(&task.task.revision)?.spec.reserved,
+            reserved: &spec.reserved,
+            volumes: &spec.volumes,
             reported_ports: task.report.map(|report| report.ports.as_slice()).unwrap_or_default(),
         })
     }
@@ -116,6 +121,7 @@ impl<'a> HostUsage<'a> {
             replicas: BTreeMap::new(),
             standby_count: 0,
             task_count: 0,
+            task_volumes: BTreeSet::new(),
         }
     }
 
@@ -135,6 +141,7 @@ impl<'a> HostUsage<'a> {
     fn add_task(&mut self, resources: TaskResources<'a>) {
         self.reserve(resources.reserved, resources.ports());
         self.task_count += 1;
+        self.task_volumes.extend(resources.volumes);
     }
 
     fn reserve(&mut self, reserved: &Reserved, ports: impl Iterator<Item = Cow<'a, str>>) {
@@ -162,6 +169,13 @@ impl<'a> HostUsage<'a> {
     pub(crate) fn has_image(&self, id: &str) -> bool {
         self.status
             .is_some_and(|status| status.inventory.images.contains_key(id))
+    }
+
+    pub(crate) fn has_volume(&self, name: &String) -> bool {
+        self.task_volumes.contains(name)
+            || self
+                .status
+                .is_some_and(|status| status.inventory.volumes.contains(name))
     }
 
     pub(crate) fn label(&self, name: &str) -> Option<&'a str> {
@@ -259,6 +273,7 @@ impl<'a> ResourceLedger<'a> {
         if let Some(account) = self.host_usage_mut(host) {
             account.add_task(TaskResources {
                 reserved: &spec.reserved,
+                volumes: &spec.volumes,
                 reported_ports: &[],
             });
         }

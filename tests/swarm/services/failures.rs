@@ -99,3 +99,21 @@ fn crash_loop_backs_off_keeps_its_logs_and_gives_up() {
         .ok();
     cluster.expect_running("crash", 1);
 }
+
+#[test]
+fn one_off_task_succeeds_and_cannot_return_to_a_removed_secret() {
+    let cluster = Fixture::start_berth();
+    cluster.create_data("secret", "token", "sesame").ok();
+    cluster
+        .create(
+            "migrate",
+            "--detach=false --restart-condition none --secret token app true",
+        )
+        .ok();
+    cluster.update("migrate", "--secret-rm token").ok();
+    cluster.docker("secret rm token").ok();
+    cluster
+        .docker("service rollback migrate")
+        .assert_fails("/run/secrets/token has been removed");
+    assert_prints(&cluster.update("migrate", "--args false"), 1, &["non-zero exit (1)"]);
+}

@@ -91,6 +91,10 @@ fn task_stays_with_its_volume_unless_it_is_stateless() {
     expect_eq(|| tasks[0].read("/data/starts"), "x");
     let drain = cluster.hosts().run_berth(0, &["drain", "host2"]);
     assert_prints(&drain, 1, &["db.1 stays: volume data"]);
+    cluster
+        .hosts()
+        .run_berth(2, &["leave"])
+        .assert_fails("db.1 has its volume data on host2");
     assert!(tasks[0].is_alive());
     let mut expect_next_start = |cluster: &Fixture, starts: &str| {
         tasks = cluster.expect_replaced("db", &tasks);
@@ -199,4 +203,39 @@ fn restored_backup_keeps_later_updates_services_and_secrets() {
         cluster.expect_running("db", 2)[1].read("/run/secrets/late"),
         "not in the backup"
     );
+}
+
+#[test]
+fn removed_host_stops_its_tasks_and_takes_no_image_with_it() {
+    let cluster = Fixture::start_berth();
+    cluster.swarm.build_app("web", "one");
+    let old = cluster.run_service("web", 3, "--replicas 3 --update-parallelism 0 web");
+    cluster.swarm.build_app("web", "two");
+    cluster.update("web", "-d").ok();
+    let new = cluster.expect_replaced("web", &old);
+    cluster.hosts().run_berth(1, &["hosts", "rm", "--force", "host0"]).ok();
+    cluster.expect_lines("ps -aq", &[]);
+
+    // The remaining hosts have the tag only on the first build.
+    cluster
+        .docker_on(1, "service update -q --no-resolve-image --force web")
+        .ok();
+    expect_eq(|| new.iter().any(Task::is_alive), false);
+    let container = containers_running_on(cluster.hosts(), 1).into_iter().next().unwrap();
+    assert_eq!(
+        cluster
+            .docker_on(1, &format!("exec {container} cat /www/index.html"))
+            .ok(),
+        "two"
+    );
+}
+
+#[test]
+fn new_service_waits_until_a_removed_one_has_left_its_volume() {
+    let cluster = Fixture::start_berth();
+    let arguments = "--mount src=data,dst=/data --stop-grace-period 2s app sleep 10000";
+    let old = cluster.run_service("db", 1, arguments).remove(0);
+    cluster.docker("service rm db").ok();
+    let new = cluster.run_service("db", 1, arguments).remove(0);
+    assert_eq!((new.host, old.is_alive()), (old.host, false));
 }

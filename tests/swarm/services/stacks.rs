@@ -59,6 +59,7 @@ fn stack_is_deployed_changed_removed_and_deployed_again() {
     );
     assert_eq!(client[0].read("/run/secrets/token"), "sesame");
     expect_page_at(&cluster, "web", "one");
+    expect_page_at(&cluster, "tasks.web", "one");
     cluster.expect_lines("stack ls --format '{{.Name}} {{.Services}}'", &["shop 2"]);
     cluster.expect_lines("stack services --format {{.Replicas}} shop", &["1/1", "2/2"]);
     cluster.expect_lines(
@@ -77,6 +78,7 @@ fn stack_is_deployed_changed_removed_and_deployed_again() {
     cluster.expect_kept("shop_web", &web);
 
     // moby/moby#35048: a changed config failed the deploy.
+    cluster.docker("service scale -d shop_web=3").ok();
     let changed = deploy(&cluster, "two");
     if cluster.is_berth() {
         changed.ok();
@@ -90,7 +92,7 @@ fn stack_is_deployed_changed_removed_and_deployed_again() {
             cluster.expect_registered("web", 2)
         );
         cluster.docker("service rollback -d shop_web").ok();
-        cluster.expect_replaced("shop_web", &updated);
+        cluster.expect_serving("shop_web", |tasks| tasks.len() == 3 && count_kept(&updated, tasks) == 0);
         expect_page_at(&cluster, "web", "one");
     } else {
         changed.assert_fails("only updates to Labels are allowed");

@@ -35,6 +35,8 @@ pub(super) struct DiscoveryEvidence {
     pub(super) changes: Vec<ChangeLogEntry>,
     /// The result of asking the engine for a container with the name given to `berth why`.
     pub(super) container: ContainerLookup,
+    /// Whether the cluster has a container or service of this name.
+    pub(super) is_placed: bool,
     /// The names of the cluster's hosts that do not respond.
     pub(super) silent_hosts: Vec<String>,
     /// The current time, in RFC 3339 format.
@@ -98,6 +100,7 @@ pub(super) fn explain(evidence: &DiscoveryEvidence) -> Explanation {
             None if matches!(evidence.container, ContainerLookup::Incomplete) => {
                 "no service has this name, and a host that may have such a container does not respond".to_owned()
             }
+            None if evidence.is_placed => "nothing of it runs with a port".to_owned(),
             None => "no service and no container with a port has this name".to_owned(),
         };
         instances.push(InstanceDiagnosis {

@@ -182,6 +182,7 @@ impl World {
             is_endpoint: claim.running,
         });
         let balancer = Balancer {
+            aliases: [].into(),
             name: SERVICE.to_owned(),
             ports: vec![IngressPort {
                 protocol: Transport::Tcp,

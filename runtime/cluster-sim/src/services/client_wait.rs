@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::task::Poll;
 
 use berth_scheduler::State;
-use berth_scheduler::services::constraints::count_slots;
+use berth_scheduler::services::Service;
 use berth_scheduler::services::docker::{Filters, list_tasks, service_document};
-use berth_scheduler::services::{Phase, Service};
 use serde_json::Value;
 
 use super::bugs::ServiceBug;
@@ -117,17 +116,6 @@ fn has_failed(view: &State, service: &Service) -> bool {
             .is_some_and(|status| !status.failure.is_empty())
 }
 
-/// Whether a service lacks tasks although its deploy is complete, so that no deadline applies any more.
-fn is_degraded(state: &State, service: &Service) -> bool {
-    let counts = count_slots(
-        state,
-        service,
-        &state.services.tasks_where(|task| task.service == service.id),
-    );
-    let status = state.services.status(service);
-    counts.up_to_date < counts.desired && status.is_some_and(|status| status.phase == Phase::Completed)
-}
-
 impl World {
     pub(super) fn poll_waits(&mut self, host: usize) {
         let mut waits = std::mem::take(&mut self.hosts[host].daemon.waits);
@@ -177,8 +165,7 @@ impl World {
             .iter()
             .flat_map(|host| &host.daemon.waits)
             .try_for_each(|wait| {
-                let is_exempt = wait.service(state).is_none_or(|service| is_degraded(state, service));
-                check_invariant(is_exempt, 8, || {
+                check_invariant(wait.service(state).is_none(), 8, || {
                     format!("the client still waits for {:?}", wait.command)
                 })
             })

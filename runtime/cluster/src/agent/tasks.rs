@@ -31,7 +31,7 @@ pub(crate) struct Tasks {
     records: TaskRecords,
     services: ServiceRecords,
     files: TaskFiles,
-    /// [`View::reloads`] of the last pass, if that found nothing to write back; otherwise 0.
+    /// [`View::reloads`] of the last pass, if that found nothing to write back or report; otherwise 0.
     written_back_at: AtomicU64,
 }
 
@@ -136,12 +136,16 @@ async fn reconcile(
         commit_transaction(agent, "", &transaction, false).await;
         return false;
     }
-    tasks.written_back_at.store(view.reloads, Ordering::Relaxed);
+    let steps = plan_steps(view, own, &local, now_nanos());
+    let has_reported = !steps.iter().any(|(_, step)| matches!(step, TaskStep::Write(_)));
+    tasks
+        .written_back_at
+        .store(if has_reported { view.reloads } else { 0 }, Ordering::Relaxed);
     tasks
         .services
         .replace(services_to_save(view, own.host, &local, &saved))
         .await;
-    running.spawn(agent, plan_steps(view, own, &local, now_nanos()));
+    running.spawn(agent, steps);
     true
 }
 
@@ -195,8 +199,8 @@ impl RunningSteps {
     }
 }
 
-/// Removes all tasks of a host that leaves its cluster. The loop must have stopped. Tries every task, and returns the
-/// first error.
+/// Removes all tasks of a host that leaves its cluster. The loop must have stopped or lost its lease. Tries every
+/// task, and returns the first error.
 pub(crate) async fn remove_all(agent: &Arc<AgentState>) -> Result<(), ClusterError> {
     let ids: Vec<String> = agent.tasks.records.lock().keys().cloned().collect();
     let mut results = Vec::new();

@@ -66,11 +66,12 @@ async fn list_tasks(InCluster(joined): InCluster, Query(query): Query<ReadQuery>
     let view = joined.store.services_view().await?;
     let client = headers.get(header::USER_AGENT);
     let is_docker_cli = client.is_some_and(|client| client.as_bytes().starts_with(b"Docker-Client/"));
-    json_response(&docker::list_tasks(
-        &view,
-        &parse_filters(&query.filters)?,
-        is_docker_cli,
-    )?)
+    let filters = parse_filters(&query.filters)?;
+    let tasks = docker::list_tasks(&view, &filters, is_docker_cli)?;
+    if is_docker_cli {
+        tokio::time::sleep(docker::poll_delay(&view, &filters, now_nanos())).await;
+    }
+    json_response(&tasks)
 }
 
 async fn inspect_task(InCluster(joined): InCluster, Path(reference): Path<String>) -> ApiResult {
@@ -178,8 +179,12 @@ async fn deploy_spec(
     let view = joined.store.snapshot();
     let dry_run = prepare(&view.state, Some((Image::default(), String::new())))?;
     command(&view.state, &dry_run)?;
+    // `service scale` sends back the stored spec, whose networks are IDs. A stack file has their names, and deploys a
+    // rebuilt tag or new secret even together with a new number of replicas.
+    let first_network = |spec: &Value| spec["TaskTemplate"]["Networks"][0]["Target"].clone();
+    let is_read_back = first_network(&spec) == first_network(&dry_run.parsed.spec);
     let image = match view.services.all.get(id) {
-        Some(service) if commands::only_scales(&view, service, &dry_run.parsed) => None,
+        Some(service) if is_read_back && commands::only_scales(&view, service, &dry_run.parsed) => None,
         service => image::resolve(joined, &dry_run.parsed.image, service.map(|one| &*one.value), headers).await?,
     };
     let decide = |state: &State| command(state, &prepare(state, image.clone())?);

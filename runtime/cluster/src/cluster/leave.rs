@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_scheduler::keys::document_key as key;
+use berth_scheduler::services::constraints::bound_replica_on;
 use berth_scheduler::{Container, State};
 use berth_sdk::{EtcdClient, SdkError};
 use berth_wire::cluster::{DIRECTORY, HostDocument};
@@ -51,6 +52,9 @@ impl Cluster {
                 "node {} is not down and can't be removed: run berth leave there, or repeat this with --force",
                 host.name
             )));
+        }
+        if !force {
+            check_no_bound_replica(&state, &host.id)?;
         }
         // Also remove a Raft member with this host's name when the host record does not show it as a member
         // yet. Skip that if another host shares the name, which older versions allowed.
@@ -168,6 +172,7 @@ impl Cluster {
         }
         if !force {
             check_no_container_moving(&state, &own.id)?;
+            check_no_bound_replica(&state, &own.id)?;
         } else if check_no_container_moving(&state, &own.id).is_err() {
             joined
                 .store
@@ -232,6 +237,15 @@ impl Cluster {
         if let Some(running) = self.lock_tasks().as_mut() {
             running.agents = agents;
         }
+    }
+}
+
+fn check_no_bound_replica(state: &State, host: &str) -> Result<(), ClusterError> {
+    match bound_replica_on(state, host).filter(|_| state.hosts.len() > 1) {
+        Some(replica) => Err(ClusterError::Conflict(format!(
+            "{replica}, and would start elsewhere with an empty one: scale the service to 0, or repeat this with --force"
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -69,14 +69,24 @@ impl Cluster {
     }
 }
 
-/// Removes the tunnel of a host that `berth hosts rm` has removed. Its peers have dropped it already, but it
+/// Removes the tunnel and tasks of a host that `berth hosts rm` has removed. Its peers have dropped it already, but it
 /// may have lost access to the store before it saw the change.
 pub(super) async fn watch_removal(joined: Arc<JoinedHost>) {
     let mut renewals = joined.heartbeat.renewed.subscribe();
     loop {
-        joined.network.wait_until_active().await;
+        let has_tasks = joined
+            .store
+            .wait_for_cached_state(Duration::MAX, |_| (!joined.agent.tasks.is_empty()).then_some(()));
+        tokio::select! {
+            () = joined.network.wait_until_active() => {}
+            _ = has_tasks => {}
+        }
         if timeout(RENEWAL_TIMEOUT, renewals.changed()).await.is_err() && is_removed(&joined).await {
             tracing::warn!("this host was removed from its cluster, and leaves the cluster network");
+            // First, so that no overlay stays behind for them.
+            if let Err(error) = crate::agent::tasks::remove_all(&joined.agent).await {
+                tracing::warn!(%error, "cannot remove a task");
+            }
             joined.network.on_removed().await;
         }
     }

@@ -195,8 +195,8 @@ impl ClusterDir {
         let new = path.with_extension("new");
         let mut options = File::options();
         let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
+        let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+        written.inspect_err(|_| drop(fs::remove_file(&new)))?;
         fs::rename(&new, path)?;
         File::open(&self.0)?.sync_all()
     }

@@ -18,7 +18,7 @@ use crate::transport::engines::LOCAL_TIMEOUT;
 use crate::transport::http::{BufferedResponse, from_value, image_path, url_encode};
 
 /// When the image was last tagged.
-fn last_tag_time(image: &ImageInspect) -> Option<OffsetDateTime> {
+pub(super) fn last_tag_time(image: &ImageInspect) -> Option<OffsetDateTime> {
     OffsetDateTime::parse(&image.metadata.last_tag_time, &Rfc3339).ok()
 }
 

@@ -9,6 +9,7 @@ use berth_wire::docker::{CreateRequest, HostConfig};
 use berth_wire::network::Mode;
 use serde_json::Value;
 
+use super::images::last_tag_time;
 use super::networks::network_id_in;
 use super::request::{describe_first_host_path, first_specific_host_ip, host_paths, named_volumes};
 use super::{RESPONSE_TIMEOUT, Router};
@@ -87,6 +88,7 @@ impl Router {
                 .trim_start_matches("sha256:")
                 .starts_with(name.trim_start_matches("sha256:"));
             let image = Image {
+                tagged: last_tag_time(&image).and_then(|time| time.unix_timestamp_nanos().try_into().ok()),
                 name: if is_id { image.id.clone() } else { name.to_owned() },
                 id: image.id,
                 digest: image.repo_digests.into_iter().next().unwrap_or_default(),

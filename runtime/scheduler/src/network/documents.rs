@@ -81,6 +81,8 @@ impl Claim {
 pub struct Balancer {
     /// The service's name.
     pub name: String,
+    /// Its further names, by overlay ID.
+    pub aliases: BTreeMap<String, Vec<String>>,
     /// Its ports in the routing mesh.
     pub ports: Vec<IngressPort>,
     /// Its tasks, including draining ones.

@@ -254,7 +254,7 @@ impl Builder<'_> {
     }
 
     fn add_task_names(&mut self, service: &str, balancer: &Balancer) {
-        let (state, tasks_name) = (self.state, format!("tasks.{}", balancer.name));
+        let state = self.state;
         let tasks = balancer
             .tasks
             .iter()
@@ -262,11 +262,14 @@ impl Builder<'_> {
         for (overlay, address) in tasks.flat_map(|task| &task.addresses) {
             if self.network.overlays.contains_key(overlay) {
                 let is_round_robin = !self.virtual_names.contains(&(service, overlay.as_str()));
-                let names = is_round_robin
-                    .then_some(&balancer.name)
-                    .into_iter()
-                    .chain([&tasks_name]);
-                self.add_names(overlay, names, *address);
+                for name in std::iter::once(&balancer.name).chain(balancer.aliases.get(overlay).into_iter().flatten()) {
+                    let tasks_name = format!("tasks.{name}");
+                    self.add_names(
+                        overlay,
+                        is_round_robin.then_some(name).into_iter().chain([&tasks_name]),
+                        *address,
+                    );
+                }
             }
         }
     }

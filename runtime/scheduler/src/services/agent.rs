@@ -262,7 +262,7 @@ impl AssignedTask<'_> {
             None
         } else if self.container().is_none() {
             Some(TaskStep::Create)
-        } else if task.desired == Desired::Running {
+        } else if task.desired == Desired::Running && !self.awaits_volume() {
             Some(TaskStep::Start)
         } else {
             self.report(TaskReport {
@@ -270,6 +270,24 @@ impl AssignedTask<'_> {
                 ..TaskReport::default()
             })
         }
+    }
+
+    /// Whether a task of a removed service is still stopping on one of this task's volumes.
+    fn awaits_volume(&self) -> bool {
+        let services = &self.state.services;
+        let volumes = |task: &Task| services.revision(&task.revision).map(|revision| &revision.spec.volumes);
+        let Some(own) = volumes(self.stored.task).filter(|own| !own.is_empty()) else {
+            return false;
+        };
+        let users = services.tasks_where(|task| {
+            task.host == self.agent.host
+                && services
+                    .all
+                    .get(&task.service)
+                    .is_some_and(|service| service.is_removed())
+                && volumes(task).is_some_and(|other| !other.is_disjoint(own))
+        });
+        users.iter().any(|task| !task.has_ended())
     }
 
     /// Fills in the report's times and writes it, unless the store has it already.

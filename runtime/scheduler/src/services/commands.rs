@@ -5,9 +5,11 @@ mod ports;
 use berth_wire::transaction::Transaction;
 use serde_json::{Map, Value};
 
-use super::constraints::count_slots;
+use super::constraints::{count_slots, meets_constraints, pinning_volumes};
 use super::parse::ParsedSpec;
-use super::{Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskSpec, error, guard, keys};
+use super::{
+    Change, Deployment, Phase, Revision, Service, ServiceError, Settings, TaskRef, TaskSpec, error, guard, keys,
+};
 use crate::documents::Image;
 use crate::state::State;
 use crate::writes::TransactionBuilder;
@@ -80,7 +82,7 @@ pub fn update_service(state: &State, id: &str, version: u64, deploy: &Deploy) ->
     }
     let mut current = build_deployment(state, old, parsed)?;
     let is_scaling = only_scales(state, old, parsed);
-    let revision = if is_scaling {
+    let revision = if is_scaling && deploy.image.is_none() {
         revision_of(state, old)?.clone()
     } else {
         let revision = build_revision(deploy, state.services.revision(&old.current.revision))?;
@@ -88,19 +90,49 @@ pub fn update_service(state: &State, id: &str, version: u64, deploy: &Deploy) ->
         current.revision = reused.unwrap_or(&deploy.revision_id).clone();
         revision
     };
-    let (change, previous) = classify_update(state, old, &current, is_scaling);
+    let (change, previous) = classify_update(
+        state,
+        old,
+        &current,
+        is_scaling && current.revision == old.current.revision,
+    );
     let service = Service {
         current,
         previous: previous.cloned(),
         ..next_generation(old, change, deploy.now)
     };
+    check_volume_hosts(state, old, &service, &revision.spec)?;
     write_service(state, &service, &revision)
+}
+
+/// Rejects new constraints that a slot could not follow because of its volume.
+fn check_volume_hosts(state: &State, old: &Service, new: &Service, spec: &TaskSpec) -> Result<(), ServiceError> {
+    let slots = 1..=new.current.settings.replicas.unwrap_or(0);
+    for TaskRef { task, .. } in state
+        .services
+        .tasks_where(|task| task.service == old.id && !task.is_retired())
+    {
+        if slots.contains(&task.slot)
+            && let Some(volume) =
+                pinning_volumes(state, new, task).and_then(|own| own.intersection(&spec.volumes).next())
+            && meets_constraints(state, old, &task.host)
+            && !meets_constraints(state, new, &task.host)
+        {
+            let (name, slot, host) = (&old.name, task.slot, state.host_name(&task.host));
+            let message = format!(
+                "the constraints exclude {host}, where {name}.{slot} has its volume {volume}; the label \
+                 berth.stateless=true lets it leave the data behind"
+            );
+            return Err(error(409, message));
+        }
+    }
+    Ok(())
 }
 
 /// Returns a service to its previous spec. `cause` is why the update failed, or empty for a manual rollback.
 ///
 /// # Errors
-/// If the service has changed or has no previous spec, or a port or network of that spec is not available.
+/// If the service has changed or has no previous spec, or a port, network or secret of that spec is not available.
 pub fn roll_back_service(
     state: &State,
     id: &str,
@@ -127,7 +159,20 @@ pub fn roll_back_service(
         rollback_cause: cause.to_owned(),
         ..next_generation(old, Change::Rollback, now)
     };
-    write_service(state, &service, revision_of(state, &service)?)
+    let revision = revision_of(state, &service)?;
+    if let Some(file) = revision
+        .spec
+        .files
+        .iter()
+        .find(|file| !state.services.secrets.contains_key(&file.secret))
+    {
+        return Err(error(
+            409,
+            format!("the previous spec's secret or config at {} has been removed", file.path),
+        ));
+    }
+    check_volume_hosts(state, old, &service, &revision.spec)?;
+    write_service(state, &service, revision)
 }
 
 /// Marks a service as removed, which frees its name, ports and secrets. The scheduler deletes it after its tasks.
@@ -141,8 +186,8 @@ pub fn remove_service(state: &State, id: &str, now: i64) -> Result<Transaction, 
     Ok(guard::finish(state, &mut writes))
 }
 
-/// Whether a spec changes the number of replicas and nothing else. Such an update keeps the image and the
-/// versions of the secrets.
+/// Whether a spec changes the number of replicas and nothing else. Without [`Deploy::image`], such an update
+/// also keeps the versions of the secrets.
 #[must_use]
 pub fn only_scales(state: &State, service: &Service, parsed: &ParsedSpec) -> bool {
     let current = &service.current;
@@ -252,13 +297,10 @@ fn classify_update<'a>(
         && labels(&new.spec) == labels(&old.current.spec)
     {
         let slots = count_slots(state, old, &state.services.tasks_where(|task| task.service == old.id));
-        let is_converged = slots.up_to_date == slots.desired && !is_updating;
-        let change = if is_converged {
-            Change::Unchanged
-        } else {
-            Change::Update
-        };
-        return (change, old.previous.as_ref());
+        let is_stable = is_completed || old.change == Change::Unchanged;
+        if is_stable && slots.up_to_date == slots.desired {
+            return (Change::Unchanged, old.previous.as_ref());
+        }
     }
     // The spec of an unfinished update is not known to work.
     let last_good = old.previous.as_ref().filter(|_| is_updating).unwrap_or(&old.current);
@@ -383,12 +425,12 @@ mod tests {
         let mut state = cluster_with(&deploy("1", 0, &[]));
         let steps = [
             (Phase::Completed, "1", 0, (Change::Unchanged, "1", None)),
-            (Phase::Completed, "2", 1, (Change::Scale, "1", Some("1"))),
+            (Phase::Completed, "1", 1, (Change::Scale, "1", Some("1"))),
             (Phase::Completed, "2", 1, (Change::Update, "2", Some("1"))),
             (Phase::Paused, "3", 1, (Change::Update, "3", Some("1"))),
             (Phase::Deploying, "3", 2, (Change::Update, "3", Some("1"))),
-            (Phase::Completed, "3", 2, (Change::Update, "3", Some("1"))),
-            (Phase::Completed, "1", 2, (Change::Update, "1", Some("3"))),
+            (Phase::Completed, "3", 2, (Change::Update, "3", Some("3"))),
+            (Phase::Completed, "4", 3, (Change::Update, "4", Some("3"))),
         ];
         for (generation, (phase, image, replicas, wanted)) in (1..).zip(steps) {
             let status = ServiceStatus {

@@ -163,6 +163,28 @@ pub(crate) fn is_bound(state: &State, service: &Service, task: &Task) -> bool {
     pinning_volumes(state, service, task).is_some() && state.hosts.contains_key(&task.host)
 }
 
+/// Describes a replica that would start elsewhere with an empty volume if `host` left the cluster.
+#[must_use]
+pub fn bound_replica_on(state: &State, host: &str) -> Option<String> {
+    let tasks = state
+        .services
+        .tasks_where(|task| (task.host == host || task.home == host) && task.slot != 0 && !task.is_retired());
+    tasks.into_iter().find_map(|TaskRef { task, .. }| {
+        let service = state
+            .services
+            .all
+            .get(&task.service)
+            .filter(|service| !service.is_removed())?;
+        let volume = pinning_volumes(state, service, task)?.first()?;
+        Some(format!(
+            "{}.{} has its volume {volume} on {}",
+            service.name,
+            task.slot,
+            state.host_name(host)
+        ))
+    })
+}
+
 /// The hosts that should run a global service, sorted by ID. A paused host keeps the slot that it has, and a drained
 /// host does so if the slot has a local volume.
 #[must_use]

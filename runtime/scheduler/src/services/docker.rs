@@ -11,4 +11,4 @@ mod tests;
 
 pub use filters::Filters;
 pub use services::{list_services, service_document};
-pub use tasks::{find_task, list_tasks, task_document};
+pub use tasks::{find_task, list_tasks, poll_delay, task_document};

@@ -106,6 +106,8 @@ pub struct ServiceStatus {
     pub progress: usize,
     /// The names of the slots whose new task failed within the monitor period.
     pub failed_slots: BTreeSet<String>,
+    /// Whether a slot counts as deployed because its one-off task has succeeded.
+    pub has_finished_tasks: bool,
     /// Why the deploy has failed; otherwise empty.
     pub failure: String,
     /// When the deploy was completed.

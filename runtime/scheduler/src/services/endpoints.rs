@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_wire::transaction::Transaction;
 
-use super::{Service, TaskRef, TaskSpec, TaskState, keys};
+use super::{Port, Service, TaskRef, TaskSpec, TaskState, keys};
 use crate::network::{Balancer, BalancerTask, Claim, claim_virtual_address};
 use crate::state::State;
 use crate::writes::TransactionBuilder;
@@ -39,14 +39,62 @@ fn spec_of<'a>(state: &'a State, revision: &str) -> Option<&'a TaskSpec> {
 }
 
 fn wanted_balancer(state: &State, service: &Service, spec: &TaskSpec, tasks: &[TaskRef<'_>]) -> Option<Balancer> {
-    let tasks: Vec<_> = tasks.iter().filter_map(|task| balancer_task(state, *task)).collect();
-    let ports = &service.current.settings.ingress;
+    let (mut ports, mut excluded) = (Vec::new(), BTreeSet::new());
+    for port in &service.current.settings.ingress {
+        ports.push(served_mapping(state, service, port, tasks, &mut excluded).clone());
+    }
+    let entries = tasks.iter().filter_map(|task| {
+        let mut entry = balancer_task(state, *task)?;
+        entry.is_endpoint &= !excluded.contains(task.task.id.as_str());
+        Some(entry)
+    });
+    let (name, tasks) = (service.name.clone(), entries.collect::<Vec<_>>());
     let is_unused = spec.overlays.is_empty() && ports.is_empty() && tasks.is_empty();
     (!is_unused).then(|| Balancer {
-        name: service.name.clone(),
-        ports: ports.clone(),
+        name,
+        aliases: spec.overlays.clone(),
+        ports,
         tasks,
     })
+}
+
+/// A published port has one target. While an update changes it, this is the newest that a task serves, and the tasks
+/// without it are added to `excluded`.
+fn served_mapping<'a>(
+    state: &'a State,
+    service: &'a Service,
+    port: &'a Port,
+    tasks: &[TaskRef<'a>],
+    excluded: &mut BTreeSet<&'a str>,
+) -> &'a Port {
+    let stored = state
+        .network
+        .balancers
+        .get(&service.id)
+        .map(|balancer| &balancer.value.ports);
+    let previous = service.previous.as_ref().map(|previous| &previous.settings.ingress);
+    let is_earlier = |other: &&Port| {
+        (other.published, other.protocol) == (port.published, port.protocol) && other.target != port.target
+    };
+    let Some(earlier) = stored.into_iter().chain(previous).flatten().find(is_earlier) else {
+        return port;
+    };
+    let serves = |task: &TaskRef<'_>, port: &Port| {
+        task.is_serving()
+            && spec_of(state, &task.task.revision)
+                .is_some_and(|spec| spec.ingress_targets.contains(&(port.target, port.protocol)))
+    };
+    let served = [port, earlier]
+        .into_iter()
+        .find(|port| tasks.iter().any(|task| serves(task, port)))
+        .unwrap_or(port);
+    excluded.extend(
+        tasks
+            .iter()
+            .filter(|task| !serves(task, served))
+            .map(|task| task.task.id.as_str()),
+    );
+    served
 }
 
 /// The entry of a running task with an overlay or ingress port. An active one on a lost host stays an endpoint:

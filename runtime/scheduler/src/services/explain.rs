@@ -66,6 +66,7 @@ pub fn explain_service(state: &State, name: &str) -> Option<PlacementRow> {
             is_settled &= row.is_settled;
             hosts.insert(row.host);
         } else if let Some(reason) = slot.active().next_back().and_then(exit_reason) {
+            hosts.extend(slot.active().map(|task| state.host_name(&task.task.host).to_owned()));
             reasons.push(format!("{} is not restarted: {reason}", slot.name()));
         }
     }

@@ -145,6 +145,9 @@ fn canonical_template(sent: &Value) -> Value {
             entries.sort_by(|one, other| one.pointer(key).map(text).cmp(&other.pointer(key).map(text)));
         }
     }
+    if let Some(Value::Array(variables)) = container.get_mut("Env") {
+        variables.sort_by(|one, other| text(one).split('=').next().cmp(&text(other).split('=').next()));
+    }
     template
 }
 

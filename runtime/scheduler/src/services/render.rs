@@ -1,6 +1,6 @@
 //! Translates a task into the body of the engine's `POST /containers/create`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
@@ -37,7 +37,7 @@ pub fn create_body(state: &State, service: &Service, revision: &Revision, task: 
         "Labels": labels(&container["Labels"], service, task),
         "ExposedPorts": exposed_ports(spec),
         "HostConfig": host_config(spec, &container, files_dir),
-        "NetworkingConfig": { "EndpointsConfig": endpoints(spec, &service.name) },
+        "NetworkingConfig": { "EndpointsConfig": endpoints(spec) },
     }))
 }
 
@@ -110,17 +110,9 @@ fn port_bindings(spec: &TaskSpec) -> BTreeMap<String, Vec<Value>> {
     bindings
 }
 
-/// Only with dnsrr do the service's names belong to its tasks; otherwise they belong to its virtual address.
-fn endpoints(spec: &TaskSpec, service_name: &str) -> Value {
-    let settings = |aliases: &[String]| {
-        if !spec.is_dnsrr {
-            return json!({});
-        }
-        let names: BTreeSet<&str> = aliases.iter().map(String::as_str).chain([service_name]).collect();
-        json!({ "Aliases": names })
-    };
-    let overlays = spec.overlays.iter();
-    overlays.map(|(id, aliases)| (id.as_str(), settings(aliases))).collect()
+/// The service's names belong to its balancer, which leaves out tasks that start or drain.
+fn endpoints(spec: &TaskSpec) -> Value {
+    spec.overlays.keys().map(|id| (id.as_str(), json!({}))).collect()
 }
 
 fn mounts(spec: &TaskSpec, given: &Value, files_dir: &str) -> Vec<Value> {
@@ -162,7 +154,7 @@ mod tests {
     use berth_wire::docker::CreateRequest;
 
     use super::*;
-    use crate::services::parse::tests::{cluster, deploy, set, spec_with, task};
+    use crate::services::parse::tests::{cluster, deploy, spec_with, task};
 
     /// The request as the engine reads it, so that a misspelled field is missing.
     fn render(spec: &Value) -> Value {
@@ -179,7 +171,7 @@ mod tests {
             ["ContainerSpec.Command", ["sh"], "/Entrypoint", ["sh"]],
             ["ContainerSpec.Args", [""], "/Cmd", [""]],
             ["ContainerSpec.TTY", true, "/Tty", true],
-            ["ContainerSpec.Env", ["{{A={{.Task.Slot}}", "B"], "/Env", ["{{A=2", "B"]],
+            ["ContainerSpec.Env", ["{{A={{.Task.Slot}}", "B"], "/Env", ["B", "{{A=2"]],
             ["ContainerSpec.Hostname", "{{.Node.Hostname}}", "/Hostname", "a"],
             ["ContainerSpec.StopGracePeriod", null, "/StopTimeout", 10],
             ["ContainerSpec.StopGracePeriod", 0, "/StopTimeout", 0],
@@ -214,18 +206,6 @@ mod tests {
             body["HostConfig"]["PortBindings"],
             json!({ "53/udp": [{ "HostIp": "", "HostPort": "" }] })
         );
-    }
-
-    #[test]
-    fn tasks_have_the_services_names_only_with_dnsrr() {
-        let mut spec = spec_with("Networks", json!([{ "Target": "front", "Aliases": ["www"] }]));
-        for (mode, aliases) in [("vip", Value::Null), ("dnsrr", json!(["web", "www"]))] {
-            set(&mut spec, "EndpointSpec.Mode", json!(mode));
-            assert_eq!(
-                render(&spec)["NetworkingConfig"]["EndpointsConfig"]["n2"]["Aliases"],
-                aliases
-            );
-        }
     }
 
     #[test]

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::agent::{LocalTask, LocalTasks};
 use super::secrets::with_same_name;
-use super::{Change, Desired, Revision, Secret, Service, Task, guard, keys};
+use super::{Change, Desired, Port, Revision, Secret, Service, Task, guard, keys};
 use crate::documents::RunState;
 use crate::reconcile::Agent;
 use crate::state::{State, Stored};
@@ -187,6 +187,13 @@ fn restore_service(
         }
         *service = as_removed(service);
     }
+    if let Some(writes) = lost
+        .as_mut()
+        .filter(|service| !service.is_removed())
+        .and_then(|service| reclaim_ports(state, service))
+    {
+        return Some(writes);
+    }
     let is_lasting = match &lost {
         Some(service) => !service.is_removed() || stored.is_some() || !tasks.is_empty(),
         None => stored.is_some() && !tasks.is_empty(),
@@ -210,6 +217,30 @@ fn restore_service(
     }
     set_tasks(state, &mut writes, id, &tasks);
     Some(writes)
+}
+
+/// Of two services with one ingress port, the one that was changed last keeps it. Returns the write if that is `lost`.
+/// The other keeps its generation, so that its own hosts can still write back a later one.
+fn reclaim_ports(state: &State, lost: &mut Service) -> Option<TransactionBuilder> {
+    let is_in = |ports: &[Port], port: &Port| {
+        ports
+            .iter()
+            .any(|other| (other.published, other.protocol) == (port.published, port.protocol))
+    };
+    let own = &mut lost.current.settings.ingress;
+    for stored in state.services.live().filter(|other| other.id != lost.id) {
+        let other = &stored.current.settings.ingress;
+        if stored.updated > lost.updated {
+            own.retain(|port| !is_in(other, port));
+        } else if other.iter().any(|port| is_in(own, port)) {
+            let (mut service, mut writes) = (Service::clone(stored), TransactionBuilder::default());
+            service.current.settings.ingress.retain(|port| !is_in(own, port));
+            writes.if_key_unchanged(keys::service(&service.id), Some(stored));
+            writes.set(keys::service(&service.id), &service);
+            return Some(writes);
+        }
+    }
+    None
 }
 
 fn as_removed(service: &Service) -> Service {
@@ -414,6 +445,27 @@ mod tests {
                 .map(|service| &service.id)
                 .chain(services.secrets.keys());
             assert_eq!(ids.map(String::as_str).collect::<Vec<_>>(), winners);
+        }
+    }
+
+    #[test]
+    fn service_that_was_changed_last_keeps_a_port() {
+        for (updated, counts) in [(-1, [1, 0]), (1, [0, 1])] {
+            let (mut store, local, mut saved) = after_restore(1);
+            let service = Arc::make_mut(&mut saved.get_mut("s").unwrap().service);
+            service.current.settings.ingress = vec![Port {
+                protocol: berth_wire::network::Transport::Tcp,
+                published: 80,
+                target: 80,
+            }];
+            let mut other = service.clone();
+            (other.id, other.name, other.updated) = ("t".to_owned(), "other".to_owned(), updated);
+            store.put("services/t", &other);
+            settle(&mut store, &local, &saved);
+            assert_eq!(
+                ["s", "t"].map(|id| store.state.services.all[id].current.settings.ingress.len()),
+                counts
+            );
         }
     }
 

@@ -25,7 +25,7 @@ fn tunnel_of(host: &str) -> TunnelDocument {
 
 impl Cluster {
     /// Hosts a to d, numbered from 1, and the overlay `red`. For `groups` see [`Self::link`].
-    fn with_network(groups: &[&str]) -> Self {
+    pub(super) fn with_network(groups: &[&str]) -> Self {
         let mut cluster = Self::with_hosts(&["a", "b", "c", "d"]);
         cluster.switch(Mode::Encrypted, "").unwrap();
         for host in ["a", "b", "c", "d"] {

@@ -1,5 +1,8 @@
 //! The orchestrator with the real commands and task agent, on engines that act instantly.
 
+mod redeploys;
+mod volumes;
+
 use std::collections::BTreeMap;
 
 use berth_wire::cluster::Availability;
@@ -33,6 +36,10 @@ struct Web {
 impl Web {
     /// Deploys three replicas of the image `v1`, unless `change` says otherwise.
     fn create(change: impl FnOnce(&mut ParsedSpec)) -> Self {
+        Self::create_in(Cluster::with_hosts(&HOSTS), change)
+    }
+
+    fn create_in(cluster: Cluster, change: impl FnOnce(&mut ParsedSpec)) -> Self {
         let policy = UpdatePolicy {
             parallelism: 1,
             monitor_ms: MONITOR_MS,
@@ -53,7 +60,7 @@ impl Web {
         };
         change(&mut spec);
         let mut web = Self {
-            cluster: Cluster::with_hosts(&HOSTS),
+            cluster,
             engines: HOSTS.map(|host| (host, LocalTasks::new())).into(),
             spec,
             min_running: 0,

@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 
 use berth_scheduler::services::agent::{LocalTasks, Observed};
-use berth_scheduler::services::{Desired, Port, Task, TaskSpec};
+use berth_scheduler::services::{Desired, Port, Task, TaskSpec, swarm_id};
 use berth_scheduler::{Health, RunState, State};
 use berth_wire::docker::ContainerInspect;
 use berth_wire::network::{Cidr, Transport};
 
-use super::publish_fences;
+use super::{publish_fences, steps};
 use crate::agent::AgentState;
 use crate::agent::documents::fixed_host_ports;
 use crate::agent::status::{container_health, run_state};
 use crate::error::ClusterError;
+use crate::state::view::View;
 
 /// Tracks which tasks must be inspected.
 #[derive(Debug, Default)]
@@ -22,6 +23,8 @@ pub(super) struct TaskObserver {
     changed: BTreeSet<String>,
     /// The assigned tasks without a record that are known to have no container either.
     absent: BTreeSet<String>,
+    /// [`View::reloads`] at the last search for orphans.
+    searched_at: u64,
 }
 
 impl TaskObserver {
@@ -42,8 +45,15 @@ impl TaskObserver {
     }
 
     /// Inspects the changed tasks, and returns all. After an error, the next call continues with the same task.
-    pub(super) async fn observe(&mut self, agent: &AgentState, state: &State) -> Result<LocalTasks, ClusterError> {
+    pub(super) async fn observe(&mut self, agent: &AgentState, state: &View) -> Result<LocalTasks, ClusterError> {
         self.recover_records(agent, state).await?;
+        if self.searched_at != state.reloads
+            && !state.services.all.is_empty()
+            && agent.identity.as_agent().sees_own_lease(state)
+        {
+            remove_orphans(agent, state).await?;
+            self.searched_at = state.reloads;
+        }
         while let Some(id) = self.changed.first() {
             let container = agent.engines.local().container(id).await?.as_ref().map(summarize);
             let has_exited = container
@@ -91,6 +101,23 @@ impl TaskObserver {
         }
         Ok(())
     }
+}
+
+/// Removes the containers of known services that have neither a record nor a task, as when both were restored from
+/// backups. They would run beside their replacements.
+async fn remove_orphans(agent: &AgentState, state: &State) -> Result<(), ClusterError> {
+    for container in agent.engines.local().containers().await? {
+        let label = |name: &str| container.labels.get(&format!("com.docker.swarm.{name}"));
+        // A container inherits these labels from an image that was committed from a task, but not the ID.
+        if label("task.id").is_some_and(|id| id == swarm_id(&container.id))
+            && label("service.id").is_some_and(|id| state.services.all.contains_key(id))
+            && !agent.tasks.contains(&container.id)
+            && !state.services.tasks.contains_key(&container.id)
+        {
+            steps::remove(agent, &container.id).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Summarizes inspect output, with the container's addresses in all of its networks.

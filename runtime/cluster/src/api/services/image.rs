@@ -17,7 +17,7 @@ const REGISTRY_AUTH_HEADER: &str = "x-registry-auth";
 const PULL_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The image that `name` means now and a host that has it, after a pull if no host had it. `None` if that fails
-/// and `service` already runs an image of this name.
+/// or finds an older tag, and `service` already runs an image of this name.
 pub(super) async fn resolve(
     joined: &JoinedHost,
     name: &str,
@@ -26,7 +26,12 @@ pub(super) async fn resolve(
 ) -> Result<Option<(Image, String)>, ClusterError> {
     let reference = without_pinned_tag(name);
     if let Some(found) = joined.router.resolve_image_and_host(&reference).await? {
-        return Ok(Some(found));
+        // Hosts that copied an earlier build keep its tag, which is the newest once the building host is gone.
+        let view = joined.store.snapshot();
+        let current = service.and_then(|service| view.services.revision(&service.current.revision));
+        let is_stale =
+            current.is_some_and(|current| current.image.name == found.0.name && current.image.tagged > found.0.tagged);
+        return Ok(Some(found).filter(|_| !is_stale));
     }
     let cause = match pull(joined, &reference, headers).await {
         Ok(()) => match joined.router.resolve_image_and_host(&reference).await? {

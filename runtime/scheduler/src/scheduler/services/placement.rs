@@ -122,6 +122,7 @@ impl<'a> TaskQuery<'_, 'a> {
             candidates.hosts.retain(|usage| usage.host.id == self.task.home);
         } else {
             self.filter_by_volumes(&mut candidates);
+            self.exclude_ambiguous_copies(&mut candidates);
         }
         self.filter_by_attributes(&mut candidates);
         self.filter_by_capacity(&mut candidates);
@@ -139,15 +140,33 @@ impl<'a> TaskQuery<'_, 'a> {
                 if !task.home.is_empty() {
                     return host == task.home;
                 }
-                !self.other_slots.contains_key(host)
-                    && usage
-                        .status
-                        .is_some_and(|status| status.inventory.volumes.contains(&name_on(host)))
-                    && meets_constraints(state, service, host)
+                let is_taken = self.other_slots.contains_key(host) && !volume.contains(".Task.Slot");
+                usage.has_volume(&name_on(host)) && !is_taken
             };
             let holder = candidates.hosts.iter().copied().find(|usage| has_data(usage));
             if let Some(holder) = holder {
                 candidates.require(&format!("has volume {}", name_on(&holder.host.id)), has_data);
+            }
+        }
+    }
+
+    /// Of several copies of a slot's own volume, only one that another task uses is known to be current.
+    fn exclude_ambiguous_copies(&self, candidates: &mut Candidates<'_, 'a>) {
+        let (state, service, task) = (self.ledger.state, self.service, self.task);
+        let is_own = |volume: &&String| service.current.settings.replicas == Some(1) || volume.contains(".Task.Slot");
+        for volume in pinning_volumes(state, service, task)
+            .into_iter()
+            .flatten()
+            .filter(is_own)
+        {
+            let name = expand(volume, state, service, task, "");
+            let copies = candidates
+                .hosts
+                .iter()
+                .filter(|usage| usage.has_volume(&name) && meets_constraints(state, service, &usage.host.id));
+            if copies.count() > 1 {
+                let description = format!("the only copy of volume {name} (remove the others, or add a constraint)");
+                candidates.require(&description, |usage| usage.task_volumes.contains(&name));
             }
         }
     }
@@ -163,7 +182,16 @@ impl<'a> TaskQuery<'_, 'a> {
                 usage.availability() == Availability::Active
             });
         }
-        for constraint in &self.service.current.settings.constraints {
+        // A slot keeps running with its volume when that host's labels or role change.
+        let follows_volume = self.task.slot != 0 && !self.task.home.is_empty();
+        for constraint in self
+            .service
+            .current
+            .settings
+            .constraints
+            .iter()
+            .filter(|_| !follows_volume)
+        {
             candidates.require(&constraint.to_string(), |usage| {
                 constraint.holds_on(ledger.state, usage.host)
             });
@@ -243,7 +271,9 @@ impl<'a> TaskQuery<'_, 'a> {
             .collect();
         let history = self.slot.tasks.iter().filter_map(|task| task.stored);
         let failed: BTreeSet<&str> = history
-            .filter(|one| !one.error().is_empty() && run_time_ms(*one).is_none())
+            .filter(|one| {
+                one.task.revision == self.task.revision && !one.error().is_empty() && run_time_ms(*one).is_none()
+            })
             .map(|one| one.task.host.as_str())
             .collect();
         let best = hosts.iter().min_by_key(|usage| {

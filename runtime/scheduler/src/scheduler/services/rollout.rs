@@ -86,11 +86,13 @@ impl<'a> Rollout<'a> {
         self.is_updating() && self.status.failed_slots.contains(&slot.id.to_string())
     }
 
-    /// Whether the slot is in the first batch of an unproven update. A pair from an earlier generation counts too,
-    /// since it waits for the proof and keeps other slots from giving it.
+    /// Whether the slot is in the first batch of an unproven update. A replacement from an earlier generation counts
+    /// too, or each retry of a failed update would take another slot.
     fn is_on_trial(&self, slot: &Slot<'_>) -> bool {
-        let is_trial =
-            |task: &SlotTask<'_>| task.is_planned && self.is_own(task) || slot.has_pair() && !self.is_outdated(task);
+        let is_trial = |task: &SlotTask<'_>| {
+            let is_replacement = slot.has_pair() || task.is_planned && (self.is_own(task) || !task.has_given_up());
+            is_replacement && !self.is_outdated(task)
+        };
         self.is_deploying() && !self.status.is_proven && slot.newest().is_some_and(is_trial)
     }
 
@@ -101,7 +103,7 @@ impl<'a> Rollout<'a> {
             let was_finished = self.service.change == Change::Update
                 && task.has_given_up()
                 && task.stored.is_some_and(|task| ended_before_deploy(self.service, task));
-            (task.serves || was_finished) && is_up_to_date(self.state, self.service, task)
+            (task.serves || was_finished || slot.has_finished()) && is_up_to_date(self.state, self.service, task)
         })
     }
 
@@ -121,6 +123,7 @@ impl<'a> Rollout<'a> {
         self.status.is_proven |= self.has_first_batch_lasted(&slots, timers);
         slots.retain(|slot| !self.has_failed(slot));
         if self.is_complete(&slots, timers) {
+            self.status.has_finished_tasks = slots.iter().any(|slot| slot.has_finished());
             self.complete();
         }
         None
@@ -128,7 +131,10 @@ impl<'a> Rollout<'a> {
 
     /// Records the slots whose new task has failed. Returns the cause if that fails the deploy.
     fn check_tasks(&mut self, slots: &[&Slot<'_>]) -> Option<String> {
-        let active = slots.iter().flat_map(|slot| slot.active());
+        let active = slots
+            .iter()
+            .filter(|slot| !slot.has_finished())
+            .flat_map(|slot| slot.active());
         if !self.is_updating() {
             return active
                 .filter(|task| task.has_given_up())
@@ -200,7 +206,7 @@ impl<'a> Rollout<'a> {
         if trials.is_empty() {
             return false;
         }
-        trials.retain(|slot| !self.has_failed(slot));
+        trials.retain(|slot| !self.has_failed(slot) && !slot.has_finished());
         // A host whose daemon is stopped would not report a crash.
         let is_confirmed = |task: &SlotTask<'_>| task.serves && self.state.is_host_ready(&task.host);
         let all_serve = trials.iter().all(|slot| slot.newest().is_some_and(is_confirmed));
@@ -212,12 +218,11 @@ impl<'a> Rollout<'a> {
         let has_new_tasks = slots
             .iter()
             .flat_map(|slot| slot.active())
-            .any(|task| self.is_own(task));
+            .any(|task| self.is_own(task) || task.failures > 0);
         let monitor_ms = if has_new_tasks { self.policy().monitor_ms } else { 0 };
-        // The monitor period runs while the last old tasks stop.
+        // As in Swarm, the last old tasks may still be stopping.
         slots.iter().all(|slot| self.has_converged(slot))
             && timers.has_elapsed(Timer::Converged(self.service.index), monitor_ms)
-            && !slots.iter().any(|slot| slot.is_in_transition())
     }
 
     fn complete(&mut self) {

@@ -9,7 +9,7 @@ use berth_wire::transaction::Write;
 
 use crate::scheduler::round::SchedulingRound;
 use crate::scheduler::timers::Timer;
-use crate::services::constraints::restart::{Restart, next_restart, restart_delay_ms};
+use crate::services::constraints::restart::{Restart, next_restart, restart_delay_ms, run_time_ms};
 use crate::services::constraints::{SlotId, is_bound, meets_constraints, sort_by_slot, wanted_slots};
 use crate::services::{Desired, Service, Task, TaskRef, TaskState, keys};
 use crate::state::{State, Stored};
@@ -121,6 +121,22 @@ impl<'a> Slot<'a> {
 
     pub(super) fn newest_index(&self) -> Option<usize> {
         self.tasks.iter().rposition(|task| !task.is_retired())
+    }
+
+    /// Whether a one-off task has succeeded. One that replaced a running task is a server that should not have exited.
+    pub(super) fn has_finished(&self) -> bool {
+        self.newest().is_some_and(|newest| {
+            let mut replaced = self
+                .tasks
+                .iter()
+                .rev()
+                .filter(|task| task.revision != newest.revision && task.stored.and_then(run_time_ms).is_some());
+            newest.state() == TaskState::Complete
+                && newest.has_given_up()
+                && replaced
+                    .next()
+                    .is_none_or(|task| task.has_ended() && task.state() != TaskState::Shutdown)
+        })
     }
 
     /// Whether a task and its replacement are both active.

@@ -17,6 +17,10 @@ pub(super) fn update_status(state: &State, service: &Service) -> Option<Value> {
         status.map_or((Phase::Deploying, 0), |status| (status.phase, status.completed))
     };
     let (name, summary) = match (service.change, phase) {
+        // Nothing else ends the client's wait for tasks that have exited.
+        (_, Phase::Completed) if has_finished_tasks(status) && service.rollback_cause.is_empty() => {
+            ("completed", "tasks completed")
+        }
         (Change::Create | Change::Scale | Change::Remove, _) => return None,
         (Change::Update, Phase::Deploying) => ("updating", "update in progress"),
         (Change::Update, Phase::Paused) => ("paused", "update paused"),
@@ -46,10 +50,21 @@ pub(super) fn deploy_failure(state: &State, service: &Service, tasks: &[TaskRef<
     if service.current.settings.replicas.is_none() && slots.desired == 0 {
         return Some(no_host_message(service));
     }
-    // Unlike `completed`, `rollback_completed` does not end the wait for slots whose failure was tolerated.
-    let failed = status.map_or(0, |status| status.failed_slots.len());
-    let is_stuck = service.change == Change::Rollback && has_ended && !has_converged && failed > 0;
-    is_stuck.then(|| format!("rollback completed, but {failed} of {} tasks failed", slots.desired))
+    // Only `completed` ends the wait by itself, and a deploy that has ended has no deadline.
+    let is_stuck = has_ended
+        && !has_converged
+        && !has_finished_tasks(status)
+        && !matches!(service.change, Change::Update | Change::Unchanged);
+    is_stuck.then(|| {
+        format!(
+            "only {} of {} tasks run: see docker service ps {}",
+            slots.up_to_date, slots.desired, service.name
+        )
+    })
+}
+
+fn has_finished_tasks(status: Option<&ServiceStatus>) -> bool {
+    status.is_some_and(|status| status.has_finished_tasks)
 }
 
 fn failure_message(service: &Service, status: Option<&ServiceStatus>) -> Option<String> {

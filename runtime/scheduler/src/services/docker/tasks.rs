@@ -1,5 +1,7 @@
 //! Docker's task documents.
 
+use std::time::Duration;
+
 use berth_wire::clock;
 use serde_json::{Value, json};
 
@@ -10,11 +12,13 @@ use super::task_status::{SWARM_STATES, desired_state, last_change, node_id, task
 use crate::services::constraints::{global_hosts, is_up_to_date};
 use crate::services::parse::SERVICE_FIELDS;
 use crate::services::parse::json::without_nulls;
-use crate::services::{Desired, Service, ServiceError, Task, TaskRef, error, swarm_id};
+use crate::services::{Change, Desired, Service, ServiceError, Task, TaskRef, error, swarm_id};
 use crate::state::State;
 
 /// Swarm's undocumented filter for tasks with their service's current spec.
 const UP_TO_DATE: &str = "_up-to-date";
+/// Covers the client's poll interval of 200 ms and the time to report a crash.
+const MONITOR_MARGIN: Duration = Duration::from_millis(500);
 const FILTER_NAMES: [&str; 8] = [
     "id",
     "name",
@@ -81,6 +85,22 @@ pub fn list_tasks(state: &State, filters: &Filters, is_docker_cli: bool) -> Resu
         .tasks_where(|task| passes(&filters, "service", |id| id == task.service));
     tasks.retain(|task| is_listed(state, &filters, *task));
     Ok(tasks.into_iter().map(|task| task_document(state, task)).collect())
+}
+
+/// How long to hold back the response to a client that waits for an update. Its own monitor period begins when it sees
+/// the last task run, and must end after the scheduler's, or it would miss a late rollback.
+#[must_use]
+pub fn poll_delay(state: &State, filters: &Filters, now: i64) -> Duration {
+    let service = values(filters, "service")
+        .first()
+        .and_then(|reference| state.services.find(reference).ok());
+    let Some(service) = service.filter(|service| filters.contains_key(UP_TO_DATE) && service.change == Change::Update)
+    else {
+        return Duration::ZERO;
+    };
+    let tasks = state.services.tasks_where(|task| task.service == service.id);
+    let last_start = tasks.iter().filter_map(|task| Some(task.report?.running_since)).max();
+    MONITOR_MARGIN.saturating_sub(Duration::from_nanos(now.abs_diff(last_start.unwrap_or(0))))
 }
 
 /// Responds to the poll of a client that waits for a deploy, with exactly the tasks that it should wait for.

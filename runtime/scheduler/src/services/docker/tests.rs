@@ -178,7 +178,10 @@ fn the_clients_poll_fails_if_tasks_do_not_come() {
         ..ServiceStatus::default()
     };
     put(&mut state, &keys::status("s1"), &json!(tolerated));
-    assert_eq!(listed(&state, POLL), "409 rollback completed, but 1 of 1 tasks failed");
+    assert_eq!(
+        listed(&state, POLL),
+        "409 only 0 of 1 tasks run: see docker service ps web"
+    );
 }
 
 #[test]

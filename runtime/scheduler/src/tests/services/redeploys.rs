@@ -1,0 +1,65 @@
+//! Updates of services that are degraded, or whose ports change.
+
+use berth_wire::network::Transport;
+
+use super::*;
+use crate::services::Port;
+
+#[test]
+fn retry_of_a_failed_update_takes_no_further_slot() {
+    let mut web = Web::create(|_| {});
+    for _ in 0..3 {
+        web.set_image("v2");
+        assert_eq!(web.images(), ["v2", "v1", "v1"]);
+        web.exit(1, "v2", 1);
+    }
+}
+
+#[test]
+fn published_port_leads_only_to_tasks_with_its_target() {
+    let publish = |spec: &mut ParsedSpec, target| {
+        let protocol = Transport::Tcp;
+        spec.settings.ingress = vec![Port {
+            protocol,
+            published: 80,
+            target,
+        }];
+        spec.task.ingress_targets = [(target, protocol)].into();
+    };
+    let mesh = |web: &Web| {
+        let balancer = &web.cluster.state.network.balancers["web"];
+        (
+            balancer.ports[0].target,
+            balancer.tasks.iter().filter(|task| task.is_endpoint).count(),
+        )
+    };
+    let mut web = Web::create_in(Cluster::with_network(&["abc"]), |spec| publish(spec, 80));
+    web.drain("d");
+    web.spec.settings.update.starts_first = true;
+    web.update(|spec| {
+        publish(spec, 8080);
+        spec.image = "v2".to_owned();
+    });
+    assert_eq!(mesh(&web), (8080, 1));
+    web.exit(1, "v2", 1);
+    assert_eq!(mesh(&web), (80, 3));
+}
+
+#[test]
+fn exit_code_0_is_a_success_unless_the_task_replaced_a_running_one() {
+    for (is_one_off, phase) in [(true, Phase::Completed), (false, Phase::Paused)] {
+        let mut web = Web::create(|spec| {
+            spec.settings.replicas = Some(1);
+            spec.settings.restart.condition = RestartCondition::OnFailure;
+        });
+        web.update(|spec| spec.image = "v2".to_owned());
+        web.wait(MONITOR_MS);
+        if is_one_off {
+            web.exit(1, "v2", 0);
+        }
+        web.set_image("v3");
+        web.exit(1, "v3", 0);
+        web.wait(MONITOR_MS);
+        assert_eq!(web.status().phase, phase);
+    }
+}

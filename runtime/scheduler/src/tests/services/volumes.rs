@@ -1,0 +1,71 @@
+//! Tasks never start on an empty volume while a host has the data.
+
+use super::*;
+
+fn with_volume(name: &str, replicas: u64) -> Web {
+    Web::create(|spec| (spec.settings.replicas, spec.task.volumes) = (Some(replicas), [name.to_owned()].into()))
+}
+
+#[test]
+fn slot_finds_its_own_volume_beside_another_slot() {
+    let mut web = with_volume("data-{{.Task.Slot}}", 1);
+    web.cluster
+        .publish_status("a", |status| status.inventory.volumes = ["data-2".to_owned()].into());
+    web.update(|spec| spec.settings.replicas = Some(3));
+    assert_eq!(web.hosts(), ["a", "a", "b"]);
+}
+
+#[test]
+fn services_share_a_volume_that_no_host_has_reported_yet() {
+    let mut web = with_volume("data", 1);
+    web.spec.name = "backup".to_owned();
+    let create = create_service(&web.cluster.state, "backup", &web.deploy()).unwrap();
+    assert!(web.cluster.write(&create));
+    web.settle();
+    assert_eq!(web.hosts(), ["a", "a"]);
+}
+
+#[test]
+fn constraints_do_not_separate_a_slot_from_its_volume() {
+    let mut web = with_volume("data", 1);
+    web.cluster
+        .publish_status("a", |status| status.inventory.volumes = ["data".to_owned()].into());
+    web.spec.settings.constraints = vec![parse_constraint("node.hostname==b").unwrap()];
+    let error = update_service(&web.cluster.state, "web", 1, &web.deploy()).unwrap_err();
+    assert!(
+        error.message.contains("exclude a, where web.1 has its volume data"),
+        "{error:?}"
+    );
+
+    web.update(|spec| spec.settings.constraints = vec![parse_constraint("node.labels.disk!=old").unwrap()]);
+    web.cluster.set_host_label("a", "disk", "old");
+    web.exit(1, "v1", 1);
+    assert_eq!(web.hosts(), ["a"]);
+    for replicas in [0, 1] {
+        web.update(|spec| spec.settings.replicas = Some(replicas));
+    }
+    assert!(
+        web.active()[0]
+            .task
+            .pending_reason
+            .contains("has volume data: not b, c")
+    );
+}
+
+#[test]
+fn single_replica_does_not_choose_between_copies_of_its_volume() {
+    let mut web = with_volume("data", 0);
+    for host in ["a", "b"] {
+        web.cluster
+            .publish_status(host, |status| status.inventory.volumes = ["data".to_owned()].into());
+    }
+    web.update(|spec| spec.settings.replicas = Some(1));
+    assert!(
+        web.active()[0]
+            .task
+            .pending_reason
+            .contains("the only copy of volume data")
+    );
+    web.update(|spec| spec.settings.constraints = vec![parse_constraint("node.hostname==b").unwrap()]);
+    assert_eq!(web.hosts(), ["b"]);
+}
