@@ -78,7 +78,9 @@ impl Consensus {
             schedule.slot_ms *= 2;
             schedule.next_campaign_at = now + (schedule.voters + schedule.rank) * schedule.slot_ms;
         } else if schedule.next_campaign_at <= now {
-            schedule.next_campaign_at = now + schedule.voters * schedule.slot_ms;
+            // Back off by whole rounds: a member that has just restarted may not be connected yet.
+            let rounds = 1 << (MAX_CAMPAIGNS - schedule.attempts_left);
+            schedule.next_campaign_at = now + rounds * schedule.voters * schedule.slot_ms;
             schedule.attempts_left -= 1;
             if self.may_campaign()
                 && self.node.raft.promotable()
