@@ -48,7 +48,8 @@ impl MemoryLimitedStore {
             &format!("echo $$ > {}/cgroup.procs && exec $B \"$@\"", cgroup.0.display()),
         );
         MemoryLimitedStore {
-            store: Store::start(&berth, &scratch),
+            // This extends the request timeout, which a backlog would exceed on a busy machine.
+            store: Store::start_in(&berth, &scratch.join("store"), &["--election-timeout", "15000"]),
             _cgroup: cgroup,
             _scratch: scratch,
         }

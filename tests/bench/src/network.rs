@@ -131,7 +131,14 @@ fn measure_starts(hosts: &Hosts, network: &str) -> anyhow::Result<(f64, f64)> {
     // The first start in an overlay also creates its bridge.
     start_container(&socket, "first", network)?;
     // Let the announcer, when it is idle, delete the empty directories of the previous batch.
-    std::thread::sleep(std::time::Duration::from_secs(2));
+    let mut last = (0.0, Instant::now());
+    until("an idle store", Duration::from_secs(60), || {
+        let writes = counters().ok()?.0;
+        if writes > last.0 {
+            last = (writes, Instant::now());
+        }
+        (last.1.elapsed() > Duration::from_millis(500)).then_some(())
+    });
     let (before, mut times) = (counters()?.0, Vec::new());
     for name in &names {
         let started = Instant::now();
