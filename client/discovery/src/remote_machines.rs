@@ -13,8 +13,8 @@ const ESTABLISHED: &str = "01";
 /// Half of what fits into a join request. Further addresses are left out.
 const MAX_ADDRESSES: usize = 400;
 
-/// The name servers and TCP peers with private addresses behind the default route. One peer stands for each
-/// /24. Blocks while it reads the kernel's tables; what cannot be read is left out.
+/// The name servers and TCP peers with private addresses behind the default route. Of too many peers, one stands for
+/// each /24. Blocks while it reads the kernel's tables; what cannot be read is left out.
 pub fn behind_default_route() -> BTreeSet<Ipv4Addr> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
     let lines = tables.iter().flat_map(|table| table.lines());
@@ -26,16 +26,25 @@ pub fn behind_default_route() -> BTreeSet<Ipv4Addr> {
     let servers = config
         .lines()
         .filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok());
-    let private = peers.map(|(_, remote)| *remote).filter(Ipv4Addr::is_private);
-    let by_subnet: BTreeMap<u32, Ipv4Addr> = with_route(private, RouteKind::Default)
+    let private = with_route(
+        peers.map(|(_, remote)| *remote).filter(|remote| is_internal(*remote)),
+        RouteKind::Default,
+    );
+    let host_bits = if private.len() > MAX_ADDRESSES { 8 } else { 0 };
+    let by_subnet: BTreeMap<u32, Ipv4Addr> = private
         .into_iter()
-        .map(|address| (address.to_bits() >> 8, address))
+        .map(|address| (address.to_bits() >> host_bits, address))
         .collect();
     by_subnet
         .into_values()
         .take(MAX_ADDRESSES)
         .chain(with_route(servers, RouteKind::Default))
         .collect()
+}
+
+/// Whether an address is private or in 100.64.0.0/10, which VPNs use.
+fn is_internal(address: Ipv4Addr) -> bool {
+    address.is_private() || matches!(address.octets(), [100, 64..=127, ..])
 }
 
 fn with_route(addresses: impl Iterator<Item = Ipv4Addr>, kind: RouteKind) -> BTreeSet<Ipv4Addr> {

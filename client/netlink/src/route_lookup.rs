@@ -45,11 +45,7 @@ pub enum RouteKind {
 pub fn routes_to(addresses: &[Ipv4Addr]) -> std::io::Result<Vec<RouteKind>> {
     let mut socket = Socket::open(Family::Route)?;
     let routes = addresses.iter().map(|address| {
-        let mut fixed = [0; 12];
-        (fixed[0], fixed[1]) = (AF_INET, 32);
-        fixed[8..12].copy_from_slice(&RTM_F_FIB_MATCH.to_ne_bytes());
-        let request = Message::new(RTM_GETROUTE, 0).fixed_header(&fixed);
-        match socket.get(request.attribute(RTA_DST, &address.octets())) {
+        match socket.get(lookup_request(*address)) {
             Ok(replies) => {
                 let found = replies.iter().find_map(parse_route);
                 let Some((route, interface)) = found else {
@@ -64,6 +60,23 @@ pub fn routes_to(addresses: &[Ipv4Addr]) -> std::io::Result<Vec<RouteKind>> {
         }
     });
     routes.collect()
+}
+
+/// The policy routing table that has the route to an address; `None` if that is the main one, or there is no route.
+#[must_use]
+pub fn policy_table_for(address: Ipv4Addr) -> Option<u32> {
+    let replies = Socket::open(Family::Route).ok()?.get(lookup_request(address)).ok()?;
+    let table = read_u32(find_attribute(replies.first()?.payload.get(12..)?, libc::RTA_TABLE)?, 0)?;
+    (table != u32::from(libc::RT_TABLE_MAIN)).then_some(table)
+}
+
+fn lookup_request(address: Ipv4Addr) -> Message {
+    let mut fixed = [0; 12];
+    (fixed[0], fixed[1]) = (AF_INET, 32);
+    fixed[8..12].copy_from_slice(&(RTM_F_FIB_MATCH | libc::RTM_F_LOOKUP_TABLE).to_ne_bytes());
+    Message::new(RTM_GETROUTE, 0)
+        .fixed_header(&fixed)
+        .attribute(RTA_DST, &address.octets())
 }
 
 fn is_unroutable(error: &std::io::Error) -> bool {

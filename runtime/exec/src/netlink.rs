@@ -22,6 +22,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use berth_netlink::{message, route_lookup, socket};
 use nix::sched::{CloneFlags, setns, unshare};
 
+pub use berth_netlink::route_lookup::policy_table_for;
 pub use berth_plan::{Endpoint, Ipv6Endpoint};
 pub(crate) use block_gateways::{local_ipv4_addresses, set_block_gateways};
 pub use conntrack::flush_flows;
@@ -33,7 +34,7 @@ pub(crate) use message::{Message, attributes, find_attribute, read_string};
 use route::Link;
 pub(crate) use socket::{Family, InterfaceMonitor, Socket};
 pub(crate) use subnets::HostSubnets;
-pub use subnets::{UsedSubnet, has_specific_route, subnet_of_bridge, taken_subnets};
+pub use subnets::{UsedSubnet, subnet_of_bridge, taken_subnets};
 use sysctl::Sysctls;
 pub(crate) use sysctl::{get as get_setting, set as set_setting};
 pub(crate) use topology::{LinkSnapshot, PortState};

@@ -124,14 +124,16 @@ fn range_never_takes_the_address_of_a_machine_that_a_host_uses() {
     let created = berth_line(&hosts, 0, "up");
     assert_prints(&created, 0, &["encrypted, range 10.64.0.0/13"]);
     docker_on(&hosts, 0, "network create -d overlay --subnet 10.56.0.0/24 red").assert_fails("contains 10.56.0.7");
-    run_shell_on_host(&hosts, 0, "ip route add 10.0.0.0/8 dev eth0 table 52");
-    expect_healthy(&hosts);
-    run_shell_on_host(&hosts, 0, "ip rule add lookup 52");
-    assert_prints(
-        &berth_line(&hosts, 0, "network check"),
-        1,
-        &["policy route to 10.0.0.0/8"],
+    run_shell_on_host(
+        &hosts,
+        0,
+        "ip route add default via 192.0.2.254 table 52; ip route add throw 192.0.2.0/24 table 52",
     );
+    expect_healthy(&hosts);
+    run_shell_on_host(&hosts, 0, "ip rule add lookup 52 pref 5270");
+    assert_prints(&berth_line(&hosts, 0, "network check"), 1, &["routing table 52"]);
+    run_shell_on_host(&hosts, 0, "ip rule add to 10.64.0.0/13 lookup main pref 1000");
+    expect_healthy(&hosts);
     run_shell_on_host(&hosts, 0, "ip route flush table 52");
     let join = || hosts.run_berth(1, &["join", created.ok()]);
     join().assert_fails("this host uses 10.64.0.7");

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use super::error::NetworkError;
 use super::message::{Message, find_attribute, read_u32};
 use super::route::{self, IFF_UP, LinkAddress, RTA_OIF, RTM_DELLINK, RTM_NEWLINK, RTM_NEWROUTE};
-use super::route_lookup::{RTA_DST, RTM_GETROUTE, RouteKind, routes_to};
+use super::route_lookup::{RTA_DST, RTM_GETROUTE};
 use super::socket::{Family, InterfaceMonitor, Reply, Socket};
 use super::{TUNNEL_ROUTE_PROTOCOL, bridge_mac, network_address};
 
@@ -29,12 +29,6 @@ pub struct UsedSubnet {
 /// When a netlink request fails.
 pub fn taken_subnets() -> Result<Vec<UsedSubnet>, NetworkError> {
     HostSubnets::default().used_subnets()
-}
-
-/// Whether the kernel's rules select a route to `address` other than a default or `unreachable` one.
-#[must_use]
-pub fn has_specific_route(address: Ipv4Addr) -> bool {
-    routes_to(&[address]).is_ok_and(|routes| routes != [RouteKind::Default])
 }
 
 /// A cache of the host's addresses and routes. Additions arrive as netlink notifications. A removal forces a

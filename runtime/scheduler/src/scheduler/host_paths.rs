@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::documents::Request;
-use crate::host_selection::{HostCheck, meets_constraints};
+use crate::host_selection::{HostCheck, PlacementQuery, meets_constraints};
 use crate::state::State;
 
 /// The labels that identify a Compose container, from the widest to the narrowest.
@@ -15,7 +15,7 @@ const IDENTITY_LABELS: [&str; 3] = [
     "com.docker.compose.container-number",
 ];
 /// Paths that describe a host and hold no project's files.
-const SYSTEM_PATHS: [&str; 8] = [
+const SYSTEM_PATHS: [&str; 10] = [
     "/dev",
     "/proc",
     "/sys",
@@ -23,6 +23,8 @@ const SYSTEM_PATHS: [&str; 8] = [
     "/var/run/docker.sock",
     "/run/berth",
     "/etc/timezone",
+    "/etc/localtime",
+    "/usr/share/zoneinfo",
     "/lib/modules",
 ];
 
@@ -34,15 +36,16 @@ struct PathUse<'a> {
     shared_labels: usize,
 }
 
-/// One filter for each path of `request` that its project already uses on a host that meets its constraints.
+/// Adds a filter for each path of `request` that its project already uses on a host that meets its constraints.
 /// `placed` has the other containers that were requested with host paths, with their hosts.
-pub(super) fn path_filters<'a>(
+pub(super) fn follow_host_paths<'a>(
+    query: &mut PlacementQuery<'a>,
     state: &'a State,
     request: &'a Request,
     placed: impl Iterator<Item = (&'a Request, &'a str)>,
-) -> Vec<HostCheck<'a>> {
-    if request.host_paths.is_empty() {
-        return Vec::new();
+) {
+    if !request.host_paths.iter().any(|path| holds_files(path)) {
+        return;
     }
     let mut uses = project_uses(state, request, placed);
     uses.retain(|used| holds_files(used.path) && meets_constraints(state, used.host, request));
@@ -61,7 +64,12 @@ pub(super) fn path_filters<'a>(
             format!("the project has {path} on {name} (run Compose there, or add constraint:node=={name})");
         Some(HostCheck::OneOf(description, hosts.into_iter().collect()))
     });
-    filters.collect()
+    query.filters.extend(filters);
+    // A later service may need several of the project's paths.
+    let hosts = uses.iter().map(|used| used.host).collect();
+    query
+        .preferences
+        .push(HostCheck::OneOf("has the project's host paths".to_owned(), hosts));
 }
 
 fn project_uses<'a>(

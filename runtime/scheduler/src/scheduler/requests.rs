@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::host_paths::path_filters;
+use super::host_paths::follow_host_paths;
 use super::round::SchedulingRound;
 use super::timers::Timer;
 use crate::documents::{LocalResource, Placement, Plan, Rejection, Request, ResourceLocation};
@@ -225,9 +225,7 @@ impl<'a> SchedulingRound<'a, '_> {
             .iter()
             .filter(|(id, _)| **id != pending.id)
             .map(|(_, placed)| *placed);
-        query
-            .filters
-            .extend(path_filters(self.state, &pending.request.value, others));
+        follow_host_paths(&mut query, self.state, &pending.request.value, others);
         for pin in &pending.request.value.pins {
             let mut resource_users = self.containers_using_resource(pin, users);
             resource_users.retain(|(id, _)| *id != pending.id);

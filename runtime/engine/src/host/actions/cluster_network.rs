@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use berth_exec::netlink::has_specific_route;
+use berth_exec::netlink::policy_table_for;
 use berth_exec::nft::forwarding_obstacle;
 use berth_exec::tunnel::{Tunnel, TunnelConfig, device_name, host_addresses};
 use berth_exec::{ClusterRules, ExecError};
@@ -369,14 +369,12 @@ impl ClusterHost {
         self.bridges.with_existing(|overlays| {
             let bridges = local.iter().map(|network| &network.bridge).chain(overlays.keys());
             let policy = shared.launcher.policy_subnets()?;
-            // Unlike one in the main table, such a route wins over the tunnel's more specific ones.
+            // A policy route, as of a VPN, wins over the tunnel's more specific ones.
             let diversion = range.and_then(|range| {
-                let mut routes = policy.iter().map(|used| Cidr::new(used.address, used.prefix_len));
-                let route =
-                    routes.find(|route| (8..=range.prefix_len).contains(&route.prefix_len) && route.overlaps(range))?;
-                // The main table has only an `unreachable` route to the first address.
-                has_specific_route(range.address)
-                    .then(|| format!("its policy route to {route} covers the cluster's range {range}"))
+                let table = policy_table_for(range.address)?;
+                Some(format!(
+                    "its routing table {table} takes the cluster's range: ip rule add to {range} lookup main pref 1000"
+                ))
             });
             let taken = shared.launcher.taken_subnets()?.into_iter().chain(policy);
             let mut routes: BTreeSet<Cidr> = taken.map(|used| Cidr::new(used.address, used.prefix_len)).collect();

@@ -17,6 +17,7 @@ fn compose_containers_stay_with_the_host_paths_of_their_project() {
     let mut cluster = Cluster::with_network(&["abcd"]);
     for (name, project, service, path, rule, outcome) in [
         ("db", "shop", "db", "/srv/db", Some("node!=a"), "b"),
+        ("files", "shop", "files", "/srv/files", Some("node!=a"), "b"),
         ("backup", "shop", "backup", "/srv", Some("node!=a"), "b"),
         ("logs", "shop", "logs", "/srv/db/", Some("node==c"), "c"),
         ("new_logs", "shop", "logs", "/srv/db", Some("node!=a"), "c"),
