@@ -37,7 +37,7 @@ pub(crate) struct HostUsage<'a> {
     /// The number of tasks on this host that have not ended.
     pub(crate) task_count: usize,
     /// The local volumes of those tasks, which the host may not have created or reported yet.
-    pub(crate) task_volumes: BTreeSet<&'a String>,
+    task_volumes: BTreeSet<&'a String>,
 }
 
 /// A container's reservations and all its host ports; `None` if it has exited.

@@ -239,3 +239,19 @@ fn new_service_waits_until_a_removed_one_has_left_its_volume() {
     let new = cluster.run_service("db", 1, arguments).remove(0);
     assert_eq!((new.host, old.is_alive()), (old.host, false));
 }
+
+#[test]
+fn task_that_a_restore_leaves_without_any_record_does_not_run_beside_its_replacement() {
+    let mut cluster = Fixture::start_berth();
+    let first = cluster.run_service("db", 1, IDLE);
+    let backup = cluster.swarm.path(0, "backup").display().to_string();
+    cluster.hosts().run_berth(0, &["backup", &backup]).ok();
+    cluster.kill(&first[0]);
+    let orphan = cluster.expect_replaced("db", &first).remove(0);
+    restore_backup_on_members(cluster.swarm.hosts(), &backup);
+    let record = format!("data/cluster/tasks/{}.json", orphan.container);
+    std::fs::remove_file(cluster.swarm.path(orphan.host.unwrap(), &record)).unwrap();
+    (0..3).for_each(|index| power_on(&mut cluster, index));
+    assert_ne!(cluster.expect_replaced("db", &first)[0].id, orphan.id);
+    expect_eq(|| orphan.is_alive(), false);
+}

@@ -18,6 +18,7 @@ fn secrets_and_configs_are_read_only_files_with_owners_and_limits() {
     let cluster = Fixture::start();
     let large = "x".repeat(999 * 1024);
     cluster.create_data("secret", "password", PASSWORD).ok();
+    cluster.create_data("secret", "own", PASSWORD).ok();
     cluster.create_data("config", "settings", &large).ok();
     for (kind, name, size, status) in [
         ("secrets", "password", 1, 409),
@@ -36,7 +37,7 @@ fn secrets_and_configs_are_read_only_files_with_owners_and_limits() {
     );
     assert!(cluster.get("/configs/settings").json()["Spec"]["Data"] == BASE64_STANDARD.encode(&large));
 
-    let flags = "--secret password --secret src=password,target=/etc/own,uid=1000,gid=2000,mode=0400 --config settings";
+    let flags = "--secret password --secret src=own,target=/etc/own,uid=1000,gid=2000,mode=0400 --config settings";
     let task = cluster.run_service("db", 1, &format!("{flags} {IDLE}")).remove(0);
     for (path, content, access) in [
         ("/run/secrets/password", PASSWORD, (0, 0, 0o444)),

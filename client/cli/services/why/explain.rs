@@ -100,7 +100,7 @@ pub(super) fn explain(evidence: &DiscoveryEvidence) -> Explanation {
             None if matches!(evidence.container, ContainerLookup::Incomplete) => {
                 "no service has this name, and a host that may have such a container does not respond".to_owned()
             }
-            None if evidence.is_placed => "nothing of it runs with a port".to_owned(),
+            None if evidence.is_placed => "only a running container with a port is registered".to_owned(),
             None => "no service and no container with a port has this name".to_owned(),
         };
         instances.push(InstanceDiagnosis {

@@ -155,6 +155,8 @@ pub struct Task {
     pub is_planned: bool,
     /// Whether it may start while another task of its slot runs.
     pub starts_first: bool,
+    /// Whether it takes over from a running task, so that an early exit is a failure even with code 0.
+    pub must_keep_running: bool,
     /// The restart attempts that the slot has used, including this one.
     pub attempts: u64,
     /// The number of short runs in a row before this task, which sets its start delay.

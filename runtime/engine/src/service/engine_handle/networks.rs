@@ -124,8 +124,8 @@ impl Networks<'_> {
         {
             let containers = self.0.handle.list().await?;
             // The cluster waits for the tasks of removed services, and refuses for any other.
-if containers.iter().filter(|container| !container.config.labels.contains_key("com.docker.swarm.task.id")).all(|container| container.attachment(&network.id).is_none())
-            {
+            let mut members = containers.iter().filter(|one| one.attachment(&network.id).is_some());
+            if members.all(|one| one.config.labels.contains_key("com.docker.swarm.task.id")) {
                 return Ok(control.remove_overlay(network.id).await?);
             }
         }

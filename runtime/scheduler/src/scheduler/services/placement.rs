@@ -143,14 +143,14 @@ impl<'a> TaskQuery<'_, 'a> {
                 let is_taken = self.other_slots.contains_key(host) && !volume.contains(".Task.Slot");
                 usage.has_volume(&name_on(host)) && !is_taken
             };
-            let holder = candidates.hosts.iter().copied().find(|usage| has_data(usage));
+            let holder = self.ledger.accounts.iter().find(|usage| has_data(usage));
             if let Some(holder) = holder {
                 candidates.require(&format!("has volume {}", name_on(&holder.host.id)), has_data);
             }
         }
     }
 
-    /// Of several copies of a slot's own volume, only one that another task uses is known to be current.
+    /// Of several copies of a slot's own volume, none is known to be current.
     fn exclude_ambiguous_copies(&self, candidates: &mut Candidates<'_, 'a>) {
         let (state, service, task) = (self.ledger.state, self.service, self.task);
         let is_own = |volume: &&String| service.current.settings.replicas == Some(1) || volume.contains(".Task.Slot");
@@ -166,7 +166,7 @@ impl<'a> TaskQuery<'_, 'a> {
                 .filter(|usage| usage.has_volume(&name) && meets_constraints(state, service, &usage.host.id));
             if copies.count() > 1 {
                 let description = format!("the only copy of volume {name} (remove the others, or add a constraint)");
-                candidates.require(&description, |usage| usage.task_volumes.contains(&name));
+                candidates.require(&description, |_| false);
             }
         }
     }

@@ -105,6 +105,7 @@ impl Slot<'_> {
             revision: revision.to_owned(),
             generation: service.generation,
             home: home.unwrap_or_default().to_owned(),
+            must_keep_running: predecessor.is_some_and(|old| old.serves || old.must_keep_running && !old.has_succeeded),
             created: rollout.wall_clock,
             ..Task::default()
         }

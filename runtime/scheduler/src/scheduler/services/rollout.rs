@@ -99,11 +99,8 @@ impl<'a> Rollout<'a> {
     /// Whether the slot's newest task is what the deploy asks for.
     fn has_converged(&self, slot: &Slot<'_>) -> bool {
         slot.newest().is_some_and(|task| {
-            // A one-off task that has done its work must not fail each later update that leaves it alone.
-            let was_finished = self.service.change == Change::Update
-                && task.has_given_up()
-                && task.stored.is_some_and(|task| ended_before_deploy(self.service, task));
-            (task.serves || was_finished || slot.has_finished()) && is_up_to_date(self.state, self.service, task)
+            task.serves && is_up_to_date(self.state, self.service, task)
+                || slot.has_finished() && !self.is_outdated(task)
         })
     }
 
@@ -143,7 +140,9 @@ impl<'a> Rollout<'a> {
         let policy = self.policy();
         let mut cause = None;
         for task in active.filter_map(|task| task.stored) {
-            if self.is_own(task.task)
+            let is_retried =
+                task.task.is_planned && !self.is_outdated(task.task) && !ended_before_deploy(self.service, task);
+            if (self.is_own(task.task) || is_retried)
                 && run_time_ms(task).is_none_or(|run_ms| run_ms < policy.monitor_ms)
                 && let Some(failure) = describe_failure(task)
             {

@@ -9,7 +9,7 @@ use berth_wire::transaction::Write;
 
 use crate::scheduler::round::SchedulingRound;
 use crate::scheduler::timers::Timer;
-use crate::services::constraints::restart::{Restart, next_restart, restart_delay_ms, run_time_ms};
+use crate::services::constraints::restart::{Restart, has_succeeded, next_restart, restart_delay_ms};
 use crate::services::constraints::{SlotId, is_bound, meets_constraints, sort_by_slot, wanted_slots};
 use crate::services::{Desired, Service, Task, TaskRef, TaskState, keys};
 use crate::state::{State, Stored};
@@ -29,6 +29,8 @@ pub(super) struct SlotTask<'a> {
     pub(super) is_misplaced: bool,
     /// The restart delay holds back its start or, if it was rejected, its replacement.
     pub(super) is_delayed: bool,
+    /// It has exited with 0, and was not meant to keep running.
+    pub(super) has_succeeded: bool,
     /// What the restart policy grants it, if it has ended.
     pub(super) restart: Option<Restart>,
 }
@@ -123,20 +125,10 @@ impl<'a> Slot<'a> {
         self.tasks.iter().rposition(|task| !task.is_retired())
     }
 
-    /// Whether a one-off task has succeeded. One that replaced a running task is a server that should not have exited.
+    /// Whether a one-off task has done its work.
     pub(super) fn has_finished(&self) -> bool {
-        self.newest().is_some_and(|newest| {
-            let mut replaced = self
-                .tasks
-                .iter()
-                .rev()
-                .filter(|task| task.revision != newest.revision && task.stored.and_then(run_time_ms).is_some());
-            newest.state() == TaskState::Complete
-                && newest.has_given_up()
-                && replaced
-                    .next()
-                    .is_none_or(|task| task.has_ended() && task.state() != TaskState::Shutdown)
-        })
+        self.newest()
+            .is_some_and(|task| task.has_succeeded && task.has_given_up())
     }
 
     /// Whether a task and its replacement are both active.
@@ -236,6 +228,7 @@ impl<'a> SchedulingRound<'a, '_> {
             read.is_misplaced = should_leave && task.slot != 0 && !is_bound(state, service, task);
         }
         read.restart = next_restart(service, stored);
+        read.has_succeeded = has_succeeded(service, stored);
         // After a rejection the delay comes before the next task, or creates would fail in a hot loop.
         let follows_rejection = predecessor.is_some_and(|task| task.state() == TaskState::Rejected);
         let (failures, index) = match read.restart.zip(stored.report) {

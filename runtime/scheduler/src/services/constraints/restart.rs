@@ -55,7 +55,13 @@ pub(crate) fn next_restart(service: &Stored<Service>, task: TaskRef<'_>) -> Opti
     if is_covered && (policy.max_attempts == 0 || attempts <= policy.max_attempts) {
         return Some(Restart { attempts, failures });
     }
-    (has_failed && ended_before_deploy(service, task)).then(Restart::default)
+    (!has_succeeded(service, task) && ended_before_deploy(service, task)).then(Restart::default)
+}
+
+/// Whether a task has exited with 0, and is not a server that exited right after an update.
+pub(crate) fn has_succeeded(service: &Service, task: TaskRef<'_>) -> bool {
+    let is_early = run_time_ms(task).is_none_or(|run_ms| run_ms < service.current.settings.update.monitor_ms);
+    task.state() == TaskState::Complete && !(task.task.must_keep_running && is_early)
 }
 
 /// Whether a task had already ended when the service's current generation was written.

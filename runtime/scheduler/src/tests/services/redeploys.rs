@@ -4,14 +4,16 @@ use berth_wire::network::Transport;
 
 use super::*;
 use crate::services::Port;
+use crate::services::docker::poll_delay;
 
 #[test]
 fn retry_of_a_failed_update_takes_no_further_slot() {
-    let mut web = Web::create(|_| {});
-    for _ in 0..3 {
+    let mut web = Web::create(|spec| spec.settings.restart.condition = RestartCondition::OnFailure);
+    for exit_code in [1, 1, 0, 0, 0, 0, 0, 0] {
         web.set_image("v2");
         assert_eq!(web.images(), ["v2", "v1", "v1"]);
-        web.exit(1, "v2", 1);
+        web.exit(1, "v2", exit_code);
+        assert_eq!(web.status().phase, Phase::Paused);
     }
 }
 
@@ -61,5 +63,31 @@ fn exit_code_0_is_a_success_unless_the_task_replaced_a_running_one() {
         web.exit(1, "v3", 0);
         web.wait(MONITOR_MS);
         assert_eq!(web.status().phase, phase);
+    }
+}
+
+#[test]
+fn finished_task_stays_deployed_after_its_host_has_left() {
+    let mut web = Web::create(|spec| spec.settings.restart.condition = RestartCondition::Never);
+    web.exit(1, "v1", 0);
+    web.cluster.lose_hosts(&["a"]);
+    web.cluster.put(&keys::document_key("hosts", "a"), None);
+    web.update(|_| {});
+    assert_eq!(web.status().phase, Phase::Completed);
+}
+
+#[test]
+fn clients_poll_is_delayed_only_right_after_a_start() {
+    let mut web = Web::create(|_| {});
+    web.set_image("v2");
+    let filters = [("service", "web"), ("_up-to-date", "true")]
+        .map(|(name, value)| (name.to_owned(), vec![value.to_owned()]))
+        .into();
+    for expected_ms in [500, 200, 0] {
+        assert_eq!(
+            poll_delay(&web.cluster.state, &filters, web.wall_clock()).as_millis(),
+            expected_ms
+        );
+        web.wait(300);
     }
 }

@@ -69,3 +69,18 @@ fn single_replica_does_not_choose_between_copies_of_its_volume() {
     web.update(|spec| spec.settings.constraints = vec![parse_constraint("node.hostname==b").unwrap()]);
     assert_eq!(web.hosts(), ["b"]);
 }
+
+#[test]
+fn task_waits_if_its_volumes_are_on_different_hosts() {
+    let mut web = with_volume("data", 0);
+    for (host, name) in [("a", "backups"), ("b", "data")] {
+        web.cluster
+            .publish_status(host, |status| status.inventory.volumes = [name.to_owned()].into());
+        web.spec.task.volumes.insert(name.to_owned());
+    }
+    web.update(|spec| spec.settings.replicas = Some(1));
+    assert_eq!(
+        web.active()[0].task.pending_reason,
+        "no suitable node (has volume backups: not b, c; has volume data: not a)"
+    );
+}
