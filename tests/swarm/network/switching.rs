@@ -284,3 +284,30 @@ fn upgraded_cluster_stays_off_and_an_old_host_works_as_before() {
         .assert_fails("overlay");
     assert!(old.iter().all(Namespace::is_running));
 }
+
+#[test]
+fn check_names_the_old_copy_that_a_removed_host_brings_back() {
+    let hosts = start_encrypted();
+    docker_on(&hosts, 0, "network create -d overlay red").ok();
+    run_sleep_container(
+        &hosts.docker(0)[1],
+        "old",
+        "--network red --restart always -e constraint:node==host2",
+    )
+    .ok();
+    hosts.lan.isolate(2);
+    expect_that(
+        || berth_line(&hosts, 0, "hosts rm --force host2"),
+        |output| output.code == 0,
+    );
+    berth_line(&hosts, 2, "leave --force").ok();
+    hosts.lan.heal();
+    let token = berth_line(&hosts, 0, "up");
+    hosts.run_berth(2, &["join", "--drop-keys", token.ok()]).ok();
+    expect_that(
+        || berth_line(&hosts, 0, "network check"),
+        |output| output.code == 1 && format!("{output:?}").contains("old on host2 is an old copy"),
+    );
+    docker_on(&hosts, 2, "rm -f old").ok();
+    expect_healthy(&hosts);
+}

@@ -7,7 +7,7 @@ use berth_scheduler::State;
 use berth_wire::docker::EndpointSettings;
 use berth_wire::network::{HostReport, Mode, NetworkReport, PathReport};
 
-use super::report::ADDRESS_CONFLICT;
+use super::report::{ADDRESS_CONFLICT, OLD_COPY};
 
 /// A container at one end of a path.
 #[derive(Debug, Default)]
@@ -50,7 +50,7 @@ fn describe_problem(host: &HostReport) -> Option<String> {
 fn find_route(state: &State, report: &NetworkReport, from: &PathEnd, to: &PathEnd) -> Result<String, String> {
     if let Some(end) = [to, from].into_iter().find(|end| state.is_host_lost(&end.host)) {
         return Err(format!(
-            "{} is on host {}, which is lost",
+            "{} is on host {}, which is lost or was removed",
             end.name,
             state.host_name(&end.host)
         ));
@@ -111,6 +111,13 @@ fn check_address_owner(state: &State, end: &PathEnd, network: &str) -> Result<()
         && claim.network == network
         && claim.host != end.host
     {
+        if state
+            .faults
+            .get(&end.host)
+            .is_some_and(|faults| faults.strays.contains(&claim.container))
+        {
+            return Err(format!("{} {OLD_COPY}", end.name));
+        }
         return Err(format!("the address {address} of {} {ADDRESS_CONFLICT}", end.name));
     }
     Ok(())

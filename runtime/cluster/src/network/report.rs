@@ -20,6 +20,9 @@ pub(crate) const HOST_LOST: &str = "the host is lost";
 /// The problem of an address that a container has kept while its host was outside the network.
 pub(super) const ADDRESS_CONFLICT: &str = "now has another owner: restart it, or give it another --ip";
 
+/// The problem of a container that the cluster replaced while its host was outside it.
+pub(super) const OLD_COPY: &str = "is an old copy of a placed container, without an overlay address: remove it";
+
 /// What one host reports about its network.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -129,6 +132,26 @@ fn observe_host(state: &State, host: &HostDocument, responses: &LocalReports) ->
     report
 }
 
+/// The running containers that a removed host has brought back, and whose overlay addresses belong to their replacements.
+fn describe_old_copies(state: &State, host: &HostDocument) -> impl Iterator<Item = String> {
+    let copies = state.containers_listed_on(&host.id).filter(|container| {
+        let mut endpoints = container.network_settings.networks.values();
+        container.state == "running"
+            && state
+                .faults
+                .get(&host.id)
+                .is_some_and(|faults| faults.strays.contains(&container.id))
+            && endpoints.any(|endpoint| state.network.overlays.contains_key(&endpoint.network_id))
+    });
+    copies.filter_map(|container| {
+        Some(format!(
+            "{} on {} {OLD_COPY}",
+            container.names.first()?.trim_start_matches('/'),
+            host.name
+        ))
+    })
+}
+
 /// Builds the report. Hosts without a response are described by their documents in the store.
 pub(crate) fn build_report(state: &State, responses: &LocalReports) -> NetworkReport {
     let mut report = NetworkReport {
@@ -172,6 +195,7 @@ pub(crate) fn build_report(state: &State, responses: &LocalReports) -> NetworkRe
                 .map(|text| format!("{}: {text}", host.name)),
         );
         report.problems.extend(local.describe_conflicts(&host.name));
+        report.problems.extend(describe_old_copies(state, host));
         report.hosts.push(HostReport {
             id: host.id.clone(),
             name: host.name.clone(),
