@@ -290,7 +290,7 @@ fn check_names_the_old_copy_that_a_removed_host_brings_back() {
     let hosts = start_encrypted();
     docker_on(&hosts, 0, "network create -d overlay red").ok();
     run_sleep_container(
-        &hosts.docker(0)[1],
+        &hosts.cluster_docker_clis(0)[0],
         "old",
         "--network red --restart always -e constraint:node==host2",
     )

@@ -154,6 +154,17 @@ impl<'a> Topology<'a> {
         hosts.filter(|host| !self.adds_no_split(host, &others)).collect()
     }
 
+    /// The number of live hosts to which `host` has no working path.
+    pub(crate) fn count_broken_paths(&self, state: &State, host: &str) -> usize {
+        if !self.has_broken_path(state) {
+            return 0;
+        }
+        self.tunnels
+            .keys()
+            .filter(|other| !state.is_host_lost(other) && !self.are_linked(host, other))
+            .count()
+    }
+
     fn are_linked(&self, one: &str, other: &str) -> bool {
         let pair = self.tunnels.get(one).zip(self.tunnels.get(other));
         pair.is_some_and(|((number, tunnel), (other_number, other_tunnel))| {

@@ -168,14 +168,24 @@ pub(crate) fn is_bound(state: &State, service: &Service, task: &Task) -> bool {
 pub fn bound_replica_on(state: &State, host: &str) -> Option<String> {
     let tasks = state
         .services
-        .tasks_where(|task| (task.host == host || task.home == host) && task.slot != 0 && !task.is_retired());
+        .tasks_where(|task| (task.host == host || task.host.is_empty()) && task.slot != 0 && !task.is_retired());
     tasks.into_iter().find_map(|TaskRef { task, .. }| {
         let service = state
             .services
             .all
             .get(&task.service)
             .filter(|service| !service.is_removed())?;
-        let volume = pinning_volumes(state, service, task)?.first()?;
+        let is_listed = |name: &String| {
+            state
+                .status
+                .get(host)
+                .is_some_and(|status| status.inventory.volumes.contains(name))
+        };
+        let mut names = pinning_volumes(state, service, task)?
+            .iter()
+            .map(|name| super::template::expand(name, state, service, task, host));
+        let volume =
+            names.find(|name| task.host == host || task.home == host || task.home.is_empty() && is_listed(name))?;
         Some(format!(
             "{}.{} has its volume {volume} on {}",
             service.name,

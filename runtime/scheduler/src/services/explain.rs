@@ -42,7 +42,7 @@ pub fn explain_slots(state: &State) -> Vec<PlacementRow> {
             sort_by_slot(&mut tasks);
             let slots = split_into_slots(state, service, &tasks);
             let obstacle = slots.iter().find_map(SlotView::obstacle);
-            rows.extend(slots.iter().filter_map(|slot| slot.row(obstacle.as_deref())));
+            rows.extend(slots.iter().filter_map(|slot| slot.row(obstacle.as_ref())));
         }
     }
     rows
@@ -61,7 +61,7 @@ pub fn explain_service(state: &State, name: &str) -> Option<PlacementRow> {
     let obstacle = slots.iter().find_map(SlotView::obstacle);
     let (mut hosts, mut reasons, mut is_settled) = (BTreeSet::new(), Vec::new(), true);
     for slot in &slots {
-        if let Some(row) = slot.row(obstacle.as_deref()) {
+        if let Some(row) = slot.row(obstacle.as_ref()) {
             reasons.push(summarize(&row));
             is_settled &= row.is_settled;
             hosts.insert(row.host);
@@ -117,6 +117,12 @@ fn split_into_slots<'a>(state: &'a State, service: &'a Stored<Service>, tasks: &
         .collect()
 }
 
+/// Why a service's tasks do not move.
+enum Obstacle {
+    Lasting(String),
+    Retried(String),
+}
+
 struct SlotView<'a> {
     state: &'a State,
     service: &'a Stored<Service>,
@@ -135,7 +141,7 @@ impl<'a> SlotView<'a> {
     }
 
     /// `obstacle` is what holds up the service's moves.
-    fn row(&self, obstacle: Option<&str>) -> Option<PlacementRow> {
+    fn row(&self, obstacle: Option<&Obstacle>) -> Option<PlacementRow> {
         let state = self.state;
         let mut present = self.tasks.iter().copied().filter(|one| {
             if one.task.is_retired() {
@@ -148,12 +154,15 @@ impl<'a> SlotView<'a> {
         let volume = bound_volume(state, self.service, oldest.task);
         let is_global = matches!(self.id, SlotId::Global(_));
         let is_drained = state.availability(&oldest.task.host) == Availability::Drain;
-        let stays = match &volume {
-            Some(volume) => self.active().next().map(|_| format!("volume {volume}")),
-            // Only a serving replica needs a replacement before it stops.
-            None => obstacle
-                .filter(|_| oldest.is_serving() && !is_global)
-                .map(|reason| format!("no host fits: {reason}")),
+        // Only a serving replica needs a replacement before it stops.
+        let obstacle = obstacle.filter(|_| oldest.is_serving() && !is_global && is_drained);
+        let (stays, waits) = match (&volume, obstacle) {
+            (Some(volume), _) => (self.active().next().map(|_| format!("volume {volume}")), None),
+            (None, Some(Obstacle::Lasting(reason))) => (Some(format!("no host fits: {reason}")), None),
+            (None, Some(Obstacle::Retried(reason))) => {
+                (None, Some(format!("cannot move yet and tries again: {reason}")))
+            }
+            (None, None) => (None, None),
         };
         Some(PlacementRow {
             id: format!("{}.{}", self.service.id, self.id),
@@ -165,7 +174,7 @@ impl<'a> SlotView<'a> {
                 None if is_global => "it waits for that host: the service is global".to_owned(),
                 None => "it moves, as a new task, if another host fits".to_owned(),
             },
-            waits: self.waits(oldest).unwrap_or_default(),
+            waits: waits.or_else(|| self.waits(oldest)).unwrap_or_default(),
             stays: stays.filter(|_| is_drained).unwrap_or_default(),
             ..PlacementRow::default()
         })
@@ -205,14 +214,19 @@ impl<'a> SlotView<'a> {
     }
 
     /// Why the slot's planned replacement is stuck. It counts against `parallelism`, so other slots wait for it.
-    fn obstacle(&self) -> Option<String> {
+    fn obstacle(&self) -> Option<Obstacle> {
         let newest = self.active().next_back().filter(|one| one.task.is_planned)?;
         if newest.task.host.is_empty() {
-            return Some(newest.task.pending_reason.clone());
+            return Some(Obstacle::Lasting(newest.task.pending_reason.clone()));
         }
         let is_awaited =
             self.active().count() > 1 || run_time_ms(newest).is_none() && !has_given_up(self.service, newest);
         let reason = self.failure(newest).filter(|_| is_awaited)?;
-        Some(format!("the new task of {} failed: {reason}", self.name()))
+        let reason = format!("the new task of {} failed: {reason}", self.name());
+        Some(if has_given_up(self.service, newest) {
+            Obstacle::Lasting(reason)
+        } else {
+            Obstacle::Retried(reason)
+        })
     }
 }

@@ -14,6 +14,9 @@ use crate::services::constraints::{has_architecture, meets_constraints, pinning_
 use crate::services::template::expand;
 use crate::services::{Revision, SERVICES_ATTRIBUTE, Service, Task};
 
+/// A host with less is chosen last: it would probably reject the task, and so fail the update.
+const MIN_FREE_DISK_BYTES: u64 = 64 << 20;
+
 impl<'a> SchedulingRound<'a, '_> {
     /// Gives the pending task of `slots[index]`, if there is one, a host or the reason why none fits.
     pub(super) fn place_task(&mut self, service: &Service, slots: &mut [Slot<'a>], index: usize) {
@@ -198,11 +201,15 @@ impl<'a> TaskQuery<'_, 'a> {
         }
         let architecture = HostCheck::Architecture(&revision.image.architecture).description();
         candidates.require(&architecture, |usage| has_architecture(usage.host, revision));
-        if !revision.spec.overlays.is_empty() || !revision.spec.ingress_targets.is_empty() {
+        if self.needs_tunnel() {
             candidates.require("in the cluster network", |usage| {
                 ledger.topology.has_working_tunnel(&usage.host.id)
             });
         }
+    }
+
+    fn needs_tunnel(&self) -> bool {
+        !self.revision.spec.overlays.is_empty() || !self.revision.spec.ingress_targets.is_empty()
     }
 
     fn filter_by_capacity(&self, candidates: &mut Candidates<'_, 'a>) {
@@ -278,7 +285,14 @@ impl<'a> TaskQuery<'_, 'a> {
             .collect();
         let best = hosts.iter().min_by_key(|usage| {
             let host = usage.host;
-            let risks = (splitting.contains(host.id.as_str()), failed.contains(host.id.as_str()));
+            let disk = state.status.get(&host.id).and_then(|status| status.monitoring.disk);
+            let risks = (
+                splitting.contains(host.id.as_str()),
+                disk.is_some_and(|disk| disk.free < MIN_FREE_DISK_BYTES),
+                failed.contains(host.id.as_str()),
+                self.needs_tunnel()
+                    .then(|| topology.count_broken_paths(state, &host.id)),
+            );
             let load = match state.strategy {
                 Strategy::Spread => (usage.utilization(), Reverse(0)),
                 Strategy::Binpack => (0, Reverse(usage.utilization())),

@@ -147,7 +147,7 @@ fn is_cancelled(rollout: &Rollout<'_>, old: &SlotTask<'_>, new: &SlotTask<'_>) -
     } else {
         has_target_revision && (old.is_misplaced || rollout.is_outdated(old))
     };
-    new.is_lost || new.is_misplaced || !is_useful
+    new.is_lost || new.is_misplaced && (old.serves || !new.serves) || !is_useful
 }
 
 fn can_take_over(rollout: &Rollout<'_>, old: &SlotTask<'_>, new: &SlotTask<'_>) -> bool {

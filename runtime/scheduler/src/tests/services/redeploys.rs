@@ -91,3 +91,16 @@ fn clients_poll_is_delayed_only_right_after_a_start() {
         web.wait(300);
     }
 }
+
+#[test]
+fn tasks_avoid_a_full_disk_and_a_closed_port() {
+    let mut cluster = Cluster::with_network(&["bc"]);
+    cluster.put_json(
+        &keys::document_key("status", "b"),
+        &json!({ "monitoring": { "disk": { "free": 0, "total": GIB } } }),
+    );
+    let web = Web::create_in(cluster, |spec| {
+        spec.task.ingress_targets = [(80, Transport::Tcp)].into()
+    });
+    assert_eq!(web.hosts(), ["c"; 3]);
+}

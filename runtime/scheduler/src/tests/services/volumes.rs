@@ -1,6 +1,7 @@
 //! Tasks never start on an empty volume while a host has the data.
 
 use super::*;
+use crate::services::constraints::bound_replica_on;
 
 fn with_volume(name: &str, replicas: u64) -> Web {
     Web::create(|spec| (spec.settings.replicas, spec.task.volumes) = (Some(replicas), [name.to_owned()].into()))
@@ -49,6 +50,10 @@ fn constraints_do_not_separate_a_slot_from_its_volume() {
             .task
             .pending_reason
             .contains("has volume data: not b, c")
+    );
+    assert_eq!(
+        HOSTS.map(|host| bound_replica_on(&web.cluster.state, host).is_some()),
+        [true, false, false]
     );
 }
 
