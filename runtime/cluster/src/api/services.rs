@@ -98,8 +98,11 @@ async fn create(
     guard::check_supported(&view)?;
     let id = new_id()?;
     let command = |state: &State, deploy: &Deploy| commands::create_service(state, &id, deploy);
-    deploy_spec(&joined, &id, &headers, &body, &command).await?;
-    Ok((StatusCode::CREATED, json!({ "ID": id }).to_string()))
+    let warnings = deploy_spec(&joined, &id, &headers, &body, &command).await?;
+    Ok((
+        StatusCode::CREATED,
+        json!({ "ID": id, "Warnings": warnings }).to_string(),
+    ))
 }
 
 #[derive(Debug, Deserialize)]
@@ -117,22 +120,23 @@ async fn update(
     body: Bytes,
 ) -> ApiResult {
     let id = find_id(&joined, &reference).await?;
-    match rollback.as_str() {
+    let warnings = match rollback.as_str() {
         "" | "none" => {
             let command = |state: &State, deploy: &Deploy| commands::update_service(state, &id, version, deploy);
-            deploy_spec(&joined, &id, &headers, &body, &command).await?;
+            deploy_spec(&joined, &id, &headers, &body, &command).await?
         }
         "previous" => {
             let decide = |state: &State| commands::roll_back_service(state, &id, version, "", now_nanos());
             joined.store.commit_guarded(&decide).await?;
+            Vec::new()
         }
         other => {
             return Err(ClusterError::bad_request(format!(
                 "unrecognized rollback option {other}"
             )));
         }
-    }
-    json_response(&json!({ "Warnings": [] }))
+    };
+    json_response(&json!({ "Warnings": warnings }))
 }
 
 async fn remove(InCluster(joined): InCluster, Path(reference): Path<String>) -> Result<(), ClusterError> {
@@ -152,14 +156,14 @@ fn new_id() -> Result<String, ClusterError> {
 
 type DeployCommand<'a> = dyn Fn(&State, &Deploy) -> Result<Transaction, ServiceError> + Sync + 'a;
 
-/// Validates a spec for the service `id`, resolves its image and commits `command`.
+/// Validates a spec for the service `id`, resolves its image and commits `command`. Returns warnings.
 async fn deploy_spec(
     joined: &JoinedHost,
     id: &str,
     headers: &HeaderMap,
     body: &Bytes,
     command: &DeployCommand<'_>,
-) -> Result<(), ClusterError> {
+) -> Result<Vec<String>, ClusterError> {
     let (spec, revision_id) = (parse::<Value>(body)?, new_id()?);
     let builtin = builtin_networks(joined).await?;
     // Each attempt parses the spec again, since the networks and secrets that it names may have changed.
@@ -179,16 +183,18 @@ async fn deploy_spec(
     let view = joined.store.snapshot();
     let dry_run = prepare(&view.state, Some((Image::default(), String::new())))?;
     command(&view.state, &dry_run)?;
-    // `service scale` sends back the stored spec, whose networks are IDs. A stack file has their names, and deploys a
+    // `service scale` sends back the stored spec, with this default filled in. `stack deploy` does not, and deploys a
     // rebuilt tag or new secret even together with a new number of replicas.
-    let first_network = |spec: &Value| spec["TaskTemplate"]["Networks"][0]["Target"].clone();
-    let is_read_back = first_network(&spec) == first_network(&dry_run.parsed.spec);
+    let is_read_back = spec["TaskTemplate"]["Runtime"] == "container";
     let image = match view.services.all.get(id) {
         Some(service) if is_read_back && commands::only_scales(&view, service, &dry_run.parsed) => None,
         service => image::resolve(joined, &dry_run.parsed.image, service.map(|one| &*one.value), headers).await?,
     };
     let decide = |state: &State| command(state, &prepare(state, image.clone())?);
-    joined.store.commit_guarded(&decide).await
+    joined.store.commit_guarded(&decide).await?;
+    Ok(image
+        .map(|(image, _)| image::warnings(&view, &image))
+        .unwrap_or_default())
 }
 
 /// The names `host` and `bridge` by their IDs on this host, which Docker's client sends in their place.

@@ -243,7 +243,8 @@ impl Cluster {
 fn check_no_bound_replica(state: &State, host: &str) -> Result<(), ClusterError> {
     match bound_replica_on(state, host).filter(|_| state.hosts.len() > 1) {
         Some(replica) => Err(ClusterError::Conflict(format!(
-            "{replica}, and would start elsewhere with an empty one: scale the service to 0, or repeat this with --force"
+            "{replica}, and would start elsewhere without its data: scale the service to 0 and copy the volume to \
+             another host, or repeat this with --force"
         ))),
         None => Ok(()),
     }

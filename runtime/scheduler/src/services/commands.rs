@@ -90,17 +90,8 @@ pub fn update_service(state: &State, id: &str, version: u64, deploy: &Deploy) ->
         current.revision = reused.unwrap_or(&deploy.revision_id).clone();
         revision
     };
-    let (change, previous) = classify_update(
-        state,
-        old,
-        &current,
-        is_scaling && current.revision == old.current.revision,
-    );
-    let service = Service {
-        current,
-        previous: previous.cloned(),
-        ..next_generation(old, change, deploy.now)
-    };
+    let is_scaling = is_scaling && current.revision == old.current.revision;
+    let service = classify_update(state, old, current, is_scaling, deploy.now);
     check_volume_hosts(state, old, &service, &revision.spec)?;
     write_service(state, &service, &revision)
 }
@@ -171,6 +162,10 @@ pub fn roll_back_service(
             format!("the previous spec's secret or config at {} has been removed", file.path),
         ));
     }
+    if old.current.settings.is_stateless && !previous.settings.is_stateless && !revision.spec.volumes.is_empty() {
+        let message = "with berth.stateless=true, tasks may have left their volumes: constrain them to those hosts, and then remove the label";
+        return Err(error(409, message));
+    }
     check_volume_hosts(state, old, &service, &revision.spec)?;
     write_service(state, &service, revision)
 }
@@ -237,6 +232,7 @@ fn next_generation(old: &Service, change: Change, now: i64) -> Service {
     Service {
         generation: old.generation + 1,
         change,
+        is_repeat: false,
         rollback_cause: String::new(),
         updated: now,
         ..old.clone()
@@ -279,36 +275,35 @@ fn find_equal_revision<'a>(state: &State, service: &'a Service, wanted: &Revisio
     })
 }
 
-/// The kind of an update, and what a rollback of it returns to.
-fn classify_update<'a>(
-    state: &State,
-    old: &'a Service,
-    new: &Deployment,
-    is_scaling: bool,
-) -> (Change, Option<&'a Deployment>) {
-    let is_completed = state
-        .services
-        .status(old)
-        .is_some_and(|status| status.phase == Phase::Completed);
-    let is_updating = old.change == Change::Update && !is_completed;
-    let is_rolling_back = old.change == Change::Rollback && !is_completed;
-    if new.revision == old.current.revision
+/// The generation that an update makes: its kind, and what a rollback of it returns to.
+fn classify_update(state: &State, old: &Service, new: Deployment, is_scaling: bool, now: i64) -> Service {
+    let is_completed = old.change == Change::Unchanged
+        || state
+            .services
+            .status(old)
+            .is_some_and(|status| status.phase == Phase::Completed);
+    let is_updating = old.change == Change::Update && !old.is_repeat && !is_completed;
+    let is_same = new.revision == old.current.revision
         && new.settings == old.current.settings
-        && labels(&new.spec) == labels(&old.current.spec)
-    {
-        let slots = count_slots(state, old, &state.services.tasks_where(|task| task.service == old.id));
-        let is_stable = is_completed || old.change == Change::Unchanged;
-        if is_stable && slots.up_to_date == slots.desired {
-            return (Change::Unchanged, old.previous.as_ref());
-        }
-    }
-    // The spec of an unfinished update is not known to work.
-    let last_good = old.previous.as_ref().filter(|_| is_updating).unwrap_or(&old.current);
-    if is_scaling && !is_updating && !is_rolling_back {
-        (Change::Scale, Some(last_good))
+        && labels(&new.spec) == labels(&old.current.spec);
+    let slots = count_slots(state, old, &state.services.tasks_where(|task| task.service == old.id));
+    let change = if is_same && is_completed && slots.up_to_date == slots.desired {
+        Change::Unchanged
+    } else if is_scaling && (is_completed || matches!(old.change, Change::Create | Change::Scale)) {
+        Change::Scale
     } else {
-        (Change::Update, Some(last_good))
+        Change::Update
+    };
+    let mut service = Service {
+        current: new,
+        is_repeat: is_same && !is_updating,
+        ..next_generation(old, change, now)
+    };
+    // The spec of an unfinished update is not known to work.
+    if !is_same && !is_updating {
+        service.previous = Some(old.current.clone());
     }
+    service
 }
 
 /// Checks a service against the rest of the cluster and writes it, with its current `revision` if that is new.
@@ -429,7 +424,7 @@ mod tests {
             (Phase::Completed, "2", 1, (Change::Update, "2", Some("1"))),
             (Phase::Paused, "3", 1, (Change::Update, "3", Some("1"))),
             (Phase::Deploying, "3", 2, (Change::Update, "3", Some("1"))),
-            (Phase::Completed, "3", 2, (Change::Update, "3", Some("3"))),
+            (Phase::Completed, "3", 2, (Change::Update, "3", Some("1"))),
             (Phase::Completed, "4", 3, (Change::Update, "4", Some("3"))),
         ];
         for (generation, (phase, image, replicas, wanted)) in (1..).zip(steps) {

@@ -21,6 +21,8 @@ pub struct Service {
     pub generation: u64,
     /// What made this generation.
     pub change: Change,
+    /// Whether this update only repeats a spec that was not being rolled out, so that a failure has nothing to undo.
+    pub is_repeat: bool,
     /// After an automatic rollback, why the update failed; otherwise empty.
     pub rollback_cause: String,
     /// What should run.

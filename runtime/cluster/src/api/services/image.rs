@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use berth_scheduler::Image;
 use berth_scheduler::services::Service;
+use berth_scheduler::{Image, State};
 use http::{HeaderMap, Request};
 use http_body_util::Full;
 
@@ -17,7 +17,7 @@ const REGISTRY_AUTH_HEADER: &str = "x-registry-auth";
 const PULL_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The image that `name` means now and a host that has it, after a pull if no host had it. `None` if that fails
-/// or finds an older tag, and `service` already runs an image of this name.
+/// and `service` already runs an image of this name.
 pub(super) async fn resolve(
     joined: &JoinedHost,
     name: &str,
@@ -26,12 +26,9 @@ pub(super) async fn resolve(
 ) -> Result<Option<(Image, String)>, ClusterError> {
     let reference = without_pinned_tag(name);
     if let Some(found) = joined.router.resolve_image_and_host(&reference).await? {
-        // Hosts that copied an earlier build keep its tag, which is the newest once the building host is gone.
-        let view = joined.store.snapshot();
-        let current = service.and_then(|service| view.services.revision(&service.current.revision));
-        let is_stale =
-            current.is_some_and(|current| current.image.name == found.0.name && current.image.tagged > found.0.tagged);
-        return Ok(Some(found).filter(|_| !is_stale));
+        return Ok(Some(
+            later_deployed(&joined.store.snapshot(), &found.0).unwrap_or(found),
+        ));
     }
     let cause = match pull(joined, &reference, headers).await {
         Ok(()) => match joined.router.resolve_image_and_host(&reference).await? {
@@ -44,6 +41,38 @@ pub(super) async fn resolve(
         return Ok(None);
     }
     Err(ClusterError::NotFound(format!("No such image: {name}: {cause}")))
+}
+
+/// The deployed image that got the name of `found` last, if that was later. Hosts that copied an earlier build keep its
+/// tag, which is the newest once the building host is gone.
+fn later_deployed(state: &State, found: &Image) -> Option<(Image, String)> {
+    let name = familiar_name(&found.name);
+    let revisions = state.services.revisions.values().filter(|revision| {
+        let image = &revision.image;
+        image.tagged > found.tagged
+            && image.id != found.id
+            && image.architecture == found.architecture
+            && familiar_name(&image.name) == name
+    });
+    let latest = revisions.max_by_key(|revision| revision.image.tagged)?;
+    Some((latest.image.clone(), latest.image_host.clone()))
+}
+
+/// Names the hosts that could not be asked whether their image of this name is newer.
+pub(super) fn warnings(state: &State, image: &Image) -> Vec<String> {
+    let name = familiar_name(&image.name);
+    let hosts = state.status.iter().filter(|(host, status)| {
+        let mut images = status.inventory.images.iter();
+        !state.is_host_ready(host) && images.any(|(id, names)| *id != image.id && names.contains(&name))
+    });
+    hosts
+        .map(|(host, _)| {
+            format!(
+                "host {} is down, and its different {name} is not deployed",
+                state.host_name(host)
+            )
+        })
+        .collect()
 }
 
 async fn pull(joined: &JoinedHost, reference: &str, headers: &HeaderMap) -> Result<(), ClusterError> {

@@ -64,6 +64,10 @@ impl<'a> SchedulingRound<'a, '_> {
     }
 }
 
+fn is_per_slot(volume: &str) -> bool {
+    volume.contains(".Task.Slot")
+}
+
 /// Counts the other slots by host. A host has the count 0 if a slot belongs there but occupies no capacity.
 fn count_other_slots<'q, 'a>(slots: &'q [Slot<'a>], own: &Slot<'a>) -> BTreeMap<&'q str, u64> {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
@@ -136,40 +140,50 @@ impl<'a> TaskQuery<'_, 'a> {
     /// This comes first, so that a task waits for a host with its data instead of starting with an empty volume.
     fn filter_by_volumes(&self, candidates: &mut Candidates<'_, 'a>) {
         let (state, service, task) = (self.ledger.state, self.service, self.task);
+        let home = self.ledger.accounts.iter().find(|usage| usage.host.id == task.home);
         for volume in pinning_volumes(state, service, task).into_iter().flatten() {
-            let name_on = |host: &str| expand(volume, state, service, task, host);
-            let has_data = |usage: &HostUsage<'a>| {
-                let host = usage.host.id.as_str();
-                if !task.home.is_empty() {
-                    return host == task.home;
-                }
-                let is_taken = self.other_slots.contains_key(host) && !volume.contains(".Task.Slot");
-                usage.has_volume(&name_on(host)) && !is_taken
-            };
+            let name_on = |usage: &HostUsage<'a>| expand(volume, state, service, task, &usage.host.id);
+            let is_free =
+                |usage: &HostUsage<'a>| is_per_slot(volume) || !self.other_slots.contains_key(usage.host.id.as_str());
+            let has_data = |usage: &HostUsage<'a>| usage.has_volume(&name_on(usage)) && is_free(usage);
             let holder = self.ledger.accounts.iter().find(|usage| has_data(usage));
-            if let Some(holder) = holder {
-                candidates.require(&format!("has volume {}", name_on(&holder.host.id)), has_data);
+            // An update may have added a volume that only another host has.
+            if let Some(home) = home.filter(|home| holder.is_none() || home.has_volume(&name_on(home))) {
+                candidates.require(&format!("has volume {}", name_on(home)), |usage| {
+                    usage.host.id == task.home
+                });
+            } else if let Some(holder) = holder {
+                candidates.require(&format!("has volume {}", name_on(holder)), has_data);
             }
         }
+        candidates.require("the slot's host", |usage| {
+            task.home.is_empty() || usage.host.id == task.home
+        });
     }
 
-    /// Of several copies of a slot's own volume, none is known to be current.
+    /// If a service starts with more copies of a volume than it needs, none is known to be current.
     fn exclude_ambiguous_copies(&self, candidates: &mut Candidates<'_, 'a>) {
         let (state, service, task) = (self.ledger.state, self.service, self.task);
-        let is_own = |volume: &&String| service.current.settings.replicas == Some(1) || volume.contains(".Task.Slot");
-        for volume in pinning_volumes(state, service, task)
-            .into_iter()
-            .flatten()
-            .filter(is_own)
-        {
-            let name = expand(volume, state, service, task, "");
+        let replicas = service
+            .current
+            .settings
+            .replicas
+            .filter(|_| self.other_slots.is_empty());
+        for volume in pinning_volumes(state, service, task).into_iter().flatten() {
+            let (name, needed) = (
+                expand(volume, state, service, task, ""),
+                is_per_slot(volume).then_some(1).or(replicas),
+            );
             let copies = candidates
                 .hosts
                 .iter()
                 .filter(|usage| usage.has_volume(&name) && meets_constraints(state, service, &usage.host.id));
-            if copies.count() > 1 {
-                let description = format!("the only copy of volume {name} (remove the others, or add a constraint)");
-                candidates.require(&description, |_| false);
+            if needed.is_some_and(|needed| copies.count() as u64 > needed) {
+                let remedies = "remove the stale ones, add a constraint, or set berth.stateless=true";
+                candidates.require(
+                    &format!("known to have the current copy of volume {name} ({remedies})"),
+                    |_| false,
+                );
             }
         }
     }

@@ -118,7 +118,7 @@ impl<'a> Rollout<'a> {
             return self.fail(cause);
         }
         self.status.is_proven |= self.has_first_batch_lasted(&slots, timers);
-        slots.retain(|slot| !self.has_failed(slot));
+        slots.retain(|slot| !self.has_failed(slot) || !self.status.failure.is_empty());
         if self.is_complete(&slots, timers) {
             self.status.has_finished_tasks = slots.iter().any(|slot| slot.has_finished());
             self.complete();
@@ -152,7 +152,14 @@ impl<'a> Rollout<'a> {
         }
         let tolerated = policy.max_failure_ppm.saturating_mul(slots.len() as u64) / PARTS_PER_MILLION;
         let is_exceeded = self.status.failed_slots.len() as u64 > tolerated;
-        cause.filter(|_| is_exceeded && policy.failure_action != FailureAction::Continue)
+        if is_exceeded && policy.failure_action != FailureAction::Continue {
+            return cause;
+        }
+        if slots.iter().all(|slot| self.has_failed(slot)) {
+            // The update keeps trying, but is no success.
+            self.status.failure = cause.unwrap_or_default();
+        }
+        None
     }
 
     /// Returns the cause if the deploy has made no progress for too long.
@@ -186,7 +193,10 @@ impl<'a> Rollout<'a> {
 
     fn fail(&mut self, mut cause: String) -> Option<Transaction> {
         let service = self.service;
-        if service.change == Change::Update && self.policy().failure_action == FailureAction::Rollback {
+        if service.change == Change::Update
+            && !service.is_repeat
+            && self.policy().failure_action == FailureAction::Rollback
+        {
             match roll_back_service(self.state, &service.id, service.generation, &cause, self.wall_clock) {
                 Ok(rollback) => return Some(rollback),
                 Err(error) => cause = format!("{cause}; cannot roll back: {}", error.message),

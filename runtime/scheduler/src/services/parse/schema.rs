@@ -68,7 +68,7 @@ pub(super) const TASK_TEMPLATE: Field = Object(&[
     ("Networks", List(&NETWORK)),
     ("LogDriver", LOG_DRIVER),
     ("ForceUpdate", COUNT),
-    ("Runtime", Plugin(&["container"])),
+    ("Runtime", Choice(&["container"], &["plugin", "attachment"])),
 ]);
 
 const LIMITS: Field = Object(&[("NanoCPUs", AMOUNT), ("MemoryBytes", AMOUNT), ("Pids", LIMIT)]);

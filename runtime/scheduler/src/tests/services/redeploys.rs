@@ -104,3 +104,32 @@ fn tasks_avoid_a_full_disk_and_a_closed_port() {
     });
     assert_eq!(web.hosts(), ["c"; 3]);
 }
+
+#[test]
+fn failed_repeat_of_a_spec_keeps_that_spec_and_the_previous_one() {
+    let mut web = Web::create(|spec| {
+        spec.settings.restart.condition = RestartCondition::Never;
+        spec.settings.update.failure_action = FailureAction::Rollback;
+    });
+    web.set_image("v2");
+    (0..2).for_each(|_| web.wait(MONITOR_MS));
+    let previous = web.service().previous.clone();
+    web.exit(1, "v2", 1);
+    web.set_image("v2");
+    web.exit(1, "v2", 1);
+    assert_eq!((web.status().phase, web.images()), (Phase::Paused, vec!["v2"; 2]));
+    assert_eq!(web.service().previous, previous);
+}
+
+#[test]
+fn update_that_continues_after_failures_fails_if_all_slots_do() {
+    let mut web = Web::create(|spec| {
+        spec.settings.restart.delay_ms = MONITOR_MS;
+        spec.settings.update.failure_action = FailureAction::Continue;
+    });
+    web.set_image("v2");
+    for slot in 1..=3 {
+        web.exit(slot, "v2", 1);
+        assert_eq!(web.status().failure.is_empty(), slot < 3);
+    }
+}

@@ -1,6 +1,7 @@
 //! Tasks never start on an empty volume while a host has the data.
 
 use super::*;
+use crate::services::commands::roll_back_service;
 use crate::services::constraints::bound_replica_on;
 
 fn with_volume(name: &str, replicas: u64) -> Web {
@@ -69,7 +70,7 @@ fn single_replica_does_not_choose_between_copies_of_its_volume() {
         web.active()[0]
             .task
             .pending_reason
-            .contains("the only copy of volume data")
+            .contains("the current copy of volume data")
     );
     web.update(|spec| spec.settings.constraints = vec![parse_constraint("node.hostname==b").unwrap()]);
     assert_eq!(web.hosts(), ["b"]);
@@ -87,5 +88,43 @@ fn task_waits_if_its_volumes_are_on_different_hosts() {
     assert_eq!(
         web.active()[0].task.pending_reason,
         "no suitable node (has volume backups: not b, c; has volume data: not a)"
+    );
+}
+
+#[test]
+fn replicas_wait_while_copies_outnumber_them() {
+    let mut web = with_volume("data", 0);
+    for host in HOSTS {
+        web.cluster
+            .publish_status(host, |status| status.inventory.volumes = ["data".to_owned()].into());
+    }
+    for (replicas, running) in [(2, 0), (3, 3)] {
+        web.update(|spec| spec.settings.replicas = Some(replicas));
+        assert_eq!(web.hosts().len(), running);
+    }
+}
+
+#[test]
+fn added_volume_is_not_created_empty_on_the_slots_host() {
+    let mut web = with_volume("data", 1);
+    web.cluster
+        .publish_status("c", |status| status.inventory.volumes = ["up".to_owned()].into());
+    web.update(|spec| spec.task.volumes.extend(["up".to_owned()]));
+    assert_eq!(
+        web.active()[1].task.pending_reason,
+        "no suitable node (has volume data: not b, c; has volume up: not a)"
+    );
+    assert_eq!(web.min_running, 1);
+}
+
+#[test]
+fn rollback_does_not_tie_a_stateless_task_to_an_empty_volume() {
+    let mut web = with_volume("data", 1);
+    web.update(|spec| spec.settings.is_stateless = true);
+    assert_eq!(
+        roll_back_service(&web.cluster.state, "web", 2, "", 0)
+            .unwrap_err()
+            .status,
+        409
     );
 }
