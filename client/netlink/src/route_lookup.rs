@@ -62,12 +62,15 @@ pub fn routes_to(addresses: &[Ipv4Addr]) -> std::io::Result<Vec<RouteKind>> {
     routes.collect()
 }
 
-/// The policy routing table that has the route to an address; `None` if that is the main one, or there is no route.
+/// The policy routing table that has the route to an address; `None` if that is the main or local one, or there is no route.
 #[must_use]
 pub fn policy_table_for(address: Ipv4Addr) -> Option<u32> {
     let replies = Socket::open(Family::Route).ok()?.get(lookup_request(address)).ok()?;
     let table = read_u32(find_attribute(replies.first()?.payload.get(12..)?, libc::RTA_TABLE)?, 0)?;
-    (table != u32::from(libc::RT_TABLE_MAIN)).then_some(table)
+    (![libc::RT_TABLE_MAIN, libc::RT_TABLE_LOCAL]
+        .map(u32::from)
+        .contains(&table))
+    .then_some(table)
 }
 
 fn lookup_request(address: Ipv4Addr) -> Message {

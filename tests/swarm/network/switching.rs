@@ -134,6 +134,12 @@ fn range_never_takes_the_address_of_a_machine_that_a_host_uses() {
     assert_prints(&berth_line(&hosts, 0, "network check"), 1, &["routing table 52"]);
     run_shell_on_host(&hosts, 0, "ip rule add to 10.64.0.0/13 lookup main pref 1000");
     expect_healthy(&hosts);
+    docker_on(&hosts, 0, "network create -d overlay --subnet 172.30.5.0/24 far").ok();
+    assert_prints(
+        &berth_line(&hosts, 0, "network check"),
+        1,
+        &["ip rule add to 172.30.5.0/24"],
+    );
     run_shell_on_host(&hosts, 0, "ip route flush table 52");
     let join = || hosts.run_berth(1, &["join", created.ok()]);
     join().assert_fails("this host uses 10.64.0.7");
@@ -306,8 +312,8 @@ fn check_names_the_old_copy_that_a_removed_host_brings_back() {
     hosts.run_berth(2, &["join", "--drop-keys", token.ok()]).ok();
     expect_that(
         || berth_line(&hosts, 0, "network check"),
-        |output| output.code == 1 && format!("{output:?}").contains("old on host2 is an old copy"),
+        |output| output.code == 1 && format!("{output:?}").contains("docker rm -f old.host2"),
     );
-    docker_on(&hosts, 2, "rm -f old").ok();
+    docker_line(&hosts.cluster_docker_clis(0)[0], "rm -f old.host2").ok();
     expect_healthy(&hosts);
 }

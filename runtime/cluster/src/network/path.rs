@@ -7,7 +7,7 @@ use berth_scheduler::State;
 use berth_wire::docker::EndpointSettings;
 use berth_wire::network::{HostReport, Mode, NetworkReport, PathReport};
 
-use super::report::{ADDRESS_CONFLICT, OLD_COPY};
+use super::report::{ADDRESS_CONFLICT, describe_old_copy};
 
 /// A container at one end of a path.
 #[derive(Debug, Default)]
@@ -116,7 +116,7 @@ fn check_address_owner(state: &State, end: &PathEnd, network: &str) -> Result<()
             .get(&end.host)
             .is_some_and(|faults| faults.strays.contains(&claim.container))
         {
-            return Err(format!("{} {OLD_COPY}", end.name));
+            return Err(describe_old_copy(&end.name, state.host_name(&end.host)));
         }
         return Err(format!("the address {address} of {} {ADDRESS_CONFLICT}", end.name));
     }

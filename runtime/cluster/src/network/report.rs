@@ -20,9 +20,6 @@ pub(crate) const HOST_LOST: &str = "the host is lost";
 /// The problem of an address that a container has kept while its host was outside the network.
 pub(super) const ADDRESS_CONFLICT: &str = "now has another owner: restart it, or give it another --ip";
 
-/// The problem of a container that the cluster replaced while its host was outside it.
-pub(super) const OLD_COPY: &str = "is an old copy of a placed container, without an overlay address: remove it";
-
 /// What one host reports about its network.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -144,12 +141,17 @@ fn describe_old_copies(state: &State, host: &HostDocument) -> impl Iterator<Item
             && endpoints.any(|endpoint| state.network.overlays.contains_key(&endpoint.network_id))
     });
     copies.filter_map(|container| {
-        Some(format!(
-            "{} on {} {OLD_COPY}",
+        Some(describe_old_copy(
             container.names.first()?.trim_start_matches('/'),
-            host.name
+            &host.name,
         ))
     })
+}
+
+/// At a cluster socket, the name alone may mean the replacement.
+pub(super) fn describe_old_copy(name: &str, host: &str) -> String {
+    let name = name.strip_suffix(&format!(".{host}")).unwrap_or(name);
+    format!("{name}.{host} is an old copy without an overlay address: docker rm -f {name}.{host}")
 }
 
 /// Builds the report. Hosts without a response are described by their documents in the store.

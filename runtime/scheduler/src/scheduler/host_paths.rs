@@ -15,7 +15,7 @@ const IDENTITY_LABELS: [&str; 3] = [
     "com.docker.compose.container-number",
 ];
 /// Paths that describe a host and hold no project's files.
-const SYSTEM_PATHS: [&str; 10] = [
+const SYSTEM_PATHS: [&str; 11] = [
     "/dev",
     "/proc",
     "/sys",
@@ -24,6 +24,7 @@ const SYSTEM_PATHS: [&str; 10] = [
     "/run/berth",
     "/etc/timezone",
     "/etc/localtime",
+    "/etc/ssl/certs",
     "/usr/share/zoneinfo",
     "/lib/modules",
 ];

@@ -220,12 +220,6 @@ impl<'a> SchedulingRound<'a, '_> {
     /// host are moving.
     fn placement_query(&self, pending: PendingContainer<'a>, users: &ResourceUsers<'a>) -> Option<PlacementQuery<'a>> {
         let mut query = PlacementQuery::new(self.ledger(), [(pending.id, pending.container)].into_iter());
-        let others = users
-            .host_paths
-            .iter()
-            .filter(|(id, _)| **id != pending.id)
-            .map(|(_, placed)| *placed);
-        follow_host_paths(&mut query, self.state, &pending.request.value, others);
         for pin in &pending.request.value.pins {
             let mut resource_users = self.containers_using_resource(pin, users);
             resource_users.retain(|(id, _)| *id != pending.id);
@@ -245,6 +239,13 @@ impl<'a> SchedulingRound<'a, '_> {
                 query.filters.push(original_hosts());
             }
         }
+        let others = users.host_paths.iter().filter(|(id, _)| **id != pending.id);
+        follow_host_paths(
+            &mut query,
+            self.state,
+            &pending.request.value,
+            others.map(|(_, placed)| *placed),
+        );
         // A project that spreads should still publish its fixed ports where the user expects them.
         let Request {
             requirements, asked, ..

@@ -365,17 +365,10 @@ impl ClusterHost {
                 network.name, overlay.name, overlay.subnet
             ))
         });
-        let range = self.current().network.map(|network| network.range);
+        let network = self.current().network;
         self.bridges.with_existing(|overlays| {
             let bridges = local.iter().map(|network| &network.bridge).chain(overlays.keys());
             let policy = shared.launcher.policy_subnets()?;
-            // A policy route, as of a VPN, wins over the tunnel's more specific ones.
-            let diversion = range.and_then(|range| {
-                let table = policy_table_for(range.address)?;
-                Some(format!(
-                    "its routing table {table} takes the cluster's range: ip rule add to {range} lookup main pref 1000"
-                ))
-            });
             let taken = shared.launcher.taken_subnets()?.into_iter().chain(policy);
             let mut routes: BTreeSet<Cidr> = taken.map(|used| Cidr::new(used.address, used.prefix_len)).collect();
             for own in overlays.values().chain(&applied.rules.blocks) {
@@ -394,8 +387,8 @@ impl ClusterHost {
                     .clone()
                     .or(applied.tunnel_problem.clone())
                     .or(overlap)
-                    .or(diversion)
-                    .or_else(|| range.and_then(|_| forwarding_obstacle())),
+                    .or_else(|| describe_diversion(network.as_ref()?))
+                    .or_else(|| network.as_ref().and_then(|_| forwarding_obstacle())),
             })
         })
     }
@@ -427,6 +420,18 @@ impl Applied {
         }
         self.relays = wanted;
     }
+}
+
+/// A policy route, as of a VPN, wins over the tunnel's more specific ones.
+fn describe_diversion(network: &HostNetwork) -> Option<String> {
+    let overlays = network.overlays.values().map(|overlay| overlay.subnet);
+    let outside = overlays.filter(|subnet| !network.range.contains(subnet.address));
+    std::iter::once(network.range).chain(outside).find_map(|subnet| {
+        let table = policy_table_for(subnet.address)?;
+        Some(format!(
+            "its routing table {table} takes container traffic: ip rule add to {subnet} lookup main pref 1000"
+        ))
+    })
 }
 
 /// Whether two networks agree on what a restart must never undo: the encryption and the containers' block.

@@ -23,7 +23,7 @@ fn compose_containers_stay_with_the_host_paths_of_their_project() {
         ("new_logs", "shop", "logs", "/srv/db", Some("node!=a"), "c"),
         ("new_db", "shop", "db", "/srv/db", Some("node!=d"), "b"),
         ("shell", "shop", "shell", "/srv/x", None, "add constraint:node==b"),
-        ("other_path", "shop", "web", "/srv2", None, "a"),
+        ("other_path", "shop", "web", "/srv2", Some("node!=d"), "a"),
         ("other_project", "blog", "db", "/srv/db", None, "a"),
         ("agent", "shop", "agent", "/run/docker.sock", Some("node==d"), "d"),
         ("proxy", "shop", "proxy", "/run/docker.sock", None, "a"),
