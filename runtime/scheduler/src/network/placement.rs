@@ -154,15 +154,16 @@ impl<'a> Topology<'a> {
         hosts.filter(|host| !self.adds_no_split(host, &others)).collect()
     }
 
-    /// The number of live hosts to which `host` has no working path.
-    pub(crate) fn count_broken_paths(&self, state: &State, host: &str) -> usize {
-        if !self.has_broken_path(state) {
-            return 0;
-        }
-        self.tunnels
+    /// The number of live hosts to which `host` has no working path: among `anchors`, and among all.
+    pub(crate) fn count_broken_paths(&self, state: &State, host: &str, anchors: &BTreeSet<&str>) -> (usize, usize) {
+        let missed = self
+            .tunnels
             .keys()
-            .filter(|other| !state.is_host_lost(other) && !self.are_linked(host, other))
-            .count()
+            .filter(|other| !state.is_host_lost(other) && !self.are_linked(host, other));
+        (
+            missed.clone().filter(|other| anchors.contains(*other)).count(),
+            missed.count(),
+        )
     }
 
     fn are_linked(&self, one: &str, other: &str) -> bool {
@@ -172,7 +173,7 @@ impl<'a> Topology<'a> {
         })
     }
 
-    fn has_broken_path(&self, state: &State) -> bool {
+    pub(crate) fn has_broken_path(&self, state: &State) -> bool {
         *self.has_broken_path.get_or_init(|| {
             let live = self
                 .tunnels

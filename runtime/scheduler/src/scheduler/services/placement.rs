@@ -174,11 +174,12 @@ impl<'a> TaskQuery<'_, 'a> {
                 expand(volume, state, service, task, ""),
                 is_per_slot(volume).then_some(1).or(replicas),
             );
-            let copies = candidates
-                .hosts
+            let copies = self
+                .ledger
+                .accounts
                 .iter()
                 .filter(|usage| usage.has_volume(&name) && meets_constraints(state, service, &usage.host.id));
-            if needed.is_some_and(|needed| copies.count() as u64 > needed) {
+            if task.home.is_empty() && needed.is_some_and(|needed| copies.count() as u64 > needed) {
                 let remedies = "remove the stale ones, add a constraint, or set berth.stateless=true";
                 candidates.require(
                     &format!("known to have the current copy of volume {name} ({remedies})"),
@@ -284,6 +285,18 @@ impl<'a> TaskQuery<'_, 'a> {
         self.other_slots.get(usage.host.id.as_str()).copied().unwrap_or(0)
     }
 
+    /// The hosts of the replicas that share an overlay with the task, and cannot follow it because of their volumes.
+    fn anchor_hosts(&self) -> BTreeSet<&'a str> {
+        let (services, own) = (&self.ledger.state.services, &self.revision.spec.overlays);
+        let is_anchor = |other: &Revision| {
+            !other.spec.volumes.is_empty() && other.spec.overlays.keys().any(|id| own.contains_key(id))
+        };
+        let anchors = services.tasks_where(|task| {
+            task.slot != 0 && !task.is_retired() && services.revision(&task.revision).is_some_and(is_anchor)
+        });
+        anchors.into_iter().map(|one| one.task.host.as_str()).collect()
+    }
+
     fn best_host(&self, hosts: &[&HostUsage<'a>]) -> Option<&'a str> {
         let (state, topology) = (self.ledger.state, &self.ledger.topology);
         let overlays = self.revision.spec.overlays.keys();
@@ -297,6 +310,7 @@ impl<'a> TaskQuery<'_, 'a> {
             })
             .map(|one| one.task.host.as_str())
             .collect();
+        let anchors = (self.needs_tunnel() && topology.has_broken_path(state)).then(|| self.anchor_hosts());
         let best = hosts.iter().min_by_key(|usage| {
             let host = usage.host;
             let disk = state.status.get(&host.id).and_then(|status| status.monitoring.disk);
@@ -304,8 +318,9 @@ impl<'a> TaskQuery<'_, 'a> {
                 splitting.contains(host.id.as_str()),
                 disk.is_some_and(|disk| disk.free < MIN_FREE_DISK_BYTES),
                 failed.contains(host.id.as_str()),
-                self.needs_tunnel()
-                    .then(|| topology.count_broken_paths(state, &host.id)),
+                anchors
+                    .as_ref()
+                    .map(|anchors| topology.count_broken_paths(state, &host.id, anchors)),
             );
             let load = match state.strategy {
                 Strategy::Spread => (usage.utilization(), Reverse(0)),

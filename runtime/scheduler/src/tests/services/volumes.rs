@@ -128,3 +128,19 @@ fn rollback_does_not_tie_a_stateless_task_to_an_empty_volume() {
         409
     );
 }
+
+#[test]
+fn tasks_follow_a_database_behind_a_closed_port() {
+    let mut web = Web::create_in(Cluster::with_network(&["bc"]), |spec| {
+        spec.settings.constraints = vec![parse_constraint("node.hostname==a").unwrap()];
+        spec.task.volumes = ["data".to_owned()].into();
+        spec.task.overlays = [("red".to_owned(), Vec::new())].into();
+    });
+    web.spec.name = "client".to_owned();
+    web.spec.settings.constraints.clear();
+    web.spec.task.volumes.clear();
+    let create = create_service(&web.cluster.state, "client", &web.deploy()).unwrap();
+    assert!(web.cluster.write(&create));
+    web.settle();
+    assert_eq!(web.hosts(), ["a"; 6]);
+}
