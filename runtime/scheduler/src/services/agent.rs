@@ -215,7 +215,7 @@ impl AssignedTask<'_> {
             && siblings.any(|task| services.task(&task.id).is_some_and(TaskRef::is_serving))
     }
 
-    /// The key goes last, so that whoever waits for it finds the task's networks unused.
+    /// The key goes last, so that a client that waits for it finds the task's networks unused.
     fn remove(&self) -> Option<TaskStep> {
         if self.local.is_some() {
             return Some(TaskStep::Remove);

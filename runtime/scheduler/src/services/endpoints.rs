@@ -43,6 +43,12 @@ fn wanted_balancer(state: &State, service: &Service, spec: &TaskSpec, tasks: &[T
     for port in &service.current.settings.ingress {
         ports.push(served_mapping(state, service, port, tasks, &mut excluded).clone());
     }
+    let active = tasks
+        .iter()
+        .filter(|one| !one.task.is_retired() && one.task.revision != service.current.revision);
+    let specs = active
+        .filter_map(|one| spec_of(state, &one.task.revision))
+        .chain([spec]);
     let entries = tasks.iter().filter_map(|task| {
         let mut entry = balancer_task(state, *task)?;
         entry.is_endpoint &= !excluded.contains(task.task.id.as_str());
@@ -52,7 +58,7 @@ fn wanted_balancer(state: &State, service: &Service, spec: &TaskSpec, tasks: &[T
     let is_unused = spec.overlays.is_empty() && ports.is_empty() && tasks.is_empty();
     (!is_unused).then(|| Balancer {
         name,
-        aliases: spec.overlays.clone(),
+        aliases: specs.flat_map(|spec| spec.overlays.clone()).collect(),
         ports,
         tasks,
     })

@@ -36,7 +36,7 @@ pub(super) async fn drain(agent: &AgentState, id: &str) {
         return;
     };
     let revision = view.services.revision(&task.revision);
-    // In the host's network, the task's connections cannot be told from those of other processes.
+    // In the host's network, the task's connections look like those of other processes.
     let has_own_network = revision.is_some_and(|revision| revision.spec.network_mode != "host");
     let settings = &service.current.settings;
     let [min, max] = [settings.min_drain_ms, settings.max_drain_ms].map(Duration::from_millis);
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_without_overlays_are_told_apart_by_their_mesh_address() {
+    fn tasks_without_overlays_are_identified_by_their_mesh_address() {
         let address = |last| Some(Ipv4Addr::new(10, 0, 0, last));
         let report = TaskReport {
             mesh_address: address(2),

@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::lines::{Format, LineConverter};
+use crate::identity::machine::now_nanos;
 use crate::state::ClusterStore;
 use crate::state::view::View;
 use crate::transport::engine_api::RESPONSE_TIMEOUT;
@@ -112,6 +113,10 @@ impl TaskReader {
             let response = timeout(RESPONSE_TIMEOUT, buffer_response(response)).await??;
             let result = response.error_for_status().map(drop);
             return result.map_err(|error| io::Error::new(io::ErrorKind::Unsupported, error));
+        }
+        if self.tail == Some(0) {
+            // A new stream must not skip what was written in between.
+            self.lines.last_time.get_or_insert_with(now_nanos);
         }
         let mut body = response.into_body();
         self.lines.discard_partial_line();

@@ -47,7 +47,11 @@ pub(super) async fn resolve(
 /// tag, which is the newest once the building host is gone.
 fn later_deployed(state: &State, found: &Image) -> Option<(Image, String)> {
     let name = familiar_name(&found.name);
-    let revisions = state.services.revisions.values().filter(|revision| {
+    let current = state
+        .services
+        .live()
+        .filter_map(|service| state.services.revision(&service.current.revision));
+    let revisions = current.filter(|revision| {
         let image = &revision.image;
         image.tagged > found.tagged
             && image.id != found.id

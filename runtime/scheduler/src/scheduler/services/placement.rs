@@ -180,7 +180,7 @@ impl<'a> TaskQuery<'_, 'a> {
                 .iter()
                 .filter(|usage| usage.has_volume(&name) && meets_constraints(state, service, &usage.host.id));
             if task.home.is_empty() && needed.is_some_and(|needed| copies.count() as u64 > needed) {
-                let remedies = "remove the stale ones, add a constraint, or set berth.stateless=true";
+                let remedies = "choose a host with a constraint, remove unused copies, or set berth.stateless=true";
                 candidates.require(
                     &format!("known to have the current copy of volume {name} ({remedies})"),
                     |_| false,

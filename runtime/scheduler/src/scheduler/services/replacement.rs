@@ -85,7 +85,12 @@ impl Slot<'_> {
 
     fn new_task(&self, rollout: &Rollout<'_>, revision: &str, predecessor: Option<&SlotTask<'_>>) -> Task {
         let (state, service) = (rollout.state, rollout.service);
-        let sequence = self.tasks.last().map_or(1, |last| last.sequence + 1);
+        // A restore can bring back tasks from before the slot was last empty, which must sort first.
+        let sequence = self
+            .tasks
+            .last()
+            .map_or(0, |last| last.sequence + 1)
+            .max(service.generation << 32);
         let lease = state
             .scheduler
             .as_ref()

@@ -133,3 +133,24 @@ fn update_that_continues_after_failures_fails_if_all_slots_do() {
         assert_eq!(web.status().failure.is_empty(), slot < 3);
     }
 }
+
+#[test]
+fn tasks_keep_their_order_across_an_empty_slot() {
+    let mut web = Web::create(|_| {});
+    web.exit(1, "v1", 1);
+    let before = web.active()[0].task.sequence;
+    for replicas in [0, 1] {
+        web.update(|spec| spec.settings.replicas = Some(replicas));
+    }
+    assert!(web.active()[0].task.sequence > before);
+}
+
+#[test]
+fn old_tasks_keep_their_aliases_in_a_network_that_a_paused_update_leaves() {
+    let mut web = Web::create_in(Cluster::with_network(&["abc"]), |spec| {
+        spec.task.overlays = [("red".to_owned(), vec!["api".to_owned()])].into();
+    });
+    web.spec.task.overlays.clear();
+    web.set_image("missing");
+    assert_eq!(web.cluster.state.network.balancers["web"].aliases["red"], ["api"]);
+}
