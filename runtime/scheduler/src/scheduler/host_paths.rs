@@ -1,7 +1,7 @@
 //! Keeps the containers of a Compose project with the host paths that they share. Unlike a bridge network, an
 //! overlay would let them spread, and see an empty directory.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use crate::documents::Request;
@@ -50,22 +50,22 @@ pub(super) fn follow_host_paths<'a>(
     }
     let mut uses = project_uses(state, request, placed);
     uses.retain(|used| holds_files(used.path) && meets_constraints(state, used.host, request));
-    let paths = request.host_paths.iter().filter(|path| holds_files(path));
-    let filters = paths.filter_map(|path| {
-        let overlaps =
-            |used: &&PathUse<'a>| Path::new(path).starts_with(used.path) || Path::new(used.path).starts_with(path);
-        let closest = uses.iter().filter(overlaps).map(|used| used.shared_labels).max()?;
-        let users = uses
+    for path in request.host_paths.iter().filter(|path| holds_files(path)) {
+        let overlapping = uses
             .iter()
-            .filter(overlaps)
-            .filter(|used| used.shared_labels == closest);
-        let hosts: BTreeSet<&str> = users.map(|used| used.host).collect();
-        let name = state.host_name(hosts.first()?);
-        let description =
-            format!("the project has {path} on {name} (run Compose there, or add constraint:node=={name})");
-        Some(HostCheck::OneOf(description, hosts.into_iter().collect()))
-    });
-    query.filters.extend(filters);
+            .filter(|used| Path::new(path).starts_with(used.path) || Path::new(used.path).starts_with(path));
+        let closest = overlapping.clone().map(|used| used.shared_labels).max();
+        let mut hosts_by_path: BTreeMap<&Path, Vec<&str>> = BTreeMap::new();
+        for used in overlapping.filter(|used| Some(used.shared_labels) == closest) {
+            hosts_by_path.entry(Path::new(used.path)).or_default().push(used.host);
+        }
+        for (path, hosts) in hosts_by_path {
+            let (path, name) = (path.display(), state.host_name(hosts[0]));
+            let description =
+                format!("the project has {path} on {name} (run Compose there, or add constraint:node=={name})");
+            query.filters.push(HostCheck::OneOf(description, hosts));
+        }
+    }
     // A later service may need several of the project's paths.
     let hosts = uses.iter().map(|used| used.host).collect();
     query

@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use berth_exec::netlink::policy_table_for;
+use berth_exec::netlink::{UsedSubnet, policy_table_for};
 use berth_exec::nft::forwarding_obstacle;
 use berth_exec::tunnel::{Tunnel, TunnelConfig, device_name, host_addresses};
 use berth_exec::{ClusterRules, ExecError};
@@ -369,6 +369,9 @@ impl ClusterHost {
         self.bridges.with_existing(|overlays| {
             let bridges = local.iter().map(|network| &network.bridge).chain(overlays.keys());
             let policy = shared.launcher.policy_subnets()?;
+            let diversion = network
+                .as_ref()
+                .and_then(|network| describe_diversion(network, &policy));
             let taken = shared.launcher.taken_subnets()?.into_iter().chain(policy);
             let mut routes: BTreeSet<Cidr> = taken.map(|used| Cidr::new(used.address, used.prefix_len)).collect();
             for own in overlays.values().chain(&applied.rules.blocks) {
@@ -387,7 +390,7 @@ impl ClusterHost {
                     .clone()
                     .or(applied.tunnel_problem.clone())
                     .or(overlap)
-                    .or_else(|| describe_diversion(network.as_ref()?))
+                    .or(diversion)
                     .or_else(|| network.as_ref().and_then(|_| forwarding_obstacle())),
             })
         })
@@ -423,13 +426,17 @@ impl Applied {
 }
 
 /// A policy route, as of a VPN, wins over the tunnel's more specific ones.
-fn describe_diversion(network: &HostNetwork) -> Option<String> {
+fn describe_diversion(network: &HostNetwork, policy: &[UsedSubnet]) -> Option<String> {
     let overlays = network.overlays.values().map(|overlay| overlay.subnet);
     let outside = overlays.filter(|subnet| !network.range.contains(subnet.address));
     std::iter::once(network.range).chain(outside).find_map(|subnet| {
-        let table = policy_table_for(subnet.address)?;
+        let inside = policy
+            .iter()
+            .map(|route| route.address)
+            .filter(|address| subnet.contains(*address));
+        let table = inside.chain([subnet.address]).find_map(policy_table_for)?;
         Some(format!(
-            "its routing table {table} takes container traffic: ip rule add to {subnet} lookup main pref 1000"
+            "its routing table {table} takes container traffic: ip rule add to {subnet} lookup main pref 1"
         ))
     })
 }

@@ -25,6 +25,8 @@ fn compose_containers_stay_with_the_host_paths_of_their_project() {
         ("shell", "shop", "shell", "/srv/x", None, "add constraint:node==b"),
         ("other_path", "shop", "web", "/srv2", Some("node!=d"), "a"),
         ("other_project", "blog", "db", "/srv/db", None, "a"),
+        ("posts", "blog", "posts", "/srv/posts", Some("node==b"), "b"),
+        ("parent", "blog", "backup", "/srv", None, "has /srv/posts on b"),
         ("agent", "shop", "agent", "/run/docker.sock", Some("node==d"), "d"),
         ("proxy", "shop", "proxy", "/run/docker.sock", None, "a"),
         ("exporter", "shop", "exporter", "/", None, "a"),
