@@ -132,7 +132,7 @@ fn range_never_takes_the_address_of_a_machine_that_a_host_uses() {
     expect_healthy(&hosts);
     run_shell_on_host(&hosts, 0, "ip rule add lookup 52 pref 5270");
     assert_prints(&berth_line(&hosts, 0, "network check"), 1, &["routing table 52"]);
-    run_shell_on_host(&hosts, 0, "ip rule add to 10.64.0.0/13 lookup main pref 1");
+    run_shell_on_host(&hosts, 0, "ip rule add to 10.64.0.0/13 lookup main pref 100");
     expect_healthy(&hosts);
     docker_on(&hosts, 0, "network create -d overlay --subnet 172.30.5.0/24 far").ok();
     run_shell_on_host(
