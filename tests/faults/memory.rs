@@ -33,6 +33,10 @@ pub(crate) struct MemoryLimitedStore {
 
 impl MemoryLimitedStore {
     pub(crate) fn start() -> MemoryLimitedStore {
+        Self::start_with(&[])
+    }
+
+    fn start_with(flags: &[&str]) -> MemoryLimitedStore {
         need_root();
         let (scratch, v1) = (Scratch::new(), Path::new("/sys/fs/cgroup/memory"));
         let (parent, file) = if v1.exists() {
@@ -48,8 +52,7 @@ impl MemoryLimitedStore {
             &format!("echo $$ > {}/cgroup.procs && exec $B \"$@\"", cgroup.0.display()),
         );
         MemoryLimitedStore {
-            // This extends the request timeout, which a backlog would exceed on a busy machine.
-            store: Store::start_in(&berth, &scratch.join("store"), &["--election-timeout", "15000"]),
+            store: Store::start_in(&berth, &scratch.join("store"), flags),
             _cgroup: cgroup,
             _scratch: scratch,
         }
@@ -505,7 +508,8 @@ fn one_byte_chunks_are_charged_with_their_overhead() {
 #[test]
 fn transactions_on_keys_with_thousands_of_v2_streams_stay_within_the_budget() {
     crate::hostile::raise_connection_limit(5_000);
-    let member = MemoryLimitedStore::start();
+    // This extends the request timeout, which the backlog could exceed on a busy machine.
+    let member = MemoryLimitedStore::start_with(&["--election-timeout", "15000"]);
     let (address, keys) = (member.store.address(), ["/d/a", "/d/b"]);
     // Successive events have different sets of watchers.
     let _streams = [("/d", 4_000), (keys[0], 1)].map(|(key, count)| {

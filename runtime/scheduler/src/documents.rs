@@ -280,7 +280,7 @@ pub struct StoredStatus {
     pub monitoring: HostMonitoring,
 }
 
-/// The part of a host's status that only metrics and the web UI use.
+/// The part of a host's status for metrics and the web UI. The placement of tasks also reads `disk`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostMonitoring {

@@ -523,6 +523,17 @@ impl State {
             .is_some_and(|status| status.inventory.images.contains_key(image))
     }
 
+    /// Whether `host` has reported its container `id` as a stale copy of a cluster container that belongs to
+    /// another host. This remains true while `host` is down or the real container is moving.
+    #[must_use]
+    pub fn is_reported_stale_copy(&self, host: &str, id: &str) -> bool {
+        self.faults.get(host).is_some_and(|faults| faults.strays.contains(id))
+            && self
+                .containers
+                .get(id)
+                .is_some_and(|entry| entry.instance_host() != Some(host))
+    }
+
     /// Whether every host supports [`Handover`], in which a moving container is created on its new host
     /// before the old one stops.
     pub(crate) fn supports_handover(&self) -> bool {

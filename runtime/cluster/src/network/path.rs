@@ -111,11 +111,7 @@ fn check_address_owner(state: &State, end: &PathEnd, network: &str) -> Result<()
         && claim.network == network
         && claim.host != end.host
     {
-        if state
-            .faults
-            .get(&end.host)
-            .is_some_and(|faults| faults.strays.contains(&claim.container))
-        {
+        if state.is_reported_stale_copy(&end.host, &claim.container) {
             return Err(describe_old_copy(&end.name, state.host_name(&end.host)));
         }
         return Err(format!("the address {address} of {} {ADDRESS_CONFLICT}", end.name));

@@ -134,10 +134,7 @@ fn describe_old_copies(state: &State, host: &HostDocument) -> impl Iterator<Item
     let copies = state.containers_listed_on(&host.id).filter(|container| {
         let mut endpoints = container.network_settings.networks.values();
         container.state == "running"
-            && state
-                .faults
-                .get(&host.id)
-                .is_some_and(|faults| faults.strays.contains(&container.id))
+            && state.is_reported_stale_copy(&host.id, &container.id)
             && endpoints.any(|endpoint| state.network.overlays.contains_key(&endpoint.network_id))
     });
     copies.filter_map(|container| {

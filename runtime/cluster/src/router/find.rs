@@ -33,20 +33,10 @@ fn matches_reference<'a>(id: &str, names: impl IntoIterator<Item = &'a str>, hos
 /// from before `host` left and rejoined. The cluster does not manage such copies.
 pub(super) fn is_stale_copy(view: &View, host: &str, id: &str) -> bool {
     let is_elsewhere = |entry: &Container| entry.is_created_on_assigned_host() && entry.host() != Some(host);
-    is_reported_stale_copy(view, host, id)
+    view.is_reported_stale_copy(host, id)
         || view.containers.get(id).is_some_and(is_elsewhere)
             && view.eviction(host, id).is_none()
             && view.is_host_ready(host)
-}
-
-/// Whether `host` has reported its container `id` as a stale copy of a cluster container that belongs to
-/// another host. This remains true while `host` is down or the real container is moving.
-pub(super) fn is_reported_stale_copy(view: &View, host: &str, id: &str) -> bool {
-    view.faults.get(host).is_some_and(|faults| faults.strays.contains(id))
-        && view
-            .containers
-            .get(id)
-            .is_some_and(|entry| entry.instance_host() != Some(host))
 }
 
 /// Result of asking an engine to confirm a container name found in the cached, possibly stale, cluster state.
@@ -90,7 +80,7 @@ impl Router {
             for id in &faults.strays {
                 if id.starts_with(reference)
                     && view.hosts.contains_key(host)
-                    && is_reported_stale_copy(&view, host, id)
+                    && view.is_reported_stale_copy(host, id)
                     && let Some(placed) = view.containers.get(id).filter(|placed| placed.name() != reference)
                     // A name such as `db` takes precedence over an ID that starts with it.
                     && self.find_container(reference).await?.1 == *id
@@ -209,7 +199,7 @@ impl Router {
             .containers
             .get(&inspected.id)
             .is_some_and(|entry| entry.active_host() != Some(host));
-        (inspected.name == format!("/{name}") && (!is_elsewhere || is_reported_stale_copy(view, host, &inspected.id)))
+        (inspected.name == format!("/{name}") && (!is_elsewhere || view.is_reported_stale_copy(host, &inspected.id)))
             .then(|| (host.clone(), inspected.id))
     }
 
@@ -278,7 +268,7 @@ impl Router {
                 let is_stray =
                     reference.ends_with(&format!(".{}", host.name)) && is_stale_copy(&view, &host.id, &entry.id);
                 is_stray
-                    || is_reported_stale_copy(&view, &host.id, &entry.id) && !entry.id.starts_with(reference)
+                    || view.is_reported_stale_copy(&host.id, &entry.id) && !entry.id.starts_with(reference)
                     || !view.containers.contains_key(&entry.id) && view.eviction(&host.id, &entry.id).is_none()
             });
         let (host, container) = found.min_by_key(|(host, container)| (container.created, &host.name))?;

@@ -10,7 +10,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::filters::{matches, parse};
-use super::find::{is_reported_stale_copy, is_stale_copy};
+use super::find::is_stale_copy;
 use super::merge::{self, HostContainers};
 use super::request_head::RequestHead;
 use super::{HostResponses, Route, Router};
@@ -169,7 +169,7 @@ impl Router {
                 // moved to another host is not mistaken for a leftover duplicate.
                 let is_stray =
                     response.is_ok() && [&before, &view].iter().all(|view| is_stale_copy(view, &host.id, id));
-                is_stray || is_reported_stale_copy(&view, &host.id, id) || !is_evicted_or_moved(&view, &host.id, id)
+                is_stray || view.is_reported_stale_copy(&host.id, id) || !is_evicted_or_moved(&view, &host.id, id)
             });
             for row in incoming_container_rows(&view, &host.id) {
                 if matches(&row, all, &filters) && rows.iter().all(|known| known["Id"] != row["Id"]) {
