@@ -1,7 +1,7 @@
 //! Keeps the containers of a Compose project with the host paths that they share. Unlike a bridge network, an
 //! overlay would let them spread, and see an empty directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use crate::documents::Request;
@@ -37,7 +37,7 @@ struct PathUse<'a> {
     shared_labels: usize,
 }
 
-/// Adds a filter for each path of `request` that its project already uses on a host that meets its constraints.
+/// Adds a filter for the paths of `request` that its project already uses on a host that meets its constraints.
 /// `placed` has the other containers that were requested with host paths, with their hosts.
 pub(super) fn follow_host_paths<'a>(
     query: &mut PlacementQuery<'a>,
@@ -50,27 +50,51 @@ pub(super) fn follow_host_paths<'a>(
     }
     let mut uses = project_uses(state, request, placed);
     uses.retain(|used| holds_files(used.path) && meets_constraints(state, used.host, request));
-    for path in request.host_paths.iter().filter(|path| holds_files(path)) {
-        let overlapping = uses
-            .iter()
-            .filter(|used| Path::new(path).starts_with(used.path) || Path::new(used.path).starts_with(path));
-        let closest = overlapping.clone().map(|used| used.shared_labels).max();
-        let mut hosts_by_path: BTreeMap<&Path, Vec<&str>> = BTreeMap::new();
-        for used in overlapping.filter(|used| Some(used.shared_labels) == closest) {
-            hosts_by_path.entry(Path::new(used.path)).or_default().push(used.host);
-        }
-        for (path, hosts) in hosts_by_path {
-            let (path, name) = (path.display(), state.host_name(hosts[0]));
-            let description =
-                format!("the project has {path} on {name} (run Compose there, or add constraint:node=={name})");
-            query.filters.push(HostCheck::OneOf(description, hosts));
-        }
+    let paths = request.host_paths.iter().filter(|path| holds_files(path));
+    let needed: Vec<_> = paths.flat_map(|path| locate_files(Path::new(path), &uses)).collect();
+    if let Some((_, first)) = needed.first() {
+        let mut hosts = first.clone();
+        hosts.retain(|host| needed.iter().all(|(_, others)| others.contains(host)));
+        let locations = needed.iter().map(|(path, own)| {
+            format!(
+                "{} on {}",
+                path.display(),
+                state.host_name(hosts.first().unwrap_or(&own[0]))
+            )
+        });
+        let locations = Vec::from_iter(locations.collect::<BTreeSet<_>>()).join(" and ");
+        let advice = match hosts.first() {
+            Some(host) => format!("run Compose there, or add constraint:node=={}", state.host_name(host)),
+            None => "no host has them all: choose one with constraint:node==HOST".to_owned(),
+        };
+        query.filters.push(HostCheck::OneOf(
+            format!("the project has {locations} ({advice})"),
+            hosts,
+        ));
     }
     // A later service may need several of the project's paths.
     let hosts = uses.iter().map(|used| used.host).collect();
     query
         .preferences
         .push(HostCheck::OneOf("has the project's host paths".to_owned(), hosts));
+}
+
+/// The used paths that hold the files of `path`, each with its hosts. The closest relative that mounts all of `path`
+/// overrides more distant ones, so that a recreated container stays where it was.
+fn locate_files<'a>(path: &Path, uses: &[PathUse<'a>]) -> BTreeMap<&'a Path, Vec<&'a str>> {
+    let covering = uses.iter().filter(|used| path.starts_with(used.path));
+    let cover = covering.map(|used| (used.shared_labels, Path::new(used.path))).max();
+    let (closest, parent) = cover.unwrap_or((0, path));
+    let mut hosts_by_path: BTreeMap<&Path, Vec<&str>> = BTreeMap::new();
+    for used in uses.iter().filter(|used| used.shared_labels >= closest) {
+        let location = Path::new(used.path);
+        let overrides =
+            |other: &PathUse<'_>| other.shared_labels > used.shared_labels && location == Path::new(other.path);
+        if (location == parent || location.starts_with(path)) && !uses.iter().any(overrides) {
+            hosts_by_path.entry(location).or_default().push(used.host);
+        }
+    }
+    hosts_by_path
 }
 
 fn project_uses<'a>(
@@ -116,6 +140,8 @@ fn project_uses<'a>(
 fn holds_files(path: &str) -> bool {
     let path = Path::new(path);
     path.starts_with("/dev/shm")
+        || path.parent().is_some_and(|parent| parent.starts_with("/etc/ssl/certs"))
+            && !path.ends_with("ca-certificates.crt")
         || !SYSTEM_PATHS
             .iter()
             .any(|system| path.starts_with(system) || Path::new(system).starts_with(path))
