@@ -320,6 +320,8 @@ pub struct LocalStatus {
     pub local_containers: Vec<String>,
     /// Names of running containers, each with an address that the cluster has given to another container or host.
     pub conflicts: Vec<(String, Ipv4Addr)>,
+    /// Ingress ports that another program holds, such as `80/tcp`.
+    pub taken_ports: Vec<String>,
     /// Why the network cannot be set up.
     pub problem: Option<String>,
 }

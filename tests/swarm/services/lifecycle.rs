@@ -136,6 +136,22 @@ fn global_service_follows_constraints_and_roles_and_expands_templates() {
     cluster.expect_serving("work", |tasks| hosts_of(tasks) == [2, 2, 2]);
 }
 
+#[test]
+fn service_leaves_the_host_network_and_its_taken_port_is_reported() {
+    let cluster = Fixture::start_berth();
+    cluster.run_service("web", 1, &format!("--network host {IDLE}"));
+    let listener = cluster
+        .swarm
+        .lan()
+        .on_host(1, || std::net::TcpListener::bind("0.0.0.0:8080").unwrap());
+    cluster.update("web", "-d --network-rm host --publish-add 8080:80").ok();
+    let check = || cluster.hosts().run_berth(0, &["network", "check"]);
+    let output = expect_that(check, |output| output.code == 1);
+    assert_prints(&output, 1, &["published port 8080/tcp is closed on host1"]);
+    drop(listener);
+    expect_eq(|| check().code, 0);
+}
+
 /// A valid spec without replicas, with some top-level fields replaced.
 fn spec_with(fields: &Value) -> Value {
     let mut spec = json!({

@@ -59,7 +59,22 @@ async fn inspect(
 ) -> ApiResult {
     let view = view_for_lookup(&joined, "service", &reference).await?;
     let service = view.services.find(&reference)?;
-    json_response(&docker::service_document(&view, service, query.insert_defaults.0))
+    let mut document = docker::service_document(&view, service, query.insert_defaults.0);
+    // Clients compare networks by their IDs, as in `service update --network-rm host`.
+    let networks = document
+        .pointer_mut("/Spec/TaskTemplate/Networks")
+        .and_then(Value::as_array_mut);
+    if let Some(network) = networks.and_then(|all| {
+        all.iter_mut()
+            .find(|one| one["Target"].as_str().is_some_and(is_builtin))
+    }) && let Some((id, _)) = builtin_networks(&joined)
+        .await?
+        .into_iter()
+        .find(|(_, name)| network["Target"] == *name)
+    {
+        network["Target"] = id.into();
+    }
+    json_response(&document)
 }
 
 async fn list_tasks(InCluster(joined): InCluster, Query(query): Query<ReadQuery>, headers: HeaderMap) -> ApiResult {
@@ -200,6 +215,10 @@ async fn deploy_spec(
 /// The names `host` and `bridge` by their IDs on this host, which Docker's client sends in their place.
 async fn builtin_networks(joined: &JoinedHost) -> Result<BTreeMap<String, String>, ClusterError> {
     let networks = joined.engines.local().networks().await?.into_iter();
-    let builtin = networks.filter(|network| matches!(network.name.as_str(), "host" | "bridge"));
+    let builtin = networks.filter(|network| is_builtin(&network.name));
     Ok(builtin.map(|network| (network.id, network.name)).collect())
+}
+
+fn is_builtin(network: &str) -> bool {
+    matches!(network, "host" | "bridge")
 }

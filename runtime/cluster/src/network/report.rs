@@ -58,10 +58,16 @@ impl LocalReport {
     }
 
     fn describe_conflicts(&self, host: &str) -> impl Iterator<Item = String> {
+        let ports = self
+            .status
+            .taken_ports
+            .iter()
+            .map(move |port| format!("published port {port} is closed on {host}: another program holds it"));
         self.status
             .conflicts
             .iter()
             .map(move |(name, address)| format!("{name} on {host}: its address {address} {ADDRESS_CONFLICT}"))
+            .chain(ports)
     }
 }
 

@@ -120,6 +120,14 @@ impl Launcher {
         self.apply_cluster_rules(&networks, &mut lock(&self.cluster), rules)
     }
 
+    /// The ingress ports that are closed because another program holds them, such as `80/tcp`.
+    #[must_use]
+    pub fn taken_ingress_ports(&self) -> Vec<String> {
+        let cluster = lock(&self.cluster);
+        let ports = cluster.state.taken_ports.iter().map(host_port);
+        ports.map(|(protocol, port)| format!("{port}/{protocol}")).collect()
+    }
+
     /// Opens the ingress ports that have become free.
     pub(super) fn retry_ingress_ports(&self, networks: &[NetworkConfig]) -> Result<(), ExecError> {
         let mut cluster = lock(&self.cluster);

@@ -469,6 +469,17 @@ mod tests {
     }
 
     #[test]
+    fn number_of_services_is_limited() {
+        let new = deploy("1", 0, &[]);
+        let mut state = cluster_with(&new);
+        for number in 1..MAX_SERVICES {
+            commit(&mut state, |state| create_service(state, &number.to_string(), &new));
+        }
+        let message = create_service(&state, "last", &new).unwrap_err().message;
+        assert_eq!(message, "a cluster has at most 1000 services");
+    }
+
+    #[test]
     fn conflicts_are_rejected_while_their_cause_exists() {
         let (mut same_name, mut host_port) = (deploy("2", 1, &[]), deploy("2", 1, &[80]));
         same_name.parsed.name = "SERVICE-web".to_owned();
@@ -480,6 +491,7 @@ mod tests {
             (deploy("2", MAX_SLOTS, &[]), "at most 5000", true),
             (deploy("2", 1, &[30_001]), "a container on host a", false),
             (deploy("2", 1, &[2377]), "cluster port", false),
+            (deploy("2", 1, &[2380]), "Berth's store", false),
         ] {
             let mut state = cluster_with(&deploy("1", 1, &[80]));
             let message = create_service(&state, "new", &new).unwrap_err().message;

@@ -1,6 +1,6 @@
 //! Keeps a service's balancer and virtual addresses in step with its spec and tasks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_wire::transaction::Transaction;
 
@@ -43,25 +43,43 @@ fn wanted_balancer(state: &State, service: &Service, spec: &TaskSpec, tasks: &[T
     for port in &service.current.settings.ingress {
         ports.push(served_mapping(state, service, port, tasks, &mut excluded).clone());
     }
-    let active = tasks
-        .iter()
-        .filter(|one| !one.task.is_retired() && one.task.revision != service.current.revision);
-    let specs = active
-        .filter_map(|one| spec_of(state, &one.task.revision))
-        .chain([spec]);
     let entries = tasks.iter().filter_map(|task| {
         let mut entry = balancer_task(state, *task)?;
         entry.is_endpoint &= !excluded.contains(task.task.id.as_str());
         Some(entry)
     });
+    let aliases = active_aliases(state, service, spec, tasks);
     let (name, tasks) = (service.name.clone(), entries.collect::<Vec<_>>());
     let is_unused = spec.overlays.is_empty() && ports.is_empty() && tasks.is_empty();
-    (!is_unused).then(|| Balancer {
+    (!is_unused).then_some(Balancer {
         name,
-        aliases: specs.flat_map(|spec| spec.overlays.clone()).collect(),
+        aliases,
         ports,
         tasks,
     })
+}
+
+/// The aliases in each overlay: those of `spec`, and those of earlier revisions that still have an active task.
+fn active_aliases(
+    state: &State,
+    service: &Service,
+    spec: &TaskSpec,
+    tasks: &[TaskRef<'_>],
+) -> BTreeMap<String, Vec<String>> {
+    let mut aliases = spec.overlays.clone();
+    let earlier = tasks
+        .iter()
+        .filter(|one| !one.task.is_retired() && one.task.revision != service.current.revision);
+    for (overlay, names) in earlier
+        .filter_map(|one| spec_of(state, &one.task.revision))
+        .flat_map(|spec| &spec.overlays)
+    {
+        let all = aliases.entry(overlay.clone()).or_default();
+        all.extend_from_slice(names);
+        all.sort();
+        all.dedup();
+    }
+    aliases
 }
 
 /// A published port has one target. While an update changes it, this is the newest that a task serves, and the tasks
@@ -129,17 +147,19 @@ fn reconcile_addresses(
     begin: &TransactionBuilder,
 ) -> Vec<Transaction> {
     let (mut transactions, mut claimed) = (Vec::new(), BTreeSet::new());
+    let aliases = spec
+        .map(|spec| active_aliases(state, service, spec, tasks))
+        .unwrap_or_default();
     let mut claims = state.network.virtual_addresses_of(&service.id);
     // Of two addresses in one overlay, clients know the older one.
     claims.sort_by_key(|(_, claim)| claim.index);
     for (address, stored) in claims {
         let overlay = &stored.network;
         let may_stay = claimed.insert(overlay) && state.network.overlays.contains_key(overlay);
-        let wanted = match spec.filter(|_| may_stay).map(|spec| spec.overlays.get(overlay)) {
-            Some(Some(aliases)) => Some(virtual_claim(service, overlay, aliases)),
-            Some(None) if has_active_task_in(state, tasks, overlay) => continue,
-            Some(None) | None => None,
-        };
+        let wanted = aliases
+            .get(overlay)
+            .filter(|_| may_stay)
+            .map(|aliases| virtual_claim(service, overlay, aliases));
         if wanted.as_ref() != Some(&*stored.value) {
             let (key, mut writes) = (crate::keys::claim(address), begin.clone());
             writes.if_key_unchanged(key.clone(), Some(stored));
@@ -149,19 +169,13 @@ fn reconcile_addresses(
             });
         }
     }
-    for (overlay, aliases) in spec.into_iter().flat_map(|spec| &spec.overlays) {
+    for overlay in spec.into_iter().flat_map(|spec| spec.overlays.keys()) {
         if !claimed.contains(overlay) {
-            let claim = virtual_claim(service, overlay, aliases);
+            let claim = virtual_claim(service, overlay, &aliases[overlay]);
             transactions.extend(claim_virtual_address(state, &mut begin.clone(), &claim));
         }
     }
     transactions
-}
-
-fn has_active_task_in(state: &State, tasks: &[TaskRef<'_>], overlay: &str) -> bool {
-    let active = tasks.iter().filter(|one| !one.task.is_retired());
-    let mut specs = active.filter_map(|one| spec_of(state, &one.task.revision));
-    specs.any(|spec| spec.overlays.contains_key(overlay))
 }
 
 fn virtual_claim(service: &Service, overlay: &str, aliases: &[String]) -> Claim {
@@ -252,8 +266,12 @@ mod tests {
         let (mut store, mut service) = service_in_overlay();
         put_task(&mut store, "a", Desired::Running, TaskState::Running);
         settle(&mut store, &service);
-        store.put("service-revisions/next", &Revision::default());
+        let mut renamed = Revision::default();
+        renamed.spec.overlays.insert("n".to_owned(), vec!["api".to_owned()]);
+        store.put("service-revisions/next", &renamed);
         service.current.revision = "next".to_owned();
+        assert_eq!(settle(&mut store, &service), ["web", "api", "www"]);
+        store.put("service-revisions/next", &Revision::default());
         assert_eq!(settle(&mut store, &service), ["web", "www"]);
         put_task(&mut store, "a", Desired::Shutdown, TaskState::Shutdown);
         assert!(settle(&mut store, &service).is_empty());

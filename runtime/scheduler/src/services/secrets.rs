@@ -199,6 +199,15 @@ mod tests {
     }
 
     #[test]
+    fn number_of_secrets_is_limited() {
+        let mut store = Store::default();
+        let accepted = (0..=MAX_SECRETS).map(|number| format!("s{number}")).take_while(|name| {
+            put_secret(&store.state, &secret(name, name, 1), Some("data")).is_ok_and(|writes| store.write(&writes))
+        });
+        assert_eq!(accepted.count(), MAX_SECRETS);
+    }
+
+    #[test]
     fn sizes_have_swarms_limits() {
         for (kind, limit) in [(SecretKind::Secret, 512_000), (SecretKind::Config, 1_024_000)] {
             let accepted = [0, 1, limit - 1, limit].map(|bytes| check_size(kind, bytes).is_ok());

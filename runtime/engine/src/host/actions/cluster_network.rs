@@ -366,6 +366,7 @@ impl ClusterHost {
             ))
         });
         let network = self.current().network;
+        let taken_ports = shared.launcher.taken_ingress_ports();
         self.bridges.with_existing(|overlays| {
             let bridges = local.iter().map(|network| &network.bridge).chain(overlays.keys());
             let policy = shared.launcher.policy_subnets()?;
@@ -385,6 +386,7 @@ impl ClusterHost {
                 has_explicit_subnet: self.has_explicit_subnet,
                 local_containers: Vec::new(),
                 conflicts: Vec::new(),
+                taken_ports,
                 problem: applied
                     .problem
                     .clone()

@@ -13,6 +13,9 @@ use crate::state::State;
 /// Swarm's range for ingress ports without a number. It ends below Linux's ephemeral ports.
 const DYNAMIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 
+/// The store's client and peer ports. Any host may need the peer port later, to become a member.
+const STORE_PORTS: [u16; 3] = [2379, 2380, 4001];
+
 type PortKey = (u16, Transport);
 
 /// What occupies a port. Hosts and containers are given by name.
@@ -23,6 +26,7 @@ enum Owner<'a> {
     PlacedContainer(&'a str),
     ContainerOnHost(&'a str),
     Host(&'a str),
+    Store,
 }
 
 impl Owner<'_> {
@@ -33,6 +37,7 @@ impl Owner<'_> {
             Self::PlacedContainer(name) => format!("container '{name}'"),
             Self::ContainerOnHost(host) => format!("a container on host {host}"),
             Self::Host(host) => format!("host {host} as its cluster port"),
+            Self::Store => "Berth's store".to_owned(),
         };
         error(400, format!("port '{}' is already in use by {owner}", port.published))
     }
@@ -75,9 +80,9 @@ pub(super) fn check(state: &State, service: &Service, task: &TaskSpec) -> Result
             return Err(owner.conflict(port));
         }
     }
-    // Other owners occupy only some hosts, which placement avoids.
+    // Containers and tasks occupy only some hosts, which placement avoids.
     for port in &task.host_ports {
-        if let Some(owner @ Owner::Ingress(_)) = owners.get(&key(port)) {
+        if let Some(owner @ (Owner::Ingress(_) | Owner::Store | Owner::Host(_))) = owners.get(&key(port)) {
             return Err(owner.conflict(port));
         }
     }
@@ -86,7 +91,7 @@ pub(super) fn check(state: &State, service: &Service, task: &TaskSpec) -> Result
 
 /// The ports that are occupied on any host, except by the service `own`.
 fn owners<'a>(state: &'a State, own: &str) -> BTreeMap<PortKey, Owner<'a>> {
-    let mut owners = BTreeMap::new();
+    let mut owners = BTreeMap::from(STORE_PORTS.map(|port| ((port, Transport::Tcp), Owner::Store)));
     for host in state.hosts.values() {
         let status = state.status.get(&host.id).into_iter();
         let ports = status.flat_map(|status| &status.inventory.reserved.ports);

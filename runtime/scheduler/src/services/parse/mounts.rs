@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::container::{container_path, is_alphanumeric_or};
 use super::field::{check_limit, invalid, invalid_value};
-use super::json::{flag, items, items_mut, text};
+use super::json::{entries, flag, items, items_mut, text};
 use crate::services::{FileMount, Secret, SecretKind, ServiceError, error};
 use crate::state::State;
 
@@ -119,13 +119,36 @@ fn parse_owner(id: &str) -> Option<u32> {
     id.parse::<u32>().ok().filter(|id| *id != u32::MAX)
 }
 
-/// The named volumes whose data is on the task's host. Driver options mean another file system, such as NFS.
+/// The named volumes whose data is on the task's host.
 pub(super) fn local_volumes(mounts: &Value) -> BTreeSet<String> {
     items(mounts)
         .iter()
-        .filter(|mount| mount["Type"] == "volume" && mount["VolumeOptions"]["DriverConfig"]["Options"].is_null())
+        .filter(|mount| mount["Type"] == "volume" && is_on_host(driver_options(mount)))
         .filter_map(|mount| mount["Source"].as_str().map(str::to_owned))
         .collect()
+}
+
+fn driver_options(mount: &Value) -> &Value {
+    &mount["VolumeOptions"]["DriverConfig"]["Options"]
+}
+
+/// Whether a volume is a directory or disk of its host. Otherwise it is in memory or on a server.
+fn is_on_host(options: &Value) -> bool {
+    let is_bind = text(&options["o"])
+        .split(',')
+        .any(|option| matches!(option, "bind" | "rbind"));
+    options.is_null() || is_bind || text(&options["device"]).starts_with("/dev/")
+}
+
+fn check_driver_options(options: &Value) -> Result<(), ServiceError> {
+    let path = container_path("Mounts.VolumeOptions.DriverConfig.Options");
+    if let Some((name, _)) = entries(options).find(|(name, _)| !matches!(*name, "device" | "o" | "type")) {
+        return Err(invalid_value(&path, name, "expected device, o or type"));
+    }
+    if !options.is_null() && ["device", "type"].iter().any(|name| text(&options[name]).is_empty()) {
+        return Err(invalid(&path, "both device and type are required"));
+    }
+    Ok(())
 }
 
 /// Checks mounts without empty fields, whose templates are expanded.
@@ -135,6 +158,7 @@ pub(super) fn check_mounts(mounts: &Value, files: &[FileMount]) -> Result<(), Se
     for mount in mounts {
         check_paths(mount)?;
         check_options(mount)?;
+        check_driver_options(driver_options(mount))?;
     }
     let targets = mounts.iter().map(|mount| clean_path(text(&mount["Target"])));
     let mut seen = BTreeSet::new();

@@ -166,6 +166,8 @@ fn refuses_container_fields_by_name() {
         ["Mounts", [{ "Type": "tmpfs", "Target": "/d", "VolumeOptions": { "NoCopy": true } }], 400, "VolumeOptions"],
         ["Mounts", [{ "VolumeOptions": { "Subpath": "a" } }], 501, "Subpath"],
         ["Mounts", [{ "VolumeOptions": { "DriverConfig": { "Name": "ebs" } } }], 501, "ebs"],
+        ["Mounts", [volume_with(&json!({ "colour": "red" }))], 400, "colour"],
+        ["Mounts", [volume_with(&json!({ "o": "bind" }))], 400, "device and type"],
         ["Secrets", [{ "SecretID": "id-site" }], 400, "secret not found"],
         ["Secrets", [{ "SecretID": "id-key", "File": { "Name": "k", "UID": "www" } }], 400, "UID"],
         ["Secrets", [key, key], 400, "duplicate"],
@@ -242,8 +244,25 @@ fn chooses_the_network_with_the_default_route() {
     }
 }
 
+fn volume_with(options: &Value) -> Value {
+    let options = json!({ "DriverConfig": { "Options": options } });
+    json!({ "Type": "volume", "Source": "data", "Target": "/d", "VolumeOptions": options })
+}
+
+#[test]
+fn volumes_on_a_directory_or_disk_of_the_host_are_local() {
+    for (kind, device, flags, count) in [
+        ("none", "/srv", "rw,bind", 1),
+        ("ext4", "/dev/sdb", "rw", 1),
+        ("cifs", "//nas/a", "rw", 0),
+    ] {
+        let mount = volume_with(&json!({ "type": kind, "device": device, "o": flags }));
+        assert_eq!(super::mounts::local_volumes(&json!([mount])).len(), count, "{device}");
+    }
+}
+
 fn spec_with_storage() -> Value {
-    let nfs = json!({ "DriverConfig": { "Options": { "type": "nfs" } } });
+    let nfs = json!({ "DriverConfig": { "Options": { "type": "nfs", "device": ":/srv" } } });
     let container = json!({
         "Image": "app", "TTY": false, "Labels": { "empty": "" },
         "Mounts": [
