@@ -107,11 +107,15 @@ fn task_stays_with_its_volume_unless_it_is_stateless() {
     cluster.expect_update_state("db", "completed");
     // moby/swarmkit#2373: a restarted task got an empty volume on another host.
     cluster.kill(&updated);
-    expect_next_start(&cluster, "xxx");
+    let last = expect_next_start(&cluster, "xxx");
+    let changed_at =
+        |cluster: &Fixture| cluster.get(&format!("/tasks/{}", last.id)).json()["Status"]["Timestamp"].to_string();
+    let started_at = changed_at(&cluster);
 
     cluster.swarm.power_off(2);
     let reason = "waits for host host2, which has its volume data";
     cluster.expect_tasks("db", |tasks| tasks.iter().any(|task| task.error == reason));
+    assert!(changed_at(&cluster) > started_at);
     cluster.expect_kept("db", &[]);
     power_on(&mut cluster, 2);
     expect_next_start(&cluster, "xxxx");

@@ -93,6 +93,7 @@ pub(super) fn explain(evidence: &DiscoveryEvidence) -> Explanation {
     if instances.is_empty() {
         let reason = match key_segment_error(&evidence.name) {
             Some(reason) => format!("no service can have this name: {reason}"),
+            None if evidence.is_placed => "only a running container with a port is registered".to_owned(),
             None if !evidence.silent_hosts.is_empty() => format!(
                 "no host that responds has a service or a container of this name; silent: {}",
                 evidence.silent_hosts.join(", ")
@@ -100,7 +101,7 @@ pub(super) fn explain(evidence: &DiscoveryEvidence) -> Explanation {
             None if matches!(evidence.container, ContainerLookup::Incomplete) => {
                 "no service has this name, and a host that may have such a container does not respond".to_owned()
             }
-            None if evidence.is_placed => "only a running container with a port is registered".to_owned(),
+
             None => "no service and no container with a port has this name".to_owned(),
         };
         instances.push(InstanceDiagnosis {

@@ -63,6 +63,18 @@ pub(super) async fn find_port_conflict(agent: &AgentState, container: &Container
             .any(|published| published.public_port == Some(port))
     };
     let (port, protocol) = bound.into_iter().find(|(port, _)| !is_published(*port))?;
+    let view = agent.store.snapshot();
+    let mut services = view.services.live();
+    if let Some(service) = services.find(|service| {
+        service
+            .current
+            .settings
+            .ingress
+            .iter()
+            .any(|ingress| ingress.published == port)
+    }) {
+        return Some(format!("service {} has port {port} on every host", service.name));
+    }
     Some(format!(
         "a program of {} has port {port}/{protocol}",
         agent.identity.name()

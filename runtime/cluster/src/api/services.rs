@@ -83,6 +83,7 @@ async fn list_tasks(InCluster(joined): InCluster, Query(query): Query<ReadQuery>
     let is_docker_cli = client.is_some_and(|client| client.as_bytes().starts_with(b"Docker-Client/"));
     let filters = parse_filters(&query.filters)?;
     let tasks = docker::list_tasks(&view, &filters, is_docker_cli)?;
+    let tasks: Vec<_> = tasks.into_iter().map(|task| with_time_of_loss(&view, task)).collect();
     if is_docker_cli {
         tokio::time::sleep(docker::poll_delay(&view, &filters, now_nanos())).await;
     }
@@ -91,7 +92,20 @@ async fn list_tasks(InCluster(joined): InCluster, Query(query): Query<ReadQuery>
 
 async fn inspect_task(InCluster(joined): InCluster, Path(reference): Path<String>) -> ApiResult {
     let view = view_for_lookup(&joined, "task", &reference).await?;
-    json_response(&docker::task_document(&view, docker::find_task(&view, &reference)?))
+    let task = docker::task_document(&view, docker::find_task(&view, &reference)?);
+    json_response(&with_time_of_loss(&view, task))
+}
+
+/// A lost host's task changes its state without a report, at a time that only the view knows.
+fn with_time_of_loss(view: &View, mut task: Value) -> Value {
+    let [host, id] = ["NodeID", "ID"].map(|field| task[field].as_str().unwrap_or_default());
+    if let Some(age) = view.down_for(host)
+        && docker::find_task(view, id).is_ok_and(|found| found.is_on_lost_host(view) && !found.has_ended())
+    {
+        let time = now_nanos() - i64::try_from(age.as_nanos()).unwrap_or_default();
+        task["Status"]["Timestamp"] = berth_wire::clock::render(time).into();
+    }
+    task
 }
 
 /// Fails with 404, because `docker inspect NAME` tries each object type and aborts on any other error.

@@ -149,9 +149,19 @@ pub(super) fn named_volumes(host: &HostConfig) -> impl Iterator<Item = &str> {
         .filter(|source| !source.starts_with('/'))
 }
 
-/// The sources of a request's bind mounts.
+/// The sources of a request's bind mounts, and the directories and disks behind the volumes that it defines.
 pub(super) fn host_paths(host: &HostConfig, skips_system_files: bool) -> impl Iterator<Item = &str> {
+    let drivers = host
+        .mounts
+        .iter()
+        .flatten()
+        .filter_map(|mount| mount.volume_options.as_ref()?.driver_config.as_ref());
+    // Two slashes begin the name of an SMB share.
+    let devices = drivers
+        .filter_map(|driver| driver.options.get("device"))
+        .filter(|device| !device.starts_with("//"));
     mount_sources(host)
+        .chain(devices.map(|device| (device.as_str(), false)))
         .filter(move |(source, is_read_only)| !(skips_system_files && *is_read_only && is_system_file(source)))
         .map(|(source, _)| source)
         .filter(|source| source.starts_with('/'))
@@ -189,6 +199,15 @@ mod tests {
             &serde_json::from_value(body.clone()).expect("a request"),
             "web",
         )
+    }
+
+    #[test]
+    fn volume_on_a_directory_of_the_host_pins() {
+        for (device, pins) in [("/srv/db", true), (":/export", false), ("//nas/share", false)] {
+            let options = serde_json::json!({ "DriverConfig": { "Options": { "device": device } } });
+            let host = serde_json::from_value(serde_json::json!({ "Mounts": [{ "VolumeOptions": options }] })).unwrap();
+            assert_eq!(describe_first_host_path(&host, true).is_some(), pins, "{device}");
+        }
     }
 
     #[test]

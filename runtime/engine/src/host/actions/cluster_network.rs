@@ -438,7 +438,8 @@ fn describe_diversion(network: &HostNetwork, policy: &[UsedSubnet]) -> Option<St
             .filter(|address| subnet.contains(*address));
         let table = inside.chain([subnet.address]).find_map(policy_table_for)?;
         Some(format!(
-            "its routing table {table} takes container traffic: ip rule add to {subnet} lookup main pref 100"
+            "its routing table {table} takes container traffic: ip rule add to {subnet} lookup main pref 100 \
+             (the number must be below that table's in ip rule)"
         ))
     })
 }
