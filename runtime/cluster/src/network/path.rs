@@ -7,7 +7,7 @@ use berth_scheduler::State;
 use berth_wire::docker::EndpointSettings;
 use berth_wire::network::{HostReport, Mode, NetworkReport, PathReport};
 
-use super::report::{ADDRESS_CONFLICT, describe_old_copy};
+use super::report::{ADDRESS_CONFLICT, NOT_CHECKED, describe_old_copy};
 
 /// A container at one end of a path.
 #[derive(Debug, Default)]
@@ -31,7 +31,12 @@ pub(crate) fn explain_path(state: &State, report: &NetworkReport, from: &PathEnd
     let problem = [from, to]
         .into_iter()
         .filter(|_| from.host != to.host && !to.networks.contains_key("host"))
-        .find_map(|end| describe_problem(report.hosts.iter().find(|host| host.id == end.host)?));
+        .find_map(|end| {
+            let host = report.hosts.iter().find(|host| host.id == end.host)?;
+            let prefix = format!("{}: {NOT_CHECKED}", host.name);
+            let unchecked = report.problems.iter().find(|text| text.starts_with(&prefix));
+            describe_problem(host).or_else(|| unchecked.map(|text| format!("host {text}")))
+        });
     PathReport {
         reachable: route.is_ok() && problem.is_none(),
         message: match (route, problem) {
@@ -200,6 +205,15 @@ mod tests {
         ] {
             let path = explain_path(&state, &report, &from, &end(to));
             assert!(path.reachable == reachable && path.message.contains(text), "{path:?}");
+        }
+        for host in ["a", "b"] {
+            let responses = [(host.to_owned(), Err(crate::ClusterError::unavailable("timeout")))].into();
+            let to = end(["b", "running", "bridge", "10.56.8.2"]);
+            let path = explain_path(&state, &build_report(&state, &responses), &from, &to);
+            assert!(
+                !path.reachable && path.message.ends_with("not checked: timeout"),
+                "{path:?}"
+            );
         }
     }
 }

@@ -17,6 +17,9 @@ use crate::error::ClusterError;
 /// The problem of a host without a lease.
 pub(crate) const HOST_LOST: &str = "the host is lost";
 
+/// Begins the problem of a host that did not report on its network.
+pub(super) const NOT_CHECKED: &str = "not checked";
+
 /// The problem of an address that a container has kept while its host was outside the network.
 pub(super) const ADDRESS_CONFLICT: &str = "now has another owner: restart it, or give it another --ip";
 
@@ -189,7 +192,7 @@ pub(crate) fn build_report(state: &State, responses: &LocalReports) -> NetworkRe
             .status
             .problem
             .clone()
-            .or(error.map(|error| format!("not checked: {error}")));
+            .or(error.map(|error| format!("{NOT_CHECKED}: {error}")));
         let paths = by_port
             .iter()
             .map(|(port, names)| format!("no response from {} at {port}/udp", names.join(", ")));
